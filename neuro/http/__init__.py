@@ -1,8 +1,11 @@
-"""The rule books of HTTP caching as pure functions.
+"""HTTP and HTTP caching semantics as pure functions.
 
-RFC 9110, 9111, 9209, 9211, 9213, 9530, 9875, 5861, 8246, 8586, and Surrogate-Control.
+`caching` covers storability, freshness, validation and Vary. `content` covers ranges and digests,
+and `proxying` covers the headers that a proxy adds or removes. `headers`, `dates` and
+`structured_fields` parse the basic syntax.
 
-Bytes and small frozen values in, decisions out. No I/O, no clock, no configuration file: times
-and limits are arguments, so that tests run the very code that serves. `neuro.cache` composes these
-rules into the life of a request; nothing here knows of stored bodies, collapsing or purges.
+Nothing here does I/O or reads a clock or configuration: times and limits are arguments.
+`neuro.cache` combines these rules into decisions about requests.
+
+Source: RFC 9110, 9111, 9209, 9211, 9213, 9530, 9875, 5861, 8246, 8586, and Surrogate-Control.
 """

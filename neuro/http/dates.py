@@ -1,7 +1,7 @@
-"""HTTP-date: the three forms a recipient must read and the one a sender may write.
+"""Parsing of the three HTTP-date formats, and formatting as IMF-fixdate.
 
-Owns nothing but these two functions; never asks a clock (the caller passes `now_s`). Written by
-hand because `email.utils` accepts nearly anything and `datetime.strptime` follows the locale.
+The parser is hand-written because `email.utils` accepts nearly anything and `datetime.strptime`
+depends on the locale.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _MONTHS: Final = (
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
 )  # fmt: skip
 _CLOCK: Final = r"(?P<hour>\d\d):(?P<minute>\d\d):(?P<second>\d\d)"
-_ZONE: Final = "gmt"  # any other makes the date invalid, "UTC" too (RFC 9111 section 4.2)
+_ZONE: Final = "gmt"  # Any other zone is invalid, even "UTC" (RFC 9111 section 4.2).
 _IMF: Final = re.compile(
     r"(?P<name>[a-z]{3}), (?P<day>\d\d) (?P<month>[a-z]{3}) (?P<year>\d{4}) "
     rf"{_CLOCK} {_ZONE}",
@@ -39,21 +39,21 @@ _HALF_CENTURY_YEARS: Final = 50
 
 
 def parse_date_s(value: bytes, now_s: int) -> int | None:
-    """Seconds since 1970 (UTC) of an HTTP-date, or None when it is invalid.
+    """Parse an HTTP-date to Unix seconds, or return None if it is invalid.
 
-    Day, month and zone match without case. A two-digit year more than 50 years after `now_s`
-    means the century before. A leap second counts as the second before the next minute.
-    The day name is checked for spelling, not against the calendar.
+    Day, month and zone are case-insensitive. A two-digit year more than 50 years after `now_s`
+    belongs to the previous century. A leap second is treated as second 59. The day name is checked
+    for spelling, not against the calendar.
 
     Source: RFC 9110 section 5.6.7; RFC 9111 section 4.2.
     """
     if len(value) > _LENGTH_MAX:
         return None
-    # Only a year of two digits depends on the moment.
+    # Only a two-digit year depends on the current time.
     return _parse(value, now_s if b"-" in value else 0)
 
 
-@lru_cache(maxsize=1_024)  # origins say the same second again and again
+@lru_cache(maxsize=1_024)  # Origins repeat the same date for a full second.
 def _parse(value: bytes, now_s: int) -> int | None:
     try:
         text = value.decode("ascii").lower()
@@ -77,7 +77,7 @@ def _parse(value: bytes, now_s: int) -> int | None:
 def _resolve_two_digit_year(match: re.Match[str], year: int, now_s: int) -> int | None:
     now = datetime.fromtimestamp(now_s, UTC)
     century = now.year - now.year % 100
-    # At a turn of the century "01" may lie in the next one, so start late and walk back.
+    # Near the end of a century, "01" may be in the next one, so start there and go backward.
     candidate = century + 100 + year
     while candidate >= 1:
         moment = _seconds(match, candidate)
@@ -110,7 +110,10 @@ def _seconds(match: re.Match[str], year: int) -> int | None:
 
 
 def format_date(moment_s: int) -> bytes:
-    """The IMF-fixdate of seconds since 1970, up to year 9999. Source: RFC 9110 section 5.6.7."""
+    """Format Unix seconds as an HTTP-date (IMF-fixdate), up to year 9999.
+
+    Source: RFC 9110 section 5.6.7.
+    """
     moment = datetime.fromtimestamp(moment_s, UTC)
     return (
         f"{_DAYS[moment.weekday()].title()}, {moment.day:02} {_MONTHS[moment.month - 1].title()} "

@@ -1,11 +1,10 @@
-"""Field lines: an ordered, immutable list of (name, value) with the lookups HTTP needs.
+"""`Headers`, an ordered, immutable list of HTTP header names and values, and syntax helpers.
 
-Owns the syntax of names, values and comma lists. Never interprets a field. Exists so that every
-rule sees the lines in the order of arrival, and repeated lines stay visible: a dictionary would
-hide the duplicates that a cache must notice (RFC 9111 section 4.2.1).
+Headers keep their order and their duplicates. A dictionary would hide the duplicates that a cache
+must detect (RFC 9111 section 4.2.1).
 
-The code is compiled (`_core/headers.pyx`): the rules look at field lines a hundred times for each
-miss. Its twin in plain Python is `tests/http/reference_headers.py`.
+The implementation is in Cython (`_core/headers.pyx`), because a miss needs about 100 header
+lookups. `tests/http/reference_headers.py` is a reference implementation in Python.
 """
 
 from __future__ import annotations

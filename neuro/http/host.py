@@ -1,6 +1,6 @@
-"""Host names: what one says about the way a request came, or about a server.
+"""Classification of host names as numeric, private or public, without any DNS lookup.
 
-Owns three questions. Never resolves a name.
+The admin port and the object API use this to prevent DNS rebinding.
 """
 
 from __future__ import annotations
@@ -11,37 +11,36 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Container
 
-# RFC 6761, 6762 (with appendix G) and 8375: names that mean something only inside.
+# Domains reserved for private networks: RFC 6761, RFC 6762 (with appendix G) and RFC 8375.
 _INSIDE: Final = (
     *("localhost", "local", "internal", "intranet", "private", "corp", "home", "lan"),
     "home.arpa",
 )
 _UNREGISTERED: Final = (".test", ".localdomain", ".svc", ".consul")
-"""Nor can anybody register these: RFC 6761, and what Linux, Kubernetes and Consul use."""
+"""Other suffixes that cannot be registered: RFC 6761, and those of Linux, Kubernetes and Consul."""
 _INSIDE_ENDINGS: Final = tuple(f".{inside}" for inside in _INSIDE)
 
 
 def is_direct(authority: str) -> bool:
-    """Whether an authority is `localhost` or a numeric address, with or without port.
+    """Whether an authority is `localhost` or an IP address, with or without a port.
 
-    Another name may be anybody's: a web page can point a name of its own at 127.0.0.1 (DNS
-    rebinding) and then speak to a loopback port as "same origin". A numeric address cannot be
-    pointed anywhere.
+    These are safe from DNS rebinding, in which a web page points its own name at 127.0.0.1 and then
+    accesses a loopback port as the same origin.
     """
     host = host_of(authority)
     return host in ("localhost", "") or is_numeric(host)
 
 
 def is_name_of(authority: str, names: Container[str], *, is_loopback: bool) -> bool:
-    """Whether who asks for this authority has not been led here by a page with a name of its own.
+    """Whether a request's `Host` is safe from DNS rebinding and may be served.
 
-    Beside what `is_direct` says these are the server's names, and on a port that others reach the
-    names of private networks: nobody can have one of those in public DNS.
+    IP addresses, `localhost` and the server's own names are allowed. On a non-loopback port, so are
+    private network names, which cannot be registered in public DNS.
 
     Args:
-        names: lower-case host names that the server is known by.
-        is_loopback: whether only this machine reaches the port. A neighbour on the local network
-            may point a `.local` name at it (RFC 6762), and reaches the other ports anyway.
+        names: The server's lowercase host names.
+        is_loopback: Whether the port is reachable only from this host. Private names are then
+            rejected, because another host on the LAN can point a `.local` name at it (RFC 6762).
     """
     host = host_of(authority).lower().rstrip(".")
     if is_direct(authority) or host in names:
@@ -50,13 +49,13 @@ def is_name_of(authority: str, names: Container[str], *, is_loopback: bool) -> b
 
 
 def has_public_name(host: str) -> bool:
-    """Whether a server's name, without port, is one that it would tell its clients."""
+    """Whether `host` (without port) is a public DNS name, not a private name or an IP address."""
     name = host.rstrip(".")
     return "." in name and not f".{name}".endswith(_INSIDE_ENDINGS) and not is_numeric(name)
 
 
 def host_of(authority: str) -> str:
-    """Without port and brackets."""
+    """Return the host of an authority, without the port or IPv6 brackets."""
     if authority.startswith("["):
         host, _, port = authority[1:].partition("]")
         return host if port.startswith(":") or not port else authority
@@ -64,9 +63,9 @@ def host_of(authority: str) -> str:
 
 
 def is_numeric(host: str) -> bool:
-    """Whether it is an address, and no name."""
+    """Whether `host` is an IPv4 or IPv6 address."""
     if ":" not in host and not host[-1:].isdigit():
-        return False  # to be refused takes ten times as long, and thousands of sites ask
+        return False  # Shortcut: a failed parse is 10 times slower, for thousands of sites.
     try:
         ipaddress.ip_address(host)
     except ValueError:

@@ -1,7 +1,4 @@
-"""What a cache must know of methods and status codes (RFC 9110), and of types that never end.
-
-Owns the sets; never decides alone. Kept in one place so that "understood" means one thing.
-"""
+"""The sets of HTTP methods, status codes and media types that caching depends on (RFC 9110)."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ if TYPE_CHECKING:
 
 # As marked in the IANA HTTP Method Registry.
 SAFE_METHODS: Final = frozenset(b"GET HEAD OPTIONS PROPFIND QUERY REPORT SEARCH TRACE".split())
-# May be answered from a stored GET response (RFC 9110 section 9.2.3).
+# Methods that a stored GET response can satisfy (RFC 9110 section 9.2.3).
 CACHEABLE_METHODS: Final = frozenset((b"GET", b"HEAD"))
 
 # May be stored without explicit freshness (RFC 9110 section 15.1).
@@ -20,8 +17,8 @@ HEURISTIC_STATUSES: Final = frozenset((200, 203, 204, 206, 300, 301, 308, 404, 4
 # A URL's regular content or its permanent location: not an error, and not a temporary redirect.
 CONTENT_STATUSES: Final = frozenset(status for status in HEURISTIC_STATUSES if status < 400)
 
-# Final status codes whose caching requirements this cache implements (RFC 9111 section 3). Not 304,
-# which is handled apart, nor codes that a cache must never store.
+# Final status codes whose caching requirements this cache implements (RFC 9111 section 3). This
+# excludes 304, which is handled separately, and codes that must never be stored.
 UNDERSTOOD_STATUSES: Final = frozenset(
     (
         *(200, 201, 202, 203, 204, 205, 206),
@@ -34,22 +31,22 @@ UNDERSTOOD_STATUSES: Final = frozenset(
 # "MUST NOT be stored by a cache": RFC 6585 sections 3 to 6.
 FORBIDDEN_STATUSES: Final = frozenset((428, 429, 431, 511))
 
-# Blame the request's header fields or content, which are not in the cache key: one client's bad
-# request must not become everybody's answer (cache-poisoned denial of service).
+# Errors caused by request headers or content, which are not in the cache key. Caching them would
+# serve one client's error to all others (cache-poisoned denial of service).
 REQUEST_FAULT_STATUSES: Final = frozenset(
     (400, 406, 408, 411, 412, 413, 415, 416, 417, 421, 425, 426)
 )
 
 
-# Answers that stale-if-error covers: RFC 5861 section 4.
+# Statuses that stale-if-error covers (RFC 5861 section 4).
 SERVER_ERROR_STATUSES: Final = frozenset((500, 502, 503, 504))
-# How a proxy says that the application behind it gives no answer: RFC 9110 sections 15.6.3, 15.6.5.
+# Statuses with which a proxy reports that its backend failed (RFC 9110 sections 15.6.3, 15.6.5).
 GATEWAY_STATUSES: Final = frozenset((502, 504))
 _LIVE_TYPES: Final = (b"text/event-stream", b"multipart/x-mixed-replace")
 
 
 def is_safe(method: bytes) -> bool:
-    """Whether the method asks for no change. Source: RFC 9110 section 9.2.1."""
+    """Whether an HTTP method is safe (read-only). Source: RFC 9110 section 9.2.1."""
     return method in SAFE_METHODS
 
 
@@ -63,10 +60,10 @@ def is_non_error(status: int) -> bool:
     return 200 <= status < 400
 
 
-# -- Streams of what happens now. Who comes later wants what happens then, not a recording; and
-# whoever listens does so for as long as it likes.
+# -- Live streams. They have no end and a recording is useless to later clients, so they are not
+# cached.
 
 
 def is_live_stream(fields: Fields) -> bool:
-    """Whether a response with these fields tells what happens now."""
+    """Whether a response's Content-Type marks an endless stream, such as server-sent events."""
     return (fields.get(b"content-type") or b"").strip().lower().startswith(_LIVE_TYPES)

@@ -1,4 +1,6 @@
-"""What RFC 9111 and its neighbours say of a response: whether it may be stored, and for how long.
+"""The caching rules of RFC 9111 and related specifications.
 
-Also which request it answers, what spoils it, and what a cache says about it.
+`storability` decides whether a response is cacheable, and `freshness` computes its TTL and age.
+`vary` selects variants, `validation` handles conditional requests, `invalidation` handles unsafe
+methods, and `cache_status` builds the `Cache-Status` header.
 """

@@ -1,1 +1,1 @@
-"""The bytes of a representation: parts of it, several at once, and whether they arrived."""
+"""Response content: byte ranges and multipart responses (`ranges`), and digests (`digest`)."""

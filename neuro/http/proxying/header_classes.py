@@ -1,13 +1,12 @@
-"""What the name of a request field says: who may send it, and whether others may have the answer.
+"""Classification of request headers by name, to prevent header spoofing and cache poisoning.
 
-Owns the tables that forwarding and storing both ask. Never looks at a value.
+Any header that reaches an origin can affect its response, and most are not in the cache key. A
+denylist would never be complete, so this module has an allowlist of ignored headers. The response
+to a request with any other header is not shared, unless that header is in Vary or in the site's
+cache key. An origin whose response depends on an ignored header, such as User-Agent, must list it
+in Vary, as for any cache (RFC 9111 section 4.1).
 
-Whatever reaches an origin can shape its answer, and most of it is not in the cache key. A list of
-dangerous names is never complete, so the harmless ones are listed: the answer to a request with any
-other field is for its own client, unless the origin names that field in Vary or the site makes it a
-part of the key. An origin that chooses by a harmless one (User-Agent) has to say so in Vary, as
-before every cache (RFC 9111 section 4.1). Some have values that get another answer (implicit_vary.py), and
-cookies have a table of their own (ignored_cookies.py).
+Header values are not examined here; see `implicit_vary` and `ignored_cookies`.
 """
 
 from __future__ import annotations
@@ -18,28 +17,28 @@ from typing import Final
 
 from neuro.http.proxying.name_patterns import is_listed
 
-# Of a gateway's inside, where a server that maps fields to variables (CGI, WSGI, Rack, FastCGI) or
-# a framework that talks to itself takes them for its own: no client and no proxy sends them.
+# Headers that gateways (CGI, WSGI, Rack, FastCGI) and frameworks treat as internal. No legitimate
+# client or proxy sends them.
 _INTERNAL: Final = frozenset(
     (
-        # CGI variables (RFC 3875 section 4.1); `Proxy` becomes HTTP_PROXY, which libraries obey
+        # CGI variables (RFC 3875 section 4.1). `Proxy` becomes HTTP_PROXY, which libraries obey.
         b"auth-password auth-type auth-user document-root document-uri gateway-interface https "
         b"orig-path-info path-info path-translated php-admin-value php-auth-digest php-auth-pw "
         b"php-auth-user php-self php-value proxy query-string redirect-status redirect-url "
         b"remote-addr remote-host remote-ident remote-port request-method request-scheme "
         b"request-uri script-filename script-name script-uri script-url server-addr server-name "
         b"server-port server-protocol server-software "
-        # where an application is mounted: Daphne, uWSGI, gunicorn, Paste, Werkzeug's recipes
+        # The application's mount path: Daphne, uWSGI, gunicorn, Paste, Werkzeug recipes.
         b"daphne-root-path root-path uwsgi-appid uwsgi-file uwsgi-script x-root-path x-script-name "
-        # another target or method than what was looked up: IIS, Symfony, Zend, OData, Rack, Next.js
+        # Overrides of the target or method: IIS, Symfony, Zend, OData, Rack, Next.js.
         b"iis-wasurlrewritten spring.cloud.function.routing-expression unencoded-url "
         b"x-waws-unencoded-url x-http-destinationurl x-http-method x-http-method-override "
         b"x-http-path-override "
         b"x-matched-path x-method-override x-now-route-matches x-original-path x-original-uri "
         b"x-original-url x-override-url x-proxy-url x-request-uri x-rewrite-url "
-        # which file the proxy is to send: Rack::Sendfile, nginx, Lighttpd
+        # The file that the proxy should send: Rack::Sendfile, nginx, Lighttpd.
         b"x-lighttpd-send-file x-reproxy-url x-sendfile x-sendfile-type "
-        # Next.js to itself (CVE-2025-29927); browsers do send x-middleware-prefetch
+        # Internal to Next.js (CVE-2025-29927). Browsers do send x-middleware-prefetch.
         b"x-middleware-cache x-middleware-invoke x-middleware-next x-middleware-override-headers "
         b"x-middleware-redirect x-middleware-rewrite x-middleware-set-cookie "
         b"x-middleware-subrequest x-middleware-subrequest-id"
@@ -47,8 +46,8 @@ _INTERNAL: Final = frozenset(
 )
 _INTERNAL_PREFIXES: Final = (b"neurocache-", b"x-accel-", b"x-invoke-", b"x-middleware-request-")
 
-# What only a proxy in front of this node can know. Of these this node knows the truth: where a
-# trusted proxy sends one, or hands on a client's own, the origin gets the truth in it.
+# Headers that only a proxy in front of this node can legitimately set. The node knows the correct
+# values of the following ones, and overwrites them if a trusted proxy sends or relays them.
 ADDRESSES: Final = frozenset(
     b"ali-cdn-real-ip cdn-src-ip cf-connecting-ip client-ip do-connecting-ip eo-connecting-ip "
     b"fastly-client-ip fly-client-ip forwarded-for incap-client-ip proxy-client-ip true-client-ip "
@@ -75,8 +74,8 @@ _WRITTEN: Final = frozenset(
 )
 _KNOWN: Final = _WRITTEN | ADDRESSES | SCHEMES | SWITCHES | PORTS | HOSTS
 
-# The rest of it. What one kind of proxy alone writes is read where that proxy stands, and no page
-# depends on it, or the pages of that site would be mixed up without any attack.
+# The remaining proxy headers. Vendor-specific ones are assumed not to affect a cacheable response;
+# otherwise the site would serve the wrong responses even without an attack.
 _CLAIMS: Final = frozenset(
     b"x-client-port x-coming-from x-country-code x-custom-ip-authorization x-nginx-proxy "
     b"x-real-port".split()
@@ -93,7 +92,7 @@ _URL_CLAIM: Final = re.compile(
     rb"(authority|base.*|context.*|host.+|path.*|prefix|root|script.*|ur[il])|x-forward-port"
 )
 
-# As whom the client has been authenticated: such an answer is never for others.
+# Headers with the client's authenticated identity. Responses to such requests are never shared.
 _IDENTITIES: Final = frozenset(
     b"cf-access-authenticated-user-email cf-access-jwt-assertion remote-email remote-groups "
     b"remote-name remote-user x-auth-user x-authenticated-user x-authenticated-userid "
@@ -109,34 +108,34 @@ _IDENTITY_PREFIXES: Final = tuple(
 
 _CREDENTIALS: Final = frozenset(b"authorization cookie forwarded x-forwarded-for".split())
 
-# Sent to every URL by some client in use, and by itself no reason for another answer.
+# Headers that common clients send to every URL, and that do not by themselves change the response.
 _HARMLESS: Final = frozenset(
     (
-        # RFC 9110, 9111 and their kin; left to Vary where an origin chooses by them
+        # RFC 9110, 9111 and related. An origin that depends on one must list it in Vary.
         b"accept accept-charset accept-datetime accept-encoding accept-language age authorization "
         b"cache-control connection content-length content-type cookie date expect expires from "
         b"host http2-settings if-match if-modified-since if-none-match if-range "
         b"if-unmodified-since keep-alive max-forwards origin pragma priority proxy-authorization "
         b"proxy-connection range referer signature signature-agent signature-input te trailer "
         b"transfer-encoding upgrade user-agent want-content-digest want-digest want-repr-digest "
-        # browsers, and what their hints were called before Sec-CH-
+        # Browsers, including client hints from before the Sec-CH- prefix.
         b"alt-used available-dictionary device-memory dictionary-id dnt downlink dpr ect ping-from "
         b"ping-to purpose rtt save-data service-worker service-worker-navigation-preload ua-cpu "
         b"upgrade-insecure-requests viewport-width width x-client-data x-moz x-purpose x-uidh "
-        # what comes before the handshake has ended, by this node's own word (RFC 8470 section 5.1)
+        # Set by this node for TLS early data (RFC 8470 section 5.1).
         b"early-data "
-        # their pages' scripts, and Android's web views; the field that says which kind of answer
-        # is wanted (RSC, HX-Request, Turbo-Frame, X-Inertia, X-PJAX) has to be in Vary
+        # Page scripts and Android web views. A header that selects the kind of response (RSC,
+        # HX-Request, Turbo-Frame, X-Inertia, X-PJAX) must be in Vary.
         b"x-csrf-token x-csrftoken x-requested-with x-turbo-request-id x-xsrf-token "
-        # crawlers, monitors, players, downloaders, package managers, clients of APIs
+        # Crawlers, monitors, media players, downloaders, package managers and API clients.
         b"amp-cache-transform amz-sdk-invocation-id amz-sdk-request cache-store cargo-protocol "
         b"cast-device-capabilities getcontentfeatures.dlna.org icy-metadata ms-cv "
         b"transfermode.dlna.org x-abuse-info x-amz-content-sha256 x-amz-date x-amz-user-agent "
         b"x-client-info x-goog-api-client x-http-attempts x-last-hr x-last-http-status-code "
         b"x-old-uid x-pingdom-id x-playback-session-id x-retry-count "
-        # the public suite of cache-tests.fyi, so that it judges a node as it stands
+        # The cache-tests.fyi suite, so that it can test a node with default settings.
         b"other req-num test-id test-name "
-        # proxies in front of this node, and tracing
+        # Proxies in front of this node, and tracing.
         b"b3 baggage cdn-loop connect-time correlation-id newrelic request-id sentry-trace "
         b"traceparent tracestate uber-trace-id via x-amz-cf-id x-amzn-trace-id x-appgw-trace-id "
         b"x-bluecoat-via "
@@ -144,7 +143,7 @@ _HARMLESS: Final = frozenset(
         b"x-ot-span-context x-parent-id x-proxy-id x-queue-start x-request-id x-request-start "
         b"x-requestid x-span-id x-timer x-trace-id x-traceid x-transaction-id x-varnish "
         b"rndr-id total-route-time x-site-deployment-id "
-        b"cneonction nncoection"  # `Connection`, as load balancers strike it out
+        b"cneonction nncoection"  # `Connection`, as scrambled by load balancers.
     ).split()
 )
 _HARMLESS_PREFIXES: Final = tuple(
@@ -153,8 +152,8 @@ _HARMLESS_PREFIXES: Final = tuple(
     b"x-npm- x-nuget-client- x-nuget-protocol- x-nuget-session- x-operamini- x-railway- "
     b"x-ucbrowser-".split()
 )
-# Sent by pages' scripts beside the field that says which kind of answer is wanted. Nobody who means
-# well sends them without it, and an origin may give a part of a page for one of them alone.
+# Headers that are ignored only together with the header that selects the kind of response.
+# Legitimate clients never send them alone, and an origin might then return a page fragment.
 _BESIDE: Final = {
     **dict.fromkeys(
         b"hx-boosted hx-current-url hx-target hx-trigger hx-trigger-name".split(), b"hx-request"
@@ -165,13 +164,13 @@ _BESIDE: Final = {
 
 
 def is_internal(name: bytes) -> bool:
-    """Whether nobody sends a field of this name to this node who means well."""
+    """Whether a request header is internal to gateways or frameworks, and not sent by clients."""
     plain = _plain(name)
     return plain in _INTERNAL or plain.startswith(_INTERNAL_PREFIXES)
 
 
 def is_claim(name: bytes) -> bool:
-    """Whether a field states what only a proxy in front of this node can know."""
+    """Whether a request header may only be set by a trusted proxy, such as `X-Forwarded-For`."""
     plain = _plain(name)
     return (
         plain in _KNOWN
@@ -182,12 +181,12 @@ def is_claim(name: bytes) -> bool:
 
 
 def is_url_claim(name: bytes) -> bool:
-    """Whether a header tells the origin under which public URL or path prefix it is mounted."""
+    """Whether a header gives the origin the public URL or path prefix at which it is mounted."""
     return _URL_CLAIM.fullmatch(_plain(name)) is not None
 
 
 def names_client(name: bytes) -> bool:
-    """Whether a field says who the client is: an address, a name, or what proves one."""
+    """Whether a request header identifies the client by address, user name or credentials."""
     plain = _plain(name)
     return (
         plain in _CREDENTIALS
@@ -198,11 +197,11 @@ def names_client(name: bytes) -> bool:
 
 
 def is_harmless(name: bytes) -> bool:
-    """Whether a field that reached the origin is no reason to keep the answer from others.
+    """Whether a request header is known not to affect the response, which can then be shared.
 
-    Of what a trusted proxy says, that is what this node knows better, and what only that kind of
-    proxy writes. Not where an application is mounted (X-Forwarded-Prefix): many proxies hand on a
-    client's own, and all links of the page would be the client's.
+    This includes proxy headers that this node overwrites, and vendor-specific ones. It excludes
+    mount paths such as X-Forwarded-Prefix: many proxies relay the client's value, which would let a
+    client control every link in the page.
     """
     plain = name.lower()
     if plain in _HARMLESS or plain in _KNOWN or plain.startswith(_HARMLESS_PREFIXES):
@@ -212,13 +211,13 @@ def is_harmless(name: bytes) -> bool:
     return plain.startswith(_OF_ONE_PROXY)
 
 
-@lru_cache(maxsize=256)  # clients of one kind all send the same fields
+@lru_cache(maxsize=256)  # Clients of one kind all send the same headers.
 def unkeyed_names(names: tuple[bytes, ...], harmless: tuple[bytes, ...] = ()) -> frozenset[bytes]:
-    """The lower-case names that neither this table nor the operator calls harmless.
+    """Return the request header names that might affect the response because they are not ignored.
 
     Args:
-        names: lower-case names of a request's fields.
-        harmless: the operator's, in lower case; `*` matches any characters.
+        names: Lowercase names of the request's headers.
+        ignored: Additional lowercase names that the operator ignores; `*` matches any characters.
     """
     return frozenset(
         name
@@ -228,5 +227,5 @@ def unkeyed_names(names: tuple[bytes, ...], harmless: tuple[bytes, ...] = ()) ->
 
 
 def _plain(name: bytes) -> bytes:
-    # CGI-like origins cannot tell an underscore from a hyphen.
+    # CGI-like origins do not distinguish an underscore from a hyphen.
     return name.lower().replace(b"_", b"-")

@@ -1,12 +1,13 @@
-"""The cookies of a request, and which of them say nothing about whom a page is for.
+"""Cookie parsing, and the list of cookies that are known not to affect a response.
 
-Owns one table: scripts that measure visits, banners that ask for consent, and what keeps a client
-at its server put cookies into every browser, and no page differs by them. Any other cookie may mean
-a person, whatever its name; a list of names that do would never be complete. Never decides what
-becomes of a response (neuro.cache.shareability).
+Analytics scripts, consent banners and load balancers set cookies in every browser, but responses do
+not depend on them. Any other cookie is treated as a session cookie, because a list of session
+cookie names would never be complete. `neuro.cache.shareability` decides what that means for
+caching.
 
-The engine has the same table, as a site's list: zig/src/rules/ignored_cookies.zig.
-Source: the names that each product's own documentation gives.
+The engine receives this list with each site: zig/src/rules/ignored_cookies.zig.
+
+Source: each product's documentation of its cookie names.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ if TYPE_CHECKING:
 
     from neuro.http.headers import Fields
 
-# A `*` at the end stands for any ending. What stands before it must be a name that no application
-# gives to a login: frameworks make theirs of the application's name (`_shop_session`).
+# A trailing `*` matches any suffix. The prefix must not be one that a session cookie could have:
+# frameworks derive those from the application's name (`_shop_session`).
 _VISITS: Final = (
     # Google Analytics, Tag Manager and Ads
     b"_ga _ga_* _gid _gat _gat_* _gac_* _gcl_au _gcl_aw _gcl_dc _gcl_gb _gcl_gs _gcl_ls _dc_gtm_* "
@@ -31,7 +32,7 @@ _VISITS: Final = (
     b"_pk_* stg_traffic_source_priority stg_last_interaction stg_returning_visitor "
     b"stg_externalReferrer _ym_d _ym_isad _ym_uid _ym_visorc _sp_id.* _sp_ses.* AMCV_* AMCVS_* "
     b"s_cc s_ecid s_fid s_sq s_vi "
-    # records of clicks and times: Hotjar, Clarity, Heap, FullStory, Dynatrace, Datadog
+    # Session recording and monitoring: Hotjar, Clarity, Heap, FullStory, Dynatrace, Datadog
     b"_hjSession_* _hjSessionUser_* _hjFirstSeen _hjIncludedInSessionSample* "
     b"_hjAbsoluteSessionInProgress _hjTLDTest _hjid _clck _clsk _hp2_id.* _hp2_ses_props.* fs_lua "
     b"fs_uid dtCookie dtPC dtSa rxVisitor rxvt _dd_s "
@@ -40,7 +41,7 @@ _VISITS: Final = (
     b"_parsely_session _parsely_visitor __hssc __hssrc __hstc hubspotutk _mkto_trk __kla_id tk_ai "
     b"tk_lr tk_or tk_qs tk_r3d sbjs_current sbjs_current_add sbjs_first sbjs_first_add "
     b"sbjs_migrations sbjs_session sbjs_udata "
-    # advertisers
+    # Advertising
     b"_fbc _fbp _ttp _tt_enable_cookie ttcsid ttcsid_* _uetsid _uetvid _uetmsclkid _pin_unauth "
     b"_epik _derived_epik _scid _scid_r _sctr _rdt_uuid _twclid li_fat_id cto_bundle __qca "
 ).split()
@@ -54,24 +55,25 @@ _CONSENT: Final = (
     b"cookie-agreed cookie-agreed-* mtm_consent* mtm_cookie_consent wordpress_test_cookie "
 ).split()
 _ON_THE_WAY: Final = (
-    # load balancers; AWS writes the cookies of its login beside them (`AWSELBAuthSessionCookie-0`)
+    # Load balancers. No wildcard for AWS, whose login cookie is `AWSELBAuthSessionCookie-0`.
     b"AWSALB AWSALBCORS AWSALBTG AWSALBTGCORS AWSELB AWSELBCORS ARRAffinity ARRAffinitySameSite "
     b"ApplicationGatewayAffinity ApplicationGatewayAffinityCORS BIGipServer* GCLB SERVERID "
-    # what tells browsers from robots
+    # Bot detection
     b"__cf_bm __cflb __cfruid _cfuvid cf_clearance _abck ak_bmsc bm_lso bm_mi bm_s bm_so bm_ss "
     b"bm_sv bm_sz incap_ses_* nlbi_* visid_incap_* datadome aws-waf-token "
 ).split()
 _NO_COOKIE: Final = re.compile(rb"[^\x21\x23-\x2b\x2d-\x3a\x3c-\x5b\x5d-\x7e]")
-"""A letter that no cookie has (RFC 6265 section 4.1.1)."""
+"""Matches a character that is not allowed in a cookie value (RFC 6265 section 4.1.1)."""
 
 
 OWN_COOKIES: Final = b"neurocache_"
-"""With it the names of this program's own cookies begin: the dashboard's, which browsers send to
-every port of its host (RFC 6265 section 8.5). No origin sees them, so no page differs by them."""
+"""Name prefix of NeuroCache's own cookies, such as the dashboard's, which browsers send to every
+port of the host (RFC 6265 section 8.5). They are never forwarded to an origin.
+"""
 
 
 class HarmlessCookies:
-    """The names that say nothing about a person: the table's, and those that an operator adds."""
+    """The set of cookie names that do not affect caching: the built-in list plus the operator's."""
 
     __slots__ = ("_beginnings", "_names", "_wildcards", "patterns")
 
@@ -81,7 +83,7 @@ class HarmlessCookies:
         wanted.difference_update(wildcards)
         self._wildcards = NamePatterns(wildcards)
         beginnings = {name[:-1] for name in wanted if name.endswith(b"*")}
-        # None that another one covers, so that the engine finds a name by one look.
+        # Drop prefixes that another one covers, so that the engine needs only one lookup per name.
         self._beginnings = tuple(
             start
             for start in beginnings
@@ -95,7 +97,7 @@ class HarmlessCookies:
         sortable = [(start, b"*") for start in self._beginnings]
         sortable += [(name, b"") for name in self._names]
         self.patterns = (*(name + end for name, end in sorted(sortable)), *wildcards)
-        """Names and prefixes, sorted without their stars, then the patterns with an inner `*`."""
+        """Names and prefixes, sorted without their `*`, followed by patterns with an inner `*`."""
 
     def __contains__(self, name: object) -> bool:
         return isinstance(name, bytes) and (
@@ -103,7 +105,7 @@ class HarmlessCookies:
         )
 
     def are_all_of(self, fields: Fields) -> bool:
-        """Whether no cookie of a request may mean a person."""
+        """Whether every cookie in the request headers is ignored, so there is no session cookie."""
         return all(self._is_one(part) for part in _parts_of(fields))
 
     def _is_one(self, part: bytes) -> bool:
@@ -112,7 +114,7 @@ class HarmlessCookies:
 
 
 def without_own_cookies(fields: Fields) -> Fields:
-    """The fields of a request as anybody else may see them."""
+    """Return the request headers without NeuroCache's own cookies, for forwarding."""
     lines = fields.get_all(b"cookie")
     if not any(OWN_COOKIES in line for line in lines):
         return fields
@@ -121,7 +123,10 @@ def without_own_cookies(fields: Fields) -> Fields:
 
 
 def cookies_of(fields: Fields) -> list[tuple[bytes, bytes]]:
-    """Name and value of every cookie of a request, in order. Source: RFC 6265 section 5.4."""
+    """Parse the request's cookies into name and value pairs, in order.
+
+    Source: RFC 6265 section 5.4.
+    """
     pairs = [part.partition(b"=") for part in _parts_of(fields)]
     return [(name, value) for name, _, value in pairs if name]
 
@@ -132,7 +137,9 @@ def _parts_of(fields: Fields) -> list[bytes]:
 
 
 def _hides_cookie(value: bytes) -> bool:
-    """Whether some servers find another cookie in a value, and a login in it: where a `=` stands
-    behind a letter that no cookie has."""
+    """Whether a lenient parser could find a second cookie, perhaps a session cookie, in `value`.
+
+    That is possible if `=` follows a character that is not allowed in a cookie.
+    """
     odd = _NO_COOKIE.search(value)
     return odd is not None and value.find(b"=", odd.end()) >= 0
