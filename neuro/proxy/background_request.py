@@ -1,13 +1,12 @@
-"""Requests that the node makes for everybody: before a client asks, or behind the back of one.
+"""Origin requests for which no client waits: prefetches and background revalidations.
 
-Owns their facts, what they may send, and which answers count. Such a request comes from a stranger
-(neuro.engine.request_info): the answer is for all, so neither this machine nor the visitor who made
-us ask may decide what it is. It is a GET without credentials or cookies, but for what selects among
-the responses of its URL. What is fetched before anybody asks says so in a field of this program:
-by `Sec-Purpose` an application may answer otherwise, and visitors would get that.
+The response will be served to all clients, so neither this host nor the triggering client may
+influence it. The request is therefore an anonymous GET (see `neuro.engine.request_info`) without
+credentials or cookies, except those that select the variant. Prefetches are marked with
+`NeuroCache-Purpose`, not `Sec-Purpose`, which could make the origin respond differently.
 
-Only an answer of the kind that clients got is taken. An origin, or what protects it, may refuse a
-request because it is one of these; whether that is meant for clients, the next of them finds out.
+A response is accepted only if it has the status that clients got. An origin or its firewall may
+reject just the background request; the next client request shows whether the error is real.
 """
 
 from __future__ import annotations
@@ -34,18 +33,21 @@ if TYPE_CHECKING:
 
 PURPOSE: Final = (b"NeuroCache-Purpose", b"prefetch")
 _OK, _PARTIAL, _CONFIRMED, _TOO_MANY, _SERVER_ERRORS = 200, 206, 304, 429, 500
-# What a visitor's program can show or is; the rest of his request says who he is, or was written by
+# Headers that describe the client software. The other headers identify the user or were added by
 # this node.
 _OF_PROGRAMS: Final = frozenset((b"accept", b"accept-encoding", b"accept-language", b"user-agent"))
 _OF_THIS_NODE: Final = frozenset(
     (b"host", b"via", b"cdn-loop", b"x-forwarded-host", b"x-forwarded-proto")
 )
-# Requests of the engine count from 1, other nodes' from 2**62 (neuro.peers.request).
+# Request IDs of the engine start at 1, and those of peers at 2**62 (neuro.peers.request).
 _numbers = itertools.count(1 << 61)
 
 
 class OwnFetchRefused(UpstreamError):
-    """The answer is not what clients get; `retry_after_s` is what it asks for, 0: nothing."""
+    """The response to a background request has an unexpected status or is not cacheable.
+
+    `retry_after_s` is the response's `Retry-After` in seconds, or 0.
+    """
 
     code = "background_fetch_rejected"
     status: int = 0
@@ -53,19 +55,21 @@ class OwnFetchRefused(UpstreamError):
 
     @property
     def is_about_the_url(self) -> bool:
-        """Whether it says something of the URL, rather than that the origin is busy."""
+        """Whether the rejection is specific to the URL, as opposed to a 429 or 5xx from a busy
+        origin.
+        """
         return self.status < _SERVER_ERRORS and self.status != _TOO_MANY
 
 
 class OwnFetchFailed(OwnFetchRefused):
-    """The origin has answered with an error of its own, as it would to anybody."""
+    """The origin responded to a background request with a 5xx error."""
 
     code = "origin_error"
 
 
 @dataclass(slots=True, kw_only=True)
 class OwnRequest(RequestFacts):
-    """The fields of RequestEvent that a GET without a body needs."""
+    """Metadata of a prefetch or background revalidation, usable in place of a `RequestEvent`."""
 
     method: bytes = b"GET"
     client_address: str = STRANGER
@@ -74,17 +78,17 @@ class OwnRequest(RequestFacts):
     is_upgrade: bool = False
     is_stale_hit: bool = False
     is_ahead: bool = False
-    """Whether no client has asked yet."""
+    """Whether this is a prefetch, which no client request has triggered."""
     is_copy: bool = False
-    """Whether it is for what another node holds, and no origin is asked."""
+    """Whether the object is only copied from a peer, without contacting the origin."""
     waited: int = 0
-    """Clients that had come to wait for the answer when its head arrived."""
+    """Number of clients that were waiting for the response when its headers arrived."""
     taken_ms: int = 0
-    """Until then."""
+    """Time until the response headers arrived."""
 
 
 def make_own_request(key: bytes) -> OwnRequest:
-    """A request for a site's primary key (neuro.cache.key), before anybody asks for it."""
+    """Build the prefetch request for a site's primary cache key (`neuro.cache.key`)."""
     scheme, _, rest = key.partition(b"://")
     authority, slash, _ = rest.partition(b"/")
     target = url_of(rest)[len(authority) :] if slash else b"/"
@@ -92,7 +96,7 @@ def make_own_request(key: bytes) -> OwnRequest:
 
 
 def repeat_for_all(facts: AnyRequest) -> OwnRequest:
-    """A client's request as one for everybody; `speak_for_all` gives its fields."""
+    """Build an anonymous background request for the same URL as a client's request."""
     return OwnRequest(
         target=facts.target,
         authority=facts.authority,
@@ -103,10 +107,10 @@ def repeat_for_all(facts: AnyRequest) -> OwnRequest:
 
 
 def speak_for_all(fields: Fields, selecting: Iterable[bytes]) -> Fields:
-    """A client's fields as a stranger would send them who is to get the same response.
+    """Strip a client's request headers down to an anonymous request for the same variant.
 
     Args:
-        selecting: the lower-case names by which that was chosen among those of its URL.
+        selecting: Lowercase names of the headers that select the variant; these are kept.
     """
     names = frozenset(selecting)
     kept = fields.only(_OF_PROGRAMS | _OF_THIS_NODE | names)
@@ -119,15 +123,15 @@ def speak_for_all(fields: Fields, selecting: Iterable[bytes]) -> Fields:
 
 
 def own_request(facts: object) -> OwnRequest | None:
-    """The request of the node itself; None: it is a client's, or another node's."""
+    """Return `info` if it is one of this node's background requests, and None otherwise."""
     return facts if isinstance(facts, OwnRequest) else None
 
 
 def check_status(response: BodySource, asked: Fetch | Revalidate) -> None:
-    """Looks whether an answer is of the kind that clients got.
+    """Verify that a background request got the same status as the cached response, or 200 or 304.
 
     Raises:
-        OwnFetchRefused: it is another one.
+        BackgroundFetchRejected: The status is different.
     """
     status, stored = response.head.status, asked.stored
     known = _OK if stored is None or stored.status == _PARTIAL else stored.status
@@ -144,13 +148,13 @@ def check_status(response: BodySource, asked: Fetch | Revalidate) -> None:
 
 
 def take_for_all(own: OwnRequest | None, plan: ResponsePlan, response: BodySource) -> ResponsePlan:
-    """The plan for an answer that others may have; of what was fetched ahead the first hit says so.
+    """Accept the response plan of a background request, and flag a prefetched object as such.
 
     Args:
-        own: None where another node asks.
+        background: The request, or None if it came from a peer.
 
     Raises:
-        OwnFetchRefused: it is for nobody else, and what is stored stays.
+        BackgroundFetchRejected: The response cannot be shared. The cached response stays unchanged.
     """
     is_ahead = own is not None and own.is_ahead
     if isinstance(plan, Freshen) and plan.write is not Write.NOTHING:

@@ -1,9 +1,8 @@
-"""The last decisions about each key: what became of requests and of responses, and why.
+"""Bounded in-memory log of recent caching decisions per cache key, shown by `ctl explain`.
 
-Owns a bounded memory. Keys are only kept as hashes, so that no URL lies here, private ones least
-of all; whoever asks must know the URL. The hash is Python's own, of 64 bits and keyed anew in each
-process: nobody finds two URLs that share one. Hits are not noted: the engine answers those without
-asking anybody, and nothing here may cost one.
+Keys are stored only as hashes, so the log holds no URLs and a caller must already know the URL.
+Python's 64-bit hash is seeded per process, so collisions cannot be constructed. Hits are not
+recorded, because the engine serves them without Python.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
     from neuro.errors import UpstreamError
 
 KEYS_MAX: Final = 4_096
-"""Keys remembered, the least recently noted goes: with all events about 6 MiB."""
+"""Maximum keys, evicted in LRU order: about 6 MiB if all have the maximum number of events."""
 EVENTS_PER_KEY_MAX: Final = 8
 _WORDS: Final[dict[type[object], str]] = {
     StorePlan: "STORED",
@@ -34,7 +33,7 @@ _REFUSALS: Final = 400
 
 
 class Decision(NamedTuple):
-    """One decision; `status` and `origin` only where an origin answered."""
+    """One recorded caching decision. `status` and `origin` are set only if there was a response."""
 
     at_ms: int  # wall clock
     word: str
@@ -44,7 +43,7 @@ class Decision(NamedTuple):
 
 
 class Decisions:
-    """The memory of one node."""
+    """A node's bounded log of the most recent caching decisions for each cache key."""
 
     def __init__(
         self,
@@ -59,7 +58,7 @@ class Decisions:
         self._events: OrderedDict[int, tuple[Decision, ...]] = OrderedDict()
 
     def note(self, key: bytes, word: str, reason: str, status: int = 0, origin: str = "") -> None:
-        """Remembers one."""
+        """Record a caching decision for `key`, evicting the oldest entries if necessary."""
         name = hash(key)
         known = self._events.pop(name, ())
         if len(known) >= self._events_max:
@@ -70,7 +69,7 @@ class Decisions:
             self._events.popitem(last=False)
 
     def note_response(self, key: bytes, plan: ResponsePlan, status: int, origin: str) -> None:
-        """Remembers what becomes of a response."""
+        """Record whether an origin response was stored, and why."""
         if isinstance(plan, StorePlan):
             reason = plan.reason
         elif isinstance(plan, Refetch):
@@ -80,20 +79,23 @@ class Decisions:
         self.note(key, _WORDS[type(plan)], reason, status, origin)
 
     def note_failure(self, key: bytes, error: UpstreamError, origin: str) -> None:
-        """Remembers that no response came."""
+        """Record that the origin fetch for `key` failed without a response."""
         self.note(key, "FAILED", error.code, 0, origin)
 
     def may_be_shared(self, key: bytes) -> bool:
-        """Whether it is worth asking for others: the last answer was no refusal, and not all that
-        came from an origin were for one client alone. Where nothing is known, it is."""
+        """Whether a prefetch of `key` is likely to be cacheable, based on recent decisions.
+
+        False if the last fetch failed or all recorded responses were uncacheable. True if none is
+        recorded.
+        """
         events = self.of(key)
         if events and (events[-1].word == "FAILED" or events[-1].status >= _REFUSALS):
             return False
-        # What a person was given says nothing about strangers.
+        # A response to a request with a session cookie does not predict anonymous responses.
         judged = {event.word for event in events if event.reason != "cookie-without-freshness"}
         judged.intersection_update(_WORDS.values())
         return judged != {"NOT-STORED"}
 
     def of(self, key: bytes) -> list[Decision]:
-        """What is remembered about a key, oldest first."""
+        """Return the recorded decisions for a cache key, oldest first."""
         return list(self._events.get(hash(key), ()))

@@ -1,8 +1,8 @@
-"""Between the native engine and the event loop: events in, one task a request.
+"""Dispatch of the engine's events to the event loop, with one asyncio task per request.
 
-Owns: the engine's event fd, the table of requests in flight and who is next, the rule that a
-handler's failure always ends in an answer. Never: HTTP decisions. Hits do not come here; when this
-side is slow or overloaded, the engine sheds what it would hand over and goes on serving hits.
+The dispatcher reads the engine's event descriptor, tracks the requests in flight and starts them in
+fair order. Cache hits never reach it. If Python is overloaded, the engine sheds slow-path requests
+and keeps serving hits.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 POLL_COUNT_MAX = 256
-"""Events taken in one turn of the loop; the event fd stays readable when more wait."""
+"""Maximum events per loop iteration. The event descriptor stays readable if more are pending."""
 TURN_S: Final = 0.004
-"""About as long as a turn of the loop takes while requests wait. Others need several turns each."""
+"""Target duration of a loop iteration while requests are queued. Other tasks need several each."""
 TURN_COUNT_MAX: Final = 64
-"""Cheap requests gain nothing by more at a time, and dear ones may follow them."""
+"""Maximum batch size. Cheap requests gain nothing from more, and expensive ones may follow."""
 BUSY_TURN_COUNT_MAX: Final = 8
-"""The same while something else makes turns long: it may be what earlier requests go on with."""
+"""Maximum batch size while other work, possibly of earlier requests, slows the loop."""
 
 _Waiting = OrderedDict[int, "ClientExchange"]
 
 
 class EngineBridge:
-    """Runs `handler` for each request of the engine. One bridge owns one engine."""
+    """Dispatcher that runs `handler` in a task for each slow-path request of one engine."""
 
     def __init__(
         self,
@@ -56,34 +56,36 @@ class EngineBridge:
         self._handler = handler
         self._errands = errands
         self._error_fields = error_fields
-        self.notes = notes  # reasons for the access log, by the serial of their request
+        self.notes = notes  # Access log reasons by request serial number.
         self._request_type = native.RequestEvent
         self._news_type = native.NewsEvent
         self._body_type = native.BodyEvent
         self._closed_type = native.ClosedEvent
-        self._exchanges: dict[int, ClientExchange | None] = {}  # None: the rest is the engine's
-        self._turns = Turns()  # those of them that wait to begin or to resume
+        self._exchanges: dict[int, ClientExchange | None] = {}  # None: the engine finishes it.
+        self._turns = Turns()  # Requests waiting to start or resume.
         self._is_turn_due = False
         self._emptied: asyncio.Future[None] | None = None
         self._is_reading = False
-        self.failures = 0  # handlers that ended with an unexpected exception
+        self.failures = 0  # Handlers that raised an unexpected exception.
 
     @property
     def in_flight(self) -> int:
-        """Requests handed over and not yet over."""
+        """The number of slow-path requests that have not finished."""
         return len(self._exchanges)
 
     def start(self) -> None:
-        """Starts the engine's threads and listens to its events."""
+        """Start the engine's threads and begin dispatching its events on the running loop."""
         loop = asyncio.get_running_loop()
         loop.add_reader(self._engine.event_fd, self.take_events)
-        # The answers of one turn of the loop leave together: one wake-up for all.
+        # Batch the responses of one loop iteration into a single wake-up of the engine.
         self._engine.defer_wakes(loop.call_soon)
         self._is_reading = True
         self._engine.start()
 
     async def drain(self, deadline_s: float) -> bool:
-        """Takes no new connections and waits for requests in flight; whether all ended in time."""
+        """Stop accepting connections; return whether all requests finished within `deadline_s`
+        seconds.
+        """
         self._engine.drain()
         if not self._exchanges:
             return True
@@ -98,7 +100,7 @@ class EngineBridge:
         return True
 
     async def stop(self) -> None:
-        """Ends the engine and every handler now. Idempotent."""
+        """Cancel all request handlers and stop the engine immediately. Idempotent."""
         if not self._is_reading:
             return
         self._is_reading = False
@@ -120,7 +122,7 @@ class EngineBridge:
     # ------------------------------------------------------------- events
 
     def take_events(self) -> int:
-        """Some of those that wait; how many."""
+        """Dispatch one batch of pending engine events, and return their number."""
         if not self._is_reading:
             return 0
         try:
@@ -177,7 +179,7 @@ class EngineBridge:
         self._is_turn_due = bool(taken)
         if not taken:
             return
-        # These run one after the other, and nothing else between them.
+        # These callbacks run back to back, so their total time can be measured.
         loop = asyncio.get_running_loop()
         loop.call_soon(lambda: self._turns.begin(monotonic()))
         for exchange in taken:
@@ -212,17 +214,16 @@ class EngineBridge:
             self.failures += 1
         request = exchange.request
         if not request.has_body and request.request in self._exchanges:
-            # A client may read on for hours, and what it said may be long.
+            # Free the request's memory now, because a client may keep reading for hours.
             self._exchanges[request.request] = None
 
 
-# -- Who is next: requests that wait for the event loop, where clients take turns. So a thousand
-# dear requests of one client cost another one, the admin port and the group's timers the time of a
-# few.
+# -- Fair queuing. Clients are served round-robin, so 1,000 expensive requests from one client delay
+# other clients, the admin port and the cluster's timers by only a few requests.
 
 
 class Turns:
-    """Requests that wait to begin or resume, by the network around a client, then by client."""
+    """Round-robin queue of requests waiting for the event loop, by network and then by client."""
 
     def __init__(self) -> None:
         self._networks: OrderedDict[bytes, OrderedDict[bytes, _Waiting]] = OrderedDict()
@@ -234,14 +235,14 @@ class Turns:
         return bool(self._networks)
 
     def add(self, exchange: ClientExchange) -> None:
-        """Lines a request up behind those of its client."""
+        """Enqueue a request behind the other requests of the same client."""
         request = exchange.request
         network, client = request.client_networks
         clients = self._networks.setdefault(network, OrderedDict())
         clients.setdefault(client, OrderedDict())[request.request] = exchange
 
     def drop(self, exchange: ClientExchange) -> None:
-        """Forgets a request that waits: its client has left."""
+        """Remove a queued request whose client has disconnected."""
         request = exchange.request
         network, client = request.client_networks
         clients = self._networks[network]
@@ -252,10 +253,11 @@ class Turns:
             del self._networks[network]
 
     def take(self, now_s: float) -> list[ClientExchange]:
-        """Those that begin in this turn of the loop: each client's oldest, then each one's next.
+        """Dequeue the batch of requests to start in this loop iteration, round-robin across
+        clients.
 
-        As many as there is time for, judged by how long the last ones took to begin. The clients of
-        one network take turns in its place.
+        The batch size adapts to how long the previous batch took. Clients of one network share that
+        network's turn.
         """
         is_busy = now_s - self._taken_s >= TURN_S
         if now_s - self._begun_s >= TURN_S:
@@ -276,9 +278,9 @@ class Turns:
         return taken
 
     def begin(self, now_s: float) -> None:
-        """Those that were taken begin now, and nothing else runs until the next `take`."""
+        """Record that the dequeued batch starts running now, to measure its duration."""
         self._begun_s = now_s
 
     def clear(self) -> None:
-        """Forgets all."""
+        """Discard all queued requests."""
         self._networks.clear()

@@ -1,6 +1,6 @@
-"""A question about one URL: a request that nobody has sent.
+"""Parsing and validation of the hypothetical request that `ctl explain` evaluates.
 
-Owns its JSON form and its bounds. Never answers: neuro.explain.evaluator does.
+`neuro.explain.evaluator` produces the explanation.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from neuro.http.caching.vary import AS_BROWSERS, ENCODING
 from neuro.http.headers import Fields, is_token
 
 BODY_BYTES_MAX: Final = 65_536
-FIELDS_MAX: Final = 100  # as many as the engine takes in a request
+FIELDS_MAX: Final = 100  # The engine's limit for a real request.
 _MEMBERS: Final = ("url", "method", "headers", "client")
 _LOOPBACK: Final = "127.0.0.1"
 
 
 class ExplainInvalid(NeuroCacheError):
-    """A question that cannot be read."""
+    """An explain request is malformed."""
 
     code = "explain_invalid"
 
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """A supposed request: `authority` in normal form, `target` as a client would write it."""
+    """A hypothetical HTTP request to explain. `authority` is normalized, and `target` is not."""
 
     authority: bytes
     target: bytes
@@ -40,12 +40,14 @@ class Question:
 
 
 def parse_question(document: Any) -> Question:
-    """Reads `{"url": "http://...", "method": "GET", "headers": [["a", "b"]], "client": "::1"}`;
-    all but the URL optional. It accepts the codings of a browser unless it names its own; an empty
-    Accept-Encoding stands for none, as with curl.
+    """Parse the JSON body of an explain request.
+
+    The format is `{"url": "http://...", "method": "GET", "headers": [["a", "b"]], "client":
+    "::1"}`, and only `url` is required. Accept-Encoding defaults to that of a browser; an empty
+    value omits it, as in curl.
 
     Raises:
-        ExplainInvalid: a member is unknown or of another form.
+        ExplainInvalid: A field is unknown or invalid.
     """
     if not isinstance(document, dict) or not isinstance(document.get("url"), str):
         raise ExplainInvalid("invalid explain request: expected a JSON object with a string `url`")

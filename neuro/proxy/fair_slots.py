@@ -1,12 +1,11 @@
-"""Places of which there are few: when all are taken, who has most gives one up.
+"""A fixed number of slots, shared among clients with max-min fairness.
 
-Owns who holds which, and who gives way. Never: what a place is good for, or who is one client
-(rules/client_identity.py).
+One client may use all slots. When none is free, a client with fewer slots preempts one from the
+client with the most, so locking others out takes as many clients as there are slots. If the clients
+are tied, the same rule applies to sites. `neuro.rules.client_identity` defines what counts as one
+client.
 
-A client alone may have all. Once they are taken, a client that has fewer than the one with most
-gets one of that one's, so that keeping others out takes as many clients as there are places. Where
-no client has more than another, the same holds for sites. Source: max-min fairness, Bertsekas and
-Gallager, Data Networks, section 6.5.2.
+Source: Bertsekas and Gallager, Data Networks, section 6.5.2.
 """
 
 from __future__ import annotations
@@ -22,26 +21,28 @@ if TYPE_CHECKING:
 
 
 class Places:
-    """`count_max` places; `drop` is told the number of whoever has lost one."""
+    """A pool of `count_max` slots with fair preemption. `drop` is called with each preempted ID."""
 
     def __init__(self, count_max: int, drop: Callable[[int], object]) -> None:
         self._count_max = count_max
         self._drop = drop
-        self._taken: dict[int, tuple[Networks, Networks]] = {}  # client and site
+        self._taken: dict[int, tuple[Networks, Networks]] = {}  # Client and site.
         self._clients = _Ranking()
         self._sites = _Ranking()
-        self.taken_count = 0  # since the start
+        self.taken_count = 0  # Total since startup.
         self.dropped_count = 0
 
     def __len__(self) -> int:
         return len(self._taken)
 
     def has_one(self, address: str, site: str) -> bool:
-        """Whether a client of a site would get one now."""
+        """Whether the client at `address` could acquire a slot for `site` now, if need be by
+        preemption.
+        """
         return self._has_free or self._find_loser(networks_of(address), ((site, 1),)) is not None
 
     def try_take(self, number: int, address: str, site: str) -> bool:
-        """Takes one, to be given back under this number; False: there is none."""
+        """Acquire a slot under the ID `number`, preempting one if fair; False if none."""
         client, of_site = networks_of(address), ((site, 1),)
         if not self._has_free:
             loser = self._find_loser(client, of_site)
@@ -57,7 +58,7 @@ class Places:
         return True
 
     def give_back(self, number: int) -> None:
-        """It is free again, unless it was lost before."""
+        """Release the slot with the ID `number`. Does nothing if it was preempted."""
         taken = self._taken.pop(number, None)
         if taken is not None:
             self._clients.remove(number, taken[0])
@@ -68,7 +69,9 @@ class Places:
         return len(self._taken) < self._count_max
 
     def _find_loser(self, client: Networks, site: Networks) -> int | None:
-        """Whose place a newcomer gets: the newest of whoever has more than he would have then."""
+        """Return the slot to preempt: the newest of a holder with more than the newcomer would
+        have.
+        """
         rank = self._clients.rank_with_one_more(client)
         if rank < self._clients.top:
             return self._clients.find_newest()
@@ -78,10 +81,10 @@ class Places:
 
 
 class _Ranking:
-    """Who holds how many for its size; who holds most is found at once."""
+    """Slot counts per holder, weighted by network size, with O(1) lookup of the largest."""
 
     def __init__(self) -> None:
-        self._held: dict[str, dict[int, None]] = {}  # the oldest first
+        self._held: dict[str, dict[int, None]] = {}  # Oldest first.
         self._ranks: dict[int, dict[str, None]] = {}
         self.top = 0
 
@@ -105,12 +108,12 @@ class _Ranking:
                 del self._held[name]
 
     def find_newest(self) -> int:
-        """Of whoever holds most."""
+        """Return the ID of the newest slot of the largest holder."""
         name = next(iter(self._ranks[self.top]))
         return next(reversed(self._held[name]))
 
     def _move(self, name: str, before: int, after: int) -> None:
-        """Ranks change by one at most, and so does the highest."""
+        """Update a holder's rank. A rank changes by at most 1, and so does the top rank."""
         if before == after:
             return
         if before:

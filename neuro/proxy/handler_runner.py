@@ -1,7 +1,6 @@
-"""Running a handler for one request: whatever happens in it, the request gets its one answer.
+"""Wrapper around request handlers that guarantees exactly one response and traces the request.
 
-Owns that promise, for requests of the engine and of other nodes alike. Never decides an answer, but
-for the 500 of a handler that failed.
+It is used for requests from both the engine and peers. A handler that fails results in a 500.
 """
 
 from __future__ import annotations
@@ -27,7 +26,11 @@ Handler = Callable[[ClientExchange], Awaitable[None]]
 
 
 async def run_handler(handler: Handler, exchange: ClientExchange, error_fields: Fields) -> bool:
-    """Answers one request; False where the handler failed in a way that nobody foresaw."""
+    """Run `handler` for one request, sending a 500 or aborting the response if it fails.
+
+    Returns:
+        False if the handler raised an unexpected exception, which is logged.
+    """
     span = begin_request(exchange.request.method.decode("latin-1"), exchange.request.fields)
     if span is not None:
         CURRENT.set(span)
@@ -40,7 +43,7 @@ async def run_handler(handler: Handler, exchange: ClientExchange, error_fields: 
     except asyncio.CancelledError:
         if not exchange.is_gone:
             _give_up(exchange, error_fields)
-    except Exception:  # noqa: BLE001  (whatever it was, the client gets an answer)
+    except Exception:  # noqa: BLE001  (the client must get a response)
         _log.exception(
             "request failed",
             extra={"method": exchange.request.method, "target": exchange.request.target},
@@ -56,7 +59,7 @@ async def run_handler(handler: Handler, exchange: ClientExchange, error_fields: 
 
 
 def _end_span(span: Span, exchange: ClientExchange) -> None:
-    """With the names of OpenTelemetry's conventions for HTTP servers."""
+    """End the request's span with OpenTelemetry's attributes for HTTP servers."""
     request, (status, outcome) = exchange.request, exchange.answered
     path, _, query = request.target.partition(b"?")
     facts: Facts = {
@@ -75,7 +78,7 @@ def _end_span(span: Span, exchange: ClientExchange) -> None:
 
 
 def _give_up(exchange: ClientExchange, error_fields: Fields) -> None:
-    """Ends a request whose handler failed: 500 while nothing has been said, else a cut."""
+    """Send a 500 for a failed handler, or abort the connection if the response has started."""
     try:
         if exchange.is_started:
             exchange.abort()

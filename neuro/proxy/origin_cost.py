@@ -1,7 +1,7 @@
-"""What each URL costs its origin: requests and time, whether their answers can be kept or not.
+"""Per-URL statistics of origin requests and origin time, and a list of recent misses.
 
-Owns what is counted, and the last misses. It names URLs, private ones too, so it is shown to
-whoever may read the access log, and for minutes only.
+The data includes private URLs, so it is kept for only a few minutes and needs the same permission
+as the access log.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ if TYPE_CHECKING:
 
 URL_LENGTH_MAX: Final = 2_048
 MISSES_MAX: Final = 100
-"""Room for some others beside a URL that is missed again and again."""
+"""Large enough that one repeatedly missed URL does not displace all others."""
 _MS_PER_S: Final = 1_000
 
 
 class Costs:
-    """Of one node."""
+    """Tracker of the URLs that cost the most origin time on this node, and of recent misses."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -32,20 +32,22 @@ class Costs:
         self._misses: deque[tuple[int, bytes, int, bool]] = deque(maxlen=MISSES_MAX)
 
     def note(self, key: bytes, taken_ms: int, *, is_kept: bool, count: int = 1) -> None:
-        """An origin has answered after so long; it stands for `count` such answers."""
-        # Without the query: what cannot be kept often has another one for each visitor.
+        """Record an origin response and its latency. `count` is its weight if responses are
+        sampled.
+        """
+        # Drop the query, which for uncacheable URLs often differs per client.
         url = url_of(primary_of(key)).partition(b"?")[0][:URL_LENGTH_MAX].decode("latin-1")
         now_s = self._clock.monotonic_ms() / _MS_PER_S
         self._ranking.add(now_s, url, count * max(1, taken_ms), count, count * is_kept)
 
     def note_miss(self, key: bytes, status: int, *, is_kept: bool) -> None:
-        """A client has waited for that answer."""
+        """Record a cache miss for which a client waited."""
         self._misses.append((self._clock.monotonic_ms(), key, status, is_kept))
 
     def describe_misses(
         self, count: int, is_wanted: Callable[[str], bool] | None = None
     ) -> list[dict[str, Any]]:
-        """For JSON: those of the last minutes, the newest first, each URL once."""
+        """Return up to `count` recent misses as JSON rows, newest first and one per URL."""
         now_ms = self._clock.monotonic_ms()
         rows: dict[str, dict[str, Any]] = {}
         for at_ms, key, status, is_kept in reversed(self._misses):
@@ -58,7 +60,7 @@ class Costs:
     def describe(
         self, count: int, is_wanted: Callable[[str], bool] | None = None
     ) -> list[dict[str, Any]]:
-        """For JSON: what took most of the origins' time in the last minutes."""
+        """Return the `count` URLs with the most origin time in the last minutes, as JSON rows."""
         rows = self._ranking.rank(self._clock.monotonic_ms() / _MS_PER_S, count, is_wanted)
         return [
             {"name": name, "taken_s": taken_ms / _MS_PER_S, "requests": requests, "cacheable": kept}

@@ -1,10 +1,9 @@
-"""The node's own requests, on the very path of a client's miss.
+"""Prefetch and refresh-ahead requests, sent through the same code path as a client's miss.
 
-Owns how a stored key becomes a request again, and which requests are never made: where the response
-depends on who asks, for a URL with signs of a secret or of one person, for what a site's rules keep
-out of the cache or from strangers, for what clients were refused, and for sites that have switched
-prediction off. What becomes of an answer is decided where all answers are (neuro.cache); one of
-another kind than clients got changes nothing (neuro.proxy.background_request).
+This module turns a cache key back into a request. It skips responses that vary by client identity,
+sensitive URLs, URLs that the site's rules bypass or deny to anonymous clients, URLs that recently
+returned an error, and sites with prediction disabled. `neuro.cache` decides whether the response is
+stored, and `neuro.proxy.background_request` rejects unexpected responses.
 """
 
 from __future__ import annotations
@@ -39,21 +38,21 @@ if TYPE_CHECKING:
 _OF_THE_NODE: Final = b"/.neurocache/"
 """Prefix of the paths that the node serves itself; they never reach an origin."""
 _AS_BROWSERS: Final = ((ENCODING, AS_BROWSERS),)
-"""So that what is fetched for the next visitor is the variant that it will ask for."""
+"""A browser's Accept-Encoding, so that the prefetched variant is the one that clients request."""
 _FOR_PAGES: Final = Fields(
     ((b"Accept", b"text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"),)
 )
-"""Firefox and Safari open pages so. To whoever says nothing, some applications give JSON."""
+"""The Accept header of Firefox and Safari navigations. Without it, some origins return JSON."""
 
 
 class OnEnd(Protocol):
-    """Hears of the end of a fetch; no result: it broke off."""
+    """Callback for a finished prefetch. `result` is None if the fetch was aborted."""
 
     def __call__(self, own: OwnRequest, result: FetchResult | None) -> None: ...
 
 
 class AheadFetcher:
-    """Makes requests for all sites of a node."""
+    """Sender of prefetch and refresh-ahead requests for all sites of a node."""
 
     def __init__(
         self,
@@ -62,19 +61,19 @@ class AheadFetcher:
         clock: Clock,
         excluded: tuple[str, ...] = (),
     ) -> None:
-        """`excluded`: the operator's patterns of private URLs."""
+        """Create the fetcher. `excluded` has the operator's glob patterns for private URLs."""
         self._get_sites = get_sites
         self._excluded = excluded
         self._slab = slab
         self._clock = clock
 
     def find_origin(self, key: bytes) -> str | None:
-        """Whom a request for this key would go to; None: its site wants none of ours."""
+        """Return the origin URL that would serve `key`, or None if prefetching is not allowed."""
         site = self._find_site(make_own_request(primary_of(key)))
         return None if site is None else site.origin_url
 
     def renew(self, key: bytes, on_end: OnEnd) -> bool:
-        """Asks for a stored object that is still fresh; False: nothing was begun."""
+        """Start revalidating a cached object before it expires; return whether it started."""
         chosen = self._find_selecting(key)
         own = make_own_request(primary_of(key))
         site = self._find_site(own)
@@ -93,13 +92,15 @@ class AheadFetcher:
                 found.release()
 
     def make_key(self, question: Question) -> bytes:
-        """The primary key of a URL by the rules of its site."""
+        """Compute the primary cache key of a request, using the query rules of its site."""
         site = self._get_sites().find(question.authority)
         query = PLAIN_QUERY if site is None else site.rules.query
         return site_key(question.authority, question.target, query, scheme=question.scheme)
 
     def normalise(self, url: str) -> str:
-        """A URL that a page names, as clients that ask for it share it: its key as text."""
+        """Normalize a URL by its site's query rules, and return the resulting cache key as a
+        string.
+        """
         own = make_own_request(url.encode("latin-1"))
         site = self._get_sites().find(own.authority)
         if site is None:
@@ -108,7 +109,9 @@ class AheadFetcher:
         return key.decode("latin-1")
 
     def is_missing(self, key: bytes) -> bool:
-        """Whether a client would have to wait for the origin, and others could use the answer."""
+        """Whether a request for `key` would wait for the origin, and its response is likely
+        cacheable.
+        """
         own = make_own_request(key)
         site = self._find_site(own)
         if site is None or not site.decisions.may_be_shared(key):
@@ -121,7 +124,9 @@ class AheadFetcher:
         return isinstance(plan, Fetch | Revalidate) and plan.may_collapse
 
     def is_covered(self, key: bytes) -> bool:
-        """Whether its site's budget would give a stored object at once for another lifetime."""
+        """Whether the site's staleness budget would allow serving the object stale for one more
+        TTL.
+        """
         site = self._get_sites().find(make_own_request(primary_of(key)).authority)
         if site is None or not site.lender.is_in_force:
             return False
@@ -136,11 +141,15 @@ class AheadFetcher:
         return site.lender.covers(stored, 2 * stored.expires_s - stored.born_s)
 
     def fetch(self, key: bytes, on_end: OnEnd) -> bool:
-        """Asks for what is not stored, or not fresh any more; False: nothing was begun."""
+        """Start prefetching an object that is missing or stale; return whether it started."""
         return self._fetch(make_own_request(key), on_end)
 
     def copy(self, key: bytes, on_end: OnEnd) -> bool:
-        """The same of other nodes alone, so also for a site whose origin wants none of ours."""
+        """Start copying an object from a peer, never the origin; return whether a fetch was
+        started.
+
+        This also works for sites that have prediction disabled.
+        """
         return self._fetch(replace(make_own_request(key), is_copy=True), on_end)
 
     # ------------------------------------------------------------- helpers
@@ -153,7 +162,7 @@ class AheadFetcher:
         found, plan = site.look(request)
         try:
             if not isinstance(plan, Fetch | Revalidate) or not plan.may_collapse:
-                return False  # it is here, or known as nothing to be stored
+                return False  # Already cached, or known to be uncacheable.
             return self._start(site, own, request, plan, found, on_end)
         finally:
             if found is not None:
@@ -177,7 +186,9 @@ class AheadFetcher:
         return None if denial is not None or rules.bypasses(own, Fields()) else site
 
     def _find_selecting(self, key: bytes) -> tuple[tuple[bytes, bytes | None], ...] | None:
-        """By which fields the stored response was chosen; None: it is gone, or was by who asked."""
+        """Return the headers that select a cached variant; None if it is gone or varies by
+        identity.
+        """
         pinned = self._slab.acquire(key, touch=False)
         if pinned is None:
             return None
@@ -201,17 +212,17 @@ class AheadFetcher:
         on_end: OnEnd,
     ) -> bool:
         plan = replace(plan, fields=plan.fields.append(*PURPOSE))
-        facts = cast("RequestEvent", own)  # it has what a GET without a body is asked for
+        facts = cast("RequestEvent", own)  # It has all the attributes that a GET needs.
         return site.renewals.start(facts, request, plan, found, lambda result: on_end(own, result))
 
 
 def _make_request(
     site: SiteHandler, own: OwnRequest, chosen: tuple[tuple[bytes, bytes | None], ...]
 ) -> CacheRequest:
-    """What a client without any field of its own would ask, but for those that select.
+    """Build an anonymous request that has only the headers needed to select the variant.
 
-    A cookie or a device that is in the key cannot be chosen: we have but this node's word for it.
-    Codings pass the site's rules as a client's do: one that compresses chooses among them.
+    Cookie and device selectors are skipped, because the node derives them and cannot reproduce the
+    original headers. Accept-Encoding goes through the site's rules, like that of a client.
     """
     codings = dict(chosen).get(ENCODING)
     request = site.ask(own, _FOR_PAGES if codings is None else _FOR_PAGES.append(ENCODING, codings))

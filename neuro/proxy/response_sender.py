@@ -1,7 +1,6 @@
-"""Carries out a Reply of neuro.cache: the head, and bytes of an object, written by the engine.
+"""Sending of cached responses through the engine, including multipart range responses.
 
-Owns the boundary between several parts of one body, and nothing else. Never decides: which head and
-which bytes was decided in neuro.cache.cached_response.
+The headers and byte ranges have already been chosen by `neuro.cache.cached_response`.
 """
 
 from __future__ import annotations
@@ -17,11 +16,15 @@ if TYPE_CHECKING:
     from neuro.proxy.session import ClientExchange
 
 _BODILESS = frozenset((204, 304))
-_BOUNDARY_BYTES: Final = 16  # nobody guesses it, so no content can hold it on purpose
+_BOUNDARY_BYTES: Final = 16  # Random, so that content cannot be crafted to contain it.
 
 
 def frame_reply(reply: Reply) -> tuple[list[bytes | Span], Fields, int | None]:
-    """What the body is made of, the fields that go with it, and its length."""
+    """Lay out the body of a cached response, adding multipart framing if it has several ranges.
+
+    Returns:
+        The body as literal bytes and spans of the cached object, the headers, and the body length.
+    """
     if not reply.parts:
         return [Span(reply.offset, reply.length or 0)], reply.fields, reply.length
     frame = make_frame(
@@ -37,10 +40,12 @@ def frame_reply(reply: Reply) -> tuple[list[bytes | Span], Fields, int | None]:
 
 
 def answer_reply(exchange: ClientExchange, reply: Reply, handle: int, *, outcome: int) -> None:
-    """Answers from the object `handle`, LIVE or FILLING; the caller holds a pin until this returns.
+    """Send a response whose body is in the cached object `handle`, which may still be filling.
+
+    The caller must keep the object pinned until this returns.
 
     Raises:
-        ClientGone: the client has left.
+        ClientGone: The client has disconnected.
     """
     if reply.status in _BODILESS or reply.length == 0:
         exchange.answer_head(reply.status, reply.fields, length=reply.length, outcome=outcome)

@@ -1,11 +1,10 @@
-"""Where a request goes: the object API, one of the sites, or an answer that says why not.
+"""Routing of slow-path requests to a site or the object API, by host and path.
 
-Owns: the choice by path and host, and what is answered without cache and origin: loops, unknown
-hosts, methods that a proxy must not pass on, and what a site's rules refuse or redirect. Never: an
-origin from the request itself; it comes from configuration.
+The router itself responds to forwarding loops, unknown hosts, methods that a proxy must not
+forward, and requests that a site's rules deny or redirect. The origin always comes from the
+configuration, never from the request.
 
-A reload puts another table of sites in force for requests that begin from then on; a request keeps
-the site it began with.
+A reload replaces the site table for new requests. Requests in flight keep their site.
 """
 
 from __future__ import annotations
@@ -44,14 +43,14 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 ACME_PATH: Final = b"/.well-known/acme-challenge/"
-"""Where an authority looks whether a name is ours (RFC 8555 section 8.3)."""
+"""Path prefix of ACME HTTP-01 challenges (RFC 8555 section 8.3)."""
 READY_PATH: Final = b"/.well-known/neurocache-ready"
-"""`/readyz` for who cannot reach the admin port: the health check of a DNS provider."""
+"""`/readyz` on the public port, for health checks such as a DNS provider's."""
 _ASCII: Final = bytes(range(0x21, 0x7F))
 _METHODS: Final = (b"Allow", b"GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
 
 RULES_PATH: Final = b"/.neurocache/next/"
-"""Of each site that gives speculation rules; what follows is the path of the page they are for."""
+"""Path prefix of a site's speculation rules, followed by the path of the page that they are for."""
 
 PURGE: Final = b"PURGE"
 
@@ -64,7 +63,7 @@ class RequestHandler(Protocol):
 
 
 class EdgeHandler:
-    """Answers every request that the engine hands over."""
+    """Top-level handler that routes each slow-path request to a site or a built-in endpoint."""
 
     def __init__(
         self,
@@ -82,13 +81,13 @@ class EdgeHandler:
         self.sites = sites
         self._has_warned = False
         self.objects_https = NO_HTTPS_RULES
-        """For who reads objects; who writes them has a token, or is on this machine."""
+        """HTTPS redirect rules for object API reads. Writers have a token or are local."""
         self.find_proof: Callable[[bytes], bytes | None] = lambda _token: None
         self.find_unready_reasons: Callable[[], Sequence[str]] | None = None
         self.note_answered: Callable[[ClientExchange], None] | None = None
 
     async def __call__(self, exchange: ClientExchange) -> None:
-        """Answers one request."""
+        """Route one request and send its response."""
         request = exchange.request
         if request.peer_is_loopback and not (request.is_relayed or self._has_warned):
             self._warn_of_proxy(exchange)
@@ -109,7 +108,7 @@ class EdgeHandler:
             await self._purge_method.handle(exchange)
             return
         if request.method in (b"CONNECT", b"TRACE"):
-            # CONNECT would make an open proxy; TRACE would show what is added on the way.
+            # CONNECT would make this an open proxy, and TRACE would reveal internal headers.
             self._refuse(exchange, 405, "Method not allowed", b"method", HTTP_REQUEST_DENIED)
             return
         site = self.sites.find(request.authority)
@@ -133,7 +132,7 @@ class EdgeHandler:
                 PROXY_LOOP_DETECTED,
             )
         elif request.method == b"OPTIONS" and max_forwards(exchange.fields) == 0:
-            # The client wants to know this node, not the origin (RFC 9110 section 7.6.2).
+            # The request is addressed to this node, not the origin (RFC 9110 section 7.6.2).
             exchange.reason = "method"
             lines = Fields(((b"Date", format_date(self._clock.wall_s())), _METHODS))
             exchange.answer_head(204, lines, length=None, outcome=Outcome.BYPASS)
@@ -156,10 +155,11 @@ class EdgeHandler:
             await self.object_api.handle(exchange)
 
     def _correct(self, exchange: ClientExchange) -> None:
-        """Sends who wrote letters beyond ASCII into a URL to the same one, encoded.
+        """Redirect a target with non-ASCII bytes to its percent-encoded form, and close the
+        connection.
 
-        Corrected in silence, it would have two readings: ours and the origin's. Readers that refuse
-        such a request end the connection, and so does this one.
+        If the node corrected it silently, the node and the origin might interpret it differently.
+
         Source: RFC 9112 section 3.
         """
         request = exchange.request
@@ -171,7 +171,7 @@ class EdgeHandler:
         exchange.answer_bytes(308, fields, b"", outcome=Outcome.BYPASS, close=True)
 
     def _answer_authority(self, exchange: ClientExchange) -> bool:
-        """Gives the proof that is looked for, if it is ours and not the origin's."""
+        """Respond to an ACME challenge of this cluster; return False if the token is unknown."""
         proof = self.find_proof(exchange.request.target.removeprefix(ACME_PATH))
         if proof is None:
             return False
@@ -181,7 +181,9 @@ class EdgeHandler:
         return True
 
     def _warn_of_proxy(self, exchange: ClientExchange) -> None:
-        """Says once that a proxy on this machine speaks in vain: applications redirect for ever."""
+        """Warn once about forwarded headers from an untrusted local proxy, a cause of redirect
+        loops.
+        """
         if exchange.fields.get(b"x-forwarded-proto") is None:
             return
         self._has_warned = True
@@ -215,7 +217,7 @@ class EdgeHandler:
                 self.note_answered(exchange)
 
     def _find_denial(self, exchange: ClientExchange, rules: SiteRules) -> Denial | None:
-        """The answer that ends the request here, if a rule gives one."""
+        """Apply the site's access rules and rate limits; return the denial, or None if allowed."""
         facts = exchange.request
         denial = rules.may_ask(facts)
         if denial is None and rules.limits.counts_hits:

@@ -1,10 +1,10 @@
-"""One client request that the engine handed over, and the answer to it.
+"""The state of one slow-path request and its response.
 
-Owns: the body's credits, the answer's state, back-pressure towards the client. Never: deciding what
-to answer, parsing (the engine has one parser, and this object shows what it found).
+`ClientExchange` provides flow control for the request body and backpressure for the response. The
+engine has already parsed the request.
 
-Every call may find that the client has left: then it raises ClientGone, which ends the handler
-quietly. After `answer_*` or `finish` the request belongs to the engine alone.
+Any call can raise `ClientGone`, which ends the handler without an error. After a `send_*` method or
+`finish`, the engine completes the request by itself.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ if TYPE_CHECKING:
     from neuro.rules.cors_and_error_pages import Page
 
 BODY_WINDOW_BYTES = 262_144
-"""Request body bytes granted ahead of the handler: four of the engine's largest pieces."""
+"""Flow control window for the request body: four of the engine's largest chunks."""
 
 WRITE_HIGH_BYTES = 262_144
-"""NC_WRITE_HIGH_BYTES: beyond this a writer waits for the engine."""
+"""High-water mark of queued response bytes (NC_WRITE_HIGH_BYTES), above which a writer waits."""
 
 
 class AnswerSink(Protocol):
-    """Who sends: the native engine, or a connection of another node.
+    """The transport that sends a response: the native engine, or a connection to a peer.
 
-    Each call gives False when the client has left already.
+    Each method returns False if the client has already disconnected.
     """
 
     def inform(self, request: int, status: int, fields: bytes) -> bool: ...
@@ -60,19 +60,19 @@ class AnswerSink(Protocol):
 
 
 class ClientGone(NeuroCacheError):
-    """The client left, or was cut for a timeout, before its answer was complete."""
+    """The client disconnected or timed out before its response was complete."""
 
     code = "client_gone"
 
 
 class BodyWithheld(NeuroCacheError):
-    """The client awaited 100 (Continue) and was answered instead, so its body will not come."""
+    """No request body will arrive: the client expected 100 Continue but got a final response."""
 
     code = "body_withheld"
 
 
 class Signal:
-    """Wakes the one task that waits for it."""
+    """A wake-up signal for a single waiting task. Unlike `asyncio.Event`, it does not stay set."""
 
     __slots__ = ("_future",)
 
@@ -80,7 +80,7 @@ class Signal:
         self._future: asyncio.Future[None] | None = None
 
     async def wait(self) -> None:
-        """Until the next `give`."""
+        """Wait for the next call of `notify`."""
         self._future = asyncio.get_running_loop().create_future()
         try:
             await self._future
@@ -88,23 +88,23 @@ class Signal:
             self._future = None
 
     def give(self) -> None:
-        """Does nothing where nobody waits."""
+        """Wake the waiting task, if there is one."""
         if self._future is not None and not self._future.done():
             self._future.set_result(None)
 
 
 class _Stage(enum.Enum):
-    WAITING = enum.auto()  # nothing final has been said
-    STARTED = enum.auto()  # a head is out, body bytes follow
-    ANSWERED = enum.auto()  # the rest is the engine's
+    WAITING = enum.auto()  # No final response headers have been sent.
+    STARTED = enum.auto()  # Headers are sent, and the body follows.
+    ANSWERED = enum.auto()  # The engine sends the rest.
     GONE = enum.auto()
 
 
 class ClientExchange:
-    """A request, and the one answer it gets. Made by the bridge.
+    """One client request and the means to send its response.
 
-    One task answers. Another one may read the body meanwhile: an origin may answer before it has
-    read all.
+    One task sends the response. Another may read the request body concurrently, because an origin
+    can respond before it has received the whole body.
     """
 
     __slots__ = (
@@ -140,7 +140,7 @@ class ClientExchange:
         self._body_ended = not request.has_body
         self._granted_bytes = 0
         self._queued_bytes = 0
-        self._is_withheld = request.expects_continue  # until the body is asked for
+        self._is_withheld = request.expects_continue  # Until the first read of the body.
         self._body_arrival = Signal()
         self._room = Signal()
         self._turn = Signal()
@@ -148,33 +148,34 @@ class ClientExchange:
         self.fields = Fields(request.fields)
         self.task: asyncio.Task[None] | None = None
         self.keep: Callable[[asyncio.Task[None]], None] | None = None
-        """Takes the task over when the client leaves: what it fetches is for others too."""
+        """Adopts the handler's task if the client disconnects, because others wait for its fetch.
+        """
         self.requeue: Callable[[ClientExchange], None] | None = None
         """Puts the request back into the fair queue; None if it did not come through one."""
-        self.added: tuple[FieldLine, ...] = ()  # lines that the site adds to whatever the answer is
-        self.shows_outcome = False  # by X-Cache
+        self.added: tuple[FieldLine, ...] = ()  # Headers that the site adds to every response.
+        self.shows_outcome = False  # Whether to add X-Cache.
         self.pages: tuple[Page, ...] = ()
-        self.reason = ""  # why the answer is what it is, for the access log
-        self.answered = (0, 0)  # status and outcome, once they are told
+        self.reason = ""  # The reason shown in the access log.
+        self.answered = (0, 0)  # Status and outcome, once they are sent.
         self.notes: dict[int, str] | None = None
-        self.decisions: Decisions | None = None  # where what was decided is remembered
-        self.flight_key = request.key  # of requests that wait for the same answer
+        self.decisions: Decisions | None = None  # Log that records the decision.
+        self.flight_key = request.key  # Key for request collapsing.
 
     # -------------------------------------------------------------- state
 
     @property
     def is_gone(self) -> bool:
-        """Whether the client has left."""
+        """Whether the client has disconnected."""
         return self._stage is _Stage.GONE
 
     @property
     def is_started(self) -> bool:
-        """Whether a final head has been sent."""
+        """Whether the final (non-1xx) response headers have been sent."""
         return self._stage is not _Stage.WAITING
 
     @property
     def is_answered(self) -> bool:
-        """Whether nothing is left to do for the handler."""
+        """Whether the response is complete or the client has disconnected."""
         return self._stage in (_Stage.ANSWERED, _Stage.GONE)
 
     async def wait_for_turn(self) -> None:
@@ -190,13 +191,15 @@ class ClientExchange:
     # ------------------------------------------------------- request body
 
     async def read_body(self) -> AsyncIterator[bytes]:
-        """The request's body as it arrives; the first read sends 100 (Continue) where awaited.
+        """Yield the request body in chunks. The first read sends 100 Continue if the client expects
+        it.
 
-        It goes on while the answer is on its way, and ends with it.
+        Reading can continue while the response is being sent, but not after it is complete.
 
         Raises:
-            ClientGone: the client left before the end, or has its whole answer.
-            BodyWithheld: the answer began before the first read.
+            ClientGone: The client disconnected, or the response is complete.
+            BodyWithheld: The client expected 100 Continue, but the response started before the
+                first read.
         """
         while True:
             while self._body:
@@ -216,17 +219,17 @@ class ClientExchange:
                 self._check(self._engine.read(self.request.request, count))
             await self._body_arrival.wait()
 
-    # ------------------------------------------------------------- answer
+    # ----------------------------------------------------------- response
 
     def inform(self, status: int, lines: Iterable[FieldLine]) -> None:
-        """A 1xx answer on the way, 101 excepted. Source: RFC 9110 section 15.2."""
+        """Send an informational (1xx) response other than 101. Source: RFC 9110 section 15.2."""
         if self._stage is _Stage.WAITING:
             self._engine.inform(self.request.request, status, Fields(lines).to_bytes())
 
     def answer_bytes(
         self, status: int, fields: Fields, body: bytes, *, outcome: int, close: bool = False
     ) -> None:
-        """A whole answer that is at hand; head and body leave together."""
+        """Send a complete response whose body is in memory."""
         is_bodiless = not body or status in (204, 304) or self.request.method == b"HEAD"
         self._begin(
             status, fields, length=len(body), outcome=outcome, close=close, more=not is_bodiless
@@ -237,58 +240,58 @@ class ClientExchange:
             self.finish()
 
     def answer_head(self, status: int, fields: Fields, *, length: int | None, outcome: int) -> None:
-        """An answer that has no body by its method or status; `length` is what it may announce."""
+        """Send a response without a body. `length` is the Content-Length, as for HEAD."""
         self._begin(status, fields, length=length, outcome=outcome)
         self._stage = _Stage.ANSWERED
 
     def start(
         self, status: int, fields: Fields, *, length: int | None, outcome: int, close: bool = False
     ) -> None:
-        """Sends the head; `write` and `finish` follow unless the answer has no body."""
+        """Send the response headers. If there is a body, continue with `write` and `finish`."""
         self._begin(status, fields, length=length, outcome=outcome, close=close)
         is_bodiless = length == 0 or status in (204, 304) or self.request.method == b"HEAD"
         self._stage = _Stage.ANSWERED if is_bodiless else _Stage.STARTED
 
     async def write(self, data: bytes, lag_bytes_max: int = 0) -> None:
-        """Queues body bytes, and waits while more than WRITE_HIGH_BYTES are on their way.
+        """Queue response body bytes, then wait while more than `WRITE_HIGH_BYTES` are unsent.
 
         Args:
-            lag_bytes_max: a higher mark for this write, where others wait for the writer.
+            lag_bytes_max: A higher limit for this write, for when other requests depend on the
+                writer.
 
         Raises:
-            ClientGone: stop working for this client.
+            ClientGone: The client has disconnected.
         """
         self.put(data)
         await self.wait_for_room(lag_bytes_max)
 
     def put(self, data: bytes) -> None:
-        """Queues a few body bytes without waiting for room."""
+        """Queue a small amount of response body without waiting for backpressure."""
         self._require_present()
         self._queued_bytes += len(data)
         self._check(self._engine.write(self.request.request, data))
 
     def put_object(self, handle: int, offset: int, length: int) -> None:
-        """Queues stored bytes, which the engine sends without a copy; a FILLING object is followed.
+        """Queue a range of a cached object for zero-copy sending. The object may still be filling.
 
-        The head must have told the length of the body. The caller's pin is needed only until this
-        returns.
+        The response must have a Content-Length. The caller's pin is needed only until this returns.
         """
         self._require_present()
         self._queued_bytes += length
         self._check(self._engine.write_object(self.request.request, handle, offset, length))
 
     async def wait_for_room(self, lag_bytes_max: int = 0) -> None:
-        """Waits while more than WRITE_HIGH_BYTES, or than `lag_bytes_max`, are on their way.
+        """Wait until the unsent bytes are within `WRITE_HIGH_BYTES`, or `lag_bytes_max` if larger.
 
         Raises:
-            ClientGone: stop working for this client.
+            ClientGone: The client has disconnected.
         """
         while self._queued_bytes > max(WRITE_HIGH_BYTES, lag_bytes_max):
             await self._room.wait()
             self._require_present()
 
     def finish(self) -> None:
-        """The body is complete."""
+        """Mark the response body as complete."""
         self._check(self._engine.finish(self.request.request))
         self._stage = _Stage.ANSWERED
 
@@ -302,9 +305,9 @@ class ClientExchange:
         outcome: int,
         offset: int = 0,
     ) -> None:
-        """Bytes [offset, offset + length) of an object in the slab; a FILLING one is followed.
+        """Send a response whose body is `length` bytes of a cached object, starting at `offset`.
 
-        The caller's pin is needed only until this returns.
+        The object may still be filling. The caller's pin is needed only until this returns.
         """
         self._begin(
             status, fields, length=length, outcome=outcome, object_handle=handle, offset=offset
@@ -312,16 +315,18 @@ class ClientExchange:
         self._stage = _Stage.ANSWERED
 
     def abort(self) -> None:
-        """Cuts the connection: the client must not take what it got for the whole."""
+        """Abort the response, so that the client cannot mistake a truncated body for a complete
+        one.
+        """
         if self._stage not in (_Stage.GONE, _Stage.ANSWERED):
             self._stage = _Stage.ANSWERED
             self._engine.abort(self.request.request)
 
     async def leave_http(self, begin: Callable[[int], bool]) -> None:
-        """Gives the connection to a tunnel, which `begin` opens; returns when that has ended.
+        """Hand the connection to the tunnel that `begin` opens, and wait until the tunnel closes.
 
         Raises:
-            ClientGone: the client has left before.
+            ClientGone: The client has already disconnected.
         """
         self._require_present()
         self._note_reason()
@@ -329,28 +334,28 @@ class ClientExchange:
         self._stage = _Stage.ANSWERED
         await self._room.wait()
 
-    # ----------------------------------------------- events, by the bridge
+    # ------------------------------------------ events from the dispatcher
 
     def on_body(self, data: bytes, is_last: bool) -> None:
-        """Body bytes arrived."""
+        """Buffer a chunk of the request body from the engine, and wake its reader."""
         self._body.append(data)
         self._body_ended = self._body_ended or is_last
         self._body_arrival.give()
 
     def on_writable(self) -> None:
-        """The engine's queue has fallen below its low mark."""
+        """Resume the writer, because the engine's send queue is below its low-water mark."""
         self._queued_bytes = 0
         self._room.give()
 
     def on_closed(self, is_complete: bool) -> None:
-        """The request is over."""
+        """Record that the engine has ended the request, and wake any waiting reader or writer."""
         self._stage = _Stage.ANSWERED if is_complete else _Stage.GONE
-        self._granted_bytes = 0  # who still reads the body asks for more, and hears of the end
+        self._granted_bytes = 0  # A reader then requests more and sees the end.
         self._body_arrival.give()
         self._room.give()
 
     def let_go(self) -> None:
-        """The client has left before its answer: ends the handler, unless somebody keeps it."""
+        """Cancel the handler after a client disconnect, or pass its task to `keep` if set."""
         if self.task is None:
             return
         if self.keep is None:

@@ -1,8 +1,8 @@
-"""All sites of a node, and what of each is made when.
+"""The table that maps host names to sites, with lazy creation of site handlers.
 
-Owns which sites of a former table go on as they are, and which are opened only by their first
-request: of thousands most are idle, and few differ in more than hosts and origins. Never makes a
-handler itself, and never fails at a request: what can fail is done when the table is made.
+A node can have thousands of sites. Most are idle and differ only in hosts and origins, so their
+handlers are created on the first request and their engine rules are shared. A reload reuses
+unchanged sites. Everything that can fail happens when the table is built, not during a request.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ if TYPE_CHECKING:
     from neuro.rules.site_rules import SiteRules
 
 OPEN_AT_ONCE: Final = 64
-"""So many are opened with the table, a millisecond each: their origins are shown from the start."""
+"""Number of sites opened eagerly (about 1 ms each), so that their origins appear in the status."""
 _UNSEEN: Final[dict[str, Any]] = {"hosts": (), "origins": (), "origin_host": None, "name": "alike"}
-"""In what sites that are alike may differ, with values that say nothing."""
+"""Settings that may differ between sites that share engine rules, with neutral values."""
 _find_seen = attrgetter(*(item.name for item in fields(SiteConfig) if item.name not in _UNSEEN))
 
 
 class _Likeness(NamedTuple):
-    """Rules that the engine cannot tell from a site's own, and what it is told of them."""
+    """Rules that several sites share, and their encoding for the engine."""
 
     rules: SiteRules
     told: bytes
@@ -51,7 +51,7 @@ class _Site:
     settings: SiteSettings
     hosts: tuple[str, ...]
     rules: SiteRules | None
-    """Of one that is opened at once."""
+    """Set only for a site that is opened eagerly."""
     likeness: _Likeness
     handler: SiteHandler | None = None
 
@@ -61,7 +61,7 @@ class _Site:
 
 
 class SiteTable:
-    """Made in any thread; everything else belongs to the event loop."""
+    """A node's sites by host name. It can be built in any thread but is used on the event loop."""
 
     def __init__(
         self,
@@ -70,14 +70,15 @@ class SiteTable:
         in_force: SiteTable | None = None,
         checked: SiteTable | None = None,
     ) -> None:
-        """Takes over the sites of earlier tables that have not changed.
+        """Build the table, reusing the unchanged sites of the `active` and `checked` tables.
 
         Raises:
-            ConfigError, OSError: a file that a site names cannot be used, or too many differ.
+            ConfigError, OSError: A file that a site refers to is unusable, or there are too many
+                distinct site configurations.
         """
         settings = settings or EdgeSettings()
         self._open_site = open_site
-        self._trusted = settings.trusted_proxies  # each handler knows them
+        self._trusted = settings.trusted_proxies  # Each handler has a copy.
         self._trusts_forwarded_host = settings.trusts_forwarded_host
         self._object_hosts = settings.object_api.config.hosts
         self._object_host_table = HostTable((host, True) for host in self._object_hosts)
@@ -101,7 +102,9 @@ class SiteTable:
         self._titled = {site.title: site for site in self._sites}
         self.titles = self._titled.keys()
         self.rows: dict[str, int] = dict(in_force.rows) if in_force else {"": 0}
-        """Where the engine counts each. No row is given twice: answers outlive their tables."""
+        """Each site's row in the engine's counters. Rows are never reused, because responses can
+        outlive a table.
+        """
         for title in self.titles:
             if len(self.rows) < ENGINE_ROWS_MAX:
                 self.rows.setdefault(title, len(self.rows))
@@ -115,7 +118,9 @@ class SiteTable:
             raise ConfigError(text, faults=(text,))
 
     def find(self, authority: bytes) -> SiteHandler | None:
-        """Who answers for the host of an authority in normal form."""
+        """Return the handler of the site for a normalized authority, opening it if necessary; or
+        None.
+        """
         site = self._hosts.find(authority)
         return None if site is None else site.handler or self._open(site)
 
@@ -126,24 +131,24 @@ class SiteTable:
         )
 
     def is_host_of(self, title: str, authority: str) -> bool:
-        """Whether that site answers for it; opens none, so any thread may ask."""
+        """Whether the site named `title` serves the host `authority`. Thread-safe."""
         site = self._hosts.find(authority.encode("latin-1"))
         return site is not None and site.title == title
 
     def describe(self, title: str) -> dict[str, Any] | None:
-        """For `/api/v1/site`; None where none is called so."""
+        """Return a site's hosts and origins for `/api/v1/site`, or None if it does not exist."""
         if (site := self._titled.get(title)) is None:
             return None
         origins = [member.origin.url for member in site.settings.all_origins.members]
         return {"name": title, "hosts": list(site.hosts), "origins": origins}
 
     def open(self) -> list[SiteHandler]:
-        """Opens those that do not wait for a request; all that are open."""
+        """Create the handlers of all eagerly opened sites, and return every open handler."""
         wanted = (site for site in self._sites if site.handler or site.rules)
         return [site.handler or self._open(site) for site in wanted]
 
     def encode(self, text_every: int) -> bytes:
-        """The table for the engine."""
+        """Serialize the site table in the engine's binary format."""
         table = encode_sites(
             self._own, text_every=text_every, trusted=self._trusted, alike=self._alike
         )
@@ -177,7 +182,7 @@ def _liken(rules: SiteRules) -> _Likeness:
 
 
 def _reads_files(site: SiteSettings) -> bool:
-    """They may have changed, or be gone."""
+    """Whether a site refers to files, which must be read again on each reload."""
     rules = site.rules
     if rules is None:
         return False
@@ -185,7 +190,7 @@ def _reads_files(site: SiteSettings) -> bool:
 
 
 def _group(sites: Sequence[_Site]) -> tuple[list[SiteRules], list[tuple[SiteRules, list[str]]]]:
-    """For the engine: the first sites each by itself, the others by what it sees of them."""
+    """Split the sites for the engine: the first ones individually, the rest grouped by rules."""
     own: list[SiteRules] = []
     alike: dict[bytes, tuple[SiteRules, list[str]]] = {}
     for index, site in enumerate(sites):

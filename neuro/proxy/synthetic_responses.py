@@ -1,7 +1,6 @@
-"""Answers that NeuroCache writes itself: errors and other short texts.
+"""Responses that the proxy generates itself: errors, denials and redirects.
 
-Owns: their field lines and the one place that knows which failure of an origin means which status.
-Never: answers made from stored or fetched responses.
+This module also maps origin failures to HTTP statuses and `Proxy-Status` error types.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ _ERROR_TYPES: Final = {
     UpstreamConnectError: proxy.DESTINATION_UNAVAILABLE,
     UpstreamClosed: proxy.CONNECTION_TERMINATED,
 }
-# Why a connection could not be made, the closer kind before the wider one.
+# Causes of a failed connection, with subclasses before their base classes.
 _CAUSES: Final[tuple[tuple[type[BaseException], bytes], ...]] = (
     (ConnectionRefusedError, proxy.CONNECTION_REFUSED),
     (socket.gaierror, proxy.DNS_ERROR),
@@ -75,7 +74,7 @@ _REFUSAL_TEXTS: Final = {
 
 
 def text_fields(now_s: int, status: CacheStatus, lines: Iterable[FieldLine] = ()) -> Fields:
-    """The field lines of a short text, which no cache may keep."""
+    """Build the headers of an uncacheable plain-text response, followed by `extra_headers`."""
     return Fields(
         (
             (b"Date", format_date(now_s)),
@@ -97,7 +96,7 @@ def answer_text(
     lines: Iterable[FieldLine] = (),
     outcome: int = Outcome.ERROR,
 ) -> None:
-    """Answers with one line of plain text, or the page that the site has for this status."""
+    """Send a one-line plain-text response, or the site's custom error page for `status`."""
     fields = text_fields(now_s, cache_status or CacheStatus(), lines)
     body = text.encode("utf-8") + b"\n"
     page = next((page for page in exchange.pages if page.is_for(status)), None)
@@ -108,7 +107,7 @@ def answer_text(
 
 
 def answer_refusal(exchange: ClientExchange, status: int, reason: str, *, now_s: int) -> None:
-    """Answers a request that the rules of caching turn down."""
+    """Send an error for a request that the cache cannot satisfy, such as only-if-cached."""
     exchange.reason = reason
     answer_text(
         exchange,
@@ -120,7 +119,7 @@ def answer_refusal(exchange: ClientExchange, status: int, reason: str, *, now_s:
 
 
 def status_of_failure(error: UpstreamError) -> int:
-    """The gateway status of an origin's failure. Source: RFC 9110 sections 15.6.3 to 15.6.5."""
+    """Map an origin failure to an HTTP status. Source: RFC 9110 sections 15.6.3 to 15.6.5."""
     if isinstance(error, UpstreamTimeout):
         return 504
     if isinstance(error, UpstreamBusy):
@@ -131,7 +130,7 @@ def status_of_failure(error: UpstreamError) -> int:
 
 
 def error_type_of(error: UpstreamError) -> bytes:
-    """The Proxy-Status error type of an origin's failure. Source: RFC 9209 section 2.3."""
+    """Map an origin failure to a Proxy-Status error type. Source: RFC 9209 section 2.3."""
     if isinstance(error, UpstreamTimeout):
         return _TIMEOUTS.get(error.phase, proxy.HTTP_RESPONSE_TIMEOUT)
     cause = error.__cause__
@@ -149,7 +148,7 @@ def error_type_of(error: UpstreamError) -> bytes:
 def answer_failure(
     exchange: ClientExchange, error: UpstreamError, *, now_s: int, status: int | None = None
 ) -> None:
-    """Tells a client that its origin failed, without naming the origin's address."""
+    """Send the error response for a failed origin request, hiding the origin's address."""
     if isinstance(error, UpstreamTimeout):
         text = f"The request to the origin server timed out ({describe_phase(error.phase)})"
     elif isinstance(error, UpstreamConnectError):
@@ -175,13 +174,13 @@ def answer_failure(
     )
 
 
-# -- Answers that a site's rules give without cache and origin, and the counting of requests.
+# -- Rate limiting, and responses that a site's rules produce without the cache or the origin.
 
 
 def count_request(exchange: ClientExchange, rules: SiteRules, clock: Clock) -> Denial | None:
-    """Counts a request against the site's limits; the answer to a client that is over them.
+    """Count a request against the site's rate limits; return a 429 denial if it exceeds them.
 
-    What was counted is given back at the end of the request.
+    The router releases the request's concurrency slot when the request ends.
     """
     facts = exchange.request
     wait_ms = rules.limits.enter(facts.request, facts.client_address, clock.monotonic_ms())
@@ -189,7 +188,7 @@ def count_request(exchange: ClientExchange, rules: SiteRules, clock: Clock) -> D
 
 
 def answer_denial(exchange: ClientExchange, denial: Denial, *, now_s: int) -> None:
-    """Answers with a short text or the site's page, or with a bare head."""
+    """Send the response that a site rule produced, such as a 403, a 429 or a redirect."""
     exchange.reason = denial.reason
     status = CacheStatus(detail=denial.reason.encode("ascii"))
     if denial.text:
@@ -204,6 +203,6 @@ def answer_denial(exchange: ClientExchange, denial: Denial, *, now_s: int) -> No
         return
     fields = text_fields(now_s, status, denial.lines).without(b"content-type")
     if denial.status in _PERMANENT:
-        fields = fields.without(b"cache-control")  # browsers may remember it
+        fields = fields.without(b"cache-control")  # Browsers may cache it.
     length = None if denial.status == 204 else 0
     exchange.answer_head(denial.status, fields, length=length, outcome=Outcome.BYPASS)

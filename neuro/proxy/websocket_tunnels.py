@@ -1,8 +1,8 @@
-"""WebSocket: clients that leave HTTP for a protocol that their origin agrees to.
+"""Setup of WebSocket tunnels after the origin has accepted an upgrade.
 
-Owns the step in which the two are joined. Never: the bytes of a tunnel (zig/src/downstream/tunnel.zig
-carries them), what they mean, or who gets a place (fair_slots.py). Only those of an origin behind TLS
-pass the event loop on their way, because a tunnel speaks no TLS.
+The engine relays the bytes (zig/src/downstream/tunnel.zig), and `fair_slots` limits the number of
+tunnels. Traffic to a TLS origin also passes through the event loop, because the engine's tunnel
+does not implement TLS.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from neuro.upstream.response import UpstreamResponse
 
 TUNNELS_FULL: Final = "tunnels-full"
-"""Why a client gets 503 instead of a WebSocket."""
+"""The reason for a 503 when the tunnel limit is reached."""
 
 
 class Tunnels:
-    """The upgraded connections of one site; all sites share their places."""
+    """The WebSocket tunnels of one site. All sites share one pool of slots."""
 
     def __init__(self, engine: Engine, places: Places, site: str, *, idle_ms: int) -> None:
         self._engine = engine
@@ -30,18 +30,19 @@ class Tunnels:
         self._idle_ms = idle_ms
 
     def has_place(self, client: str) -> bool:
-        """Whether a client would get one now: else its origin need not be asked."""
+        """Whether the client could get a tunnel slot now. Check before contacting the origin."""
         return self._places.has_one(client, self._site)
 
     async def join(
         self, exchange: ClientExchange, response: UpstreamResponse, fields: Fields
     ) -> bool:
-        """Passes a 101 on and joins the client to the origin; returns when they have parted.
+        """Forward the origin's 101 response and tunnel the connection until either side closes it.
 
-        False: there is no place for it, and the client has no answer yet.
+        Returns:
+            False if no slot is available. No response has been sent in that case.
 
         Raises:
-            ClientGone: the client has left.
+            ClientGone: The client has disconnected.
         """
         facts = exchange.request
         if not self._places.try_take(facts.request, facts.client_address, self._site):
@@ -63,7 +64,7 @@ class Tunnels:
             number = descriptor.fileno()
             is_present = self._engine.tunnel(request, number, lines, rest, idle_ms=self._idle_ms)
             if is_present:
-                descriptor.detach()  # the engine closes it
+                descriptor.detach()  # The engine closes it.
             return is_present
 
         try:
