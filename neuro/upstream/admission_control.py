@@ -1,7 +1,8 @@
 """Interfaces through which an origin's connection pool consults overload protection.
 
-`neuro.overload` implements them. They are declared here because it is a higher layer. The pool and
-its queue pass claims and ratings back to the controller unchanged, so those arguments are `Any`.
+`neuro.overload` implements them. They are declared here because that package is a higher layer. The
+pool and its queue pass admission requests and priorities back to the controller unchanged, so those
+arguments are `Any`.
 """
 
 from __future__ import annotations

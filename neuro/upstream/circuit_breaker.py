@@ -1,7 +1,6 @@
-"""Whether an origin is worth asking: what its answers, its failures and its probes say.
+"""Failure handling for origins: circuit breaker, health check state and retry budget.
 
-Owns a circuit breaker fed by real exchanges, a counter of probes, and a budget for retries, all
-without I/O: times are monotonic milliseconds given by the caller. Never: sending anything.
+None of them does I/O. The caller passes the time in monotonic milliseconds.
 """
 
 from __future__ import annotations
@@ -10,16 +9,17 @@ from enum import Enum
 from typing import Final
 
 OPEN_FACTOR_MAX: Final = 8
-"""A breaker that keeps failing its trials stays open this much longer than the first time."""
+"""Maximum backoff of a breaker whose trial requests keep failing, as a multiple of `open_ms`."""
 
 RETRY_RESERVE: Final = 10.0
-"""Retries in hand at the start and after a quiet time: a site with little traffic gets them too."""
+"""Retries available at startup and after an idle period, so that low-traffic sites can retry too.
+"""
 
 RESERVE_PER_S: Final = 1.0
 
 
 class BreakerState(Enum):
-    """Closed: ask. Open: do not. Half open: one request is let through as a trial."""
+    """Circuit breaker state: closed allows requests, open none, and half-open one trial."""
 
     CLOSED = "closed"
     OPEN = "open"
@@ -27,10 +27,10 @@ class BreakerState(Enum):
 
 
 class Breaker:
-    """Opens after `failures` failures in a row; `failures` 0: never.
+    """Circuit breaker that opens after `failures` consecutive failures; 0 disables it.
 
-    An open breaker lets one request try after `open_ms`; each failed trial doubles the wait, up to
-    OPEN_FACTOR_MAX times the first.
+    After `open_ms`, it allows one trial request. Each failed trial doubles the wait, up to
+    `OPEN_FACTOR_MAX` times `open_ms`.
     """
 
     def __init__(self, failures: int, open_ms: int) -> None:
@@ -43,18 +43,22 @@ class Breaker:
         self.open_count = 0
 
     def state(self, now_ms: int) -> BreakerState:
-        """What it does with the next request."""
+        """Return whether the breaker is closed, open or half-open at `now_ms`."""
         if self._until_ms is None:
             return BreakerState.CLOSED
         return BreakerState.OPEN if now_ms < self._until_ms else BreakerState.HALF_OPEN
 
     @property
     def is_calm(self) -> bool:
-        """Whether it need not hear of a success."""
+        """Whether the breaker is closed with no counted failures, so a success would change
+        nothing.
+        """
         return self._until_ms is None and not (self._failures and self._failures_max)
 
     def may_ask(self, now_ms: int) -> bool:
-        """Whether a request may be sent now."""
+        """Whether the breaker allows a request now: it is closed, or half-open with no trial
+        running.
+        """
         if self._until_ms is None:
             return True
         state = self.state(now_ms)
@@ -63,7 +67,7 @@ class Breaker:
         )
 
     def begin(self, now_ms: int) -> bool:
-        """A request that `may_ask` allowed is sent; whether it is the trial of a half-open one."""
+        """Record that an allowed request is sent; return whether it is the half-open trial."""
         if self._until_ms is None:
             return False
         is_trial = self.state(now_ms) is BreakerState.HALF_OPEN
@@ -71,7 +75,7 @@ class Breaker:
         return is_trial
 
     def succeed(self, *, is_trial: bool) -> None:
-        """The origin answered. Late answers of requests sent before it opened close nothing."""
+        """Record a successful response. Only a trial request can close an open breaker."""
         if is_trial:
             self._is_trying = False
             self._until_ms = None
@@ -80,7 +84,7 @@ class Breaker:
             self._failures = 0
 
     def fail(self, now_ms: int, *, is_trial: bool) -> None:
-        """The origin did not answer as it should."""
+        """Record a failed request, opening the breaker at the threshold or after a trial."""
         if is_trial:
             self._is_trying = False
             self._factor = min(self._factor * 2, OPEN_FACTOR_MAX)
@@ -93,22 +97,22 @@ class Breaker:
                 self.open_count += 1
 
     def withdraw(self, *, is_trial: bool) -> None:
-        """The request ended without telling anything about the origin."""
+        """Record that a request ended without a result, so that another trial can start."""
         if is_trial:
             self._is_trying = False
 
 
 class ProbeCount:
-    """Up or down, by probes in a row; up until they say otherwise."""
+    """Up or down state of an origin, changed by consecutive health check results. Initially up."""
 
     def __init__(self, failures: int, successes: int) -> None:
         self._failures_max = failures
         self._successes_min = successes
-        self._row = 0  # probes in a row that speak against the present state
+        self._row = 0  # Consecutive results that contradict the current state.
         self.is_up = True
 
     def note(self, *, is_ok: bool) -> bool:
-        """One probe; whether the state changed with it."""
+        """Record one health check result, and return whether the origin's state changed."""
         if is_ok is self.is_up:
             self._row = 0
             return False
@@ -120,9 +124,9 @@ class ProbeCount:
 
 
 class RetryBudget:
-    """Retries may be so many percent of requests, beside a small reserve that fills with time.
+    """Token bucket that limits retries to a percentage of requests, plus a small refilling reserve.
 
-    Without it, an origin that fails under load gets every request several times.
+    Without it, retries would multiply the load on an origin that is already failing.
     """
 
     def __init__(self, percent: int, now_ms: int) -> None:
@@ -132,13 +136,13 @@ class RetryBudget:
         self._at_ms = now_ms
 
     def note_request(self, now_ms: int, count: int = 1) -> None:
-        """Requests came; each pays for its share of a retry."""
+        """Record `count` requests, each of which adds a fraction of a retry to the budget."""
         earned = count * self._share + (now_ms - self._at_ms) / 1_000 * RESERVE_PER_S
         self._at_ms = now_ms
         self._tokens = min(self._tokens_max, self._tokens + earned)
 
     def try_spend(self) -> bool:
-        """Takes one retry, if there is one."""
+        """Deduct one retry from the budget; return False if the budget is exhausted."""
         if self._tokens < 1.0:
             return False
         self._tokens -= 1.0

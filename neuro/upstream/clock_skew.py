@@ -1,7 +1,6 @@
-"""Another machine's clock beside this one's, as its messages tell.
+"""Detection of clock skew between this node and an origin or peer.
 
-Owns when a difference is believed, and the one warning about it. Never corrects anything: ages do
-not depend on it (neuro.http.caching.freshness).
+Skew is logged once. Age calculations do not depend on it (`neuro.http.caching.freshness`).
 """
 
 from __future__ import annotations
@@ -17,32 +16,33 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 WITNESSES_MIN: Final = 4
-"""Messages in a row: a single old Date is that of a file, or of a cache on the way."""
+"""Consecutive skewed messages needed for a warning. One old Date may come from a file or a cache.
+"""
 
 
 class ClockWatch:
-    """Of one origin or node, which `whose` names for people."""
+    """Tracker of the clock offset of one origin or peer. `remote` names it in the log."""
 
     def __init__(self, whose: str) -> None:
         self._whose = whose
         self._witnesses = 0
         self.behind_s = 0
-        """Seconds to add to its times to have this node's, as of its last message."""
+        """Seconds by which the remote clock is behind this node's, as of its last message."""
 
     def note_response(self, fields: Fields, now_s: int) -> None:
-        """A response that was just received, whose Date is as old as its Age says."""
+        """Measure the remote clock's offset from the Date and Age headers of a new response."""
         date_s = single_date_s(fields, b"date", now_s)
         if date_s is not None:
             self.note(now_s - date_s - parse_age_s(fields))
 
     def note(self, behind_s: int) -> None:
-        """It is so far behind, below 0 ahead."""
+        """Record that the remote clock is `behind_s` seconds behind (negative: ahead)."""
         self.behind_s = behind_s
         if abs(behind_s) > CLOCKS_APART_S:
             self._witnesses += 1
         elif self._witnesses < WITNESSES_MIN:
             self._witnesses = 0
-        if self._witnesses == WITNESSES_MIN:  # told once
+        if self._witnesses == WITNESSES_MIN:  # Warn only once.
             self._witnesses += 1
             _log.warning(
                 "clock skew detected",

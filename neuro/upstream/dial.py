@@ -1,10 +1,9 @@
-"""The way to a host that may have several addresses, of which some may be silent.
+"""Connection setup for origins and peers: DNS, Happy Eyeballs, Unix sockets and TLS.
 
-Owns: names looked up for each new connection, addresses raced, and which ones answered last; the
-way to a unix socket; the handshake of TLS; how the time for all that is counted. Never: how long
-that is, whom to trust, what is said once a connection stands.
+A host name is resolved for each new connection. Its addresses are raced, and those that did not
+respond last time are tried last.
 
-Source: RFC 8305 (Happy Eyeballs), also among addresses of one family.
+Source: RFC 8305 (Happy Eyeballs), also applied to addresses of one family.
 """
 
 from __future__ import annotations
@@ -32,16 +31,17 @@ ATTEMPT_DELAY_S: Final = 0.25
 """A head start for each address before the next one is tried; RFC 8305 section 5."""
 ADDRESSES_MAX: Final = 8
 LOOKS_MIN: Final = 10
-"""Turns of the event loop that a connection gets at least: it needs several to be noticed."""
+"""Minimum event loop iterations before a connect times out; completing one takes several."""
 QUEUE_PAUSE_S: Final = 0.01
-"""Between tries of a unix socket whose queue is full: the kernel does not say when it has room."""
+"""Retry interval for a Unix socket with a full backlog, for which the kernel has no notification.
+"""
 
 
 @contextlib.asynccontextmanager
 async def limit_dialing(timeout_s: float) -> AsyncIterator[None]:
-    """As `asyncio.timeout`, but time in which this node's own loop is held up hardly counts.
+    """Apply a connect timeout like `asyncio.timeout`, but discount stalls of this event loop.
 
-    When thousands come at once, a single turn may take longer than an origin is given.
+    Under a burst of thousands of requests, one loop iteration can take longer than the timeout.
     """
     loop = asyncio.get_running_loop()
     timer: asyncio.TimerHandle
@@ -62,10 +62,10 @@ async def limit_dialing(timeout_s: float) -> AsyncIterator[None]:
 
 
 async def dial_socket(path: str, line: asyncio.Lock) -> socket.socket:
-    """A connection to a unix socket. Where TCP would try again by itself, the first in `line` does.
+    """Connect to a Unix socket, retrying while its backlog is full. `lock` serializes the attempts.
 
     Raises:
-        OSError: it is not there, or takes no connections.
+        OSError: The socket does not exist or refuses connections.
     """
     async with line:
         with contextlib.ExitStack() as undo:
@@ -80,10 +80,10 @@ async def dial_socket(path: str, line: asyncio.Lock) -> socket.socket:
 
 
 async def dial_address(address: str, port: int) -> socket.socket:
-    """A TCP connection to a numeric address.
+    """Open a non-blocking TCP connection to an IP address.
 
     Raises:
-        OSError: it takes none.
+        OSError: The connection failed.
     """
     with contextlib.ExitStack() as undo:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
@@ -91,7 +91,7 @@ async def dial_address(address: str, port: int) -> socket.socket:
         own.setblocking(False)
         own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
-        # Only a zone of IPv6 needs this; nobody is asked.
+        # getaddrinfo is needed only to parse an IPv6 zone. It makes no DNS query.
         flags, kind = socket.AI_NUMERICHOST, socket.SOCK_STREAM
         code = own.connect_ex(socket.getaddrinfo(address, port, family, kind, flags=flags)[0][4])
         if code == errno.EINPROGRESS:
@@ -106,13 +106,16 @@ async def dial_address(address: str, port: int) -> socket.socket:
 async def greet(
     own: socket.socket, origin: Origin, *, is_tls: bool, name: str | None
 ) -> tuple[Connection, bytes]:
-    """The socket as a connection for the engine, and the certificate at its other end, in DER.
+    """Hand a connected socket to the engine, and perform the TLS handshake if `is_tls` is set.
 
     Args:
-        name: what that must be for; None: the caller looks at it.
+        name: The host name that the certificate must match, or None if the caller verifies it.
+
+    Returns:
+        The engine's connection and the server's certificate in DER.
 
     Raises:
-        OSError: the handshake has failed.
+        OSError: The handshake failed.
     """
     with own:
         wanted = None if name is None else name.encode("idna")
@@ -151,12 +154,12 @@ async def _wait_until_ready(descriptor: int, *, is_reading: bool) -> None:
 
 
 class Dialer:
-    """Connects to one host and port."""
+    """Connector for one host and port that races the host's addresses (Happy Eyeballs)."""
 
     def __init__(self, host: str, port: int) -> None:
         self._host = host
         self._port = port
-        self._silent: dict[str, None] = {}  # lost a race last time: tried last
+        self._silent: dict[str, None] = {}  # Addresses that lost the last race.
         try:
             ipaddress.ip_address(host.partition("%")[0])
             self.is_named = False
@@ -164,10 +167,10 @@ class Dialer:
             self.is_named = True
 
     async def dial(self, connect: Callable[[str], Awaitable[Connection]]) -> Connection:
-        """The first connection that stands; `connect` is given a numeric address.
+        """Resolve the host, call `connect` with its IP addresses, and return the first connection.
 
         Raises:
-            OSError: the name is unknown, or no address takes connections.
+            OSError: The name cannot be resolved, or no address accepts a connection.
         """
         if not self.is_named:
             return await connect(self._host)
@@ -233,6 +236,6 @@ class Dialer:
 
 
 def _drop(task: asyncio.Task[Connection], winner: Connection | None) -> None:
-    """Closes a connection that came too late."""
+    """Close a connection that lost the race."""
     if not task.cancelled() and task.exception() is None and task.result() is not winner:
         task.result().close()

@@ -1,7 +1,7 @@
-"""Why an origin gave no answer, in the node's log.
+"""Rate-limited logging of failed origin requests.
 
-Owns: a bound on these lines. An origin that is down fails thousands of requests a second, and the
-first few say all; what is left out is counted.
+An origin that is down can fail thousands of requests per second. Only the first few failures are
+logged, and the rest are counted.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 LINES_MAX: Final = 5
-"""In each window, for each kind of failure: enough to see whether they are alike."""
+"""Maximum log lines per error code and window: enough to see whether the failures are alike."""
 WINDOW_MS: Final = 60_000
 
 
 class FailureLog:
-    """The failures of one site's origins."""
+    """Rate-limited log of the failed origin requests of one site."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._counts: dict[str, int] = {}  # in this window, by code
+        self._counts: dict[str, int] = {}  # By error code, in the current window.
         self._ends_ms = 0
 
     def note(self, error: UpstreamError) -> None:
-        """One more request that got no answer."""
+        """Log a failed origin request, or only count it if its error code is over the limit."""
         now_ms = self._clock.monotonic_ms()
         if now_ms >= self._ends_ms:
             for code, count in self._counts.items():

@@ -1,13 +1,13 @@
-"""Who may hold how many of the connections to one origin, and who comes next when none is free.
+"""Fair sharing of an origin's connection slots among clients, and the queue for a free slot.
 
-Owns: a count for each client, the part kept for requests without a body, the queue. Never: the
-connections themselves (upstream/pool.py), or who is one client (rules/client_identity.py).
+A client may hold a fixed multiple of the slots that are still free. A single client therefore gets
+most slots but never all, and each share shrinks as clients are added. Part of the slots is reserved
+for requests without a body. `neuro.rules.client_identity` defines what counts as one client.
 
-While the origin suffers the same queue is its line (edge/line): a request needs a place as well as
-a connection, and has a rank. On a quiet day all have the same.
+While the origin is overloaded, this is also the admission queue of `neuro.overload`: a request must
+also fit the concurrency limit, and is served by priority. Under normal load, all priorities are
+equal.
 
-A client may hold a few times as many as are still free. Alone it gets most of them, and what is
-left goes the same way, so one client never keeps the others out; the more there are, the less each.
 Source: Choudhury and Hahne, Dynamic queue length thresholds for shared-memory switches, 1998.
 """
 
@@ -30,48 +30,50 @@ if TYPE_CHECKING:
     from neuro.upstream.admission_control import Admission, AdmissionClaim
 
 FREE_MULTIPLE: Final = 4
-"""One client alone gets four fifths."""
+"""With this factor, a single client can hold 4/5 of the slots."""
 
 NEIGHBOURS_MAX: Final = 2
-"""As how many clients the networks around one count: eight ninths. Shares are measured by what is
-free, so with more than that hardly anything would be."""
+"""A network counts as this many clients, so it can hold 8/9 of the slots. A larger value would
+leave almost none free.
+"""
 
 UPLOADS_QUARTERS: Final = 3
-"""Of the connections; the last quarter is for requests without a body, which nearly all are."""
+"""Quarters of the slots that uploads may use. The rest is reserved for requests without a body."""
 
 COUNTED_MAX: Final = 512
-"""Of those ahead, when a wait is guessed: that is done for each crawler."""
+"""Maximum queued networks counted for a wait estimate, which is made for every crawler request."""
 LOOKED_AT_MAX: Final = 32
-"""Clients among whom one is chosen to give way, when the line is too long."""
+"""Number of clients examined to choose a request to shed from a full queue."""
 FILLERS_MIN: Final = 16
-"""Clients that it takes to fill a line; each has room for the parts of a page."""
+"""Minimum number of clients needed to fill the queue. Each can still queue a page's subresources.
+"""
 
 WAITING_MAX: Final = 2_048
-"""Beyond, the last in the line gives way: well before the engine sheds requests without a look."""
+"""Maximum queue length before the lowest priority is shed, well below the engine's own limit."""
 
 
 @record(frozen=True, slots=True)
 class Party:
-    """On whose behalf a connection is used."""
+    """The client and request on whose behalf an origin connection slot is held."""
 
-    client: str  # its address; empty: a probe of this node, which is always let in
+    client: str  # IP address; empty for a health check, which is always admitted.
     is_upload: bool
-    in_flight: InFlight | None = None  # its request, which counts for as long as this one works
-    is_left: Callable[[], bool] | None = None  # whether nobody waits for the answer any more
-    claim: AdmissionClaim | None = None  # to a place in the line
+    in_flight: InFlight | None = None  # Stays counted while the slot is held.
+    is_left: Callable[[], bool] | None = None  # Whether all waiting clients are gone.
+    claim: AdmissionClaim | None = None  # State for overload protection.
 
     @property
     def has_left(self) -> bool:
-        """Whether nobody waits for the answer any more."""
+        """Whether every client that was waiting for the response has disconnected."""
         return self.is_left is not None and self.is_left()
 
     @property
     def networks(self) -> Networks:
-        """Its client, and the networks around that; none for a probe."""
+        """The client's address and its enclosing networks; empty for a health check."""
         return networks_of(self.client)
 
 
-_Rank = tuple[int, bool, bool, bool]  # in the line; whether let in front; uploads last; dear last
+_Rank = tuple[int, bool, bool, bool]  # Priority rank, prioritized, upload, expensive.
 
 
 @dataclass(slots=True, eq=False)
@@ -82,15 +84,18 @@ class _Waiter:
 
     @property
     def is_rated(self) -> bool:
-        """Whether it stands in the line, and does not only wait for a connection."""
+        """Whether the request is queued by overload protection, not just for a connection."""
         return self.party.claim is not None and self.party.claim.rating is not None
 
 
-_Queue = OrderedDict[str, OrderedDict[str, deque[_Waiter]]]  # by the widest network, then client
+_Queue = OrderedDict[str, OrderedDict[str, deque[_Waiter]]]  # By widest network, then client.
 
 
 class Shares:
-    """`limit` connections, given out and given back; with a `line`, its places along with them."""
+    """A semaphore of `limit` origin connection slots, shared fairly among clients.
+
+    With an admission `controller`, a request must also fit the origin's adaptive concurrency limit.
+    """
 
     def __init__(self, limit: int, waiting_max: int = 0, line: Admission | None = None) -> None:
         self.waiting_max = waiting_max
@@ -106,34 +111,38 @@ class Shares:
 
     @property
     def is_scarce(self) -> bool:
-        """Whether somebody waits, and not only for a place in the line: no slow client has that."""
+        """Whether requests are waiting for connections, and not only for the concurrency limit."""
         if not self.waiting_count:
             return False
         is_in_line = self._line is not None and self._line.strain.is_in_force
         return not is_in_line or self.count >= self.limit * UPLOADS_QUARTERS // 4
 
     def try_take(self, party: Party) -> bool:
-        """Takes one if the party may have it now."""
+        """Acquire a connection slot without waiting; return False if the client may not have one
+        now.
+        """
         line, claim = self._line, party.claim
         if line is not None and claim is not None:
             line.meet(claim)
             if claim.rating is not None and line.strain.waiting_count:
-                return False  # the order says whether it is next
+                return False  # Do not overtake the queue.
         return self._take(party)
 
     def note_head(self, claim: AdmissionClaim | None, status: int) -> None:
-        """An answer has begun: its place in the line is free, though its connection is not."""
+        """Report response headers to overload protection, which frees its slot but not the
+        connection.
+        """
         if self._line is not None and claim is not None:
             self._line.note_head(claim, status)
 
     def resize(self, limit: int) -> None:
-        """So many there are from now on; those that are given out stay."""
+        """Change the number of connection slots. Slots that are in use are not revoked."""
         has_grown, self.limit = limit > self.limit, limit
         if has_grown:
             self._serve_next()
 
     def give_back(self, party: Party) -> None:
-        """One is free again; whoever is next and may have it gets it."""
+        """Release a connection slot, and grant it to the next eligible queued request."""
         self.count -= 1
         self._upload_count -= party.is_upload
         self._held.add(party.networks, -1)
@@ -144,11 +153,12 @@ class Shares:
         self._serve_next()
 
     async def wait(self, party: Party, timeout_s: float) -> None:
-        """Takes one as soon as the party may have it; clients of one rank take turns.
+        """Wait for a connection slot and acquire it. Clients of equal priority are served
+        round-robin.
 
         Raises:
-            TimeoutError: not within this time.
-            TurnedAway: the line has no place for it in time.
+            TimeoutError: No slot became available within `timeout_s`.
+            RequestShed: Overload protection shed the request.
         """
         line, claim = self._line, party.claim
         rating = None if claim is None else claim.rating
@@ -171,18 +181,20 @@ class Shares:
                 await turn
         except BaseException:
             if turn.done() and not turn.cancelled() and turn.exception() is None:
-                self.give_back(party)  # it came too late
+                self.give_back(party)  # The slot was granted too late.
             elif self._remove(waiter):
-                self._serve_next()  # it may have stood before others
+                self._serve_next()  # It may have blocked others.
             raise
 
     def dismiss(self, error: Exception) -> None:
-        """Nobody waits any more."""
+        """Fail all queued requests with `error`."""
         for waiter in self._waiters():
             waiter.turn.set_exception(error)
 
     def dismiss_left(self, error: Exception) -> int:
-        """Ends the waits of those who have been left; how many others lack a connection."""
+        """Fail the queued requests whose clients are gone; return how many others lack a
+        connection.
+        """
         count = 0
         for waiter in self._waiters() if self.is_scarce else ():
             party = waiter.party
@@ -192,20 +204,26 @@ class Shares:
                 count += not (self._has_connection(party) and self._has_share(party.networks))
         return count
 
-    # -------------------------------------------------------- for the line
+    # --------------------------------------------- for overload protection
 
     @property
     def first_rank(self) -> _Rank:
-        """The best of those who wait."""
+        """The sort key of the highest-priority queued request."""
         return min(self._waiting)
 
     def count_ahead(self, rank: int) -> int:
-        """Turns before that of somebody who comes with this rank: a network's many are one."""
+        """Estimate the queue position of a new request of priority `rank`, counting each network
+        once.
+        """
         queues = (queue for known, queue in self._waiting.items() if known[0] <= rank)
         return len(set(islice(chain.from_iterable(queues), COUNTED_MAX)))
 
     def serve_one(self) -> bool:
-        """Whether somebody got one. No place stays empty for the sake of a share."""
+        """Grant a slot to, or shed, the next eligible queued request; return whether there was one.
+
+        The concurrency limit is work-conserving: a free slot goes to a client that is over its
+        share if no other client can use it.
+        """
         ranks, line = sorted(self._waiting), self._line
         if line is None or not line.strain.is_in_force:
             return any(self._serve_rank(rank, None) for rank in ranks)
@@ -214,7 +232,9 @@ class Shares:
         return any(self._serve_rank(rank, by) for by in (line, None) for rank in ranks)
 
     def review(self, line: Admission, now_s: float) -> None:
-        """Turns away who has waited long enough, and moves who has got another rank."""
+        """Shed the queued requests that have timed out or been abandoned, and reprioritize the
+        rest.
+        """
         for waiter in self._waiters():
             party, claim = waiter.party, waiter.party.claim
             if claim is None:
@@ -244,17 +264,18 @@ class Shares:
         line, rating = self._line, None if party.claim is None else party.claim.rating
         if line is None or rating is None:
             return 0, False, party.is_upload, False
-        is_dear = rating.is_dear and not line.strain.is_slow_for_all  # else it is mere bad luck
+        # Otherwise it is not its fault.
+        is_dear = rating.is_dear and not line.strain.is_slow_for_all
         return rating.rank, rating.is_in_front, party.is_upload, is_dear
 
     def _has_room(self, party: Party) -> bool:
-        """Whether there is one for requests of its kind, whoever asks."""
+        """Whether a slot is free for this kind of request, ignoring the client's share."""
         if not self._has_connection(party):
             return False
         return self._line is None or party.claim is None or self._line.has_place_for(party.claim)
 
     def _has_room_beside(self, rank: _Rank) -> bool:
-        """One answer for a whole rank: else each turn would look at all who wait."""
+        """Whether another network of this rank could get a slot; avoids a full queue scan."""
         return self._line is not None and self._line.has_room_beside(is_dear=rank[3])
 
     def _has_connection(self, party: Party) -> bool:
@@ -266,7 +287,7 @@ class Shares:
         return self._held.are_below(networks, FREE_MULTIPLE * free, NEIGHBOURS_MAX)
 
     def _may_queue(self, party: Party) -> bool:
-        """In a line, as many as there is still room for: it is not full of one client's."""
+        """Whether the client has fewer queued requests than there is free space in the queue."""
         room = max(WAITING_MAX - self.waiting_count, WAITING_MAX // FILLERS_MIN, 1)
         return self._queued.are_below(party.networks, room, NEIGHBOURS_MAX)
 
@@ -290,18 +311,22 @@ class Shares:
                 pass
 
     def _serve_rank(self, rank: _Rank, line: Admission | None) -> bool:
-        """Whether somebody of that rank got one. Who holds much is passed over: at most a few
-        dozen clients, for each of them holds several. With `line`, much of its places, too."""
+        """Serve one request of this rank, and return whether there was one.
+
+        Clients over their connection share are skipped; there are at most a few dozen, since each
+        holds several slots. With `controller`, so are clients over their share of the concurrency
+        limit.
+        """
         queue = self._waiting[rank]
         for around, neighbours in queue.items():
             for client, waiters in neighbours.items():
                 waiter = waiters[0]
                 party = waiter.party
-                if waiter.turn.done():  # cancelled, and about to forget itself
+                if waiter.turn.done():  # Canceled, and about to remove itself.
                     continue
                 if not self._has_room(party):
                     if self._has_connection(party) and self._has_room_beside(rank):
-                        break  # for a network that is not at the origin yet
+                        break  # Try a network with no request in flight.
                     return False
                 if self._line is not None and waiter.is_rated and party.has_left:
                     self._turn_away(waiter, self._line)
@@ -313,7 +338,7 @@ class Shares:
                     self._remove(waiter)
                     return True
                 if not self._has_share(party.networks[-1:]):
-                    break  # nor do its neighbours get one
+                    break  # The whole network is over its share.
         return False
 
     def _turn_away(self, waiter: _Waiter, line: Admission) -> None:
@@ -322,7 +347,7 @@ class Shares:
             waiter.turn.set_exception(line.turn_away(waiter.party.claim))
 
     def _turn_last_away(self, line: Admission) -> None:
-        """Of the last rank, the newest request of who has most of them there."""
+        """Shed the newest request of the client with the most requests at the lowest priority."""
         if self._waiting:
             queue = self._waiting[max(self._waiting)]
             clients = chain.from_iterable(each.values() for each in reversed(queue.values()))
@@ -337,7 +362,7 @@ class Shares:
         self._count_waiting(waiter, 1)
 
     def _remove(self, waiter: _Waiter) -> bool:
-        """Whether it was still there."""
+        """Remove a waiter from the queue, and return whether it was still queued."""
         client, around = _names_of(waiter.party)
         try:
             queue = self._waiting[waiter.rank]
@@ -361,6 +386,6 @@ class Shares:
 
 
 def _names_of(party: Party) -> tuple[str, str]:
-    """The client, and the widest network around it."""
+    """Return the names of the client and of its widest enclosing network."""
     networks = party.networks or (("", 1),)
     return networks[0][0], networks[-1][0]

@@ -1,9 +1,8 @@
-"""One origin: who may ask it, and the way to it.
+"""The connection pool of one origin: connection limits, queuing and connection setup.
 
-Owns: the bounds on its connections and who gets one of them, how many the engine may use by itself,
-and dialing. Never: the connections once they stand, which the engine keeps and uses again
-(zig/src/upstream); redirects, choosing an origin, caching. The address comes from the configuration
-only, never from a request (RFC 9110 section 7.7 leaves no room for more).
+The pool divides its limit between Python's requests and the engine's fast path. The engine owns and
+reuses the established connections (zig/src/upstream). The origin's address always comes from the
+configuration, never from a request (RFC 9110 section 7.7).
 """
 
 from __future__ import annotations
@@ -30,42 +29,44 @@ if TYPE_CHECKING:
     from neuro.upstream.response import UpstreamResponse
 
 WAITERS_MAX = 8_192
-"""Requests that may wait for a free connection; as many as the engine hands over at once."""
+"""Maximum requests queued for a connection; equal to the engine's limit on slow-path requests."""
 
 BODIES_MAX = 256
-"""Long bodies on their way at once, in either direction: each may hold 1.5 MiB. Who only waits for
-an answer, or for the next event of a stream, holds 20 KiB."""
+"""Maximum concurrent large bodies in either direction. Each can buffer 1.5 MiB, compared with 20
+KiB for a request that waits for a response or for a stream's next event.
+"""
 BODY_WAITERS_MAX = 1_024
-"""Long bodies that may wait for their turn; each holds what was read with its head."""
+"""Maximum queued large bodies. Each holds the bytes that were read with its headers."""
 
 FRESH_IDLE_S = 1.0
-"""A request that cannot be repeated takes only a connection that was idle for less than this: the
-chance that the origin is closing it at this very moment is then small."""
+"""A non-idempotent request reuses a connection only if it was idle for less than this, so that the
+origin is unlikely to be closing it.
+"""
 
 NAMED_S_MAX = 60.0
-"""How long connections to a name are used again: then it is looked up anew."""
+"""Maximum lifetime of a connection to a host name, after which the name is resolved again."""
 
 RELIEF_INTERVAL_S = 0.5
-"""How often connections are looked for that slow clients hold, while others wait for one."""
+"""Interval for preempting connections from slow clients while other requests are queued."""
 
 
 class OriginPool:
-    """All connections to one origin."""
+    """The connection pool of one origin, with fair queuing and optional overload protection."""
 
     def __init__(
         self, settings: OriginSettings, exchanges: Exchanges, line: Admission | None = None
     ) -> None:
         self.settings, self.line = settings, line
         self.stats = UpstreamStats()
-        self.dial_failure = UpstreamError("no connection", origin=settings.url)  # the last one
+        self.dial_failure = UpstreamError("no connection", origin=settings.url)  # The latest.
         self._exchanges = exchanges
-        self._busy: dict[Exchange, list[Shares]] = {}  # and among which each is counted
+        self._busy: dict[Exchange, list[Shares]] = {}  # The slots that each holds.
         self._dialer = Dialer(settings.host, settings.port)
         self._dialing: set[asyncio.Task[None]] = set()
         self._socket_line = asyncio.Lock()
         self._shares = Shares(settings.connections_max, WAITERS_MAX, line)
-        self._bodies = Shares(BODIES_MAX, BODY_WAITERS_MAX)  # those of them that cost memory
-        self._streams = Shares(settings.connections_max)  # live ones, which may last for ever
+        self._bodies = Shares(BODIES_MAX, BODY_WAITERS_MAX)  # Large bodies, which need buffers.
+        self._streams = Shares(settings.connections_max)  # Live streams, which may never end.
         self._clouds: set[object] = set()
         self._relief: asyncio.Handle | None = None
         self._is_secured = self._is_closed = False
@@ -92,14 +93,13 @@ class OriginPool:
         self._share_with_engine()
 
     async def fetch(self, request: UpstreamRequest) -> UpstreamResponse:
-        """The origin's answer, its body still unread.
+        """Send a request to the origin, and return the response with its body still unread.
 
-        A kept connection that died before any byte of an answer says nothing about the origin: a
-        request that may be sent twice goes out again, at most `retries_max` times. All other
-        repetitions are the affair of neuro.upstream.origin_set.
+        If a reused connection fails before any response byte, an idempotent request is resent up to
+        `retries_max` times. `neuro.upstream.origin_set` handles all other retries.
 
         Raises:
-            UpstreamError: the exchange failed.
+            UpstreamError: The request failed.
         """
         parent = CURRENT.get()
         if parent is None:
@@ -108,47 +108,49 @@ class OriginPool:
 
     @property
     def title(self) -> str:
-        """Who is asked, for people."""
+        """The origin's display name, such as `origin example.com:8000`."""
         return f"origin {self.settings.authority.decode('latin-1')}"
 
     @property
     def is_closed(self) -> bool:
-        """Whether it takes no new work."""
+        """Whether the pool has been retired or closed."""
         return self._is_closed
 
     @property
     def busy_count(self) -> int:
-        """Exchanges in flight."""
+        """The number of requests in flight to the origin, including those on the fast path."""
         return len(self._busy) + self.alone_count
 
     @property
     def alone_count(self) -> int:
-        """Those of them that the engine has begun by itself, and still has."""
+        """The number of origin connections that the engine's fast path is using."""
         self._share_with_engine()
         return self.settings.connections_max - self._shares.limit
 
     def read_stats(self) -> dict[str, Any]:
-        """All counters, for the metrics page."""
+        """Return the origin's counters from Python and the engine combined, for metrics."""
         return self.stats.add_to(self.origin.stats())
 
     def note_cloud(self, reason: object, *, is_there: bool) -> None:
-        """While there is any reason to look at each request, the engine sends none by itself."""
+        """Add or remove a reason to disable the fast path. It stays off while any remains."""
         if is_there is not (reason in self._clouds):
             self._clouds ^= {reason}
             self._share_with_engine()
 
     def note_freed(self) -> None:
-        """The engine has one connection less in use."""
+        """Update the slot counts after the engine has released a fast-path connection."""
         self._share_with_engine()
 
     def note_alone(self, facts: RequestEvent, elapsed_s: float, count: int) -> None:
-        """The engine has got so many answers by itself; that of this request took so long."""
+        """Report a latency sample that stands for `count` fast-path responses to overload
+        protection.
+        """
         if self.line is not None and not self._is_closed:
             self._share_with_engine()
             self.line.note_answers(facts, elapsed_s, count)
 
     def dial(self, fetch: int, timeout_ms: int | None) -> asyncio.Task[None]:
-        """Begins to get a fetch its connection, or to tell it that there is none."""
+        """Start a task that opens a connection for an engine fetch, or reports failure."""
         connect_ms = timeout_ms or self.settings.timeouts.connect_ms
         task = asyncio.get_running_loop().create_task(self._connect(fetch, connect_ms))
         self._dialing.add(task)
@@ -164,7 +166,7 @@ class OriginPool:
         return ""
 
     def close(self) -> None:
-        """Closes idle connections and refuses new ones; exchanges in flight end by themselves."""
+        """Close idle connections and fail queued requests. Requests in flight run to completion."""
         self.retire()
         for task in self._dialing:
             task.cancel()
@@ -172,7 +174,9 @@ class OriginPool:
             shares.dismiss(UpstreamBusy("shutting down", origin=self.settings.url))
 
     def retire(self) -> None:
-        """No longer in the configuration: what is in flight or waits still gets its answer."""
+        """Retire the pool after a reload removed its origin. Active and queued requests still
+        finish.
+        """
         self._is_closed, self._is_secured = True, False
         self.note_cloud(self, is_there=True)
         self.origin.close()
@@ -210,8 +214,7 @@ class OriginPool:
         return response
 
     def _take_begun(self, request: UpstreamRequest, head: bytes) -> Begun | None:
-        """What the engine has sent for this request, if it is what Python would send now, or what
-        may not be sent again."""
+        """Adopt the fetch that the engine started, if it matches or cannot be resent."""
         begun = self._exchanges.take_begun(request.fetch)
         if begun is None or request.method != b"GET":
             return begun
@@ -221,7 +224,7 @@ class OriginPool:
         return None
 
     async def _take_places(self, request: UpstreamRequest, party: Party) -> list[Shares]:
-        """The right to a connection, in the name of the request's client."""
+        """Acquire the slots that the request needs, on behalf of its client."""
         needed = (self._bodies, self._shares) if has_long_upload(request) else (self._shares,)
         places: list[Shares] = []
         try:
@@ -243,13 +246,16 @@ class OriginPool:
         self._share_with_engine()
 
     def _follow_line(self) -> None:
-        """Also a line that only watches has to see each request."""
+        """Disable the fast path during overload. Even a dry run must see each request."""
         if self.line is not None and not self._is_closed:
             self.note_cloud(self.line, is_there=self.line.strain.is_suffering)
 
     def _share_with_engine(self) -> None:
-        """The engine asks by itself while more than half of the connections are free and nobody
-        waits for one; what it has in use, nobody else can have."""
+        """Give the fast path its connection quota, and subtract its usage from Python's limit.
+
+        The fast path may fetch only while more than half of the connections are free and none is
+        awaited.
+        """
         limit, is_scarce = self.settings.connections_max, self._shares.is_scarce
         allowed = 0 if self._clouds or is_scarce else max(0, limit // 2 - self._shares.count)
         in_use = self.origin.allow(allowed, is_scarce)
@@ -258,7 +264,7 @@ class OriginPool:
         self._shares.resize(limit - in_use)
 
     async def _count_body(self, exchange: Exchange, party: Party) -> None:
-        """Finds the long body of a response its place; without one the exchange is closed."""
+        """Acquire a slot for a large response body, and close the exchange if that fails."""
         places = self._busy.get(exchange)
         if places is None:
             return
@@ -270,14 +276,14 @@ class OriginPool:
                     await self._wait_for_room(self._bodies, party)
                 if exchange in self._busy:
                     places.append(self._bodies)
-                else:  # it has ended meanwhile
+                else:  # The exchange ended during the wait.
                     self._bodies.give_back(party)
         except BaseException:
             exchange.close()
             raise
 
     def _set_apart(self, places: list[Shares], party: Party) -> None:
-        """Counts a live stream by itself: its listeners keep nobody from the pages of the site."""
+        """Move a live stream to its own limit, so that streams cannot starve ordinary requests."""
         if not self._streams.try_take(party):
             raise self._all_in_use(self._streams)
         self._give_back(places, party)
@@ -305,7 +311,7 @@ class OriginPool:
         return UpstreamBusy(text, origin=url, limit=limit)
 
     def _nobody_waits(self) -> UpstreamBusy:
-        """Why a request is not begun whose client has left while it waited for a connection."""
+        """Build the error for a request whose client disconnected while it was queued."""
         return UpstreamBusy(
             "the client disconnected while waiting for an origin connection",
             origin=self.settings.url,
@@ -316,8 +322,10 @@ class OriginPool:
             self._relief = asyncio.get_running_loop().call_soon(self._relieve)
 
     def _relieve(self) -> None:
-        """Takes connections from the slowest clients: one for each request that waits, and the live
-        streams that pile up beyond as many as there may be long bodies."""
+        """Preempt connections from the slowest clients.
+
+        One is preempted per queued request, as are stalled live streams in excess of `BODIES_MAX`.
+        """
         self._relief = None
         self._share_with_engine()
         is_scarce = self._streams.count > BODIES_MAX
@@ -333,7 +341,7 @@ class OriginPool:
             self._relief = asyncio.get_running_loop().call_later(RELIEF_INTERVAL_S, self._relieve)
 
     def _find_slow(self, shares: Shares) -> list[Exchange]:
-        """Those among them that a client holds up, the slowest first."""
+        """Return the exchanges in `queue` that a slow client is stalling, slowest first."""
         slow = [each for each, places in self._busy.items() if shares in places and each.held_s()]
         return sorted(slow, key=lambda each: each.held_s(), reverse=True)
 
@@ -357,10 +365,10 @@ class OriginPool:
             self.dial_failure = UpstreamTimeout(
                 text, origin=url, phase="connect", timeout_ms=timeout_ms
             )
-        except (OSError, UnicodeError) as error:  # refused, unreachable, unknown name, TLS refused
+        except (OSError, UnicodeError) as error:  # Refused, unreachable, DNS or TLS failure.
             text = f"cannot connect to {url}: {error}"
             self.dial_failure = UpstreamConnectError(text, origin=url)
-            self.dial_failure.__cause__ = error  # Proxy-Status names its kind
+            self.dial_failure.__cause__ = error  # Determines the Proxy-Status error type.
         return connection
 
     async def _open(self) -> Connection:

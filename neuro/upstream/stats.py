@@ -1,7 +1,4 @@
-"""What was counted on the way to an origin, by Python; the engine counts what it sees itself.
-
-Owns: plain counters of one origin, for the metrics page. Never: formatting, rates, resets.
-"""
+"""Per-origin counters that Python keeps, in addition to those of the engine."""
 
 from __future__ import annotations
 
@@ -13,29 +10,31 @@ from neuro.errors import TurnedAway
 
 @dataclass(slots=True)
 class UpstreamStats:
-    """Counters since the start."""
+    """Cumulative request, retry and health check counters of one origin."""
 
     requests: int = 0
     retries: int = 0
-    failovers: int = 0  # requests that came here after another origin had failed
-    retries_refused: int = 0  # for want of budget
+    failovers: int = 0  # Requests sent here after another origin failed.
+    retries_refused: int = 0  # Because the retry budget was exhausted.
     breaker_opens: int = 0
     probes: int = 0
     probe_failures: int = 0
-    taken_from_clients: int = 0  # connections that slow clients held while others waited
-    errors: dict[str, int] = field(default_factory=dict)  # by code of neuro.errors
-    turned_away: int = 0  # of `requests`; the origin has heard nothing of them
-    told_requests: int = 0  # the others, at most: a counter never falls
+    taken_from_clients: int = 0  # Connections preempted from slow clients.
+    errors: dict[str, int] = field(default_factory=dict)  # By error code (neuro.errors).
+    turned_away: int = 0  # Counted in `requests`, but shed before they were sent.
+    told_requests: int = 0  # Highest reported count of sent requests, so that it never falls.
 
     def count_error(self, code: str) -> None:
-        """One more failure of this kind."""
+        """Count a failed origin request by error code. Shed requests are counted separately."""
         if code == TurnedAway.code:
             self.turned_away += 1
         else:
             self.errors[code] = self.errors.get(code, 0) + 1
 
     def add_to(self, counted: dict[str, Any]) -> dict[str, Any]:
-        """Together with the engine's (nc_origin_stats), for the metrics page."""
+        """Merge these counters with the engine's `nc_origin_stats`, and return the result for
+        metrics.
+        """
         figures = counted | asdict(self)
         del figures["told_requests"], figures["turned_away"]
         self.told_requests = max(self.told_requests, self.requests - self.turned_away)

@@ -1,7 +1,4 @@
-"""What is told about each origin: the counters of its pools, and how sites regard it.
-
-Owns the sum over pools and sites that share an origin's URL. Never: formatting.
-"""
+"""Aggregation of origin statistics over all pools and sites that share an origin URL."""
 
 from __future__ import annotations
 
@@ -14,13 +11,13 @@ if TYPE_CHECKING:
     from neuro.upstream.pool import OriginPool
 
 STATES: Final = ("up", "half-open", "open", "down")
-"""From best to worst; sites may regard one origin differently, and the worst is told."""
+"""Origin states from best to worst. If sites disagree, the worst is reported."""
 
 
 def collect_figures(
     pools: Iterable[OriginPool], sites: Iterable[Origins]
 ) -> dict[str, dict[str, Any]]:
-    """Counters by the origin's URL, with `state` and `weight`."""
+    """Return each origin's summed counters, health `state` and `weight`, by origin URL."""
     figures: dict[str, dict[str, Any]] = {}
     for pool in pools:
         stats = pool.read_stats()
