@@ -1,1 +1,7 @@
-"""The rules that an operator writes for a site, ready for requests."""
+"""A site's configuration, compiled into rules that are applied to each request.
+
+`site_rules` combines the others: `host_routing`, `key_selection`, `ttl`, `header_rules`,
+`client_rules`, `rate_limit`, `signed_urls`, `https_redirect`, `compress` and
+`cors_and_error_pages`. `profiles` holds the presets, and `config_hash` lets nodes compare their
+rules.
+"""

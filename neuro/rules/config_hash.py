@@ -1,7 +1,7 @@
-"""A name for the rules that shape what a site stores, by which nodes see whether they agree.
+"""Hash of the site rules that affect cached responses, which nodes compare before sharing objects.
 
-Owns which settings count: those that choose what the origin is asked for, or change what is kept of
-its answer and for how long. Where an origin lies does not count: each node may have one nearby.
+It covers the settings that change the origin request, the stored response or its TTL. Origin
+addresses are excluded, because each node may use a nearby origin.
 """
 
 from __future__ import annotations
@@ -39,7 +39,9 @@ _HASHED_VALUES: Final = {
 
 
 def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
-    """16 letters, the same on every node with these rules; none where no rule is set."""
+    """Hash a site's caching rules to 16 hex digits, the same on every node; empty if all are
+    default.
+    """
     if site.tasted_as:
         return site.tasted_as
     written = {**_find_set(config, _TABLES), **_find_set(site, _INHERITED)}
@@ -52,7 +54,7 @@ def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
 
 
 def _find_set(table: Any, names: tuple[str, ...] = ()) -> dict[str, Any]:
-    """What does not stand at its default: another build may have settings that this one has not."""
+    """Return the settings that differ from their defaults, so that new settings keep the hash."""
     found = {}
     for item in dataclasses.fields(table):
         value, default = getattr(table, item.name), item.default
@@ -68,7 +70,7 @@ def _find_set(table: Any, names: tuple[str, ...] = ()) -> dict[str, Any]:
 def _to_plain(value: Any) -> Any:
     if isinstance(value, tuple):
         return [_to_plain(each) for each in value]
-    if isinstance(value, Path):  # each node has it somewhere else
+    if isinstance(value, Path):  # Hash the content, because paths differ by node.
         with contextlib.suppress(OSError):
             return blake2b(value.read_bytes(), digest_size=_DIGEST_BYTES).hexdigest()
     return _find_set(value) if dataclasses.is_dataclass(value) else str(value)

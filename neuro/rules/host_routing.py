@@ -1,7 +1,7 @@
-"""Which site a host belongs to: exact name, then the longest wildcard, then the default.
+"""Mapping of host names to sites: exact name first, then the longest wildcard, then the default.
 
-Owns the look-up on Python's side and the table that tells the native engine the same. The twin of
-both is zig/src/rules/sites.zig. Never: anything else of a request.
+This module has the lookup for Python and encodes the same table for the engine. Both are mirrored
+in zig/src/rules/sites.zig.
 """
 
 from __future__ import annotations
@@ -38,18 +38,18 @@ ANY_ANSWER: Final = {
     b"x-requested-with": 4_096,
     b"sec-purpose": 8_192,
 }
-"""By the name of the field that no answer depends on (neuro.http.proxying.implicit_vary)."""
+"""Flags that disable implicit Vary, by header name (neuro.http.proxying.implicit_vary)."""
 
 
 def host_of(authority: bytes) -> bytes:
-    """The host of a normal authority, without port; brackets of an IPv6 address stay."""
+    """Return the host of a normalized authority without the port, keeping IPv6 brackets."""
     if authority.startswith(b"["):
         return authority.partition(b"]")[0] + b"]"
     return authority.partition(b":")[0]
 
 
 class HostTable(Generic[T]):
-    """Hosts and what belongs to them; immutable."""
+    """Immutable map from host patterns (`example.com`, `*.example.com` or `*`) to values."""
 
     def __init__(self, entries: Iterable[tuple[str, T]]) -> None:
         self._exact: dict[bytes, T] = {}
@@ -64,7 +64,9 @@ class HostTable(Generic[T]):
                 self._exact[host.encode("ascii")] = value
 
     def find(self, authority: bytes) -> T | None:
-        """What belongs to the host of an authority in normal form."""
+        """Return the value of the most specific pattern that matches a normalized authority, or
+        None.
+        """
         if not self._exact and not self._wild:
             return self._default
         host = host_of(authority)
@@ -87,12 +89,13 @@ def encode_sites(
     trusted: Iterable[Network] = (),
     alike: Iterable[tuple[SiteRules, Iterable[str]]] = (),
 ) -> bytes:
-    """The table for the engine.
+    """Serialize the sites' rules in the engine's binary table format.
 
     Args:
-        text_every: one request of so many gets its text into the access log; 0: none.
-        trusted: networks of the proxies that are believed; see zig/src/proxy/client_identity.zig.
-        alike: rules without hosts and origins, each with the hosts of all sites that have them.
+        text_every: Record the URL and headers of one in this many requests for the access log; 0
+            for none.
+        trusted: Networks of trusted proxies; see zig/src/proxy/client_identity.zig.
+        alike: Rules that several sites share, each with the hosts of all those sites.
     """
     blocks = []
     for site, names in (*((site, site.hosts) for site in sites), *alike):
@@ -118,7 +121,7 @@ def encode_sites(
 
 
 def encode_rows(rows: Iterable[tuple[str, int]]) -> bytes:
-    """What may follow the sites in the engine's table: the row in which each host counts."""
+    """Encode the optional part of the engine's site table that maps each host to a counter row."""
     return _encode_list(struct.pack("<H", row) + host.encode("ascii") for host, row in rows)
 
 

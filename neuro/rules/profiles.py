@@ -1,9 +1,8 @@
-"""What a site's settings mean: its compiled rules, and what neuro.cache may decide for it.
+"""Translation of a site's settings and profile into its compiled rules and cache policy.
 
-Owns that translation and the two profiles. Never a rule itself. The careful profile is the default:
-it stores less than the standards allow where the leftover has leaked or poisoned pages elsewhere.
-The permissive one believes an origin wherever a standard or common practice lets a cache do so.
-Why which choice is where: docs/development/decisions/0050-profiles.md.
+The default `strict` profile stores less than the standards allow in cases that have caused leaks or
+cache poisoning elsewhere. The `permissive` profile trusts the origin wherever a standard or common
+practice allows it. See docs/development/decisions/0050-profiles.md.
 """
 
 from __future__ import annotations
@@ -27,10 +26,10 @@ PERMISSIVE: Final = "permissive"
 
 
 def make_rules(site: SiteSettings) -> SiteRules:
-    """The compiled rules of a site.
+    """Compile a site's settings into the rules that are applied to its requests.
 
     Raises:
-        ConfigError, OSError: a file that the rules name cannot be used any more.
+        ConfigError, OSError: A file that the rules refer to is no longer usable.
     """
     config = site.rules
     if config is None:
@@ -44,11 +43,11 @@ def make_rules(site: SiteSettings) -> SiteRules:
 
 
 def make_policy(site: SiteSettings, rules: SiteRules) -> SharedCachePolicy:
-    """What the site's cache may do where RFC 9111 leaves a choice."""
+    """Build a site's cache policy from its settings, profile and compiled rules."""
     cache = rules.config.cache
     handled = rules.selection.handled
     if rules.cors.is_needed:
-        handled |= {b"origin"}  # the fields that depend on it are added to each answer
+        handled |= {b"origin"}  # The CORS headers are added to each response.
     believes = site.profile == PERMISSIVE
     heuristic = HeuristicRule(site.heuristic_percent, site.heuristic_max_s)
     return SharedCachePolicy(

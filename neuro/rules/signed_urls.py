@@ -1,12 +1,11 @@
-"""Signed URLs: made by whoever shares the secret, checked before anything is looked up.
+"""Creation and verification of signed URLs, which are checked before the cache lookup.
 
-Owns the form of the signature. Never reads key files, and needs nothing but the standard library,
-because `neurocache ctl sign-url` loads it too.
+A signed URL has these extra parameters: `nc_expires` (Unix seconds), `nc_key` (the secret's name),
+optionally `nc_prefix` to cover a directory, and finally `nc_signature`. The signature is an
+unpadded base64url HMAC-SHA256 of these lines: "neurocache-url-v1", authority, path (or prefix),
+query without those parameters (empty with a prefix), expiry and key name.
 
-A signed URL is the URL with three or four parameters more: `nc_expires` (seconds since 1970),
-`nc_key` (the secret's name), for a whole directory `nc_prefix`, and last `nc_signature`:
-HMAC-SHA256 over the lines "neurocache-url-v1", authority, path (or prefix), query without those
-parameters (nothing with a prefix), expiry and key name, in base64url without padding.
+The module uses only the standard library, because `neurocache ctl sign-url` imports it.
 """
 
 from __future__ import annotations
@@ -33,11 +32,12 @@ def sign(
     *,
     prefix: bytes | None = None,
 ) -> bytes:
-    """The target with its signature.
+    """Append an expiry time and an HMAC signature to a request target.
 
     Args:
-        authority: host in lower case, with a port other than 80.
-        prefix: also signs every path below; it begins and ends with a slash.
+        authority: Lowercase host, with the port unless it is 80.
+        expires_s: Unix time after which the URL is invalid.
+        prefix: If given, the signature covers every path below it. It must start and end with `/`.
     """
     path, _, query = strip(target).partition(b"?")
     covered, signed_query = (path, query) if prefix is None else (prefix, b"")
@@ -56,11 +56,12 @@ def find_fault(
     now_s: int,
     normalise: Callable[[bytes], bytes],
 ) -> str | None:
-    """Why the target may not be served, or None when its signature holds.
+    """Verify a signed URL; return a reason such as `signature-expired`, or None if it is valid.
 
     Args:
-        secrets: by their names.
-        normalise: the most obliging reading of a path; a prefix must cover that one too.
+        secrets: Signing secrets by name.
+        normalize: Returns the most lenient interpretation of a path, which a prefix must also
+            cover.
     """
     path, _, query = target.partition(b"?")
     found: dict[bytes, bytes] = {}
@@ -94,7 +95,7 @@ def find_fault(
 
 
 def strip(target: bytes) -> bytes:
-    """The target without the parameters of a signature."""
+    """Remove the signature parameters from a request target."""
     path, mark, query = target.partition(b"?")
     kept = [part for part in query.split(b"&") if part.partition(b"=")[0] not in PARAMETERS]
     return path + mark + b"&".join(kept) if any(kept) else path
