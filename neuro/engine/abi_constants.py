@@ -1,7 +1,7 @@
-"""What Python and the engine's threads say to each other about origins: numbers and packed texts.
+"""Constants and binary encoding of the messages between Python and the engine's threads.
 
-Owns Python's names for the enums of zig/include/neurocache.h, which says what each means, and the
-form of zig/src/shared/packed_reader.zig. Never what is said when.
+The enums mirror those in zig/include/neurocache.h, which documents each value. The encoding matches
+zig/src/shared/packed_reader.zig.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ Control = IntEnum(
 
 
 def pack(*parts: int | bytes) -> bytes:
-    """Numbers as words of 32 bits, and texts behind their length."""
+    """Encode values for the engine: 32-bit little-endian integers and length-prefixed bytes."""
     return b"".join(
         struct.pack("<I", part) if isinstance(part, int) else struct.pack("<I", len(part)) + part
         for part in parts
@@ -42,7 +42,7 @@ def pack(*parts: int | bytes) -> bytes:
 
 
 class Note:
-    """Reads what a thread has written."""
+    """Sequential reader for a binary message written by an engine thread."""
 
     __slots__ = ("_at", "_data")
 
@@ -51,16 +51,16 @@ class Note:
         self._at = 0
 
     def numbers(self, count: int) -> tuple[int, ...]:
-        """So many of 64 bits."""
+        """Read `count` unsigned 64-bit little-endian integers."""
         self._at += 8 * count
         return struct.unpack_from(f"<{count}Q", self._data, self._at - 8 * count)
 
     def text(self) -> bytes:
-        """One behind its length."""
+        """Read a byte string that is prefixed with its 32-bit length."""
         start = self._at + 4
         self._at = start + int.from_bytes(self._data[self._at : start], "little")
         return self._data[start : self._at]
 
     def rest(self) -> bytes:
-        """All that is left."""
+        """Return the unread remainder of the message."""
         return self._data[self._at :]

@@ -1,7 +1,8 @@
-"""Access events: from the engine's ring to everybody who wants to see them.
+"""Fan-out of the engine's binary access records to subscribers in Python.
 
-Owns: the one reader of the ring, its pace, a bounded queue for each subscriber. Never: parsing, or
-waiting for a subscriber: who is slow loses the oldest records and is told how many.
+`AccessFeed` is the only reader of the engine's ring buffer. It polls the ring on a timer and copies
+the records, unparsed, into a bounded queue per subscriber. It never waits: a slow subscriber loses
+its oldest records and can see how many.
 """
 
 from __future__ import annotations
@@ -15,30 +16,32 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 RECORD_BYTES: Final = 64
-"""sizeof(nc_access); neuro.native.ACCESS_RECORD_BYTES says the same."""
+"""sizeof(nc_access); equal to `neuro.native.ACCESS_RECORD_BYTES`."""
 
 DRAIN_INTERVAL_S: Final = 0.1
 DRAIN_RECORDS_MAX: Final = 16_384
-"""Records taken in one turn: copied, not looked at, so well below a millisecond."""
+"""Maximum records per poll. They are only copied, which takes well under a millisecond."""
 
 QUEUE_RECORDS_MAX: Final = 262_144
-"""What a subscriber may leave unread: 16 MiB."""
+"""Maximum unread records per subscriber: 16 MiB."""
 
 RECORD: Final = struct.Struct("=Q16sQQQIHBBQ")  # nc_access of zig/include/neurocache.h
 
 
 class AccessSubscription:
-    """One reader's view of the events since it subscribed."""
+    """One subscriber's bounded queue of binary access records."""
 
     def __init__(self, records_max: int, pick: Callable[[bytes], bytes] | None = None) -> None:
         self._pick = pick
         self._blocks: deque[bytes] = deque()
         self._bytes_max = records_max * RECORD_BYTES
         self._bytes = 0
-        self.dropped = 0  # records that were lost because nobody read them in time
+        self.dropped = 0  # Records lost because they were not read in time.
 
     def push(self, block: bytes) -> None:
-        """Whole records; makes room by dropping the oldest block."""
+        """Append a block of complete access records, dropping the oldest blocks if the queue is
+        full.
+        """
         if self._pick is not None and not (block := self._pick(block)):
             return
         self._blocks.append(block)
@@ -49,7 +52,7 @@ class AccessSubscription:
             self.dropped += lost // RECORD_BYTES
 
     def poll(self, count: int) -> bytes:
-        """Up to `count` whole records, oldest first; b"" when there are none."""
+        """Remove and return up to `count` access records, oldest first; empty if there are none."""
         taken: list[bytes] = []
         left = count * RECORD_BYTES
         while left > 0 and self._blocks:
@@ -65,7 +68,10 @@ class AccessSubscription:
 
 
 class AccessFeed:
-    """Drains the ring while somebody listens; without listeners the ring fills and drops."""
+    """Poller that copies access records from the engine's ring buffer to all subscribers.
+
+    Without subscribers it does not poll, so the ring fills up and the engine drops records.
+    """
 
     def __init__(self, poll: Callable[[int], bytes]) -> None:
         self._poll = poll
@@ -77,7 +83,12 @@ class AccessFeed:
         records_max: int = QUEUE_RECORDS_MAX,
         pick: Callable[[bytes], bytes] | None = None,
     ) -> AccessSubscription:
-        """A new reader; it sees what comes from now on, or what `pick` leaves of each block."""
+        """Subscribe to future access records, and start polling if necessary.
+
+        Args:
+            records_max: Capacity of the subscriber's queue.
+            pick: Optional filter that returns the wanted records of each block.
+        """
         subscription = AccessSubscription(records_max, pick)
         self._subscriptions.append(subscription)
         if self._timer is None:
@@ -85,19 +96,19 @@ class AccessFeed:
         return subscription
 
     def unsubscribe(self, subscription: AccessSubscription) -> None:
-        """Ends a reader. Idempotent."""
+        """Stop delivering access records to `subscription`. Idempotent."""
         if subscription in self._subscriptions:
             self._subscriptions.remove(subscription)
 
     def drain(self) -> None:
-        """Gives what is in the ring now to all subscribers."""
+        """Poll the engine's ring buffer once and deliver its records to all subscribers."""
         block = self._poll(DRAIN_RECORDS_MAX)
         if block:
             for subscription in self._subscriptions:
                 subscription.push(block)
 
     def stop(self) -> None:
-        """Ends the pace; what was drained can still be read."""
+        """Stop polling. Subscribers can still read the records that they have received."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

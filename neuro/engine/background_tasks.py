@@ -1,7 +1,7 @@
-"""Tasks that belong to no request: fills, leaders' fetches, revalidations.
+"""Tracking of asyncio tasks that outlive a request, such as cache fills and revalidations.
 
-Owns: their references (the loop keeps only weak ones), the log line of an unexpected failure, their
-end.
+The event loop holds only weak references to tasks, so this module holds strong ones. It also logs
+unhandled exceptions and cancels the tasks at shutdown.
 """
 
 from __future__ import annotations
@@ -18,29 +18,29 @@ _T = TypeVar("_T")
 
 
 class Background:
-    """A set of running tasks."""
+    """A set of running background tasks that logs their failures and can cancel them all."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     @property
     def count(self) -> int:
-        """Tasks that run now."""
+        """The number of running background tasks."""
         return len(self._tasks)
 
     def spawn(self, work: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
-        """Starts a task and keeps it until its end."""
+        """Run a coroutine as a background task, and hold a reference until it finishes."""
         task = asyncio.get_running_loop().create_task(work)
         self.keep(task)
         return task
 
     def keep(self, task: asyncio.Task[Any]) -> None:
-        """Takes over a task that runs already."""
+        """Track an already running task as a background task."""
         self._tasks.add(task)
         task.add_done_callback(self._end)
 
     async def stop(self) -> None:
-        """Cancels what still runs and waits for it."""
+        """Cancel all background tasks, and wait up to 5 seconds for them to finish."""
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()

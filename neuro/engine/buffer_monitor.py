@@ -26,7 +26,7 @@ _log = logging.getLogger("neuro.edge")
 
 
 class BufferMonitor:
-    """A timer on the event loop that runs from `start` to `stop`."""
+    """Periodic task that reports compressor memory to the engine and logs budget overruns."""
 
     def __init__(self, engine: Engine, budget_bytes: int) -> None:
         self._engine = engine

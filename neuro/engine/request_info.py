@@ -1,7 +1,7 @@
-"""The facts of a request that the engine has not read: a supposed one, or another node's.
+"""Metadata of requests that the engine did not parse: peer, background and explain requests.
 
-Owns the one record of them, with the names of RequestEvent, so that rules, forwarding and
-explanations ask both alike; and who asks where no client does.
+`RequestInfo` has the same attribute names as the engine's `RequestEvent`, so that site rules and
+forwarding work with either.
 """
 
 from __future__ import annotations
@@ -13,14 +13,15 @@ if TYPE_CHECKING:
     from neuro.native import RequestEvent
 
 STRANGER: Final = "192.88.99.1"
-"""The client of what this node asks for everybody. To an origin, a request without one comes from
-the machine of the proxy, which may read more than others. Nobody has this address, and none will
-(RFC 7526); those for documentation are private ones to Python's `ipaddress` and its kin."""
+"""Client address sent to the origin for background requests. Without one, the origin would see the
+proxy's own address, which may be privileged. This address is permanently unassigned (RFC 7526).
+Documentation addresses would not work, because libraries such as `ipaddress` treat them as private.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
 class RequestFacts:
-    """What decisions about a request are made of; see RequestEvent in _core/engine.pyi."""
+    """Parsed request metadata, compatible with the engine's `RequestEvent` (_core/engine.pyi)."""
 
     method: bytes
     target: bytes
@@ -31,18 +32,18 @@ class RequestFacts:
     is_relayed: bool = False
     minor_version: int = 1
     fetch: int = 0
-    """That the engine has begun for it; 0: none."""
+    """ID of the origin fetch that the engine has already started for this request; 0 if none."""
     asker: int = 0
-    """The node that asks here for a client, or made us ask; 0: none."""
+    """ID of the peer node that sent or triggered this request; 0 if none."""
 
 
 def is_for_everybody(facts: AnyRequest) -> bool:
-    """Whether no client gets the answer, but all may: this node asks, or another one made it."""
+    """Whether this is an anonymous background request of this node or a peer, not a client's."""
     return facts.client_address == STRANGER
 
 
 def asker_of(facts: object) -> int:
-    """That node; 0: a client asks here."""
+    """Return the ID of the peer node that sent or triggered a request; 0 for a direct client."""
     return facts.asker if isinstance(facts, RequestFacts) else 0
 
 
