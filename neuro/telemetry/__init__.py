@@ -1,5 +1,9 @@
-"""What a node tells about itself: logs, metrics, the access log.
+"""Observability: logs, the access log, Prometheus metrics, traffic statistics and tracing.
 
-Owns formats and names. Never decides anything from what it sees, and never blocks the event loop:
-log lines are written by a thread, counters are read where they are kept when somebody asks.
+`logs` configures logging, and `access_log` writes one line per response. `metrics`,
+`cluster_metrics` and `site_metrics` export metrics, many of them declared through `stat_fields`.
+`time_series`, `site_rollups` and `top_k` keep the dashboard's statistics. `spans` and `span_export`
+implement OpenTelemetry tracing.
+
+Telemetry never blocks the event loop: threads write the logs, and counters are read only on demand.
 """

@@ -1,8 +1,7 @@
-"""The access log: a line for each finished response, written by a thread of its own.
+"""The access log: one line per completed response, written by a dedicated thread.
 
-Owns the pace of draining, the file, its reopening after rotation, and the count of what was lost.
-Never slows a request: the engine's rings drop when this side is late, the thread's queue drops when
-the disk is, and both are counted.
+Logging never slows a request. The engine's ring buffers drop records if Python is late, and the
+writer's queue drops batches if the disk is slow. Both losses are counted.
 """
 
 from __future__ import annotations
@@ -28,19 +27,19 @@ _log = logging.getLogger("neuro.access")
 
 DRAIN_INTERVAL_S: Final = 0.2
 BATCHES_MAX: Final = 64
-"""Drained batches that may wait for a slow disk; further ones are dropped and counted."""
+"""Maximum batches queued for a slow disk. Further batches are dropped and counted."""
 STOP_TIMEOUT_S: Final = 2
 WARN_INTERVAL_S: Final = 60
 
 Batch = tuple[bytes, bytes, dict[int, str]]
-"""Records, texts and reasons, taken in this order: a record's text was written before it."""
+"""Records, request texts and reasons, read in this order because a text precedes its record."""
 
 
 class AccessLog:
-    """Drains into the file until it is stopped.
+    """Periodic task that drains the engine's access records to a log file, or stdout if none.
 
     Raises:
-        OSError: the file cannot be opened.
+        OSError: The file cannot be opened.
     """
 
     def __init__(
@@ -64,12 +63,12 @@ class AccessLog:
         self._batches_dropped = 0
 
     def start(self) -> None:
-        """Begins on the running loop."""
+        """Start the writer thread and the drain timer on the running event loop."""
         self._writer.start()
         self._arm()
 
     def stop(self) -> None:
-        """Writes what waits, for up to STOP_TIMEOUT_S, and ends. Idempotent."""
+        """Flush pending access log lines, waiting up to `STOP_TIMEOUT_S`, and stop. Idempotent."""
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None
@@ -79,11 +78,11 @@ class AccessLog:
                 self._writer.join(STOP_TIMEOUT_S)
 
     def reopen(self) -> None:
-        """Before the next line the file is opened anew: the old one was moved away."""
+        """Reopen the access log file before the next write, for log rotation."""
         self._writer.is_reopen_due = True
 
     def stats(self) -> Mapping[str, int]:
-        """Lines written, and what was lost on the way: lines, and batches of them."""
+        """Return the counts of written, failed and lost log lines and dropped batches."""
         return {
             "lines": self._writer.lines,
             "lines_failed": self._writer.failed,
@@ -116,7 +115,9 @@ class AccessLog:
 
 
 class _Writer(threading.Thread):
-    """Joins, formats and writes until it meets None. A daemon: a stuck disk must not keep us."""
+    """Thread that formats and writes batches until None. A daemon, so a stuck disk cannot block
+    exit.
+    """
 
     def __init__(
         self,
@@ -128,7 +129,7 @@ class _Writer(threading.Thread):
     ) -> None:
         super().__init__(name="access-log", daemon=True)
         self._batches = batches
-        self._format = line_format  # None: only those who watch get lines
+        self._format = line_format  # None: only live subscribers get the lines.
         self._file = file if line_format is not None else None
         self._clients = clients
         self._tap = tap

@@ -1,8 +1,8 @@
-"""Lines of the access log: the engine's two kinds of records brought together, and written as text.
+"""Decoding of the engine's access records, and the combined and JSON access log formats.
 
-Owns the layout of the records on Python's side, the joining by serial number, and the two formats.
-Never does input or output. A text that a client sent is escaped, so that nobody writes lines of his
-own into the log; the signature of a signed URL is left out, for whoever reads it could use it.
+The engine emits a text record for each request and a fixed-size record for its response, which are
+joined by serial number. Client-supplied text is escaped to prevent log injection, and the
+signatures of signed URLs are redacted. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
 PENDING_MAX: Final = 65_536
-"""Texts of requests that are not answered yet; beyond, the oldest is given up."""
+"""Maximum request texts waiting for their response. Beyond it, the oldest is dropped."""
 
 _RECORD: Final = struct.Struct("=QQQQQQIHBBQ")  # nc_access of zig/include/neurocache.h
 _TEXT: Final = struct.Struct("=QQIHHHHBBBB16s")  # nc_access_text
@@ -30,7 +30,7 @@ SERIAL_UNLOGGED: Final = (1 << 64) - 1
 _UNREADABLE: Final = 0
 _OWN_COOKIE: Final = 16  # NC_ACCESS_COOKIE
 _DURATION_US_MAX: Final = (1 << 32) - 1
-"""What the record says from 71 minutes on; long downloads and WebSocket connections take more."""
+"""The duration field saturates at 71 minutes, which long downloads and WebSockets exceed."""
 _US_PER_S: Final = 1_000_000
 _WORDS: Final = tuple(
     "OBJECT" if name == "object_api" else name.upper().replace("_", "-") for name in OUTCOMES
@@ -44,15 +44,15 @@ _DEFAULT_REASONS: Final = {
     "OBJECT": "object-api",
     "ERROR": "bad-request",
 }
-"""Of answers that the engine gives by itself, for which Python notes nothing."""
+"""Reasons for the responses that the engine serves without Python."""
 
 
 _PROTOCOLS = ("HTTP/1.0", "HTTP/1.1", "HTTP/2.0", "HTTP/3.0")
-"""By the engine's number for them; the names that nginx logs."""
+"""Indexed by the engine's protocol number, with the names that nginx logs."""
 
 
 class AccessLine(NamedTuple):
-    """One finished response, with what its request said."""
+    """One access log entry: a completed response and its request."""
 
     received_us: int
     client: str
@@ -68,7 +68,8 @@ class AccessLine(NamedTuple):
     word: str
     reason: str
     selecting: str = ""
-    """Lines `name:value` by which the answer may have been chosen; they are in no file."""
+    """`name:value` lines of the headers that may select a variant. Never written to the log file.
+    """
 
 
 class _Text(NamedTuple):
@@ -84,15 +85,15 @@ class _Text(NamedTuple):
 
 
 class AccessJoiner:
-    """Brings texts and records together. Texts come first, often long before."""
+    """Matcher that pairs the engine's request texts with their later response records."""
 
     def __init__(self) -> None:
         self._texts: OrderedDict[int, _Text] = OrderedDict()
         self._notes: dict[int, str] = {}
-        self.lost = 0  # records whose text was given up
+        self.lost = 0  # Records whose text was dropped.
 
     def join(self, records: bytes, texts: bytes, notes: Mapping[int, str]) -> Iterator[AccessLine]:
-        """The lines that are complete now, in the order in which their answers ended."""
+        """Consume a batch from the engine, and yield its log entries in order of completion."""
         for serial, text in _read_texts(texts):
             self._texts[serial] = text
         self._notes.update(notes)
@@ -138,7 +139,7 @@ def _read_texts(data: bytes) -> Iterator[tuple[int, _Text]]:
         protocol, family, _, address = head[8:]
         parts = []
         at = position + _TEXT.size
-        # The method's length stands last in the record, its text first.
+        # The method's length is last in the record, but its text comes first.
         for size in (lengths[4], *lengths[:4]):
             parts.append(data[at : at + size])
             at += size
@@ -161,7 +162,7 @@ def _read_texts(data: bytes) -> Iterator[tuple[int, _Text]]:
 
 
 def shorten_client(address: str, wanted: str) -> str:
-    """An address as it may be kept: `full`, its `network` (/24 or /48), or `none`."""
+    """Anonymize a client IP address. `mode` is `full`, `network` (/24 or /48) or `none`."""
     if wanted == "full" or not address:
         return address
     if wanted == "none":
@@ -171,9 +172,9 @@ def shorten_client(address: str, wanted: str) -> str:
 
 
 def format_combined(line: AccessLine) -> str:
-    """Combined Log Format, then the word, the reason, the duration in seconds and the host.
+    """Format an entry in Combined Log Format, followed by cache status, reason, seconds and host.
 
-    The host stands last, so that what reads the plain format reads this one.
+    The extra columns come last, so that parsers of the standard format still work.
 
     Source: Apache HTTP Server, mod_log_config, "Combined Log Format".
     """
@@ -191,7 +192,7 @@ def format_combined(line: AccessLine) -> str:
 
 
 def format_json(line: AccessLine, **more: object) -> str:
-    """One JSON object."""
+    """Format an access log entry as one line of JSON, with `extra` as additional fields."""
     moment = datetime.fromtimestamp(line.received_us / _US_PER_S, UTC)
     return json.dumps(
         {
@@ -218,5 +219,5 @@ FORMATS: Final = {"combined": format_combined, "json": format_json}
 
 
 def _escape(text: str) -> str:
-    r"""Quotes, backslashes, controls and bytes beyond ASCII as `\x..`."""
+    """Escape quotes, backslashes, control characters and non-ASCII bytes in hexadecimal."""
     return _FORBIDDEN.sub(lambda match: f"\\x{ord(match[0]):02x}", text)

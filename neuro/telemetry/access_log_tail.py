@@ -1,7 +1,7 @@
-"""The access log as it goes by, for a few who watch.
+"""Live tail of the access log for a few subscribers, each with a filter and a bounded queue.
 
-Owns the listeners, their filters and their bounded queues. Never slows the log: it is offered lines
-in the log's own thread, takes no more where a listener is slow, and says how many.
+Entries are delivered from the log's writer thread, which never waits. A slow subscriber loses
+entries and receives the number lost.
 """
 
 from __future__ import annotations
@@ -21,31 +21,31 @@ if TYPE_CHECKING:
     from neuro.telemetry.access_log_format import AccessLine
 
 LISTENERS_MAX: Final = 8
-"""Operators who watch at once."""
+"""Maximum concurrent subscribers."""
 QUEUE_LINES_MAX: Final = 4_096
-"""What a listener may leave unread: some megabytes of lines."""
+"""Maximum unread entries per subscriber: a few megabytes."""
 PATTERN_LENGTH_MAX: Final = 256
 _NAMES: Final = ("site", "host", "status", "cache_status", "path")
 
 
 class TapInvalid(NeuroCacheError):
-    """A filter that cannot be read, or one listener too many."""
+    """An access log filter is invalid, or the subscriber limit is reached."""
 
     code = "log_invalid"
 
 
 @dataclass(frozen=True, slots=True)
 class LineFilter:
-    """What a listener wants; an empty text wants all. `path` is a pattern with `*` and `?`."""
+    """Criteria for selecting access log entries. An empty string matches all; `path` is a glob."""
 
     host: str = ""
     status: str = ""  # 404, or 4xx
     word: str = ""
     path: str = ""
-    is_of_site: Callable[[str], bool] | None = None  # asked of a line's host
+    is_of_site: Callable[[str], bool] | None = None  # Called with the entry's host.
 
     def admits(self, line: AccessLine) -> bool:
-        """Whether the line is wanted."""
+        """Whether an access log entry matches all criteria of the filter."""
         if self.word and line.word != self.word:
             return False
         if self.host and line.host != self.host:
@@ -58,10 +58,13 @@ class LineFilter:
 
 
 def parse_filter(words: Mapping[str, str], is_host_of: Callable[[str, str], bool]) -> LineFilter:
-    """A filter from the parameters of a query; `is_host_of` is asked with a site and a host.
+    """Build an access log filter from query parameters.
+
+    Args:
+        is_host_of: Given a site name and a host, returns whether that site serves the host.
 
     Raises:
-        TapInvalid: one is unknown or of another form.
+        TapInvalid: A parameter is unknown or invalid.
     """
     for name, text in words.items():
         if name not in _NAMES:
@@ -83,7 +86,7 @@ def parse_filter(words: Mapping[str, str], is_host_of: Callable[[str, str], bool
 
 
 class Listener:
-    """One who watches; used from its event loop, filled from the log's thread."""
+    """One subscriber's queue of access log entries, filled by the log's writer thread."""
 
     def __init__(self, wanted: LineFilter, lines_max: int) -> None:
         self._wanted = wanted
@@ -95,7 +98,7 @@ class Listener:
         self._taken = 0
 
     def offer(self, lines: Sequence[AccessLine]) -> None:
-        """Takes what is wanted of some lines, in the log's thread."""
+        """Queue the entries that match the filter, dropping any excess. Runs in the log thread."""
         wanted = [line for line in lines if self._wanted.admits(line)]
         self._offered += len(wanted)
         for line in wanted:
@@ -105,7 +108,10 @@ class Listener:
             self._loop.call_soon_threadsafe(self._has_some.set)
 
     async def follow(self, silence_s: float) -> AsyncIterator[tuple[list[AccessLine], int]]:
-        """Lines as they come and how many were lost before them; nothing after each silence."""
+        """Yield each batch of new entries with the number lost before it.
+
+        An empty batch is yielded after `heartbeat_s` seconds without entries.
+        """
         while True:
             try:
                 async with asyncio.timeout(silence_s):
@@ -122,7 +128,7 @@ class Listener:
 
 
 class AccessTap:
-    """The listeners of one log."""
+    """Distributor of live access log entries to a bounded number of subscribers."""
 
     def __init__(
         self,
@@ -132,25 +138,25 @@ class AccessTap:
         on_change: Callable[[], None] = lambda: None,
     ) -> None:
         self._on_change = on_change
-        self._listeners: tuple[Listener, ...] = ()  # replaced as a whole: another thread reads it
+        self._listeners: tuple[Listener, ...] = ()  # Copy-on-write, for the log thread.
         self._listeners_max = listeners_max
         self._lines_max = lines_max
 
     @property
     def has_listeners(self) -> bool:
-        """Whether anybody watches."""
+        """Whether the access log has any live subscribers."""
         return bool(self._listeners)
 
     def offer(self, lines: Sequence[AccessLine]) -> None:
-        """Lines that were just written, in the log's thread."""
+        """Deliver new access log entries to all subscribers. Runs in the log thread."""
         for listener in self._listeners:
             listener.offer(lines)
 
     def listen(self, wanted: LineFilter) -> Listener:
-        """A new listener; it gets what comes from now on.
+        """Subscribe to future access log entries that match `line_filter`.
 
         Raises:
-            TapInvalid: as many listen as may.
+            TapInvalid: The subscriber limit is reached.
         """
         if len(self._listeners) >= self._listeners_max:
             raise TapInvalid(
@@ -162,6 +168,6 @@ class AccessTap:
         return listener
 
     def leave(self, listener: Listener) -> None:
-        """Ends one. Idempotent."""
+        """Remove a subscriber from the live access log. Idempotent."""
         self._listeners = tuple(other for other in self._listeners if other is not listener)
         self._on_change()

@@ -1,6 +1,6 @@
-"""Metrics of a group, made from status documents: its store or etcd, shared content, purges.
+"""Prometheus metrics of the cluster: the KV store or etcd, peer requests and purges.
 
-Owns names, help texts and labels. Labels are member ids and fixed words.
+They are built from the status documents. Labels are member IDs and fixed values.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ _PURGE_GAUGES: Final = (
 
 
 def store_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
-    """Families of one member."""
+    """Yield the Prometheus metrics of this node's KV store member, given its status document."""
     yield _state(
         "role",
         "1 for the current Raft role of this member, 0 for the other roles",
@@ -95,7 +95,7 @@ def _state(name: str, text: str, current: str, known: tuple[str, ...]) -> GaugeM
 
 
 def _alarms(stats: Mapping[str, Any]) -> GaugeMetricFamily:
-    """Every alarm of every member, so that one that is off is seen as well."""
+    """Build a gauge for every alarm of every member, so that inactive alarms are reported as 0."""
     family = GaugeMetricFamily(
         "neurocache_store_alarm", "1 while the member has this alarm", labels=["peer", "kind"]
     )
@@ -107,26 +107,25 @@ def _alarms(stats: Mapping[str, Any]) -> GaugeMetricFamily:
     return family
 
 
-# -- Metrics of etcd as control plane: how a node gets on with it. There are none on a node of our
-# own Raft.
+# -- Metrics of the etcd client. Absent on a node that uses the built-in Raft.
 
 
 class EtcdCollector(Collector):
-    """Reads the figures at a scrape.
+    """Prometheus collector for the node's etcd client.
 
     Args:
-        find_stats: Gives `control_plane` of the status document; None where it is not etcd.
+        get_stats: Returns `control_plane` of the status document, or None if etcd is not used.
     """
 
     def __init__(self, find_stats: Callable[[], Mapping[str, Any] | None]) -> None:
         self._find_stats = find_stats
 
     def describe(self) -> Iterable[Metric]:
-        """Nothing: names are known at a scrape only, and nobody else registers here."""
+        """Return no descriptions, so that the registry does not collect at registration."""
         return ()
 
     def collect(self) -> Iterator[Metric]:
-        """All families, or none."""
+        """Yield the etcd client's metrics, or nothing if the node does not use etcd."""
         stats = self._find_stats()
         if stats is None:
             return
@@ -136,12 +135,11 @@ class EtcdCollector(Collector):
             yield CounterMetricFamily(f"neurocache_etcd_{key}", text, value=stats[key])
 
 
-# -- Metrics of content between nodes: what this node asked others for, and what it gave them.
-# Labels are fixed words.
+# -- Metrics of the requests sent to and received from peers.
 
 
 def peer_metrics(stats: Mapping[str, Mapping[str, int]]) -> Iterator[Metric]:
-    """Families of one node; `stats` is what neuro.peers.service gives."""
+    """Yield the Prometheus metrics of peer requests, given the stats of `neuro.peers.service`."""
     asked, given = stats["asked"], stats["given"]
     family = CounterMetricFamily(
         "neurocache_peer_requests_sent",
@@ -179,28 +177,27 @@ def peer_metrics(stats: Mapping[str, Mapping[str, int]]) -> Iterator[Metric]:
     )
 
 
-# -- Metrics of a group's purges: how far this node is in them. There are none on a node without a
-# group.
+# -- Metrics of this node's progress in applying cluster purges. Absent on a standalone node.
 
 
 class PurgeView(Protocol):
-    """What is asked of a node's part in the shared cache."""
+    """The source of a node's cluster purge statistics."""
 
     def purge_stats(self) -> Mapping[str, int]: ...
 
 
 class PurgeCollector(Collector):
-    """Reads the figures at a scrape; `find_view` gives None where nothing is shared."""
+    """Prometheus collector for purge lag and catch-up. `get_view` returns None if standalone."""
 
     def __init__(self, find_view: Callable[[], PurgeView | None]) -> None:
         self._find_view = find_view
 
     def describe(self) -> Iterable[Metric]:
-        """Nothing: names are known at a scrape only, and nobody else registers here."""
+        """Return no descriptions, so that the registry does not collect at registration."""
         return ()
 
     def collect(self) -> Iterator[Metric]:
-        """All families, or none."""
+        """Yield the purge lag and catch-up gauges, or nothing on a standalone node."""
         view = self._find_view()
         if view is None:
             return

@@ -1,8 +1,8 @@
-"""Logs: levels, two formats, and a thread that writes.
+"""Logging setup for the process: console and JSON formats, written by a background thread.
 
-Owns the set-up of `logging` for the process. Modules log with `logging.getLogger("neuro.AREA")` and
-give facts as `extra={...}`; they become fields. TRACE is for frames, DEBUG for decisions, INFO for
-changes of state, WARNING for what an operator should look at, ERROR for what was lost.
+Modules log through `logging.getLogger("neuro.AREA")` and pass structured fields as `extra={...}`.
+Use TRACE for frames, DEBUG for decisions, INFO for state changes, WARNING for problems that an
+operator should check, and ERROR for lost work or data.
 """
 
 from __future__ import annotations
@@ -20,13 +20,14 @@ from typing import IO, Final
 
 TRACE: Final = 5
 QUEUE_RECORDS_MAX = 8_192
-"""Records that may wait for a slow stderr; further ones are dropped and counted."""
+"""Maximum records queued for a slow stderr. Further records are dropped and counted."""
 STOP_TIMEOUT_S = 2
-"""How long the end of the process waits for a stream that does not take its lines."""
+"""How long shutdown waits for a blocked output stream."""
 
 FROM_STRANGERS: Final = ("neuro.edge", "neuro.cluster", "neuro.cluster.transport")
-"""Loggers whose lines others can cause as fast as they like; what operators do is told by others.
-Their texts are constants of this program, so that counting them has a bound."""
+"""Loggers that remote clients can trigger at any rate. Operator actions use other loggers. The
+messages are constants, so the table that counts them is bounded.
+"""
 REPEATED_MAX: Final = 20
 REPEATED_S: Final = 60.0
 
@@ -46,14 +47,14 @@ _COLORS = {"TRACE": "2", "DEBUG": "2", "INFO": "36", "WARNING": "33", "ERROR": "
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object a line: ts, level, event, logger, node, then the record's fields."""
+    """Log formatter for one JSON object per line: ts, level, event, logger, node and extras."""
 
     def __init__(self, node_id: int) -> None:
         super().__init__()
         self._node_id = node_id
 
     def format(self, record: logging.LogRecord) -> str:
-        """The line, without line feed. Values that JSON does not know become text."""
+        """Format a log record as one line of JSON. Values without a JSON type become strings."""
         line: dict[str, object] = {
             "ts": _timestamp(record).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             "level": record.levelname.lower(),
@@ -68,14 +69,16 @@ class JsonFormatter(logging.Formatter):
 
 
 class ConsoleFormatter(logging.Formatter):
-    """A line for people: time, level, sentence, fields. Colour repeats what the word says."""
+    """Log formatter for terminals: time, level (optionally colored), message and extra fields."""
 
     def __init__(self, *, is_colored: bool) -> None:
         super().__init__()
         self._is_colored = is_colored
 
     def format(self, record: logging.LogRecord) -> str:
-        """The line; control characters are escaped so that input cannot forge lines."""
+        """Format a log record for the console, escaping control characters to prevent log
+        injection.
+        """
         time = _timestamp(record).astimezone().strftime("%H:%M:%S.%f")[:-3]
         level = f"{record.levelname:<7}"
         if self._is_colored:
@@ -86,20 +89,20 @@ class ConsoleFormatter(logging.Formatter):
 
 
 class RepetitionFilter(logging.Filter):
-    """Bounds what strangers can make a node write: clients that err, origins that are down.
+    """Rate limiter for log messages that clients or failing origins can trigger.
 
-    Of lines that differ in their values only the first ones of each minute are let through, and the
-    first after it says how many were left out.
+    Each message passes at most `REPEATED_MAX` times per minute. Its first record in the next minute
+    reports how many were suppressed.
     """
 
     def __init__(self) -> None:
         super().__init__()
-        self._counts: dict[object, int] = {}  # in this minute, by text
-        self._left_out: dict[object, int] = {}  # in the one before
+        self._counts: dict[object, int] = {}  # By message, in the current minute.
+        self._left_out: dict[object, int] = {}  # By message, in the previous minute.
         self._ends_s = 0.0
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Whether the line is written."""
+        """Whether the record is within its message's rate limit and should be written."""
         if record.name not in FROM_STRANGERS or record.levelno < logging.INFO:
             return True
         now_s = time.monotonic()
@@ -118,7 +121,7 @@ class RepetitionFilter(logging.Filter):
 
 
 class _BoundedQueueHandler(logging.handlers.QueueHandler):
-    """Hands records to the writing thread; drops and counts when that one cannot keep up."""
+    """Handler that queues records for the writer thread, and drops and counts them when full."""
 
     def __init__(self, records: queue.Queue[logging.LogRecord | None]) -> None:
         super().__init__(records)
@@ -132,7 +135,7 @@ class _BoundedQueueHandler(logging.handlers.QueueHandler):
             self.dropped += 1
 
     def prepare(self, record: logging.LogRecord) -> logging.LogRecord:
-        """Makes the texts here, where the arguments are still what they were."""
+        """Format the message and traceback now, before their arguments can change."""
         record.msg = record.getMessage()
         record.args = None
         if record.exc_info:
@@ -142,7 +145,7 @@ class _BoundedQueueHandler(logging.handlers.QueueHandler):
 
 
 class _Writer(threading.Thread):
-    """Writes records until it meets None. A daemon: a stuck stderr must not keep the process."""
+    """Thread that writes records until None. A daemon, so that a stuck stderr cannot block exit."""
 
     def __init__(
         self, records: queue.Queue[logging.LogRecord | None], out: logging.Handler
@@ -156,14 +159,14 @@ class _Writer(threading.Thread):
             self._out.handle(record)
 
     def stop(self) -> None:
-        """Lets it write what waits, for up to STOP_TIMEOUT_S."""
+        """Flush the queued records and stop the thread, waiting up to `STOP_TIMEOUT_S`."""
         with contextlib.suppress(queue.Full):
             self._records.put(None, timeout=STOP_TIMEOUT_S)
             self.join(STOP_TIMEOUT_S)
 
 
 class LogPipe:
-    """The running set-up; `stop()` writes what waits and restores the loggers."""
+    """Handle to the running log queue and writer thread, returned by `start_logs`."""
 
     def __init__(self, handler: _BoundedQueueHandler, output: logging.Handler) -> None:
         self._handler = handler
@@ -173,11 +176,11 @@ class LogPipe:
 
     @property
     def dropped(self) -> int:
-        """Records lost because stderr was too slow."""
+        """The number of log records dropped because the output was too slow."""
         return self._handler.dropped
 
     def stop(self) -> None:
-        """Idempotent."""
+        """Detach the log handler and flush the queued records. Idempotent."""
         if self._is_running:
             self._is_running = False
             logging.getLogger().removeHandler(self._handler)
@@ -185,13 +188,13 @@ class LogPipe:
 
 
 def start_logs(level: str, log_format: str, *, node_id: int, stream: IO[str]) -> LogPipe:
-    """Sends all logging of the process to `stream` through a thread.
+    """Route all logging of the process to `stream` through a background thread.
 
     Args:
-        level: A name of LEVELS, for our own loggers; those of libraries start at WARNING.
-        log_format: `console`, `json`, or `auto`: console when the stream is a terminal.
-        node_id: Stands in every JSON line.
-        stream: Usually stderr; stdout is for data.
+        level: A key of `LEVELS`, for NeuroCache's loggers. Libraries log at WARNING and above.
+        log_format: `console`, `json`, or `auto` (console if the stream is a terminal).
+        node_id: Included in every JSON line.
+        stream: Usually stderr, because stdout is for data.
     """
     logging.addLevelName(TRACE, "TRACE")
     is_terminal = stream.isatty()
@@ -204,7 +207,7 @@ def start_logs(level: str, log_format: str, *, node_id: int, stream: IO[str]) ->
         is_colored = is_terminal and not os.environ.get("NO_COLOR")
         output.setFormatter(ConsoleFormatter(is_colored=is_colored))
     handler = _BoundedQueueHandler(queue.Queue(QUEUE_RECORDS_MAX))
-    if LEVELS[level] >= logging.INFO:  # who looks for a fault wants all
+    if LEVELS[level] >= logging.INFO:  # No rate limit when debugging.
         handler.addFilter(RepetitionFilter())
     root = logging.getLogger()
     root.addHandler(handler)
@@ -214,7 +217,7 @@ def start_logs(level: str, log_format: str, *, node_id: int, stream: IO[str]) ->
 
 
 def fields_of(record: logging.LogRecord) -> dict[str, object]:
-    """What the caller gave as `extra`."""
+    """Return the structured fields that were passed to a log call as `extra`."""
     return {name: value for name, value in vars(record).items() if name not in _STANDARD_ATTRIBUTES}
 
 

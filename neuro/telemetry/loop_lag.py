@@ -1,7 +1,4 @@
-"""How late the event loop runs what is due: the first sign that Python is the bottleneck.
-
-Owns one timer and its counts. Never acts on the figure.
-"""
+"""Measurement of event loop lag, the first sign that Python is the bottleneck."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 
 
 class LoopLag:
-    """Wakes four times a second and notes how late each wake-up was."""
+    """Histogram of event loop lag, sampled by a timer that fires four times per second."""
 
     def __init__(self) -> None:
         self.bucket_counts = [0] * (len(BUCKETS_S) + 1)
@@ -22,19 +19,19 @@ class LoopLag:
         self._handle: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Begins on the running loop."""
+        """Start sampling the lag of the running event loop."""
         loop = asyncio.get_running_loop()
         self._due_s = loop.time() + INTERVAL_MS / 1_000
         self._handle = loop.call_at(self._due_s, self._on_due)
 
     def stop(self) -> None:
-        """Idempotent."""
+        """Stop sampling event loop lag. Idempotent."""
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None
 
     def record(self, lag_s: float) -> None:
-        """One measurement, in seconds."""
+        """Add one lag measurement, in seconds, to the histogram."""
         self.last_s = lag_s
         self.sum_s += lag_s
         index = next((i for i, bound in enumerate(BUCKETS_S) if lag_s <= bound), len(BUCKETS_S))

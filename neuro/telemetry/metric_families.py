@@ -1,7 +1,4 @@
-"""Families of metrics as the collectors of a node write them.
-
-Owns the prefix of every name. Never counts, never knows what is counted.
-"""
+"""Constructors for Prometheus metric families, which add the `neurocache_` prefix."""
 
 from __future__ import annotations
 
@@ -22,14 +19,17 @@ HistogramRow = tuple[tuple[str, ...], "Sequence[float]", "Sequence[int]", float]
 
 
 def power_buckets(counts: Sequence[int]) -> tuple[tuple[float, ...], Sequence[int]]:
-    """Bounds in seconds of buckets that count durations below 2^i microseconds; the last: all."""
+    """Return the upper bounds in seconds, and the counts, of a power-of-two latency histogram.
+
+    Bucket `i` counts durations below 2^i microseconds. The last bucket has no bound.
+    """
     return tuple(2**index / _US_PER_S for index in range(len(counts) - 1)), counts
 
 
 def histogram(
     name: str, text: str, rows: Iterable[HistogramRow], *, labels: tuple[str, ...]
 ) -> HistogramMetricFamily:
-    """Of rows with label values, bounds, counts between them, and the sum."""
+    """Build a Prometheus histogram from rows of label values, bounds, per-bucket counts and sum."""
     family = HistogramMetricFamily(f"neurocache_{name}", text, labels=labels)
     for values, bounds, counts, total in rows:
         running = 0
@@ -42,19 +42,19 @@ def histogram(
 
 
 def counter(name: str, text: str, value: float) -> CounterMetricFamily:
-    """One number that only grows."""
+    """Build an unlabeled Prometheus counter `neurocache_<name>` with help text `text`."""
     return CounterMetricFamily(f"neurocache_{name}", text, value=value)
 
 
 def gauge(name: str, text: str, value: float) -> GaugeMetricFamily:
-    """One number."""
+    """Build an unlabeled Prometheus gauge `neurocache_<name>` with help text `text`."""
     return GaugeMetricFamily(f"neurocache_{name}", text, value=value)
 
 
 def labelled(
     name: str, text: str, label: str, rows: Iterable[tuple[str, float]]
 ) -> CounterMetricFamily:
-    """A counter for each value of one label."""
+    """Build a Prometheus counter with one label, from pairs of label value and count."""
     family = CounterMetricFamily(f"neurocache_{name}", text, labels=[label])
     for value, count in rows:
         family.add_metric([value], count)

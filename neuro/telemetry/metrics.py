@@ -1,8 +1,7 @@
-"""Prometheus metrics, read from where they are counted at the moment of a scrape.
+"""The node's Prometheus registry, and the metrics of the engine, the slab and the origins.
 
-Owns names, help texts and labels. Never counts on a request's path: the engine, the slab and the
-pool to the origin keep plain counters, and one collector asks them. Labels come from fixed lists;
-nothing that a client sends ever becomes one.
+The components keep plain counters, which are read at scrape time, so metrics add no cost to a
+request. Label values come from fixed lists and the configuration, never from clients.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ if TYPE_CHECKING:
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _US_PER_S = 1_000_000
 ORIGINS_MAX = 64
-"""The first so many have a label of their own, and 50 lines each; the others are one."""
+"""Number of origins with their own label, at about 50 lines each. The rest are combined."""
 
 OUTCOMES = (
     "hit",
@@ -46,7 +45,7 @@ OUTCOMES = (
     "object_api",
     "prefetched",
 )
-"""Names of NC_OUTCOME_*, in the order of the header."""
+"""Names of NC_OUTCOME_*, in the order of the C header."""
 HIT_OUTCOMES = ("hit", "stale", "prefetched")
 LOOKUP_OUTCOMES = (*HIT_OUTCOMES, "miss", "revalidated", "collapsed")
 
@@ -159,18 +158,18 @@ _UPSTREAM_COUNTERS = (
 
 
 class NodeMetrics:
-    """The registry of one node.
+    """The Prometheus registry of one node. Its callbacks are called at each scrape.
 
     Args:
-        version: Of the program.
-        engine_stats: Gives nc_engine_stats and what the edge counts beside it as a mapping.
-        slab_stats: Gives nc_slab_stats as a mapping.
-        upstream_stats: Gives the counters of each origin by a configured name.
-        loop_lag: The event loop's measurements.
-        log_records_dropped: How many log lines were lost.
-        store_stats: Gives what the member of the store says of itself; None where there is none.
-        peer_stats: Gives the counters of content between nodes; None where nothing is shared.
-        failure_count: How often work ended in an exception which nobody foresaw.
+        version: The NeuroCache version.
+        engine_stats: Returns `nc_engine_stats` together with the slow path's counters.
+        slab_stats: Returns `nc_slab_stats`.
+        upstream_stats: Returns the counters of each origin, by its configured URL.
+        loop_lag: The event loop lag histogram.
+        log_records_dropped: Returns the number of dropped log records.
+        store_stats: Returns the status of the KV store member, or None if there is none.
+        peer_stats: Returns the counters of peer requests, or None without a cluster.
+        failure_count: Returns the number of unhandled exceptions.
     """
 
     def __init__(
@@ -202,7 +201,7 @@ class NodeMetrics:
         ProcessCollector(registry=self.registry)
 
     def render(self) -> bytes:
-        """The text exposition format, for `/metrics`."""
+        """Render all metrics in the Prometheus text format, for `/metrics`."""
         return generate_latest(self.registry)
 
 
@@ -230,11 +229,11 @@ class _NodeCollector(Collector):
         self._log_records_dropped = log_records_dropped
 
     def describe(self) -> Iterable[Metric]:
-        """Nothing: names are known at a scrape only, and nobody else registers here."""
+        """Return no descriptions, so that the registry does not collect at registration."""
         return ()
 
     def collect(self) -> Iterator[Metric]:
-        """All families, from one reading of each source."""
+        """Yield all metrics of the node, reading each source once."""
         yield InfoMetricFamily("neurocache_build", "NeuroCache version", {"version": self._version})
         yield from engine_metrics(self._engine_stats())
         yield from slab_metrics(self._slab_stats())
@@ -261,7 +260,7 @@ class _NodeCollector(Collector):
 
 
 def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
-    """Families of the edge engine."""
+    """Yield the edge engine's Prometheus metrics: connections, requests and response times."""
     yield from export_stats(Edge, stats)
     for key, name, text in _ENGINE_COUNTERS:
         yield counter(name, text, stats[key])
@@ -346,7 +345,7 @@ def _engine_histograms(stats: Mapping[str, Any]) -> Iterator[Metric]:
 
 
 def slab_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
-    """Families of the slab, those of each size class labelled by its slot size."""
+    """Yield the cache storage's Prometheus metrics. Size classes are labeled by slot size."""
     yield from export_stats(Cache, stats)
     yield from export_stats(Slab, stats)
     for key, name, text in _SLAB_COUNTERS:
@@ -395,7 +394,7 @@ def _size_class_metrics(classes: Sequence[Mapping[str, Any]]) -> Iterator[Metric
 
 
 def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
-    """Families of the pools to the origins; the label is the configured origin."""
+    """Yield the Prometheus metrics of origin requests and connections, labeled by origin."""
     if not origins:
         return
     if len(origins) > ORIGINS_MAX:
@@ -457,7 +456,7 @@ def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metri
 
 
 def _add_origins(origins: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """As one, which is up while all are."""
+    """Sum the statistics of several origins. The result is `up` only if all of them are."""
     sums: dict[str, Any] = {"errors": Counter()}
     for key, value in origins[0].items():
         if isinstance(value, int):

@@ -1,7 +1,4 @@
-"""The reference page of the metrics, made from the families that a scrape gives.
-
-Owns its text. A test compares the page in the repository with what this gives.
-"""
+"""Generator of the metrics reference page. A test checks that the committed page is current."""
 
 from __future__ import annotations
 
@@ -35,7 +32,7 @@ dashboard.
 
 
 def render_metrics_reference(families: Iterable[Metric]) -> str:
-    """The whole page in Markdown."""
+    """Render the Markdown reference page that lists the given Prometheus metric families."""
     return _INTRODUCTION + "".join(_render_family(family) for family in families)
 
 

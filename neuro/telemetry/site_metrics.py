@@ -1,7 +1,6 @@
-"""Metrics by site, and of the zone.
+"""Prometheus metrics per site, and for the DNS server.
 
-Owns their names, and the bound on sites: each label costs every scrape, and the event loop, its
-lines. Never counts.
+The number of site labels is bounded, because each adds event loop time to every scrape.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
 
 SITES_MAX: Final = 100
-"""The first so many have a label of their own."""
+"""Number of sites with their own label. The rest are combined."""
 OTHER: Final = "(other)"
 _COUNTERS: Final = (
     (numbers.REQUESTS, "site_requests", "Completed responses of the site"),
@@ -40,13 +39,13 @@ _COUNTERS: Final = (
 
 
 class SiteCollector(Collector):
-    """What this node has answered for each site."""
+    """Prometheus collector for this node's requests, bytes, hits and response times per site."""
 
     def __init__(self, read: Callable[[], numbers.SiteCounts]) -> None:
         self._read = read
 
     def collect(self) -> Iterator[Metric]:
-        """From one reading."""
+        """Yield the per-site metrics from one snapshot of the engine's counters."""
         found = self._read()
         named = {title: row for title, row in found.rows.items() if 0 < row <= SITES_MAX}
         sites = {title: found.read(row) for title, row in named.items() if title in found.titles}
@@ -81,13 +80,13 @@ class SiteCollector(Collector):
 
 
 class DnsCollector(Collector):
-    """The name server, where there is a zone."""
+    """Prometheus collector for the node's DNS server."""
 
     def __init__(self, describe: Callable[[], Mapping[str, Any] | None]) -> None:
         self._describe = describe
 
     def collect(self) -> Iterator[Metric]:
-        """From the part `dns` of the status document."""
+        """Yield the DNS metrics, or nothing if no zone is configured."""
         if (dns := self._describe()) is None:
             return
         yield gauge(

@@ -1,9 +1,9 @@
-"""What was answered for each site, by the minute, hour, day and month: one node's book.
+"""Per-site traffic counters of one node, rolled up by minute, hour, day and month.
 
-Owns the figures, their bytes, and what is due to be written. Never reads a clock or a store. A book
-is named values: a ring of the last 60 minutes, of which one is written each minute, and one value
-for each longer period, written when one has ended. Whatever is not in a longer period yet is taken
-from the shorter ones, so a sum is right whenever a node stops, and whoever goes on with its book.
+A rollup is a set of named values: a ring of the last 60 minutes, one of which is written each
+minute, and one value per longer tier, written when a period ends. Reads add the counts that have
+not been rolled up yet from the shorter tiers, so totals are correct whenever a node stops or
+resumes. The caller supplies the time and stores the values.
 """
 
 from __future__ import annotations
@@ -23,40 +23,41 @@ if TYPE_CHECKING:
     Counts = Sequence[int]
     """nc_site_counts of zig/include/neurocache.h."""
     Sites = dict[int, Counts]
-    """By `number_site`."""
+    """Counts by site ID (`hash_site_name`)."""
     Periods = dict[int, Sites]
-    """By their start in wall seconds."""
+    """Counts by the period's start in Unix seconds."""
 
 _ROW: Final = struct.Struct("=16Q")
 NOTHING: Final = (0,) * 16
 REQUESTS, BYTES, HITS, LOOKUPS, STATUS_2XX, TIME_SUM_US, TIMES = 0, 1, 2, 3, 4, 8, 9
 TIME_BOUNDS_S: Final = tuple(4**index / 1_000 for index in range(6))
 OTHERS: Final = 0
-"""Requests without a site, and sites for which there is no room."""
+"""Site ID for requests without a site, and for sites that exceed the size limit."""
 MINUTE_S, HOUR_S, DAY_S = 60, 3_600, 86_400
 SPANS: Final = {"hour": 60, "day": 24, "month": 30, "year": 12}
-"""Each has so many periods, the running one among them: minutes, hours, days, months of UTC."""
+"""Periods per span, including the current one: minutes, hours, days and months in UTC."""
 _KEPT: Final = ("", "hours", "days", "months")
 _COUNTS: Final = tuple(SPANS.values())
 _MINUTES_SHARE: Final = 32
-"""Of the room for a longer period, that for one minute."""
+"""A minute's value may use 1/32 of the size limit of a longer tier."""
 
 
 class SiteCounts(NamedTuple):
-    """The engine's counters since the start."""
+    """A snapshot of the engine's cumulative per-site counters."""
 
     rows: Mapping[str, int]
-    """By the title of each site that there has been; the empty one is of all others."""
+    """Row index by the name of every site since startup. The empty name is for all other traffic.
+    """
     titles: Collection[str]
-    """Of the sites in force."""
+    """Names of the active sites."""
     data: bytes
 
     def read(self, row: int) -> Counts:
-        """Of one row."""
+        """Decode the counters of the site in row `row`."""
         return _ROW.unpack_from(self.data, row * _ROW.size)
 
     def since(self, before: bytes) -> Sites:
-        """What has been added to an earlier `data`."""
+        """Return each site's counter increments since `before`, an earlier snapshot's `data`."""
         before, size = before.ljust(len(self.data), b"\0"), _ROW.size
         sites: Sites = {}
         for title, row in self.rows.items():
@@ -68,31 +69,35 @@ class SiteCounts(NamedTuple):
 
 
 def number_site(title: str) -> int:
-    """The same on all nodes, and without a list that they would have to agree on."""
+    """Hash a site name to a 32-bit ID, which is the same on all nodes without coordination."""
     return int.from_bytes(blake2b(title.encode(), digest_size=4).digest()) if title else OTHERS
 
 
 def add_counts(rows: Iterable[Counts]) -> Counts:
-    """Their sum."""
+    """Sum rows of traffic counters element by element."""
     return tuple(map(sum, zip(NOTHING, *rows, strict=True)))
 
 
 def add_sites(into: Sites, more: Sites) -> Sites:
-    """Gives the first, changed."""
+    """Add the per-site counters of `more` to `into` in place, and return `into`."""
     for site, counts in more.items():
         into[site] = tuple(map(add, into[site], counts)) if site in into else counts
     return into
 
 
 def find_start(tier: int, time_s: int) -> int:
-    """Of the minute (0), hour, day or month (3) in which a moment lies."""
+    """Return the Unix time at which the period containing `time_s` starts.
+
+    Args:
+        tier: 0 for a minute, 1 for an hour, 2 for a day, 3 for a month (UTC).
+    """
     start_s = time_s - time_s % (MINUTE_S, HOUR_S, DAY_S, DAY_S)[tier]
     is_month = tier == len(_KEPT) - 1
     return start_s - (datetime.fromtimestamp(time_s, UTC).day - 1) * DAY_S * is_month
 
 
 def list_starts(tier: int, now_s: int) -> list[int]:
-    """Of the periods of a span, the oldest first."""
+    """Return the start times of a tier's most recent periods up to `now_s`, oldest first."""
     starts = [find_start(tier, now_s)]
     while len(starts) < _COUNTS[tier]:
         starts.append(find_start(tier, starts[-1] - 1))
@@ -100,14 +105,14 @@ def list_starts(tier: int, now_s: int) -> list[int]:
 
 
 class Book:
-    """Of one node, as its values are now."""
+    """Read-only view of one node's stored per-site time series, which also computes its updates."""
 
     def __init__(self, values: Mapping[str, bytes], value_bytes_max: int) -> None:
         self._values = values
         self._bytes_max = value_bytes_max
 
     def read(self, tier: int) -> Periods:
-        """All that is known, in periods of one length."""
+        """Return the per-site counts of each period of a tier, including unfinished periods."""
         if not tier:
             ring = (_unpack(value) for name, value in self._values.items() if name.isdecimal())
             return {start_s: sites for minute in ring for start_s, sites in minute.items()}
@@ -119,31 +124,40 @@ class Book:
         return periods
 
     def close_periods(self, now_s: int) -> dict[str, bytes]:
-        """What is to be written, in this order, before a minute of this moment may be: the shorter
-        periods forget their oldest ones with it."""
+        """Roll up the periods that have ended, and return the values to store, in write order.
+
+        Store them before the current minute, whose write overwrites the oldest data of the shorter
+        tiers.
+        """
         due = {}
         for tier in range(len(_KEPT) - 1, 0, -1):
             running_s = find_start(tier, now_s)
             ended = sorted(each for each in self.read(tier).items() if each[0] < running_s)
             if ended and ended[-1][0] > max(self._read_kept(tier), default=0):
-                # One more than a span has: a month may have 31 days.
+                # Keep one extra period, because a month can have 31 days.
                 due[_KEPT[tier]] = _pack(dict(ended[-_COUNTS[tier] - 1 :]), self._bytes_max)
         return due
 
     def find_open_minute(self) -> int:
-        """The start of the earliest one that can still be added to."""
+        """Return the start time of the earliest minute that can still receive counts."""
         return max([max(self._read_kept(1), default=0) + HOUR_S, *self.read(0)])
 
     def add_minute(self, time_s: int, sites: Sites) -> tuple[str, bytes]:
-        """The value with these counts. After a clock has gone back they count later: what has
-        ended stays as it is."""
+        """Add per-site counts to the minute at `time_s`, and return the name and value to store.
+
+        If the clock has gone back, the counts go to a later minute, because closed periods never
+        change.
+        """
         start_s = max(find_start(0, time_s), self.find_open_minute())
         name = str(start_s // MINUTE_S % _COUNTS[0])
         before = _unpack(self._values.get(name, b"")).get(start_s, {})
         return name, _pack({start_s: add_sites(before, sites)}, self._bytes_max // _MINUTES_SHARE)
 
     def list_stale(self, now_s: int) -> list[str]:
-        """Values of which no span shows anything, once `close_periods` has nothing left."""
+        """Return the names of the stored values that are too old for any span.
+
+        Call this only after `close_periods` has nothing left to store.
+        """
         oldest_s = dict.fromkeys(_KEPT, list_starts(len(_KEPT) - 1, now_s)[0])
         return [
             name
@@ -156,7 +170,7 @@ class Book:
 
 
 def _pack(periods: Periods, bytes_max: int) -> bytes:
-    """Where there is no room for all sites, the quietest count as `OTHERS`."""
+    """Compress periods to `bytes_max`, merging the least busy sites into `OTHERS` if necessary."""
     count = max(map(len, periods.values()))
     while len(data := zlib.compress(msgpack.packb(periods), wbits=-15)) > bytes_max and count:
         count = min(count - 1, count * bytes_max // len(data))
@@ -171,7 +185,7 @@ def _keep_busiest(sites: Sites, count: int) -> Sites:
 
 
 def _unpack(data: bytes) -> Periods:
-    """Nothing of what is damaged, or of another form."""
+    """Decode a stored value. A corrupt or unknown value gives no periods."""
     try:
         packed = zlib.decompress(data, wbits=-15)
         return dict(msgpack.unpackb(packed, use_list=False, strict_map_key=False))
@@ -180,7 +194,7 @@ def _unpack(data: bytes) -> Periods:
 
 
 def describe_counts(counts: Counts) -> dict[str, Any]:
-    """As documents have them."""
+    """Convert a row of traffic counters to the admin API's `Traffic` JSON object."""
     timed = sum(counts[TIMES:])
     return {
         "requests": counts[REQUESTS],

@@ -1,7 +1,9 @@
-"""Spans on their way to a collector: OTLP over HTTP, in its JSON form.
+"""Export of trace spans to an OpenTelemetry collector, as JSON over OTLP/HTTP.
 
-Owns the queue, the thread that sends, and what is lost when the collector is late. Never delays a
-request. Source: OTLP specification 1.x, sections "OTLP/HTTP" and "JSON Protobuf Encoding".
+A background thread sends the spans. If the collector is slow, spans are dropped and requests are
+not delayed.
+
+Source: OTLP specification 1.x, sections "OTLP/HTTP" and "JSON Protobuf Encoding".
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.traces")
 
 WAITING_MAX: Final = 4_096
-"""Some megabytes; further spans are lost, and counted."""
+"""Maximum queued spans: a few megabytes. Further spans are dropped and counted."""
 BATCH_MAX: Final = 512
 GATHER_S: Final = 0.5
 TIMEOUT_S: Final = 5.0
@@ -36,7 +38,7 @@ _STATUS_ERROR: Final = 2
 
 
 class SpanExporter:
-    """Sends spans to the collector at `url` until it is closed."""
+    """Background exporter that sends batches of spans to the OTLP collector at `url`."""
 
     def __init__(self, url: str, *, every: int, node: str) -> None:
         self.every = every
@@ -49,14 +51,14 @@ class SpanExporter:
         self._thread.start()
 
     def take(self, span: Span) -> None:
-        """Queues it, or drops it where the queue is full."""
+        """Queue a finished span for export, or drop it if the queue is full."""
         try:
             self._waiting.put_nowait(span)
         except queue.Full:
             self.lost += 1
 
     def close(self) -> None:
-        """Sends what waits, for a few seconds at most."""
+        """Flush the queued spans and stop the export thread, waiting a bounded time."""
         try:
             self._waiting.put(None, timeout=TIMEOUT_S)
         except queue.Full:
@@ -68,7 +70,7 @@ class SpanExporter:
         while not is_over:
             batch = [self._waiting.get()]
             if batch[0] is not None:
-                time.sleep(GATHER_S)  # those that end together leave together
+                time.sleep(GATHER_S)  # Let a batch accumulate.
             while len(batch) < BATCH_MAX and not self._waiting.empty():
                 batch.append(self._waiting.get())
             is_over = None in batch
@@ -98,11 +100,11 @@ class SpanExporter:
 
 
 def post(url: str, body: bytes) -> int:
-    """The status of the collector's answer.
+    """Send an OTLP request body to the collector at `url`, and return the HTTP status.
 
     Raises:
-        OSError: it is not reached in time.
-        http.client.HTTPException: it speaks no HTTP.
+        OSError: The connection failed or timed out.
+        http.client.HTTPException: The response is not valid HTTP.
     """
     parts = urlsplit(url)
     kind = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
@@ -117,7 +119,7 @@ def post(url: str, body: bytes) -> int:
 
 
 def render(spans: Sequence[Span], node: str) -> bytes:
-    """An ExportTraceServiceRequest."""
+    """Encode spans as the JSON of an OTLP `ExportTraceServiceRequest`."""
     resource = {
         "service.name": "neurocache", "service.version": __version__, "service.instance.id": node,
     }  # fmt: skip

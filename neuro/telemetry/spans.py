@@ -1,8 +1,8 @@
-"""Where the time of a request went, as other programs' traces tell it: W3C Trace Context.
+"""Distributed tracing of slow-path requests, with W3C Trace Context propagation.
 
-Owns spans, the one that a task works for, and who is traced: whoever asks says so in `traceparent`,
-else one request of some. Never sends anything: spans that are over go to a recorder. What the
-engine answers by itself has none (docs/development/internals/telemetry.md).
+A request is traced if its `traceparent` header says so, or else by random sampling. Finished spans
+go to a `Recorder`. Requests that the engine serves by itself have no spans
+(docs/development/internals/telemetry.md).
 """
 
 from __future__ import annotations
@@ -24,25 +24,25 @@ _VALUE: Final = re.compile(
 )
 _IS_SAMPLED: Final = 1
 TEXT_LENGTH_MAX: Final = 1_024
-"""Of a fact; thousands of spans may wait for a collector, and anybody may send long URLs."""
+"""Maximum length of an attribute value. Thousands of spans can be queued, and URLs can be long."""
 
 Line = tuple[bytes, bytes]
 Facts = dict[str, str | int | bool]
 
 
 class Recorder(Protocol):
-    """Takes spans that are over."""
+    """A sink for finished trace spans."""
 
     every: int
-    """One request of so many is traced, of those that nobody traces yet; 0: none of them."""
+    """Sample one in this many requests that have no `traceparent`; 0 for none."""
 
     def take(self, span: Span) -> None:
-        """Returns at once."""
+        """Accept a finished span without blocking."""
         ...
 
 
 class Span:
-    """A piece of work, from its making to `end`."""
+    """A trace span: one timed operation, from the object's creation until `end`."""
 
     __slots__ = (
         *("_recorder", "ended_ns", "facts", "failure", "id", "is_client", "name"),
@@ -53,20 +53,22 @@ class Span:
         self._recorder = recorder
         self.name = name
         self.trace = trace
-        self.parent = parent  # empty: the first of its trace
+        self.parent = parent  # Empty for a root span.
         self.id = secrets.token_hex(8)
-        self.is_client = False  # whether another program works meanwhile
+        self.is_client = False  # Whether it covers an outgoing request.
         self.facts: Facts = {}
         self.failure = ""
         self.started_ns = time.time_ns()
         self.ended_ns = 0
 
     def begin(self, name: str) -> Span:
-        """A part of this one."""
+        """Start a child span of this span."""
         return Span(self._recorder, name, self.trace, self.id)
 
     def end(self, facts: Mapping[str, str | int | bool], failure: str = "") -> None:
-        """It is over; only the first call counts."""
+        """Finish the span with these attributes and pass it to the recorder. Later calls do
+        nothing.
+        """
         if not self.ended_ns:
             self.ended_ns = time.time_ns()
             self.facts |= {
@@ -77,22 +79,22 @@ class Span:
             self._recorder.take(self)
 
     def mark(self, lines: Iterable[Line]) -> list[Line]:
-        """The field lines of a request that is sent for this span."""
+        """Return the headers of an outgoing request with `traceparent` set to this span."""
         value = f"00-{self.trace}-{self.id}-01".encode("ascii")
         return [*(line for line in lines if line[0].lower() != PARENT), (PARENT, value)]
 
 
 CURRENT: Final[ContextVar[Span | None]] = ContextVar("span", default=None)
-"""What this task works for; None for nearly all requests, which are not traced."""
+"""The current task's span; None if its request is not traced."""
 
 
 _recorders: Final[list[Recorder]] = []
-"""Of this process: at most one."""
+"""The process's active recorder, if any."""
 
 
 @contextlib.contextmanager
 def tracing(recorder: Recorder) -> Iterator[None]:
-    """Requests that begin meanwhile may be traced."""
+    """Enable request tracing into `recorder` for the duration of the context."""
     _recorders.append(recorder)
     try:
         yield
@@ -101,14 +103,14 @@ def tracing(recorder: Recorder) -> Iterator[None]:
 
 
 def is_tracing() -> bool:
-    """Whether any request may be traced."""
+    """Whether tracing is enabled in this process."""
     return bool(_recorders)
 
 
 def begin_request(name: str, lines: Iterable[Line]) -> Span | None:
-    """The span of a request with these field lines; None: it is not traced.
+    """Start the span for an incoming request with these headers, or return None if not sampled.
 
-    Source: W3C Trace Context, sections 3.2 and 4.3: two lines, or a malformed one, are as none.
+    A malformed or repeated `traceparent` is ignored (W3C Trace Context, sections 3.2 and 4.3).
     """
     if not _recorders:
         return None

@@ -1,7 +1,7 @@
-"""What a node did of late: its counters as rates, fine for minutes, coarse for a day.
+"""In-memory history of a node's request rates and latencies, at three resolutions.
 
-Owns the points, their bounds and their packed form. Never reads a clock or a file. It exists so
-that whoever opens the dashboard sees the last hour at once, without a monitoring stack.
+It lets the dashboard show the last day without a monitoring stack. The caller supplies the time and
+persists the packed form.
 """
 
 from __future__ import annotations
@@ -18,29 +18,29 @@ if TYPE_CHECKING:
 
 VERSION: Final = 1
 TIERS: Final = ((1, 300), (10, 360), (60, 1_440))
-"""Seconds between points and how many are kept: five minutes, an hour, a day. 200 kB in all."""
+"""Interval in seconds and number of points for 5 minutes, an hour and a day; 200 kB in total."""
 COLUMNS: Final = (
     *("time", "requests", "lookups", "hits", "errors", "sent_bytes"),
     *("origin_requests", "origin_bytes", "p50_s", "p95_s", "p99_s"),
 )
-"""Of a point: when its interval ended (seconds since 1970), rates a second, durations."""
+"""The columns of a point: end of the interval (Unix seconds), rates per second, and latencies."""
 _QUANTILES: Final = (0.50, 0.95, 0.99)
 _US_PER_S: Final = 1_000_000
 _EARLY_S: Final = 0.5
-"""A point may be so much too early: readings come once a second, and never on the second."""
+"""Tolerance for an early point, because the once-per-second readings have jitter."""
 
 Point = tuple[float, ...]
 
 
 class Counters(NamedTuple):
-    """Readings that only grow; `durations` counts those below 2^i microseconds."""
+    """A snapshot of cumulative counters. `durations[i]` counts responses below 2^i microseconds."""
 
     rates: tuple[int, ...]
     durations: tuple[int, ...]
 
 
 def read_counters(engine: Mapping[str, Any], origins: Mapping[str, Mapping[str, Any]]) -> Counters:
-    """What is kept of the engine's stats and of those of all origins."""
+    """Extract the history's counters from the engine's and the origins' statistics."""
     outcomes = engine["outcomes"]
     return Counters(
         (
@@ -57,8 +57,10 @@ def read_counters(engine: Mapping[str, Any], origins: Mapping[str, Mapping[str, 
 
 
 def find_quantile(durations: Sequence[int], share: float) -> float | None:
-    """Seconds within which this share of the durations ended, even inside a bucket as on a
-    logarithmic scale; None without any."""
+    """Estimate a latency quantile in seconds from a power-of-two histogram; None if it is empty.
+
+    `share` is between 0 and 1. The value is interpolated logarithmically within its bucket.
+    """
     wanted = share * sum(durations)
     seen = 0
     for index, count in enumerate(durations):
@@ -70,7 +72,7 @@ def find_quantile(durations: Sequence[int], share: float) -> float | None:
 
 
 class _Tier:
-    """Points of one length."""
+    """The time series at one resolution."""
 
     def __init__(self, interval_s: int, count: int) -> None:
         self.interval_s = interval_s
@@ -78,7 +80,7 @@ class _Tier:
         self._before: tuple[float, Counters] | None = None
 
     def add(self, now_s: float, wall_s: float, counters: Counters) -> None:
-        """Makes a point of what grew since the last one, if one is due."""
+        """Append a point computed from the counter increments, if the interval has elapsed."""
         if self._before is None:
             self._before = (now_s, counters)
             return
@@ -87,7 +89,7 @@ class _Tier:
         if elapsed_s < self.interval_s - _EARLY_S:
             return
         self._before = (now_s, counters)
-        # An origin that a reload took away takes its counters with it.
+        # Totals can fall when a reload removes an origin.
         rates = [
             round(max(0, new - old) / elapsed_s, 2)
             for new, old in zip(counters.rates, before.rates, strict=True)
@@ -98,33 +100,35 @@ class _Tier:
 
 
 class History:
-    """The points of one node; `add` is called once a second."""
+    """A node's time series of request rates and latencies. Call `add` once per second."""
 
     def __init__(self) -> None:
         self._tiers = [_Tier(*sizes) for sizes in TIERS]
 
     def add(self, now_s: float, wall_s: float, counters: Counters) -> None:
-        """Notes a reading.
+        """Record a snapshot of the counters, and append a point to each tier that is due.
 
         Args:
-            now_s: A clock that never jumps.
-            wall_s: Seconds since 1970, for whoever reads the points.
-            counters: What was counted until now.
+            now_s: Monotonic time.
+            wall_s: Unix time, used as the point's timestamp.
+            counters: The cumulative counters.
         """
         for tier in self._tiers:
             tier.add(now_s, wall_s, counters)
 
     def newest(self) -> list[Point | None]:
-        """The last point of each resolution."""
+        """Return the latest point of each resolution, or None for one without points."""
         return [tier.points[-1] if tier.points else None for tier in self._tiers]
 
     def minutes(self, count: int) -> list[dict[str, float]]:
-        """The newest minutes by column; of a node that has just begun, the seconds so far."""
+        """Return the last `count` per-minute points by column name; per-second ones if there are
+        none.
+        """
         points = self._tiers[-1].points or self._tiers[0].points
         return [dict(zip(COLUMNS, point, strict=True)) for point in list(points)[-count:]]
 
     def describe(self) -> dict[str, Any]:
-        """For JSON: rows of COLUMNS, oldest first."""
+        """Return all time series as a JSON object, with rows of `COLUMNS`, oldest first."""
         return {
             "columns": COLUMNS,
             "tiers": [
@@ -133,14 +137,13 @@ class History:
         }
 
     def pack(self) -> bytes:
-        """All points, for another process to go on from."""
+        """Serialize all points as msgpack, for `restore` after a restart."""
         rows = [list(tier.points) for tier in self._tiers]
         packed: bytes = msgpack.packb([VERSION, list(COLUMNS), rows])
         return packed
 
     def restore(self, data: bytes, wall_s: float) -> bool:
-        """Takes over what was packed and is neither too old nor of the future; whether it could be
-        read."""
+        """Load the points saved by `pack`, except expired or future ones; False if unreadable."""
         try:
             version, columns, tiers = msgpack.unpackb(data)
             if version != VERSION or tuple(columns) != COLUMNS:
@@ -155,10 +158,10 @@ class History:
 
 
 def _read_point(row: Any) -> Point:
-    """A point from untrusted data.
+    """Parse a point from untrusted data.
 
     Raises:
-        ValueError, TypeError: it is none.
+        ValueError, TypeError: The row is not a valid point.
     """
     point = tuple(float(value) for value in row)
     if len(point) != len(COLUMNS):

@@ -1,7 +1,4 @@
-"""Names with figures, of a few windows of time: what came most lately, in bounded memory.
-
-Owns the sum over windows and the choice of the largest. Never reads a clock.
-"""
+"""Top-k rankings in bounded memory: over a sliding time window, and over a stream."""
 
 from __future__ import annotations
 
@@ -15,21 +12,21 @@ if TYPE_CHECKING:
 WINDOW_S: Final = 60.0
 WINDOWS: Final = 5
 NAMES_MAX: Final = 4_096
-"""Of one window; beyond, the smaller half is forgotten."""
+"""Maximum names per window. Beyond it, the lower-ranked half is dropped."""
 
 Figures = list[int]
 CAPACITY: Final = 1_000
 
 
 def find_largest(names: Mapping[str, Figures], count: int) -> dict[str, Figures]:
-    """Those with the largest first figure, the largest first."""
+    """Return the `count` entries with the largest first counter, in descending order."""
     return dict(heapq.nlargest(count, names.items(), key=lambda item: item[1][0]))
 
 
 def add_up(
     windows: Iterable[Mapping[str, Figures]], is_wanted: Callable[[str], bool] | None = None
 ) -> dict[str, Figures]:
-    """The figures of each name, or of those that are wanted, in all windows together."""
+    """Sum each name's counters over all windows, for the names that `is_wanted` accepts."""
     together: dict[str, Figures] = {}
     for names in windows:
         for name, figures in names.items():
@@ -42,14 +39,14 @@ def add_up(
 
 
 class Ranking:
-    """Figures by name for the last minutes."""
+    """Counters by name over a sliding 5-minute window, for top-k queries."""
 
     def __init__(self) -> None:
         self._windows: deque[dict[str, Figures]] = deque([{}], maxlen=WINDOWS)
         self._begun_s = 0.0
 
     def add(self, now_s: float, name: str, *figures: int) -> None:
-        """Adds to a name; by the first figure it is ranked."""
+        """Add `values` to the counters of `name`. The first counter determines the rank."""
         if now_s - self._begun_s >= WINDOW_S:
             passed = int((now_s - self._begun_s) / WINDOW_S)
             self._windows.extend({} for _ in range(min(passed, WINDOWS)))
@@ -64,17 +61,17 @@ class Ranking:
     def rank(
         self, now_s: float, count: int, is_wanted: Callable[[str], bool] | None = None
     ) -> dict[str, Figures]:
-        """The largest, as far as they are of the last WINDOWS windows."""
+        """Return the `count` top-ranked names of the last `WINDOWS` windows, with counters."""
         left = max(0, WINDOWS - int((now_s - self._begun_s) / WINDOW_S))
         return find_largest(add_up(list(self._windows)[-left:] if left else (), is_wanted), count)
 
 
-# -- Which keys come most often in a stream, in bounded memory. Source: Metwally, Agrawal, El
-# Abbadi, "Efficient Computation of Frequent and Top-k Elements in Data Streams" (2005).
+# -- The Space-Saving algorithm. Source: Metwally, Agrawal, El Abbadi, "Efficient Computation of
+# Frequent and Top-k Elements in Data Streams" (2005).
 
 
 class Hitter(NamedTuple):
-    """A key, how often it came at most, and by how much that may be too high."""
+    """A frequent key, an upper bound of its count, and the maximum overestimate."""
 
     key: str
     times: int
@@ -82,14 +79,17 @@ class Hitter(NamedTuple):
 
 
 class HeavyHitters:
-    """Counts keys; O(1) for a known one, O(capacity) for one that displaces another."""
+    """Approximate counter of a stream's most frequent keys (the Space-Saving algorithm).
+
+    Adding a tracked key is O(1), and replacing one is O(capacity).
+    """
 
     def __init__(self, capacity: int = CAPACITY) -> None:
         self._capacity = capacity
         self._counts: dict[str, tuple[int, int]] = {}
 
     def add(self, key: str) -> None:
-        """Counts one."""
+        """Count one occurrence of `key`, replacing the least frequent key if the table is full."""
         known = self._counts.get(key)
         if known is not None:
             self._counts[key] = (known[0] + 1, known[1])
@@ -101,6 +101,6 @@ class HeavyHitters:
             self._counts[key] = (count + 1, count)
 
     def top(self, count: int) -> list[Hitter]:
-        """The keys that came most often, most first."""
+        """Return the `count` most frequent keys, in descending order."""
         ranked = sorted(self._counts.items(), key=lambda item: (-item[1][0], item[0]))
         return [Hitter(key, *counts) for key, counts in ranked[:count]]

@@ -1,8 +1,7 @@
-"""Work of the node that ended in an exception which nobody foresaw.
+"""Counter of unhandled exceptions, implemented as a logging handler.
 
-Owns the count and the last of them. It listens to the log, where each ends up: a loop, a fetch in
-the background, a request, a callback of the event loop. So no new kind of work can fail unseen.
-Never the exception's text, which may hold a URL: the log has that.
+Every unhandled exception in a request, task or callback is logged, so this also covers new kinds of
+work. Only the exception's type is kept, because its message may contain a URL.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Failures(logging.Handler):
-    """Those of this process between `start` and `stop`."""
+    """Logging handler that counts the process's logged exceptions and remembers the latest."""
 
     def __init__(self, clock: Clock) -> None:
         super().__init__(logging.ERROR)
@@ -24,21 +23,21 @@ class Failures(logging.Handler):
         self._last = ("", 0)
 
     def start(self) -> None:
-        """Listens, before the handler that writes: that one takes the exception out."""
+        """Install this as the first root handler, because the queue handler clears `exc_info`."""
         logging.getLogger().handlers.insert(0, self)
 
     def stop(self) -> None:
-        """Idempotent."""
+        """Remove this handler from the root logger. Idempotent."""
         logging.getLogger().removeHandler(self)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Counts a line that has an exception."""
+        """Count a log record if it has an exception attached."""
         if record.exc_info and (kind := record.exc_info[0]) is not None:
             self._last = (kind.__name__, self._clock.monotonic_ms())
             self.count += 1
 
     def describe(self) -> dict[str, Any] | None:
-        """How many, and the last one; None: there was none."""
+        """Return the exception count and the latest one's type and age; None if there was none."""
         if not self.count:
             return None
         kind, at_ms = self._last
