@@ -1,7 +1,7 @@
-"""NeuroCache: a self-hosted CDN node.
+"""NeuroCache: a self-hosted CDN and caching reverse proxy.
 
-Owns the version, and nothing else: importing `neuro` must stay free of side effects and of cost,
-since every command of the program does it first.
+This module defines only the version. Every CLI command imports it first, so it must stay cheap to
+import and free of side effects.
 """
 
 __version__ = "0.1.0"

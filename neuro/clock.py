@@ -1,7 +1,7 @@
-"""Time, as something that is passed in.
+"""The `Clock` protocol and its system implementations, for injecting time.
 
-Owns the Clock protocol and its implementations. Cores take integers of monotonic milliseconds
-and, where an RFC needs a date, wall seconds; they never read a clock themselves.
+I/O-free cores never read a clock. They receive monotonic milliseconds and, if an RFC requires a
+date, Unix seconds.
 """
 
 from __future__ import annotations
@@ -13,44 +13,44 @@ _BOOT_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 class Clock(Protocol):
-    """Where time comes from."""
+    """A source of monotonic and wall-clock time that tests can replace."""
 
     def monotonic_ms(self) -> int:
-        """Milliseconds that never go back; the zero point means nothing."""
+        """Return monotonic time in milliseconds from an arbitrary starting point."""
         ...
 
     def wall_s(self) -> int:
-        """Whole Unix seconds, rounded down; may jump."""
+        """Return Unix time in seconds, rounded down. It can jump if the system time is set."""
         ...
 
     def wall_ms(self) -> int:
-        """Unix milliseconds, rounded down; may jump."""
+        """Return Unix time in milliseconds, rounded down. It can jump if the system time is set."""
         ...
 
 
 class SystemClock:
-    """The machine's clocks."""
+    """A `Clock` that reads the operating system's clocks."""
 
     __slots__ = ()
 
     def monotonic_ms(self) -> int:
-        """Milliseconds of CLOCK_MONOTONIC."""
+        """Return `CLOCK_MONOTONIC` in milliseconds."""
         return time.monotonic_ns() // 1_000_000
 
     def wall_s(self) -> int:
-        """Unix seconds."""
+        """Return Unix time in seconds."""
         return time.time_ns() // 1_000_000_000
 
     def wall_ms(self) -> int:
-        """Unix milliseconds."""
+        """Return Unix time in milliseconds."""
         return time.time_ns() // 1_000_000
 
 
 class BootClock(SystemClock):
-    """The machine's clocks, where time also passes while the machine is suspended."""
+    """A system clock whose monotonic time keeps advancing while the host is suspended."""
 
     __slots__ = ()
 
     def monotonic_ms(self) -> int:
-        """Milliseconds of CLOCK_BOOTTIME, which only Linux has."""
+        """Return `CLOCK_BOOTTIME` in milliseconds on Linux, and `CLOCK_MONOTONIC` elsewhere."""
         return time.clock_gettime_ns(_BOOT_CLOCK) // 1_000_000

@@ -1,4 +1,4 @@
-"""Where a configuration is looked for.
+"""Default locations of the configuration file.
 
 This module is outside `neuro.config` because `ctl` must know whether there is a file before it
 imports the schema.
@@ -16,7 +16,7 @@ CONFIG_VARIABLE: Final = "NEUROCACHE_CONFIG"
 
 
 def default_files(environ: Mapping[str, str], base: Path) -> tuple[Path, ...]:
-    """Where a configuration is looked for when none is named; the first that exists is read."""
+    """Return the default configuration file paths in search order. The first found is used."""
     home = environ.get("HOME", "")
     user = environ.get("XDG_CONFIG_HOME") or (f"{home}/.config" if home else "")
     return (

@@ -1,11 +1,10 @@
-"""Every expected failure of NeuroCache, as one tree of types.
+"""The exception hierarchy for all expected failures.
 
-Owns the types, their stable codes and their facts. Never formats for a screen and never logs: that
-is the business of whoever catches. Broken invariants are not here: those go through
-`neuro.invariants.check`.
+Each exception has a stable code and typed attributes. The code that catches it formats or logs it.
+Violated invariants are bugs, not expected failures; they are raised by `neuro.invariants.check`.
 
-    NeuroCacheError                 code                    facts
-    ├── ConfigError                 config_invalid          faults
+    NeuroCacheError                 code                    attributes
+    ├── ConfigError                 config_invalid          errors
     ├── UnitError                   unit_invalid            text
     ├── StartError                  start_failed            hint
     │   └── AddressInUse            address_in_use          address, option
@@ -25,7 +24,7 @@ is the business of whoever catches. Broken invariants are not here: those go thr
     │   ├── EngineClosed            engine_closed
     │   └── EngineFull              engine_full
     ├── HttpSyntaxError             http_syntax             section
-    │   ├── InvalidFieldError       invalid_field           name, value
+    │   ├── InvalidHeaderError      invalid_field           name, value
     │   └── InvalidTargetError      invalid_target          target
     ├── UpstreamError               upstream_error          origin, is_retryable
     │   ├── UpstreamConnectError    upstream_unreachable
@@ -35,20 +34,20 @@ is the business of whoever catches. Broken invariants are not here: those go thr
     │   │   └── UploadBroken        upload_broken           is_slow
     │   └── UpstreamBusy            upstream_busy           limit
     │       ├── UpstreamOpen        upstream_open
-    │       └── TurnedAway          overload_shed           claim
+    │       └── RequestShed         overload_shed           claim
     ├── FrameError                  frame_error             reason, offset
     │   ├── FrameTooLarge           frame_too_large         size_bytes, bytes_max
     │   ├── FrameMalformed          frame_malformed
     │   └── FrameTruncated          frame_truncated         missing_bytes
-    ├── GroupRefused                cluster_rejected        reason, is_certain
-    ├── RevisionRefused             revision_rejected       status
+    ├── ClusterChangeRejected       cluster_rejected        reason, is_certain
+    ├── RevisionRejected            revision_rejected       status
     └── AdminError                  admin_error             url
         ├── AdminUnreachable        admin_unreachable
         ├── AdminTimeout            admin_timeout           timeout_ms
-        └── AdminRefused            admin_refused           is_question, hint
+        └── AdminRejected           admin_refused           is_bad_request, hint
 
-A code never changes once released: operators, dashboards and clients match on it. Facts are keyword
-arguments of the constructor and attributes of the exception:
+A code never changes once released: operators, dashboards and clients match on it. The keyword
+arguments of the constructor become attributes of the exception:
 
     raise ObjectTooLarge("body exceeds the limit", requested_bytes=length, bytes_max=limit)
 """
@@ -59,10 +58,10 @@ from typing import ClassVar
 
 
 class NeuroCacheError(Exception):
-    """An expected failure: a stable `code`, a sentence for people, and facts as attributes.
+    """Base class of expected failures, with a stable `code`, a message and typed attributes.
 
     Raises:
-        TypeError: a fact is given that the class does not declare.
+        TypeError: A keyword argument is not an attribute that the class declares.
     """
 
     code: ClassVar[str] = "error"
@@ -78,33 +77,33 @@ class NeuroCacheError(Exception):
 
     @property
     def message(self) -> str:
-        """The sentence for people, without full stop."""
+        """The human-readable error message, without a final period."""
         return str(self.args[0])
 
 
 class ConfigError(NeuroCacheError):
-    """The configuration has faults; `faults` holds one line of text for each."""
+    """The configuration is invalid. `errors` has one message per problem."""
 
     code = "config_invalid"
     faults: tuple[str, ...] = ()
 
 
 class UnitError(NeuroCacheError, ValueError):
-    """A text is not a size, duration or address; `text` is what was given."""
+    """The string `text` is not a valid size, duration or address."""
 
     code = "unit_invalid"
     text: str = ""
 
 
 class StartError(NeuroCacheError):
-    """The node could not start; `hint` says what to do about it, or is empty."""
+    """The node could not start. `hint` suggests a fix, or is empty."""
 
     code = "start_failed"
     hint: str = ""
 
 
 class AddressInUse(StartError):
-    """Another process listens on `address`; `option` is the setting that chooses another."""
+    """Another process is listening on `address`. `option` is the setting that changes it."""
 
     code = "address_in_use"
     address: str = ""
@@ -112,7 +111,7 @@ class AddressInUse(StartError):
 
 
 class NativeError(NeuroCacheError):
-    """The native library cannot be used, or failed in a way that has no better name."""
+    """The native library is unusable, or failed without a more specific error."""
 
     code = "native_error"
 
@@ -125,7 +124,7 @@ class NativeMissing(NativeError):
 
 
 class NativeMismatch(NativeError):
-    """The extension was built for another version of the C ABI."""
+    """The native extension was built for a different version of the C ABI."""
 
     code = "native_mismatch"
     expected: int = 0
@@ -133,13 +132,13 @@ class NativeMismatch(NativeError):
 
 
 class SlabError(NeuroCacheError):
-    """A failure of the slab."""
+    """Base class of errors from the slab, the allocator that stores cached objects."""
 
     code = "slab_error"
 
 
 class SlabFull(SlabError):
-    """Nothing could be evicted: every byte is pinned or filling."""
+    """An allocation failed because all cached objects are pinned or still being written."""
 
     code = "slab_full"
     requested_bytes: int = 0
@@ -153,13 +152,13 @@ class SlabBusy(SlabError):
 
 
 class SlabClosed(SlabError):
-    """The slab is closed already."""
+    """An operation was attempted on a closed slab."""
 
     code = "slab_closed"
 
 
 class ObjectTooLarge(SlabError):
-    """A body is larger than `bytes_max`, or than the length that was promised."""
+    """A body exceeds the size limit `bytes_max`, or its declared length."""
 
     code = "object_too_large"
     requested_bytes: int = 0
@@ -167,14 +166,14 @@ class ObjectTooLarge(SlabError):
 
 
 class WrongState(SlabError):
-    """`operation` does not fit the object's or request's state, e.g. publish after abort."""
+    """`operation` is invalid in the object's or request's state, such as publish after abort."""
 
     code = "wrong_state"
     operation: str = ""
 
 
 class IncompleteBody(SlabError):
-    """Fewer body bytes arrived than were promised."""
+    """A body ended before its declared length was reached."""
 
     code = "incomplete_body"
     expected_bytes: int = 0
@@ -182,7 +181,7 @@ class IncompleteBody(SlabError):
 
 
 class ObjectCorrupt(SlabError):
-    """The bytes of an object are not those that were written; it is not served again."""
+    """A cached object failed its integrity check and will not be served again."""
 
     code = "object_corrupt"
 
@@ -195,7 +194,7 @@ class InvalidArgument(SlabError, ValueError):
 
 
 class EngineError(NeuroCacheError):
-    """A failure of the edge engine."""
+    """Base class of errors from the native edge engine."""
 
     code = "engine_error"
 
@@ -213,14 +212,14 @@ class EngineFull(EngineError):
 
 
 class HttpSyntaxError(NeuroCacheError, ValueError):
-    """A message does not follow the grammar; `section` cites the rule it breaks."""
+    """An HTTP message is malformed. `section` cites the RFC rule that it violates."""
 
     code = "http_syntax"
     section: str = ""
 
 
 class InvalidFieldError(HttpSyntaxError):
-    """A field line is malformed."""
+    """An HTTP header has an invalid name or value."""
 
     code = "invalid_field"
     name: str = ""
@@ -235,7 +234,7 @@ class InvalidTargetError(HttpSyntaxError):
 
 
 class UpstreamError(NeuroCacheError):
-    """An origin failed; `is_retryable` is true when no byte of an answer had arrived."""
+    """A request to an origin failed. `is_retryable` is true if no response bytes had arrived."""
 
     code = "upstream_error"
     origin: str = ""
@@ -257,42 +256,42 @@ class UpstreamTimeout(UpstreamError):
 
 
 class UpstreamProtocolError(UpstreamError):
-    """The origin's answer is not valid HTTP/1.1, or exceeds a limit."""
+    """The origin's response is not valid HTTP/1.1, or exceeds a limit."""
 
     code = "upstream_protocol"
 
 
 class UpstreamClosed(UpstreamError):
-    """The origin closed the connection before its answer was complete."""
+    """The origin closed the connection before its response was complete."""
 
     code = "upstream_closed"
     received_bytes: int = 0
 
 
 class UpstreamBusy(UpstreamError):
-    """Every connection that the limit allows is in use, and the queue is full."""
+    """The connection limit for the origin is reached, and the wait queue is full."""
 
     code = "upstream_busy"
     limit: int = 0
 
 
 class UpstreamOpen(UpstreamBusy):
-    """No origin may be asked: each has failed so often that its circuit breaker is open."""
+    """No origin is available, because all their circuit breakers are open."""
 
     code = "upstream_open"
 
 
 class TurnedAway(UpstreamBusy):
-    """The origin suffers, and its line had no place for this one request in time."""
+    """Overload protection shed the request, because no slot at the origin became free in time."""
 
     code = "overload_shed"
     claim: object = None
 
 
 class UploadBroken(UpstreamClosed):
-    """The client's request body did not come to its end; `is_slow`: others needed its place.
+    """The client's request body was cut short. This does not count as an origin failure.
 
-    No fault of the origin, which never got the whole request.
+    `is_slow` means that the upload was too slow and its connection was needed for other requests.
     """
 
     code = "upload_broken"
@@ -300,10 +299,10 @@ class UploadBroken(UpstreamClosed):
 
 
 class FrameError(NeuroCacheError, ValueError):
-    """A frame of the client or Raft protocol cannot be read or written.
+    """A frame of the KV client protocol or the Raft protocol cannot be decoded or encoded.
 
-    `reason` is a stable word such as `key_duplicate`; `offset` counts bytes of the stream when
-    reading and bytes of the frame when writing.
+    `reason` is a stable code such as `key_duplicate`. `offset` is the byte position in the stream
+    when decoding, and in the frame when encoding.
     """
 
     code = "frame_error"
@@ -312,7 +311,7 @@ class FrameError(NeuroCacheError, ValueError):
 
 
 class FrameTooLarge(FrameError):
-    """A frame announces more than `bytes_max` bytes."""
+    """A frame's declared length exceeds `bytes_max`."""
 
     code = "frame_too_large"
     size_bytes: int = 0
@@ -320,7 +319,7 @@ class FrameTooLarge(FrameError):
 
 
 class FrameMalformed(FrameError):
-    """The payload is neither one msgpack map nor one JSON object of the protocol."""
+    """A frame's payload is not exactly one valid msgpack map or JSON object."""
 
     code = "frame_malformed"
 
@@ -333,27 +332,27 @@ class FrameTruncated(FrameError):
 
 
 class AdminError(NeuroCacheError):
-    """A node's admin API at `url` gave no usable answer."""
+    """A request to the admin API at `url` failed."""
 
     code = "admin_error"
     url: str = ""
 
 
 class AdminUnreachable(AdminError):
-    """Nothing answers at the admin address."""
+    """No connection to the node's admin port could be made."""
 
     code = "admin_unreachable"
 
 
 class AdminTimeout(AdminError):
-    """The admin API did not answer within `timeout_ms`."""
+    """The admin API did not respond within `timeout_ms`."""
 
     code = "admin_timeout"
     timeout_ms: int = 0
 
 
 class AdminRefused(AdminError):
-    """The admin API refused, and said why; `is_question`: what was asked cannot be read."""
+    """The admin API returned an error. `is_bad_request` means that the request was invalid."""
 
     code = "admin_refused"
     is_question: bool = False
@@ -361,16 +360,16 @@ class AdminRefused(AdminError):
 
 
 class GroupRefused(NeuroCacheError):
-    """The group was not changed, or, where that is not certain, nobody knows."""
+    """A cluster change was rejected or, if `is_certain` is false, its outcome is unknown."""
 
     code = "cluster_rejected"
     reason: str = ""
-    """The group's own code."""
+    """The error code that the cluster returned."""
     is_certain: bool = True
 
 
 class RevisionRefused(NeuroCacheError):
-    """An order that cannot be carried out as things stand."""
+    """A change to the cluster configuration is not possible in the current state."""
 
     code = "revision_rejected"
     status: int = 409

@@ -1,18 +1,18 @@
-"""Files: every connection is one, and a process may open only so many.
+"""Division of the process's file descriptor limit among the kinds of connection.
 
-Owns which part of them each kind of connection may have. Without that, idle clients of one port
-take the files of all others: hits, origins, the store and the operator's own requests get no answer
-then. Where many files are allowed, as with the packaged unit, nobody is bounded by this.
+Without these shares, idle connections on one port could use up all descriptors and block cache
+hits, origin requests, the KV store and the admin API. With a high limit, such as that of the
+packaged systemd unit, the shares have no effect.
 
     clients        1/2
     tunnels        1/8
     an origin      1/8, and as many for its live streams
-    the store      1/32, its clients
+    KV clients     1/32
     other nodes    1/32
-    operators      1/32
-    handshakes     1/64 at each of the three ports of a group
+    admin port     1/32
+    handshakes     1/64 on each of the three cluster ports
 
-The rest is the node's own: listeners, logs, the group.
+The rest is left for listeners, log files and the cluster's own connections.
 """
 
 from __future__ import annotations
@@ -21,21 +21,22 @@ import resource
 from typing import Final
 
 BESIDE_CLIENTS: Final = 6_144
-"""As many as everybody else may want, tunnels left out: 4,096 clients of the store, 1,024
-connections of other nodes, 256 of operators, and 768 for origins and the node itself."""
+"""File descriptors reserved for everything except clients and tunnels: 4,096 for KV store clients,
+1,024 for peers, 256 for the admin port, and 768 for origins and the node itself.
+"""
 ORIGIN_PART: Final = 8
 
 
 def read_limit() -> int:
-    """How many files may be open at a time."""
+    """Return the process's soft limit on open file descriptors (`RLIMIT_NOFILE`)."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return 1 << 31 if soft == resource.RLIM_INFINITY else soft
 
 
 def raise_limit(wanted: int) -> int:
-    """Raises it to what is wanted, as far as it may go; the limit now.
+    """Raise the open file limit to `wanted`, or to the hard limit, and return the new limit.
 
-    The usual soft limit of 1024 is for programs that use select(); the hard one is the machine's.
+    The usual soft limit of 1,024 exists only for programs that use select().
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -45,16 +46,16 @@ def raise_limit(wanted: int) -> int:
 
 
 def share_files(wanted: int, part: int) -> int:
-    """`wanted` connections, or one `part`-th of the files where that is less."""
+    """Cap a connection limit at 1/`divisor` of the process's file descriptor limit."""
     return min(wanted, max(1, read_limit() // part))
 
 
 def share_tunnels(wanted: int) -> int:
-    """The file beside the client's own, toward the origin."""
+    """Cap the number of WebSocket tunnels, which each need a descriptor for the origin."""
     return share_files(wanted, 8)
 
 
 def share_clients(wanted: int, tunnels: int) -> int:
-    """What the others leave, and half of the files at least."""
+    """Cap the number of client connections at the unreserved file descriptors, or half of all."""
     limit = read_limit()
     return min(wanted, max(1, limit // 2, limit - BESIDE_CLIENTS - tunnels))

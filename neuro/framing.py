@@ -1,14 +1,14 @@
-"""Frames, in which messages travel between nodes and clients: the codec as other layers see it.
+"""Length-prefixed framing of the messages between nodes and KV store clients.
 
 A frame is a 4-byte big-endian length and one message: a msgpack map, or a JSON object (first byte
-`{`), answered in the encoding it was asked in. Values are None, bool, int (-2**63 to 2**64-1),
-finite float, str, bytes (msgpack only), list and map with unique str keys; anything else is refused
-on both ways. Owns names and types only; the work is done in `neuro._core.frame`.
+`{`). A response uses the encoding of its request. Values are None, bool, int (-2**63 to 2**64-1),
+finite float, str, bytes (msgpack only), list, and map with unique str keys. Anything else is
+rejected in both directions. This module re-exports the codec from `neuro._core.frame`.
 
     decoder = FrameDecoder(frame_bytes_max=1_000_000)
     decoder.feed(data)
     for message, encoding in decoder:
-        transport.write(encoder.encode(answer(message), encoding))
+        transport.write(encoder.encode(handle(message), encoding))
 """
 
 from __future__ import annotations

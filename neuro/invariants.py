@@ -1,17 +1,17 @@
-"""Invariants that hold in every build.
+"""Assertions that stay enabled under `python -O`.
 
-Owns `check`. It is for what can only be false through a bug of ours: never for input, which has
-typed errors in `neuro.errors`. `assert` is not used for this because `python -O` removes it.
+Use `check` only for conditions that a bug could make false. Invalid input raises the typed errors
+of `neuro.errors`.
 """
 
 from __future__ import annotations
 
 
 class InvariantError(AssertionError):
-    """An invariant is broken. Not a NeuroCacheError on purpose: nobody may catch it as expected."""
+    """An internal invariant is violated. Not a `NeuroCacheError`, so handlers do not hide it."""
 
 
 def check(condition: object, message: str) -> None:
-    """Raises InvariantError with `message` unless the condition is true."""
+    """Raise `InvariantError` with `message` if `condition` is false, even under `python -O`."""
     if not condition:
         raise InvariantError(f"invariant violated: {message}")

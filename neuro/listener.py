@@ -1,8 +1,8 @@
-"""A listener of the event loop that strangers cannot fill with silence.
+"""TCP and TLS listener for asyncio that limits concurrent handshakes.
 
-Owns accepting, and connections until TLS stands; whoever gives the protocol bounds those behind it.
-asyncio's own server takes all that wait in one turn and counts nobody before the handshake is over,
-so that clients who say nothing take every file of the process.
+asyncio's own server accepts all pending connections at once and does not count them until the TLS
+handshake is complete, so idle clients could use up the process's file descriptors. The caller's
+protocol must limit the established connections.
 """
 
 from __future__ import annotations
@@ -25,22 +25,24 @@ if TYPE_CHECKING:
     SideDoor = Callable[[socket.socket], Awaitable[None]]
 
 ACCEPTS_PER_TURN: Final = 16
-"""Between two turns those who are too many can be sent away."""
+"""Maximum accepts per event loop iteration, so that excess connections can be closed in between."""
 ENTERING_MAX: Final = 1_024
-"""Handshakes at a time; for a further one the oldest ends, once it has had its time."""
+"""Maximum concurrent handshakes. At the limit, the oldest is aborted after its grace period."""
 PATIENCE_S: Final = 0.5
-"""Many clients may come at once, as after a restart: until then the others wait in the kernel."""
+"""Grace period of a handshake. During a burst, as after a restart, new connections wait in the
+kernel's backlog for this long.
+"""
 HANDSHAKE_S: Final = 10.0
 PAUSE_S: Final = 0.05
 
 
 def bind_listener(host: str, port: int) -> socket.socket:
-    """A socket for a `Door`, which listens later; the kernel chooses the port for 0.
+    """Create a bound TCP socket for a `Listener`, without listening yet. Port 0 picks a free port.
 
-    Of a name's addresses one of IPv4 is taken, where there is one.
+    If `host` resolves to several addresses, an IPv4 address is preferred.
 
     Raises:
-        OSError: the address is taken, or not ours; nobody knows the name.
+        OSError: The address is in use or not local, or the name cannot be resolved.
     """
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     family, _, _, _, address = min(found, key=lambda each: each[0] != socket.AF_INET)
@@ -57,9 +59,10 @@ def bind_listener(host: str, port: int) -> socket.socket:
 
 
 class Door:
-    """Lets clients in from `open` to `close`, which closes the listener as well.
+    """A TCP or TLS acceptor with a bound on concurrent handshakes. It owns the listening socket.
 
-    Who begins with a byte that is in `side_doors` is served by that: in the doorway, in clear.
+    A connection whose first byte is a key of `plaintext_handlers` goes to that handler without TLS,
+    and counts as a handshake until the handler returns.
     """
 
     def __init__(
@@ -78,28 +81,28 @@ class Door:
         self._backlog = backlog
         self._tls = tls
         self._handshake_s = handshake_s if tls is not None else None
-        self._entering: dict[asyncio.Task[None], float] = {}  # since when
+        self._entering: dict[asyncio.Task[None], float] = {}  # Start time of each handshake.
         self._pause: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         listener.setblocking(False)
 
     @property
     def address(self) -> tuple[str, int]:
-        """Where it listens."""
+        """The host and port that the socket is bound to."""
         host, port = self._listener.getsockname()[:2]
         return host, port
 
     def open(self) -> None:
-        """Begins to accept.
+        """Start listening and accepting connections.
 
         Raises:
-            OSError: somebody else listens there by now.
+            OSError: Another process has started listening on the address.
         """
         self._listener.listen(self._backlog)
         self._loop.add_reader(self._listener, self._accept)
 
     def close(self) -> None:
-        """Lets nobody in any more, those in the doorway included. Idempotent."""
+        """Close the listening socket and abort all handshakes in progress. Idempotent."""
         if self._listener.fileno() < 0:
             return
         self._loop.remove_reader(self._listener)
@@ -118,7 +121,7 @@ class Door:
                 client, _ = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
-            except OSError:  # no file is left; the listener would stay readable
+            except OSError:  # Out of file descriptors. Pause, or the loop would spin.
                 self._rest()
                 return
             client.setblocking(False)
@@ -156,11 +159,11 @@ class Door:
             )
         except BaseException as error:
             client.close()
-            if not isinstance(error, OSError):  # of TLS, or the client has left
+            if not isinstance(error, OSError):  # A TLS error, or the client disconnected.
                 raise
 
     async def _peek(self, client: socket.socket) -> bytes:
-        """The first byte, which stays where it is."""
+        """Wait for the connection's first byte, and return it without consuming it."""
         has_spoken = asyncio.Event()
         self._loop.add_reader(client, has_spoken.set)
         try:
@@ -172,7 +175,7 @@ class Door:
 
 
 def describe_bind_error(error: OSError, address: Address, option: str) -> StartError:
-    """The failure to bind as a sentence with the way out."""
+    """Convert a failed bind into a `StartError` with a hint. `option` is the flag to suggest."""
     text = str(address)
     if error.errno == errno.EADDRINUSE:
         other = format_address(address.host, address.port + 10 if address.port < 65_000 else 8090)

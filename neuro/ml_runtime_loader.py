@@ -1,7 +1,7 @@
-"""numpy, onnxruntime and torch for the frozen program, which carries them as a part of its own.
+"""Lazy loading of numpy, onnxruntime and torch in the single binary.
 
-Owns: having that part unpacked when it is first wanted, and making what lies there importable.
-Never imports any of it. An installation by pip has these packages or not, and nothing happens here.
+The binary carries these packages in a separate archive, which is unpacked on first use and added to
+the import system. In an installation by pip, this module does nothing.
 """
 
 from __future__ import annotations
@@ -20,11 +20,12 @@ if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
 
 UNPACK_WORD: Final = "unpack-learning"
-"""Of the one file's launcher: zig/launcher/main.zig."""
+"""The launcher's subcommand that unpacks the archive; see zig/launcher/main.zig."""
 FOLDER_NAME: Final = "learning"
-"""Beside a program that was installed as a folder."""
+"""Directory next to the executable, if the program is installed unpacked."""
 PLACES: Final = ("packages", "library", "library/lib-dynload")
-"""What packaging/ml_bundle.py puts there: packages, and the standard library they load."""
+"""Subdirectories that packaging/ml_bundle.py creates: packages, and the standard library they need.
+"""
 
 
 def find_learning_folder() -> Path | None:
@@ -44,23 +45,23 @@ def find_learning_folder() -> Path | None:
     if asked.returncode or not asked.stdout:
         return None
     folder = Path(os.fsdecode(asked.stdout))
-    # Held until the process ends: a newer build removes no folder that is in use.
+    # Hold a shared lock until exit, so that a newer build does not delete the directory.
     fcntl.flock(os.open(folder, os.O_RDONLY | os.O_DIRECTORY), fcntl.LOCK_SH)
     return folder
 
 
 @functools.cache
 def open_learning_packages() -> bool:
-    """Makes the packages importable; False where the program was built without them."""
+    """Make the bundled ML packages importable; return False if this build does not include them."""
     if (folder := find_learning_folder()) is None:
         return False
-    sys.dont_write_bytecode = False  # torch has thousands of modules; the second time is quicker
+    sys.dont_write_bytecode = False  # Speeds up later imports of torch's many modules.
     sys.meta_path.append(_Beside(folder))
     return True
 
 
 class _Beside:
-    """Finds modules that the program was frozen without, also in packages that it has in part."""
+    """Import hook that finds modules missing from the frozen program in the unpacked ML bundle."""
 
     def __init__(self, folder: Path) -> None:
         self._places = [str(folder / place) for place in PLACES]
@@ -68,7 +69,7 @@ class _Beside:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: object = None
     ) -> ModuleSpec | None:
-        """As `importlib.abc.MetaPathFinder` wants it."""
+        """Look up module `name` in the bundle, as `importlib.abc.MetaPathFinder` specifies."""
         del path, target
         package = name.rpartition(".")[0].replace(".", "/")
         return PathFinder.find_spec(name, [f"{place}/{package}" for place in self._places])

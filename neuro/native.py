@@ -1,8 +1,7 @@
-"""The one door to the native code in `neuro._core`.
+"""The single import point for the native extensions in `neuro._core`.
 
-Owns loading and the version check. Never holds state of a slab or engine. It exists so that a
-missing or stale build is one clear error instead of an ImportError somewhere inside. Importing this
-module loads nothing native: each name is fetched when it is first asked for, so both work:
+This module loads the extensions and checks their ABI version, so that a missing or stale build
+gives one clear error. Each name is loaded on first access, so both of these forms work:
 
     from neuro.native import Slab          # loads the extension now
     from neuro import native               # loads nothing; native.Slab loads it
@@ -106,7 +105,7 @@ _UNLINKED_MODULES = (
     "neuro._core.metadata_table",
     "neuro._core.predict",
 )
-"""Plain Cython without the native library: a client of a node need not load a slab for it."""
+"""Cython modules that do not link the native library, so that clients need not load it."""
 _MODULE_OF_NAME = {
     "neuro._core.slab": (
         "ANY_COOKIE AUTHORIZED_OK BODILESS KEY_BYTES_MAX NEEDS_PYTHON PAGE_BYTES PREFETCHED "
@@ -127,7 +126,9 @@ _MODULE_OF_NAME = {
         "DEPTH_MAX FRAME_BYTES_MAX HEADER_BYTES ITEM_COUNT_MAX JSON MSGPACK STRING_BYTES_MAX "
         "FrameDecoder FrameEncoder"
     ),
-    "neuro._core.load_generator": "FAILURE_NAMES HISTOGRAM_BUCKETS HISTOGRAM_SUB_BITS Blank Load bucket_of",
+    "neuro._core.load_generator": (
+        "FAILURE_NAMES HISTOGRAM_BUCKETS HISTOGRAM_SUB_BITS Blank Load bucket_of"
+    ),
     "neuro._core.metadata_table": "ENTRY_BYTES HOLDINGS_ADDRESS MetadataTable",
     "neuro._core.predict": "EXPERTS INPUT_COUNT WEIGHT_COUNT VisitModel run_weights",
 }
@@ -145,11 +146,11 @@ def __getattr__(name: str) -> object:
 
 
 def load(module_name: str) -> object:
-    """The extension module, after its library has passed the version check.
+    """Import a native extension module by name, after checking the library's ABI version.
 
     Raises:
-        NativeMissing: it is not built, or cannot be loaded on this machine.
-        NativeMismatch: it was built from another version of the header.
+        NativeMissing: The module is not built, or cannot be loaded on this host.
+        NativeMismatch: The library was built for another ABI version.
     """
     if module_name not in _UNLINKED_MODULES:
         check_abi_version()
@@ -157,11 +158,11 @@ def load(module_name: str) -> object:
 
 
 def check_abi_version() -> None:
-    """Compares the library's ABI version with the one this package expects.
+    """Verify that the native library has the ABI version that this package expects.
 
     Raises:
-        NativeMissing: there is no library.
-        NativeMismatch: the versions differ.
+        NativeMissing: The library cannot be loaded.
+        NativeMismatch: The versions differ.
     """
     found = int(getattr(_import(_LINKED_MODULE), "ABI_VERSION", 0))
     if found != ABI_VERSION:

@@ -1,7 +1,4 @@
-"""Who listens on a TCP port of this machine, as far as this user may see it.
-
-Owns the reading of /proc. Never needed to start: it only makes the error of a taken port useful.
-"""
+"""Lookup in /proc of the process that listens on a TCP port, for "address in use" errors."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ _TABLES = ("tcp", "tcp6")
 
 
 def find_port_owner(port: int, proc: Path = Path("/proc")) -> str:
-    """`pid 311 (nginx)`, or nothing when the owner is hidden from this user or has gone."""
+    """Describe the process that listens on `port`, as in `pid 311 (nginx)`; empty if unknown."""
     sockets = {f"socket:[{inode}]" for inode in _find_listening_inodes(port, proc)}
     if not sockets:
         return ""

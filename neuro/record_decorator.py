@@ -1,8 +1,8 @@
-"""Records: dataclasses that nobody changes, made by the dozen for each request.
+"""The `record` decorator, for immutable dataclasses that are created on every request.
 
-Owns the decorator `record`. To the type checker it is `dataclass` itself, so a record that is
-written to does not pass `make check`. At run time nothing watches: a frozen dataclass sets each of
-its fields through a function call, which was a ninth of the time that a miss takes.
+The type checker treats it as `dataclass`, so assigning to a field fails `make check`. Immutability
+is not enforced at run time: a frozen dataclass sets each field through a function call, which took
+1/9 of the time of a miss.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ else:
     import dataclasses
 
     def record(*, frozen: bool, slots: bool):
-        """For `@record(frozen=True, slots=True)`: compared and hashed by its fields."""
+        """Return a dataclass decorator that makes a class hashable without the cost of `frozen`."""
         return dataclasses.dataclass(slots=slots, unsafe_hash=frozen)
 
 

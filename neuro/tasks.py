@@ -1,8 +1,6 @@
-"""Tasks that live as long as the node.
+"""Helpers for long-running asyncio tasks: restart after a failure, and safe waiting for a thread.
 
-Owns what happens when one of them fails: it is logged, and begins again. A loop that ended in
-silence would leave a node that looks well and has stopped to do a part of its work. And
-that none of them ends before the thread that it waits for.
+A loop that died silently would leave a node that looks healthy but has stopped part of its work.
 """
 
 from __future__ import annotations
@@ -18,19 +16,21 @@ _log = logging.getLogger("neuro")
 _T = TypeVar("_T")
 
 AGAIN_S: Final = 1.0
-"""Before a loop that failed begins again: a fault that stays does not fill the log."""
+"""Delay before a failed loop restarts, so that a persistent error does not flood the log."""
 
 
 def keep_running(
     work: Callable[[], Coroutine[Any, Any, None]], name: str, *, again_s: float = AGAIN_S
 ) -> asyncio.Task[None]:
-    """A task that runs `work` until it returns or is cancelled, whatever it raises."""
+    """Start a task that runs `work`, logging any exception and restarting it after a delay."""
     return asyncio.get_running_loop().create_task(_repeat(work, name, again_s), name=name)
 
 
 async def finish_in_thread(call: Callable[[], _T]) -> _T:
-    """As `asyncio.to_thread`, but a cancellation waits for the call: what it uses may be closed
-    as soon as the task has ended."""
+    """Run `call` in a thread like `asyncio.to_thread`, but wait for it to finish if canceled.
+
+    The caller can then safely close the resources that `call` uses once the task has ended.
+    """
     running = asyncio.get_running_loop().run_in_executor(None, call)
     try:
         return await asyncio.shield(running)
@@ -43,7 +43,7 @@ async def _repeat(work: Callable[[], Coroutine[Any, Any, None]], name: str, agai
     while True:
         try:
             await work()
-        except Exception:  # noqa: BLE001  (whatever it was, the node needs this loop)
+        except Exception:  # noqa: BLE001  (the loop must survive any error)
             _log.exception("background task failed, restarting", extra={"task": name})
             await asyncio.sleep(again_s)
         else:

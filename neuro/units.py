@@ -1,8 +1,8 @@
-"""Sizes, durations and addresses as people write them.
+"""Parsing and formatting of sizes, durations and network addresses.
 
-Owns the one grammar for each, both ways. Strict on purpose: `256mb`, `5 min` or `1e3` are refused
-with the spelling that works, because a size misread by a factor of 1000 costs an evening. `4G`
-means what it means to nginx, Varnish, systemd and the JVM.
+The grammar is strict, because a size that is misread by a factor of 1,000 is hard to debug.
+`256mb`, `5 min` and `1e3` are rejected with an example of a valid form. `4G` means 4 GiB, as in
+nginx, Varnish, systemd and the JVM.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _PORT_MAX = 65_535
 
 
 class Address(NamedTuple):
-    """A host (numeric, or a name) and a TCP port."""
+    """A host name or IP address with a TCP port."""
 
     host: str
     port: int
@@ -49,7 +49,7 @@ class Address(NamedTuple):
 
     @property
     def is_loopback(self) -> bool:
-        """Whether only this machine can reach it. Names count as loopback only as `localhost`."""
+        """Whether the host is a loopback IP address or `localhost`."""
         if self.host == "localhost":
             return True
         try:
@@ -59,10 +59,10 @@ class Address(NamedTuple):
 
 
 def parse_size_bytes(text: str) -> int:
-    """Bytes in `256MiB`, `256M`, `10MB`, `4096B` or plain `4096`.
+    """Parse a size such as `256MiB`, `256M`, `10MB`, `4096B` or `4096` to bytes.
 
     Raises:
-        UnitError: not a whole number with one of the known units.
+        UnitError: The text is not an integer with a known unit.
     """
     match = _AMOUNT.fullmatch(text)
     factor = _SIZE_BYTES.get(match[2] or "B") if match else None
@@ -76,7 +76,7 @@ def parse_size_bytes(text: str) -> int:
 
 
 def format_size_bytes(size_bytes: int) -> str:
-    """The shortest exact text of a size; `parse_size_bytes` reads it back unchanged."""
+    """Format a size exactly, in the largest binary unit that divides it, such as `256MiB`."""
     if size_bytes:
         for unit in _BINARY_UNITS:
             count, rest = divmod(size_bytes, _SIZE_BYTES[unit])
@@ -86,7 +86,7 @@ def format_size_bytes(size_bytes: int) -> str:
 
 
 def format_size_rounded(size_bytes: float) -> str:
-    """A size for people, about three digits: `1.5 GiB`. Not meant to be parsed."""
+    """Format a size for display with about three digits, such as `1.5 GiB`. Not parseable."""
     for unit in _BINARY_UNITS:
         if size_bytes >= _SIZE_BYTES[unit]:
             rounded = float(f"{size_bytes / _SIZE_BYTES[unit]:.3g}")
@@ -95,10 +95,10 @@ def format_size_rounded(size_bytes: float) -> str:
 
 
 def parse_duration_ms(text: str) -> int:
-    """Milliseconds in `10s`, `5m`, `250ms` or `1h30m`; a number needs its unit, save `0`.
+    """Parse a duration such as `10s`, `250ms` or `1h30m` to milliseconds. Only `0` needs no unit.
 
     Raises:
-        UnitError: unknown or repeated units, or units not in falling order.
+        UnitError: A unit is unknown or repeated, or the units are not in descending order.
     """
     total_ms = 0
     position = 0
@@ -123,7 +123,7 @@ def parse_duration_ms(text: str) -> int:
 
 
 def format_duration_ms(duration_ms: int) -> str:
-    """The shortest exact text of a duration; `parse_duration_ms` reads it back unchanged."""
+    """Format milliseconds exactly, such as `1h30m`, the inverse of `parse_duration_ms`."""
     parts = []
     rest = duration_ms
     for unit in ("d", "h", "m", "s", "ms"):
@@ -134,12 +134,12 @@ def format_duration_ms(duration_ms: int) -> str:
 
 
 def parse_address(text: str) -> Address:
-    """Host and port of `127.0.0.1:8080`, `[::1]:8080` or `localhost:8080`.
+    """Parse an address such as `127.0.0.1:8080`, `[::1]:8080` or `localhost:8080`.
 
     Port 0 lets the kernel choose.
 
     Raises:
-        UnitError: no port, a port above 65535, or a host that is no address and no name.
+        UnitError: The port is missing or above 65535, or the host is invalid.
     """
     host, colon, port_text = text.rpartition(":")
     bracketed = host.startswith("[") and host.endswith("]")
@@ -156,12 +156,12 @@ def parse_address(text: str) -> Address:
 
 
 def complete_address(text: str) -> Address:
-    """The same of an address as people shorten it, or copy it from a browser.
+    """Parse an address leniently, also accepting a bare port or an `http://` URL.
 
-    `:8080` and `8080` are ports of this machine; `http://127.0.0.1:9001/` is its host and port.
+    `:8080` and `8080` mean `127.0.0.1:8080`.
 
     Raises:
-        UnitError: as `parse_address`.
+        UnitError: The text is not a valid address in any of these forms.
     """
     short = text.removeprefix("http://").removesuffix("/")
     if re.fullmatch(r":?[0-9]{1,5}", short, re.ASCII):
@@ -173,7 +173,7 @@ def complete_address(text: str) -> Address:
 
 
 def format_address(host: str, port: int) -> str:
-    """`HOST:PORT`, with brackets around an IPv6 address."""
+    """Format a host and port as `HOST:PORT`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
