@@ -4,7 +4,7 @@ Each exception has a stable code and typed attributes. The code that catches it 
 Violated invariants are bugs, not expected failures; they are raised by `neuro.invariants.check`.
 
     NeuroCacheError                 code                    attributes
-    ├── ConfigError                 config_invalid          errors
+    ├── ConfigError                 config_invalid          faults
     ├── UnitError                   unit_invalid            text
     ├── StartError                  start_failed            hint
     │   └── AddressInUse            address_in_use          address, option
@@ -44,7 +44,7 @@ Violated invariants are bugs, not expected failures; they are raised by `neuro.i
     └── AdminError                  admin_error             url
         ├── AdminUnreachable        admin_unreachable
         ├── AdminTimeout            admin_timeout           timeout_ms
-        └── AdminRejected           admin_refused           is_bad_request, hint
+        └── AdminRejected           admin_refused           is_question, hint
 
 A code never changes once released: operators, dashboards and clients match on it. The keyword
 arguments of the constructor become attributes of the exception:
@@ -82,7 +82,7 @@ class NeuroCacheError(Exception):
 
 
 class ConfigError(NeuroCacheError):
-    """The configuration is invalid. `errors` has one message per problem."""
+    """The configuration is invalid. `faults` has one message per problem."""
 
     code = "config_invalid"
     faults: tuple[str, ...] = ()
@@ -352,7 +352,7 @@ class AdminTimeout(AdminError):
 
 
 class AdminRefused(AdminError):
-    """The admin API returned an error. `is_bad_request` means that the request was invalid."""
+    """The admin API returned an error. `is_question` means that the request was invalid."""
 
     code = "admin_refused"
     is_question: bool = False
