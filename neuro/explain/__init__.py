@@ -1,1 +1,6 @@
-"""Why a decision came out as it did, for people: its rule, its sums, and questions in advance."""
+"""Explanations of cache decisions, as shown by `neurocache ctl explain`.
+
+`evaluator` simulates a request and builds the report. `reasons` catalogs the decision reasons,
+`freshness_breakdown` itemizes the age and TTL calculation, and `config_suggestions` proposes
+configuration changes. `reference` generates the Cache-Status reference page.
+"""

@@ -1,7 +1,7 @@
-"""The lines of a configuration that would let more of a URL's requests be hits.
+"""Configuration suggestions that would raise the hit ratio of a URL.
 
-Owns which reason has which remedy, and the condition under which that is safe. Never advises to
-store what an origin calls private: that is mended at the origin.
+Each suggestion states the condition under which it is safe. None overrides a response that the
+origin marks as private: that must be fixed at the origin.
 """
 
 from __future__ import annotations
@@ -23,14 +23,18 @@ _ERRORS_FROM: Final = 500
 
 
 class Advice(NamedTuple):
-    """When it is right, and the lines for the `[[site]]`."""
+    """A suggested change: when it is safe (`text`), and TOML `lines` for the `[[site]]`."""
 
     text: str
     lines: list[str]
 
 
 def advise_on_refusal(path: str, reason: str, status: int, unkeyed: Sequence[str]) -> Advice | None:
-    """For a URL whose last response was not stored for this reason."""
+    """Suggest a configuration change that would make an uncacheable URL cacheable.
+
+    `reason` and `status` describe the last response that was not stored. `unkeyed` lists request
+    headers that are neither in the cache key nor ignored. Returns None if no change would help.
+    """
     if reason in _NO_LIFETIME and status < _ERRORS_FROM:
         return _give_lifetime(path, status)
     if reason == "set-cookie":
@@ -46,9 +50,12 @@ def advise_on_refusal(path: str, reason: str, status: int, unkeyed: Sequence[str
 
 
 def advise_on_stored(path: str, stored: StoredResponse) -> Advice | None:
-    """For a URL whose visitors wait although it is stored."""
+    """Suggest a TTL rule for a cached URL whose clients still wait for revalidation.
+
+    Returns None if no rule would help.
+    """
     if RULE_FIELD.decode("ascii") in stored.meta.freshness_source:
-        return None  # a second rule would not be asked
+        return None  # A second rule would never match.
     lifetime_s = stored.expires_s - stored.born_s
     if lifetime_s <= 0:
         return None if stored.stale_while_revalidate_s else _give_lifetime(path, stored.status)

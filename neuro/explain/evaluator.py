@@ -1,9 +1,8 @@
-"""What the node knows about one URL, and what it would do with a request for it now.
+"""Dry run of a request: the cache state of a URL and how the node would serve it now.
 
-Owns the document that answers, and how a supposed request is made like a real one. Never judges:
-the verdict comes from the very calls that answer requests (neuro.proxy.site_handler), each reason
-with its rule (neuro.explain.reasons), the sums from neuro.explain.freshness_breakdown. Asking
-counts against no limit and fetches nothing.
+The decision comes from the same calls that serve real requests (`neuro.proxy.site_handler`).
+`reasons` supplies the rule texts and `freshness_breakdown` the age calculation. A dry run fetches
+nothing and does not count against any limit.
 """
 
 from __future__ import annotations
@@ -48,9 +47,10 @@ _FLAGS: Final = (
 
 
 class Explainer:
-    """Answers questions about one node; `find_peers` says who else holds a key, when that is known.
+    """Builder of `ctl explain` reports, which show how this node would handle a request.
 
-    It gets the primary key, and gives names of nodes; None where nodes share nothing.
+    The optional `find_peers` callback maps a primary cache key to the names of the nodes that have
+    the object. It is None if the nodes do not share objects.
     """
 
     def __init__(
@@ -65,10 +65,13 @@ class Explainer:
         self._flights = flights
         self._clock = clock
         self.find_peers: Callable[[bytes], Sequence[str]] | None = None
-        self.knows_schemes = False  # without TLS or a proxy that tells it, everybody comes by http
+        self.knows_schemes = False  # False: no TLS or trusted proxy, so always HTTP.
 
     def explain(self, question: Question) -> dict[str, Any]:
-        """The whole story; texts are Latin-1 readings of what is bytes on the wire."""
+        """Simulate a request and return a JSON report of its key, cached object and decision.
+
+        Bytes from the wire are decoded as Latin-1.
+        """
         now_s = self._clock.wall_s()
         document: dict[str, Any] = {"schema_version": SCHEMA_VERSION, "now": now_s}
         if self._get_sites().is_object_api(question.authority, question.target):
@@ -127,7 +130,7 @@ class Explainer:
         request: CacheRequest,
         plan: Plan,
     ) -> dict[str, Any]:
-        """What a request would get, asked in the order of neuro.proxy.router and site."""
+        """Return the cache decision, applying checks in the router's and site handler's order."""
         if facts.method in (b"CONNECT", b"TRACE"):
             return _verdict("ERROR", "method")
         denial = site.rules.may_ask(facts)

@@ -1,8 +1,8 @@
-"""The arithmetic of a stored response's age and lifetime, line by line, for people.
+"""Step-by-step breakdown of a cached response's age and TTL, for display.
 
-Owns the lines. Every sum is one that neuro.http.caching.freshness made when the response was stored
-or neuro.cache.messages makes now; here they are only taken apart again, and a test holds the parts
-against the wholes. Age fields are not stored, so the value that came is derived where it decided.
+The totals are computed by `neuro.http.caching.freshness` and `neuro.cache.messages`. This module
+only reconstructs their terms, and a test checks that the terms add up. The Age header is not
+stored, so its value is derived when it affected the result.
 
 Source: RFC 9111 sections 4.2, 4.2.1 and 4.2.3; RFC 5861.
 """
@@ -26,7 +26,7 @@ _MAKING: Final = "counted from arrival, because the origin took at least half of
 
 
 class Line(NamedTuple):
-    """One term: seconds (None: unknown), and how it came about."""
+    """One step of the age or TTL calculation: seconds (None if unknown) and its formula."""
 
     name: str
     value_s: int | None
@@ -34,11 +34,11 @@ class Line(NamedTuple):
 
 
 def account_age(stored: StoredResponse, now_s: int) -> list[Line]:
-    """How old the response is: the last line is its current age."""
+    """Return the steps of a cached response's age calculation, ending with the current age."""
     meta = stored.meta
     received_s = meta.response_time_s
     if stored.born_s > received_s:
-        # A validation moved its birth and nothing else: the terms of that exchange are not kept.
+        # A revalidation updates only `born_s`; the timestamps of that exchange are not stored.
         return [
             Line(
                 "born", stored.born_s, "time of the last revalidation, minus the age at that time"
@@ -73,11 +73,11 @@ def account_age(stored: StoredResponse, now_s: int) -> list[Line]:
 
 
 def account_lifetime(stored: StoredResponse, now_s: int, policy: SharedCachePolicy) -> list[Line]:
-    """For how long it is fresh, and for how long it may be used stale."""
+    """Return the steps that give a cached response's TTL and the ends of its stale windows."""
     meta = stored.meta
     is_ruled = RULE_FIELD.decode("ascii") in meta.freshness_source
     source = "a TTL rule of the site" if is_ruled else meta.freshness_source
-    if source == BY_REQUESTS:  # This value is stored with objects, so it is reworded only here.
+    if source == BY_REQUESTS:  # This stored value is reworded only for display.
         source = "heuristic, adapted to the request rate"
     lines = [
         Line("freshness_lifetime", stored.expires_s - stored.born_s, source),

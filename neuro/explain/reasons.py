@@ -1,7 +1,7 @@
-"""Every reason that a decision of the cache can have, as a rule with its source.
+"""Catalog of the reason codes for cache decisions, each with its explanation and source.
 
-Owns the catalogue: the words stand in plans, in the access log and in `Cache-Status`, what they
-mean stands here. Never decides. A word that is not here is a fault that a test finds.
+The codes appear in request plans, the access log and `Cache-Status`. A test fails if the node uses
+a code that is missing here.
 """
 
 from __future__ import annotations
@@ -277,7 +277,10 @@ _UNKNOWN_SOURCE: Final = "neurocache"
 
 
 def rule_of(word: str) -> Rule:
-    """The rule of a reason; for the code of an error, which is no rule, the word itself."""
+    """Return the explanation and source of a cache decision's reason code.
+
+    An unknown code, such as an error code, yields a rule whose text is the code itself.
+    """
     if peer := _PEER.fullmatch(word):
         return Rule(word, "docs/concepts/request-life-cycle.md", f"fetched from node {peer[1]}")
     return REASONS.get(word) or Rule(word, _UNKNOWN_SOURCE, word.replace("_", " "))
