@@ -1,8 +1,8 @@
-"""The object API below /cache/: PUT, GET, HEAD and DELETE of objects that have no origin.
+"""HTTP handler for PUT, GET, HEAD and DELETE of objects under /cache/.
 
-Owns: who may write, preconditions, which fields of a PUT are kept. Never: file names (a key is only
-hashed and compared), expiry by guessing (an object without max-age stays until it is replaced,
-deleted or evicted). Fresh GET and HEAD never come here: the engine answers them.
+It authorizes writes, evaluates preconditions and selects the headers to store. Keys are only hashed
+and compared, never used as file names. There is no heuristic freshness: an object without max-age
+stays until it is replaced, deleted or evicted. The edge engine serves fresh hits itself.
 """
 
 from __future__ import annotations
@@ -58,8 +58,9 @@ KEPT_FIELDS: Final = (
     b"Cache-Control",
     b"Link",
 )
-"""What of a PUT comes back with GET. Not Set-Cookie, not CORS or framing fields: an object must not
-be able to speak for the host it is served from."""
+"""PUT headers that are stored and returned by GET. Set-Cookie, CORS and framing headers are
+excluded, so that an object cannot set policy for the host that serves it.
+"""
 
 _SITES_REFUSAL: Final = (
     "Write denied: this node serves a site, so writes require `Authorization: Bearer TOKEN`. The "
@@ -72,11 +73,11 @@ _FAR_REFUSAL: Final = (
     "`--token-file FILE`"
 )
 _FORM: Final = b"application/x-www-form-urlencoded"
-_TYPES: Final = mimetypes.MimeTypes(filenames=())  # its own table: the same on every machine
+_TYPES: Final = mimetypes.MimeTypes(filenames=())  # Built-in table: the same on every host.
 MEMORY_BYTES_MAX: Final = 262_144
-"""A body up to this length waits in memory."""
+"""Largest upload that is buffered in memory, in bytes."""
 
-_SPOOL_KEY: Final = b"spool:"  # no client can ask for it: keys start with http://, cache: or vary:
+_SPOOL_KEY: Final = b"spool:"  # Unreachable: client keys start with http://, cache: or vary:.
 
 
 class ObjectApi:
@@ -89,10 +90,10 @@ class ObjectApi:
         self._tokens = Tokens(own=settings.own_token, given=given)
         self._clock = clock
         self.group: ObjectGroup | None = None
-        self.serves_sites = False  # as the configuration in force says
+        self.serves_sites = False  # Updated from the active configuration.
 
     async def handle(self, exchange: ClientExchange) -> None:
-        """Answers one request."""
+        """Serve one object API request, dispatching on its method."""
         method = exchange.request.method
         if method in (b"GET", b"HEAD"):
             await self._read(exchange)
@@ -131,7 +132,7 @@ class ObjectApi:
             found.release()
 
     async def _read_elsewhere(self, exchange: ClientExchange) -> None:
-        """Answers with an object that another node has."""
+        """Serve the object from a peer, or respond with 404."""
         entry = None if self.group is None else await self.group.find(exchange.request)
         if entry is None:
             self._say(exchange, 404, "No object is stored under this key")
@@ -157,7 +158,7 @@ class ObjectApi:
         return found
 
     async def _find_etag_anywhere(self, exchange: ClientExchange) -> bytes | None:
-        """The same, at whichever node it is."""
+        """Return the object's ETag from this node or a peer, or None if it does not exist."""
         etag = self._find_etag(exchange.request.key)
         if etag is not None or self.group is None:
             return etag
@@ -168,7 +169,7 @@ class ObjectApi:
         return stored_etag(entry.entry.stored.fields)
 
     async def _has_forgotten(self, exchange: ClientExchange) -> bool:
-        """Whether no other node has the key any more; else it has been answered."""
+        """Purge the key on all nodes. On failure, send an error response and return False."""
         if self.group is None:
             return True
         try:
@@ -194,7 +195,7 @@ class ObjectApi:
         return True
 
     def _find_etag(self, key: bytes) -> bytes | None:
-        """The entity-tag of the object that is there now; None: there is none."""
+        """Return the ETag of the local object, or None if it does not exist."""
         found = self._find(key)
         if found is None:
             return None
@@ -278,10 +279,10 @@ class ObjectApi:
             flags=AUTHORIZED_OK,
             meta=meta.to_bytes(),
         )
-        current = await self._find_etag_anywhere(exchange)  # another PUT may have ended first
+        current = await self._find_etag_anywhere(exchange)  # Another PUT may have finished first.
         if not self._holds_preconditions(exchange, current):
             return
-        # Before the fill begins: a purge means everything that was begun before it.
+        # Purge before the fill begins, because a purge also applies to fills in progress.
         if not await self._has_forgotten(exchange):
             return
         fill = await self._store.make_room(key, head, upload.length)
@@ -338,7 +339,7 @@ class ObjectApi:
             return
         if not await self._has_forgotten(exchange):
             return
-        # Also where there is none: after a start it may not have been found yet.
+        # Delete even if nothing was found: the recovery scan may not have reached the object.
         self._store.delete(exchange.request.key)
         if not await self._is_durable(exchange):
             return
@@ -351,7 +352,7 @@ class ObjectApi:
         )
 
     async def _is_durable(self, exchange: ClientExchange) -> bool:
-        """Whether no older object can come back; else 500 has been answered."""
+        """Sync so that no older object survives a crash. On failure, send 500 and return False."""
         try:
             await self._store.make_durable()
         except OSError as error:
@@ -363,9 +364,10 @@ class ObjectApi:
     # -------------------------------------------------------- preconditions
 
     def _holds_preconditions(self, exchange: ClientExchange, etag: bytes | None) -> bool:
-        """Whether If-Match holds, and for writes If-None-Match; else 412 has been answered.
+        """Check If-Match, and If-None-Match for writes. On failure, send 412 and return False.
 
-        If-None-Match of GET and HEAD is answered with 304 further on.
+        If-None-Match on GET and HEAD is handled later, with a 304.
+
         Source: RFC 9110 sections 13.1.1, 13.1.2 and 13.2.2.
         """
         match = exchange.fields.combined(b"if-match")
@@ -389,7 +391,7 @@ class ObjectApi:
 
 
 def _names(value: bytes, etag: bytes | None, *, is_strong: bool) -> bool:
-    """Whether a list of entity-tags, or "*", names the current one."""
+    """Whether a list of entity tags, or "*", matches the current ETag."""
     if etag is None:
         return False
     compare = strongly_equal if is_strong else weakly_equal
@@ -397,8 +399,10 @@ def _names(value: bytes, etag: bytes | None, *, is_strong: bool) -> bool:
 
 
 def _content_type(exchange: ClientExchange) -> bytes:
-    """The type that was sent; a form's, which `curl --data-binary` claims for any file, counts as
-    none and leaves the choice to the key's extension."""
+    """Return the request's Content-Type, or guess one from the key's extension.
+
+    The form type counts as absent, because `curl --data-binary` sends it for any file.
+    """
     given = exchange.fields.get_single(b"content-type")
     if given and given.partition(b";")[0].strip().lower() != _FORM:
         return given
@@ -410,8 +414,11 @@ def _content_type(exchange: ClientExchange) -> bytes:
 
 
 def _came_directly(exchange: ClientExchange) -> bool:
-    """Whether nothing says that somebody else stands behind a peer on loopback: a proxy on this
-    machine, or a web page in a browser on it, also one that made its own name resolve to it."""
+    """Whether a loopback request shows no sign of being relayed.
+
+    It could be relayed by a local proxy, or by a web page in a local browser, including through DNS
+    rebinding.
+    """
     facts = exchange.request
     is_relayed = facts.is_relayed or any(
         name.lower() == b"via" or is_client_claim(name) for name, _ in facts.fields
@@ -421,14 +428,13 @@ def _came_directly(exchange: ClientExchange) -> bool:
     return not is_relayed and not is_foreign and is_direct(facts.authority.decode("ascii"))
 
 
-# -- The body of a PUT on its way into the slab. The entity-tag is the hash of the body, and stands
-# in field lines that the slab wants before the body. So a small body waits in memory, and a large
-# one in a fill that is never indexed and from which the final one is copied, page by page, when the
-# hash is known. Only the final one is ever visible.
+# The ETag is the hash of the body, but the slab needs the headers before the body. A small upload
+# is therefore buffered in memory, and a large one in an unindexed fill. Once the hash is known, the
+# body is copied into the final fill, which is the only one that becomes visible.
 
 
 class Upload:
-    """A body received in full. `close` gives its space back; idempotent."""
+    """Buffer for the body of a PUT, which hashes the body as it arrives."""
 
     def __init__(self, store: ObjectStore, bytes_max: int) -> None:
         self._slab = store.slab
@@ -442,21 +448,21 @@ class Upload:
 
     @property
     def digest(self) -> bytes:
-        """SHA-256 of what was received."""
+        """SHA-256 digest of the bytes received so far."""
         return self._hash.digest()
 
     @property
     def etag(self) -> bytes:
-        """A strong entity-tag that is equal for equal bodies."""
+        """Strong ETag derived from the body's SHA-256 digest."""
         text = base64.urlsafe_b64encode(self.digest).rstrip(b"=")
         return b'"sha256-' + text + b'"'
 
     async def receive(self, body: AsyncIterator[bytes]) -> None:
-        """Takes a body to its end.
+        """Read the complete request body into the buffer.
 
         Raises:
-            ObjectTooLarge: it is longer than the bound.
-            SlabFull: there is no room for it now.
+            ObjectTooLarge: The body exceeds the size limit.
+            SlabFull: The cache has no free space for it.
         """
         async for data in body:
             self.length += len(data)
@@ -477,14 +483,14 @@ class Upload:
             self._spool = self._spool_fill.complete_unindexed()
 
     async def copy_into(self, fill: Fill) -> None:
-        """Writes the body into a fill."""
+        """Copy the buffered body into a cache fill."""
         if self._spool is None:
             await self._transfers.write(fill, self._memory)
         else:
             await self._transfers.copy(self._spool, 0, self.length, fill)
 
     def close(self) -> None:
-        """Drops what was received."""
+        """Free the buffered body. Idempotent."""
         if self._spool is not None:
             self._spool.release()
         elif self._spool_fill is not None:

@@ -1,8 +1,8 @@
-"""Files that nodes of a group hand to each other, as objects of the cache.
+"""Content-addressed files that nodes transfer to each other as cache objects.
 
-Owns their place below /cache/ and the way in and out of the slab. A file is named by the SHA-256 of
-its bytes, so nobody can pass off another one. Clients are told that there is nothing
-(neuro.proxy.router). A file may be evicted like any object: whoever has it offers it again.
+A file is named by its SHA-256 digest, so it cannot be substituted. `neuro.proxy.router` hides these
+objects from clients. They can be evicted like any object, so the node that has the file must
+publish it again.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 TURN_BYTES: Final = 1 << 20
-"""What is copied in one turn of the event loop: about 0.1 ms."""
+"""Bytes copied per event loop iteration, which takes about 0.1 ms."""
 
 
 class GroupFiles:
-    """The files of one node."""
+    """Store for content-addressed files that are shared between cluster nodes."""
 
     def __init__(
         self, store: ObjectStore, clock: Clock, find_group: Callable[[], ObjectGroup | None]
@@ -46,16 +46,19 @@ class GroupFiles:
         self._find_group = find_group
 
     def is_offered(self, name: str) -> bool:
-        """Whether other nodes can have it from this one."""
+        """Whether the file with this SHA-256 hex digest is cached here for peers to fetch."""
         found = self._store.find(key_of(name), touch=False)
         if found is not None:
             found.release()
         return found is not None
 
     async def offer(self, name: str, data: bytes) -> bool:
-        """Puts a file where other nodes find it; False: there is no room now."""
+        """Cache a file under its SHA-256 hex digest `name`, so that peers can fetch it.
+
+        Returns False if the cache has no space for it.
+        """
         now_s = self._clock.wall_s()
-        flags = AUTHORIZED_OK | NEEDS_PYTHON  # the engine must not answer clients by itself
+        flags = AUTHORIZED_OK | NEEDS_PYTHON  # The engine must not serve it to clients.
         meta = EntryMeta(
             request_time_s=now_s,
             response_time_s=now_s,
@@ -87,7 +90,11 @@ class GroupFiles:
         return True
 
     async def fetch(self, name: str, bytes_max: int) -> bytes | None:
-        """A file from whichever node has it; None: nobody can be asked, or it is damaged."""
+        """Download the file with the SHA-256 hex digest `name` from a peer.
+
+        Returns None if no peer provides it, the transfer fails or the digest does not match.
+        Reading stops once `bytes_max` is exceeded.
+        """
         group = self._find_group()
         if group is None:
             return None
@@ -116,5 +123,5 @@ class GroupFiles:
 
 
 def key_of(name: str) -> bytes:
-    """The key of a file as an object."""
+    """Return the cache key of the shared file with this SHA-256 hex digest."""
     return object_key(PLACE + name.encode("ascii"))

@@ -1,10 +1,8 @@
-"""Objects of the object API in a group: written at one node, read and removed at any.
+"""Cluster support for the object API: write at one node, read or delete at any.
 
-Owns the way to the node that holds an object, and the order of a write: first every node forgets
-the key, through the group's log of purges, then this one stores. So a read at any node gives the
-newest object or none, never an older one. Copies are not kept: an object lives where it was put.
-
-Two writes of one key at two nodes at the same moment may leave both; the next write settles it.
+A write first purges the key on all nodes through the replicated purge log, and then stores the
+object locally. A read at any node therefore returns the newest object or none. Objects are not
+copied. Concurrent writes of one key at two nodes may leave both objects until the next write.
 """
 
 from __future__ import annotations
@@ -28,24 +26,27 @@ _ACTOR = "object api"
 
 
 class ObjectGroup(Protocol):
-    """The other nodes, as the object API sees them."""
+    """Interface through which the object API reads and invalidates objects on other nodes."""
 
     async def find(self, facts: RequestEvent) -> PeerEntry | None:
-        """The object at another node, its body unread: to be read or closed."""
+        """Fetch the requested object from a peer, or return None if no peer has it.
+
+        The caller must read or close the body.
+        """
         ...
 
     async def forget(self, key: bytes) -> None:
-        """No node has the key any more when this returns.
+        """Purge a key on every node of the cluster.
 
         Raises:
-            PurgeRefused, PurgeUncertain, PurgeInvalid: the group could not be told.
-            OSError: this node's disk refused.
+            PurgeRefused, PurgeUncertain, PurgeInvalid: The purge could not be replicated.
+            OSError: The local disk write failed.
         """
         ...
 
 
 class PeerObjects:
-    """An `ObjectGroup` over the nodes that share content."""
+    """Cluster access for the object API, built on peer fetches and the purge log."""
 
     def __init__(self, sources: PeerSources, purger: Purger, is_alone: Callable[[], bool]) -> None:
         self._sources = sources
@@ -53,7 +54,7 @@ class PeerObjects:
         self._is_alone = is_alone
 
     async def find(self, facts: RequestEvent) -> PeerEntry | None:
-        """See ObjectGroup. A question of another node is not passed on."""
+        """Fetch the object from a peer. Requests that came from a peer are not forwarded."""
         if peer_question(facts) is not None:
             return None
         request = CacheRequest(b"GET", facts.key, Fields())
@@ -65,7 +66,7 @@ class PeerObjects:
         return None
 
     async def forget(self, key: bytes) -> None:
-        """See ObjectGroup."""
+        """Purge a key on every node. Does nothing on a standalone node."""
         if self._is_alone():
             return
         await self._purger.purge((Selector(Kind.URL, key),), is_soft=False, actor=_ACTOR)
