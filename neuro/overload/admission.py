@@ -1,16 +1,16 @@
-"""The places at one origin while it suffers: who holds one, and who has waited long enough.
+"""Admission control for one origin: concurrency slots, queue timeouts and counters.
 
-Owns the places that are taken, the patience of those who wait, and what is counted. Never: how many
-places there are (concurrency_limit.py), who goes first (priority.py), or the queue, which is the one for
-connections (upstream/fair_queue.py).
+The limit comes from `concurrency_limit` and the order from `priority`. The queue is the one used
+for origin connections (`neuro.upstream.fair_queue`).
 
-A place is held until the answer begins, so that no client holds one by reading slowly. On a quiet
-day nobody is rated and nobody waits: requests are only counted and timed.
+A slot is held only until the response headers arrive, so slow readers cannot occupy it. Under
+normal load, requests are only counted and timed.
 
-Dear pages can take all places of an origin that has room. So while fewer networks are at it than it
-has places, any other one gets a request in beside them. Clients and URLs that have held a place for
-long are remembered as dear; all others are bystanders. Until those are slow as well, the dear ones
-take none of that room from them, however many they are.
+Expensive URLs can fill all slots of an origin that still has capacity. Therefore, while fewer
+client networks are active than there are slots, any other network may send one request in an
+overflow slot. Clients and URLs that held a slot for long are remembered as expensive; all others
+are called unaffected. Expensive requests do not use up the overflow capacity of unaffected clients
+until those become slow too.
 """
 
 from __future__ import annotations
@@ -36,16 +36,16 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 TURN_S: Final = 0.1
-"""How often waits and places are looked at, while the origin suffers."""
+"""Interval between checks of queue timeouts and slots during overload."""
 SHARE: Final = 4
-"""While others wait, one client holds a quarter of the places; so do those who are let in front."""
+"""While requests are queued, one client may hold 1/4 of the slots, as may all prioritized ones."""
 NEIGHBOURS_MAX: Final = 2
 NOTICED_S: Final = 1.0
-"""A wait that a visitor feels."""
+"""Queue time that a user notices."""
 DEAR_S: Final = 600.0
-"""For which a client or a URL counts as dear: longer than thousands take for a turn each."""
+"""How long a client or URL stays marked as expensive: longer than a round of thousands of them."""
 KNOWN_WEIGHT: Final = 4
-"""Of the time of a page, where its client is no stranger: new addresses cost a crawler nothing."""
+"""Weight of a known client's page latency. New addresses are free to a crawler and weigh 1."""
 _SERVER_ERRORS: Final = 500
 
 
@@ -71,7 +71,7 @@ class SitePriorities(Protocol):
 
 
 class Claim:
-    """One request's claim to a place."""
+    """State of one request that needs a concurrency slot at an origin."""
 
     __slots__ = ("asked_s", "facts", "is_sequel", "line", "rating", "sent_s", "site")
 
@@ -79,18 +79,18 @@ class Claim:
         self.site = site
         self.facts = facts
         self.is_sequel = False
-        """Its client has had the beginning of the answer, and cannot be sent away."""
+        """Whether the client has already received part of the response, so it cannot be shed."""
         self.line: Line | None = None
         self.rating: Rating | None = None
-        """None: it stands in no line."""
+        """The request's priority, or None if it is not subject to admission control."""
         self.asked_s = 0.0
         self.sent_s: float | None = None
-        """None: its time says nothing about the origin."""
+        """When the request was sent, or None if its latency does not reflect the origin's load."""
 
 
 @dataclass(slots=True)
 class LineCounts:
-    """Requests since the start, of the times when the origin suffered."""
+    """Cumulative counts of requests that arrived while the origin was overloaded."""
 
     requests: int = 0
     queued: int = 0
@@ -112,7 +112,7 @@ class _Place:
 
 
 class Line:
-    """Of one origin, whichever sites and pools ask it."""
+    """Concurrency slots and request queues of one origin, shared by all sites and pools."""
 
     def __init__(self, url: str, clock: Clock) -> None:
         self.url = url
@@ -121,30 +121,30 @@ class Line:
         self.counts = LineCounts()
         self._places: dict[Claim, _Place] = {}
         self._held = ClientCounts()
-        self._present = ClientCounts()  # the widest networks alone
+        self._present = ClientCounts()  # Counts only each client's widest network.
         self._front_count = self._dear_count = 0
         self._dear: Recent[bool] = Recent(DEAR_S)
-        self._queues: dict[Shares, None] = {}  # those in which somebody waits
+        self._queues: dict[Shares, None] = {}  # Ordered set of the non-empty queues.
         self._loans: dict[bytes, Rating] = {}
         self._timer: asyncio.TimerHandle | None = None
 
-    # ------------------------------------------------------------- places
+    # ------------------------------------------------------------- slots
 
     def meet(self, claim: Claim) -> None:
-        """A request has come for this origin."""
+        """Record a request's arrival, and assign its priority if the origin is overloaded."""
         if claim.line is not self:
             claim.line, claim.asked_s = self, self.strain.now_s()
         if self.strain.is_suffering and claim.rating is None:
             self._rate(claim)
 
     def has_place_for(self, claim: Claim) -> bool:
-        """Whether it may go now, if it is next."""
+        """Whether the request may be sent to the origin once it is first in the queue."""
         if claim.rating is None or claim in self._places:
             return True
         return self.admits(claim.rating, claim.facts.client_address)
 
     def admits(self, rating: Rating, address: str) -> bool:
-        """Whether a place is free, or there is room beside them for this one."""
+        """Whether a regular or overflow slot is available for this priority and client address."""
         if not self.is_full:
             return True
         is_awaited = rating.is_of_client and rating.patience_s > 0
@@ -153,7 +153,11 @@ class Line:
         return self._present.are_below(networks_of(address)[-1:], 1, 1)
 
     def has_room_beside(self, *, is_dear: bool) -> bool:
-        """Whether fewer networks are at the origin than it has places, or fewer bystanders."""
+        """Whether a request may exceed the concurrency limit in an overflow slot.
+
+        This requires fewer active client networks than slots or, for an inexpensive request, fewer
+        inexpensive requests than slots.
+        """
         places = self.strain.places
         if self._present.name_count < places:
             return True
@@ -163,28 +167,28 @@ class Line:
 
     @property
     def is_full(self) -> bool:
-        """Whether the line is in force, and no place is free."""
+        """Whether the concurrency limit is enforced and all slots are in use."""
         strain = self.strain
         return strain.is_in_force and strain.count_taken(strain.now_s()) >= strain.places
 
     @property
     def has_room_in_front(self) -> bool:
-        """Whether those who are let in front have less than their share."""
+        """Whether prioritized requests hold less than their share of the slots."""
         return self._front_count < self._share
 
     def is_modest(self, networks: Networks) -> bool:
-        """Whether a client has less than its share."""
+        """Whether the client in these networks holds less than its share of the slots."""
         return self._held.are_below(networks, self._share, NEIGHBOURS_MAX)
 
     def enter(self, claim: Claim, *, is_upload: bool) -> None:
-        """It goes to the origin."""
+        """Assign a slot to a request that is about to be sent to the origin."""
         strain, rating = self.strain, claim.rating
         now_s = strain.now_s()
         self._free(claim)
-        # A body takes as long as its client likes.
+        # The client controls how long an upload takes.
         until_s = now_s + (strain.latency_s if is_upload else strain.lease_s)
         place = _Place(until_s, networks_of(claim.facts.client_address))
-        # Before there is a line, a wait for a connection is the origin's slowness, too.
+        # Until the limit is enforced, waiting for a connection counts as origin latency.
         claim.sent_s = None if is_upload else now_s if strain.is_in_force else claim.asked_s
         if rating is not None:
             place.is_in_front, place.is_beside = rating.is_in_front, self.is_full
@@ -197,7 +201,7 @@ class Line:
             claim.site.note_waited(claim.facts)
 
     def note_head(self, claim: Claim, status: int) -> None:
-        """Its answer has begun."""
+        """Release a request's slot when its response headers arrive, and record the latency."""
         strain, rating = self.strain, claim.rating
         self._free(claim)
         if claim.sent_s is not None and status < _SERVER_ERRORS:
@@ -212,32 +216,38 @@ class Line:
             self.serve()
 
     def note_answers(self, facts: AnyRequest, elapsed_s: float, count: int) -> None:
-        """That of this request has begun after so long, and stands for so many."""
+        """Record a time to first byte that represents `count` responses.
+
+        If it is unusually slow, mark the request's client and URL as expensive.
+        """
         if self.strain.is_dear(elapsed_s):
             self._note_dear(_name_client(facts), _name_url(facts))
         self.strain.note(elapsed_s * count, count)
 
     def add_past(self, rating: Rating, facts: AnyRequest) -> Rating:
-        """With what is known here of its client and its URL."""
+        """Return the priority, marked as expensive if the client or URL was recently slow."""
         if rating.is_dear or not self._is_dear(facts):
             return rating
         return replace(rating, is_dear=True)
 
     def leave(self, claim: Claim) -> None:
-        """Its exchange is over. Most origins work on when a request is taken back, so in a line one
-        without an answer keeps its place for as long as answers take."""
+        """Release the slot of a request whose origin exchange has ended.
+
+        Most origins keep working on a cancelled request. While the limit is enforced, a request
+        without a response therefore keeps its slot for the current typical latency.
+        """
         place = self._places.get(claim)
         if place is None:
             return
         if not self.strain.is_in_force:
             self._free(claim)
-        elif claim.sent_s is not None:  # an upload has no more than that from the start
+        elif claim.sent_s is not None:  # An upload's slot already has this deadline.
             place.until_s = min(place.until_s, claim.sent_s + self.strain.latency_s)
 
-    # -------------------------------------------------------------- waits
+    # -------------------------------------------------------------- queues
 
     def note_waiting(self, queue: Shares, count: int) -> None:
-        """So many more wait in that queue, or fewer."""
+        """Record that the length of `queue` changed by `count`, which may be negative."""
         self.strain.waiting_count += count
         if queue.waiting_count:
             self._queues[queue] = None
@@ -245,7 +255,7 @@ class Line:
             self._queues.pop(queue, None)
 
     def serve(self) -> None:
-        """Gives free places to the next ones; pools with equals at their heads take turns."""
+        """Give free slots to queued requests by rank, round-robin among pools of equal rank."""
         while True:
             queues = sorted(self._queues, key=lambda queue: queue.first_rank)
             served = next((queue for queue in queues if queue.serve_one()), None)
@@ -255,26 +265,33 @@ class Line:
                 self._queues[served] = self._queues.pop(served)
 
     def guess_wait_s(self, rank: int) -> float:
-        """For somebody of this rank who comes now."""
+        """Estimate the queue time, in seconds, of a new request with this rank."""
         ahead = sum(queue.count_ahead(rank) for queue in self._queues)
         return ahead / max(self.strain.answers_per_s, 1.0)
 
     def is_hopeless(self, rating: Rating) -> bool:
-        """Whether it is better told at once. Others will come and go ahead, so half of a page's
-        patience is all that may be foreseen; programs wait, as a page is of no use to them."""
+        """Whether a request should be shed at once instead of being queued.
+
+        A page navigation is shed if its estimated wait exceeds half of its timeout, because later
+        requests may overtake it. Other requests wait, since they cannot use the waiting page.
+        """
         if not rating.is_page:
             return not rating.patience_s
         return 2 * self.guess_wait_s(rating.rank) > rating.patience_s
 
     def lend(self, claim: Claim) -> None:
-        """A request waits for another one's answer, which from now on stands as well as it does."""
+        """Pass a collapsed request's priority to the origin fetch that it waits for."""
         self.meet(claim)
         rating, known = claim.rating, self._loans.get(claim.facts.key)
         if rating is not None and (known is None or rating.rank < known.rank):
             self._loans[claim.facts.key] = rating
 
     def rate_again(self, claim: Claim, *, is_for_others: bool) -> Rating | None:
-        """Of one who waits: he may have come before the line, or others may wait for his answer."""
+        """Update and return the priority of a queued request, or None if it has none.
+
+        The request may have arrived before the overload began. With `is_shared`, it inherits the
+        best priority of the collapsed requests that wait for it.
+        """
         if claim.rating is None and claim.site.has_line:
             self._rate(claim)
         if claim.rating is not None:
@@ -287,12 +304,12 @@ class Line:
         return claim.rating
 
     def turn_away(self, claim: Claim | None) -> TurnedAway:
-        """The end of a wait without a place."""
+        """Return the error that sheds a request for which no slot became free."""
         text = f"request shed: origin {self.url} is overloaded"
         return TurnedAway(text, origin=self.url, limit=self.strain.places, claim=claim)
 
     def close(self) -> None:
-        """No site has the origin any more; who still waits needs no place."""
+        """Stop enforcing the limit and release queued requests, once no site uses the origin."""
         self.strain.want_line(is_wanted=False)
         if self._timer is not None:
             self._timer.cancel()
@@ -339,7 +356,7 @@ class Line:
     def _note_change(self) -> None:
         strain = self.strain
         if strain.is_suffering and self._timer is None:
-            for claim, place in self._places.items():  # nobody has rated them
+            for claim, place in self._places.items():  # These were never classified.
                 place.is_dear = self._is_dear(claim.facts)
             self._dear_count = sum(place.is_dear for place in self._places.values())
             self._timer = asyncio.get_running_loop().call_later(TURN_S, self._turn)
@@ -362,7 +379,7 @@ class Line:
         self._timer = asyncio.get_running_loop().call_later(TURN_S, self._turn)
         now_s = strain.now_s()
         for claim in [claim for claim, place in self._places.items() if place.until_s <= now_s]:
-            self._note_dear(_name_client(claim.facts))  # not its URL: anybody could see to that
+            self._note_dear(_name_client(claim.facts))  # Not the URL: any client could abuse that.
             self._free(claim)
         if strain.is_in_force:
             for queue in list(self._queues):

@@ -1,7 +1,7 @@
-"""The lines of one node: one for each origin, and what they have in common.
+"""Registry of a node's admission controllers, one per origin, and their shared state.
 
-Owns which there are, the file that keeps quiet days over a restart (a node that starts in a wave
-would take that for normal), and what is told about them. Never a decision about a request.
+Baseline latencies are saved to a file, because a node that starts during a traffic surge would
+otherwise mistake it for normal load.
 """
 
 from __future__ import annotations
@@ -31,28 +31,31 @@ if TYPE_CHECKING:
 FILE_NAME: Final = "quiet"
 SAVE_S: Final = 60.0
 KEPT_MAX: Final = 4_096
-"""Origins in the file, those of sites that nobody has asked since the start among them."""
+"""Maximum number of origins in the file, including those not used since the node started."""
 _MODES: Final = ("off", "dry-run", "auto")
-"""Sites may want different things of one origin; the last of these is told."""
+"""Modes in ascending precedence, for sites that share an origin but configure it differently."""
 _log = logging.getLogger("neuro.edge")
 
 
 class Lines:
-    """They work from the first request on; `start` adds regulars and the file, until `stop`."""
+    """Per-origin admission controllers of a node, with the client history that they share.
+
+    The controllers work immediately. `start` adds persistence and tracking of returning clients.
+    """
 
     def __init__(self, hash_key: Callable[[bytes], tuple[int, int]], clock: Clock) -> None:
         self._clock = clock
         self.visitors = Visitors(hash_key, clock)
         self._engines = SearchEngines(clock)
         self._lines: dict[str, Line] = {}
-        self._modes: dict[str, str] = {}  # of the origins that sites have now
+        self._modes: dict[str, str] = {}  # Only origins that a site currently uses.
         self._suffering: set[str] = set()
         self._kept: dict[str, list[float]] = {}
         self._file: Path | None = None
         self._task: asyncio.Task[None] | None = None
 
     def find(self, url: str) -> Line:
-        """The line of an origin."""
+        """Return the admission controller for an origin URL, creating it if necessary."""
         line = self._lines.get(url)
         if line is None:
             line = self._lines[url] = Line(url, self._clock)
@@ -61,13 +64,13 @@ class Lines:
         return line
 
     def make_site(self, rules: SiteRules, urls: Sequence[str]) -> SiteLine:
-        """For one more site, with these origins."""
+        """Create the request classifier for a site, and register the site's origin URLs."""
         for url in urls:
             self._want(url, _choose_mode(rules, self._modes.get(url)))
         return SiteLine(rules, [self.find(url) for url in urls], self.visitors, self._engines)
 
     def install(self, sites: Iterable[tuple[SiteRules, Iterable[str]]]) -> None:
-        """These are all open sites from now on, each with its origins."""
+        """Apply the complete list of sites and their origin URLs, closing unused controllers."""
         modes: dict[str, str] = {}
         for rules, urls in sites:
             modes |= {url: _choose_mode(rules, modes.get(url)) for url in urls}
@@ -79,7 +82,7 @@ class Lines:
             self._want(url, mode)
 
     def start(self, feed: AccessFeed, data_dir: Path) -> None:
-        """Takes over what the last process knew."""
+        """Load saved baseline latencies, subscribe to access records and start periodic saving."""
         self._file = data_dir / FILE_NAME
         self._kept = _read(self._file)
         for url in self._lines.keys() & self._kept.keys():
@@ -88,7 +91,7 @@ class Lines:
         self._task = keep_running(self._run, "save baseline latencies")
 
     async def stop(self) -> None:
-        """Ends, and keeps what is known. Idempotent."""
+        """Save the baseline latencies and close all controllers. Idempotent."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
@@ -98,7 +101,7 @@ class Lines:
             line.close()
 
     def describe(self) -> dict[str, Any]:
-        """For `/api/v1/overload`."""
+        """Return the overload state of all origins, as served by `GET /api/v1/overload`."""
         origins = [self._describe(self._lines[url], mode) for url, mode in self._modes.items()]
         return {"returning": self.visitors.regular_count, "origins": origins}
 
@@ -147,7 +150,7 @@ class Lines:
         return dict(islice((known | idle).items(), KEPT_MAX))
 
     def _save(self, known: dict[str, list[float]]) -> None:
-        """Whole or not at all; nothing waits for the disk."""
+        """Replace the file atomically, without fsync."""
         if self._file is None or not known or known == self._kept:
             return
         draft = self._file.with_suffix(".new")
@@ -168,7 +171,7 @@ def _choose_mode(rules: SiteRules, of_others: str | None) -> str:
 
 
 def _read(file: Path) -> dict[str, list[float]]:
-    """What is not understood is found out anew."""
+    """Load saved baselines. Invalid entries are dropped and will be measured again."""
     try:
         known = json.loads(file.read_bytes())
         return {url: row for url, row in known.items() if _is_sound(row)}

@@ -1,10 +1,10 @@
-"""What a node remembers of clients for its lines: who is a regular, who came back, who had much.
+"""Client history for overload protection: returning clients, retries and recent usage.
 
-Owns bounded tables in memory, and tickets. Never: what follows from them (priority.py), or an
-address in clear: clients are keyed hashes here, as in the engine's access records.
+The tables are bounded and in memory. They hold hashes, not client addresses.
 
-A ticket says when it was given, not to whom, so it outlives a change from wifi to mobile. Its keys
-are made from those of TLS sessions, which the nodes of a group share and replace twice a day.
+A queue cookie contains its issue time but no client identity, so it survives a switch from Wi-Fi to
+mobile. Its signing keys derive from the TLS session ticket keys, which the cluster shares and
+rotates twice a day.
 """
 
 from __future__ import annotations
@@ -28,26 +28,26 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 LATER_S: Final = 3
-"""What the page says: a crawler has moved on by then, a person has not."""
+"""Retry delay of the waiting page. A crawler has moved on by then, but a user has not."""
 EARLIEST_S: Final = 0.9 * LATER_S
 TICKET: Final = OWN_COOKIES + b"queue"
 PROOF: Final = OWN_COOKIES + b"queue_js"
-"""The cookie that the page's script sets."""
+"""Name of the cookie that the waiting page's script sets."""
 DAY_S: Final = 86_400
 
 REMEMBERED_MAX: Final = 65_536
-"""In each table."""
+"""Maximum number of entries in each table."""
 REGULAR_COUNT: Final = 3
-"""Good answers on a quiet day: a page and what belongs to it, or a feed three times."""
+"""Successful responses that make a returning client: a page with subresources, or 3 feed polls."""
 RECORDS_MAX: Final = 128
-"""Access records looked at in a tenth of a second: a thousandth of a core, whatever the traffic."""
+"""Access records examined per 100 ms, which limits the cost to 0.1% of a core."""
 PAGE_S: Final = 20.0
-"""For which a page weighs on its client."""
+"""How long one page request counts toward its client's usage."""
 HAD_MAX: Final = 7
 SHARING_COUNT: Final = 4
-"""So many with tickets may be behind one address before it weighs as one of them does."""
+"""Number of cookie holders behind one address whose usage counts like that of a single client."""
 HOLDERS_MAX: Final = 8
-"""Addresses for which one ticket counts within an hour: a traveller's, and not a crawler's."""
+"""Addresses per hour that may use one queue cookie: enough for a traveler, not for a crawler."""
 
 _RECORD: Final = struct.Struct("=24xQ20xH10x")  # client_hash and status of nc_access
 _TICKET: Final = re.compile(rb"([0-9a-f]{1,12})\.[0-9a-f]{16}\.[0-9a-f]{24}")
@@ -56,7 +56,10 @@ _MS_PER_S: Final = 1_000
 
 
 class Recent(Generic[T]):
-    """Values by number, kept for `life_s` at most and half of that at least, room permitting."""
+    """Bounded map with integer keys whose entries expire after `ttl_s` / 2 to `ttl_s`.
+
+    Entries are dropped earlier if the map is full.
+    """
 
     def __init__(self, life_s: float) -> None:
         self._half_s = life_s / 2
@@ -68,12 +71,12 @@ class Recent(Generic[T]):
         return len(self._new) + len(self._old)
 
     def get(self, name: int, now_s: float) -> T | None:
-        """None: nothing is known."""
+        """Return the value for a key, or None if it is missing or expired."""
         self._age(now_s)
         return self._new.get(name, self._old.get(name))
 
     def put(self, name: int, value: T, now_s: float) -> None:
-        """Its time begins anew."""
+        """Store a value and restart its expiry time."""
         self._age(now_s)
         self._old.pop(name, None)
         self._new[name] = value
@@ -88,24 +91,26 @@ class Recent(Generic[T]):
 
 
 class Tickets:
-    """Made and read here; nothing is remembered of them."""
+    """Stateless issuer and verifier of the signed cookies that the waiting page sets."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._keys = [secrets.token_bytes(32)]
 
     def set_keys(self, keys: Sequence[bytes]) -> None:
-        """The first signs from now on; all are taken."""
+        """Replace the signing keys. The first signs new cookies, and all are accepted."""
         self._keys = [hmac.digest(key, TICKET, "sha256") for key in keys]
 
     def make(self) -> bytes:
-        """A new one."""
+        """Return a new signed queue cookie value that contains the current time."""
         text = b"%x.%b" % (self._clock.wall_ms(), secrets.token_hex(8).encode("ascii"))
         return text + b"." + _sign(self._keys[0], text)
 
     def find_age_s(self, ticket: bytes) -> float | None:
-        """None: it is not ours, or no longer good. One from the future is of a node with another
-        clock, and as old as that is off."""
+        """Return the age of a queue cookie in seconds, or None if it is invalid or expired.
+
+        A future timestamp comes from a node with clock skew; the skew then counts as the age.
+        """
         match = _TICKET.fullmatch(ticket)
         if match is None:
             return None
@@ -117,7 +122,10 @@ class Tickets:
 
 
 def prove(ticket: bytes) -> bytes:
-    """What the page's script makes of a ticket. No work: it shows that a script was run."""
+    """Compute the checksum that the waiting page's script derives from a queue cookie.
+
+    This is not a proof of work. It only shows that the client ran JavaScript.
+    """
     total = 7
     for byte in ticket:
         total = (total * 31 + byte) & 0xFFFFFFFF
@@ -129,13 +137,16 @@ def _sign(key: bytes, text: bytes) -> bytes:
 
 
 class Visitors:
-    """Of one node. `hash_key` is the slab's, by which the engine names clients."""
+    """Record of a node's returning clients, retries after a 503 and recent usage per client.
+
+    `hash_key` must be the slab's hash function, which the engine uses to identify clients.
+    """
 
     def __init__(self, hash_key: Callable[[bytes], tuple[int, int]], clock: Clock) -> None:
         self._hash_key = hash_key
         self._clock = clock
         self.tickets = Tickets(clock)
-        # Apart, so that a million who come once push no regular out.
+        # Separate tables, so that a flood of one-time clients cannot evict returning clients.
         self._seen: Recent[int] = Recent(2 * DAY_S)
         self._regulars: Recent[bool] = Recent(7 * DAY_S)
         self._told: Recent[float] = Recent(240.0)
@@ -143,17 +154,20 @@ class Visitors:
         self._holders: Recent[tuple[int, ...]] = Recent(3_600.0)
         self._light_at: Recent[float] = Recent(2 * (HAD_MAX + 1) * PAGE_S)
         self.told_count = 0
-        """Requests that were sent away since the start, with the page or without."""
+        """Requests shed since the node started, with or without the waiting page."""
         self.shed_by_site = Counter[str]()
         """Requests shed since the start, by site title."""
 
     @property
     def regular_count(self) -> int:
-        """How many are known."""
+        """Number of known returning clients."""
         return len(self._regulars)
 
     def note_answers(self, records: bytes, *, is_quiet: bool) -> None:
-        """Learns from access records, hits included. Nobody becomes a regular in a wave."""
+        """Update the set of returning clients from packed access records, including cache hits.
+
+        New clients are added only while `is_normal_load` is true.
+        """
         now_s = self._now_s()
         answers = Counter(_RECORD.iter_unpack(records[: RECORDS_MAX * _RECORD.size]))
         for (client, status), times in answers.items():
@@ -168,38 +182,44 @@ class Visitors:
                     self._regulars.put(client, True, now_s)
 
     def is_regular(self, address: str) -> bool:
-        """Whether it was here before the wave."""
+        """Whether this address had successful responses under normal load, before the overload."""
         packed = ipaddress.ip_address(address).packed
-        # As Address.hash of zig/src/net/remote_address.zig.
+        # This mirrors `Address.hash` in zig/src/net/remote_address.zig.
         client = self._hash_key(packed.ljust(16, b"\0") if len(packed) == 4 else packed[:8])[0]
         return bool(self._regulars.get(client, self._now_s()))
 
     def note_told(self, address: str, key: bytes) -> None:
-        """A client is told to ask for this again. Who asks too early does not begin anew."""
+        """Record that a client got a 503 for a cache key. An early retry keeps the first time."""
         self.told_count += 1
         name, now_s = hash((_client_of(address), key)), self._now_s()
         if self._told.get(name, now_s) is None:
             self._told.put(name, now_s, now_s)
 
     def is_awaited(self, address: str, key: bytes) -> bool:
-        """Whether it was told so, and has let the time pass."""
+        """Whether the client got a 503 for this cache key and has waited for the retry delay."""
         now_s = self._now_s()
         told_s = self._told.get(hash((_client_of(address), key)), now_s)
         return told_s is not None and now_s - told_s >= EARLIEST_S
 
     def is_back(self, address: str) -> bool:
-        """Whether it has come back of late, without a ticket."""
+        """Whether this address recently retried after a 503 without presenting a queue cookie."""
         return bool(self._back.get(hash(_client_of(address)), self._now_s()))
 
     def note_back(self, address: str, ticket: bytes) -> bool:
-        """The holder of a ticket has come back, or else the client; whether that is news."""
+        """Record a retry after a 503, and return whether it is the client's first recent one.
+
+        The client is identified by its queue cookie, or by its address if the cookie is empty.
+        """
         name, now_s = hash(ticket or _client_of(address)), self._now_s()
         is_news = not self._back.get(name, now_s)
         self._back.put(name, True, now_s)
         return is_news
 
     def may_hold(self, address: str, ticket: bytes, *, is_noted: bool) -> bool:
-        """Whether a client is among the first who show a ticket."""
+        """Whether this address is among the first `HOLDERS_MAX` to present a queue cookie.
+
+        With `should_record`, the address is also counted as a holder.
+        """
         client, now_s = hash(_client_of(address)), self._now_s()
         holders = self._holders.get(hash(ticket), now_s) or ()
         if is_noted and client not in holders and len(holders) < HOLDERS_MAX:
@@ -207,10 +227,10 @@ class Visitors:
         return client in holders or len(holders) < HOLDERS_MAX
 
     def weigh(self, address: str, ticket: bytes, pages: float) -> int:
-        """How many pages a client has asked for of late, up to HAD_MAX; then it has so many more.
+        """Return a client's recent usage in pages, at most `USAGE_MAX`, and then add `pages`.
 
-        Its networks count as well, or a /48 would be 65,536 new clients, and so would an address
-        that collects tickets.
+        The client's networks count too. Otherwise an IPv6 /48 would be 65,536 new clients, and an
+        address could evade the count by collecting queue cookies.
         """
         now_s, had_s = self._now_s(), 0.0
         sharing = SHARING_COUNT if ticket else 1

@@ -1,16 +1,15 @@
-"""Whether an origin suffers, and how many requests at once it can do then.
+"""Adaptive concurrency limit for one origin.
 
-Owns what its answers take on a quiet day and now, and the count of places. Never: who gets one
-(admission.py), sockets, timers.
+The origin counts as overloaded when its time to first byte is twice the baseline and requests
+accumulate; neither alone is enough. The limit then rises while latency stays low and falls while it
+is high. If a lower limit does not reduce latency, the origin is slow for another reason and is not
+throttled further.
 
-An origin suffers when its answers take twice as long as on a quiet day *and* requests pile up at
-it: dear pages alone are no reason, nor is a crowd that is served at once. Then it gets more places
-while it stays fast, and fewer while it is slow. Where fewer do not make it faster it is slow for a
-reason of its own, and is not starved for that. Times are medians, which a few dear pages and long
-polls do not move. Where dear pages are most of what is asked for, those of bystanders tell: while
-they are quick, the origin has room.
+Latencies are medians, so a few expensive URLs or long polls do not affect them. If most requests
+are expensive, the remaining ("unaffected") requests decide: while they are fast, the origin has
+capacity.
 
-Source: Brakmo and Peterson, TCP Vegas, 1995; Little's law for the first count.
+Source: Brakmo and Peterson, TCP Vegas, 1995; Little's law for the initial limit.
 """
 
 from __future__ import annotations
@@ -24,99 +23,106 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
 
 SLOW: Final = 2.0
-"""Times the quiet latency: pages differ among each other by that much."""
+"""Multiple of the baseline latency that counts as slow. Pages normally differ by this much."""
 FELT_S: Final = 0.25
-"""And longer by this at least: nobody feels whether it is 5 ms or 50."""
+"""Minimum latency increase that counts as slow. Users do not notice 5 ms compared with 50 ms."""
 CROWD_COUNT: Final = 16
-"""Requests at once beyond what is usual: a visitor or two who open a page make no crowd."""
+"""Concurrent requests above normal that count as a backlog: more than a few page loads cause."""
 CALM_AFTER_S: Final = 60.0
-"""Since all places were last taken. Waves have troughs."""
+"""Time without saturation after which the overload ends. Traffic surges have lulls."""
 LEARN_S: Final = 600.0
-"""In which a quiet day becomes another one; a wave that swells for minutes is none."""
+"""Time constant of the baseline, long enough not to absorb a surge that builds over minutes."""
 
 WINDOW_COUNT: Final = 8
 WINDOW_S: Final = 0.25
-"""A wave is seen within a second, a steep one by windows of half that size: all that comes before
-waits at the origin, in no order."""
+"""Minimum detection window, halved for steep surges. Detection must take under a second, because
+requests sent until then queue at the origin without priority.
+"""
 ROUND_COUNT: Final = 16
 ROUND_S_MIN: Final = 1.0
 ROUND_S_MAX: Final = 10.0
-"""A count of places is judged by so many answers, or by those that came in this time."""
+"""A limit is evaluated after `ROUND_COUNT` responses, or after this time at the latest."""
 BYSTANDERS_MIN: Final = 3
-"""In a round, before they say more than chance does."""
+"""Minimum number of unaffected requests in a round for their latency to be meaningful."""
 
 FIRST_GAIN: Final = 2.0
 FIRST_PLACES_MIN: Final = 8
 PLACES_MIN: Final = 4
 _MORE, _MANY_MORE, _FEWER = 1.25, 2.0, 1.5
-_IDLE, _BEARABLE = 1.2, 1.5  # times what it takes without a queue
+_IDLE, _BEARABLE = 1.2, 1.5  # Multiples of the latency without queuing.
 _HELPS: Final = 0.75
-"""Twice fewer places take a queue at the origin down to less than half; of this it is none."""
-_OWN_FADES: Final = 0.97  # each round, so that chance does not add up in a wave of days
+"""Two decreases more than halve the latency if requests queue at the origin. If it stays above this
+fraction, queuing is not the cause.
+"""
+_OWN_FADES: Final = 0.97  # Per round, so that noise does not accumulate over days.
 _MS_PER_S: Final = 1_000
 
 
 class Strain:
-    """Of one origin. Whoever asks it calls `note`, and keeps the counts of requests up to date."""
+    """Overload detector and adaptive concurrency limit for one origin.
+
+    Callers report latencies with `record_latency` and keep the request counts up to date.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.in_flight = 0
-        """Requests of the event loop that have no answer yet."""
+        """Slow-path requests that are waiting for response headers."""
         self.engine_in_flight = 0
-        """Those that the engine has sent by itself."""
+        """Fast-path requests that the engine has sent to the origin."""
         self.beside_count = 0
-        """Those that were let in beside the places; they are not `in_flight`."""
+        """Requests in overflow slots, which are not included in `in_flight`."""
         self.waiting_count = 0
         self.quiet_s = 0.0
-        """Until an answer begins, on a quiet day; 0: not known yet."""
+        """Time to first byte under normal load; 0 until measured."""
         self.usual_count = 0.0
-        """Requests in flight on such a day."""
+        """Average number of requests in flight under normal load."""
         self.latency_s = 0.0
         self.answers_per_s = 0.0
         self.places = 0
         self.is_suffering = False
         self.is_in_force = False
-        """It suffers, and a site wants a line then: each of its requests must stand in it."""
+        """Whether the limit is enforced: the origin is overloaded and a site enables protection."""
         self.is_slow_for_all = False
-        """Bystanders have been slow as well, and not clearly quicker than the rest since."""
+        """Whether unaffected requests became slow too, and have not been clearly faster since."""
         self.since_s = 0.0
         self._is_wanted = False
         self._listeners: list[Callable[[], None]] = []
-        self._answers: list[tuple[float, int]] = []  # seconds for each, and how many
-        self._bystanders: list[tuple[float, int]] = []  # their pages: seconds, and the weight
-        self._held_up_count = 0  # slow ones among all bystanders
+        self._answers: list[tuple[float, int]] = []  # Latency in seconds, and count.
+        self._bystanders: list[tuple[float, int]] = []  # Unaffected page latency, and weight.
+        self._held_up_count = 0  # Unaffected requests that were slow.
         self._judged_count = self._ended_count = self._window_count = 0
-        self._crowded_count = 0  # of the answers: slow ones, while requests piled up
+        self._crowded_count = 0  # Slow responses during a backlog.
         self._begun_s = self._pressed_s = self.now_s()
         self._was_full = False
-        self._own_s = 0.0  # what it takes in this wave however few ask; 0: as on a quiet day
+        self._own_s = 0.0  # Latency without queuing in this overload; 0 means the baseline.
         self._slow_rounds: list[float] = []
 
     def now_s(self) -> float:
-        """The time in which `since_s` is told."""
+        """Return the monotonic time in seconds, on the same scale as `since_s`."""
         return self._clock.monotonic_ms() / _MS_PER_S
 
     def watch(self, listener: Callable[[], None]) -> None:
-        """Calls it whenever `is_in_force` or `is_suffering` has changed."""
+        """Register a callback for changes of `is_enforced` or `is_overloaded`."""
         self._listeners.append(listener)
 
     def want_line(self, *, is_wanted: bool) -> None:
-        """Whether a line is to be in force while it suffers."""
+        """Set whether the concurrency limit is enforced while the origin is overloaded."""
         self._is_wanted = is_wanted
         self._set(is_suffering=self.is_suffering)
 
     def note(self, elapsed_s: float, count: int = 1) -> None:
-        """So many answers have begun, which took `elapsed_s` together.
+        """Record `count` responses whose times to first byte add up to `elapsed_s`.
 
-        Not for server errors, which are fast where an origin is worst off, nor for requests with a
-        body, whose time is their client's.
+        At the end of a window, this updates the overload state and the limit. Do not report server
+        errors, which a failing origin returns quickly, or uploads, whose time depends on the
+        client.
         """
         if not count:
             return
         now_s, each_s = self.now_s(), elapsed_s / count
         self._ended_count += count
-        if not self.is_in_force or now_s - each_s >= self._begun_s:  # under these places
+        if not self.is_in_force or now_s - each_s >= self._begun_s:  # Sent under this limit.
             self._answers.append((each_s, count))
             self._judged_count += count
             if each_s > self._slow_s and self._asking_count > self._crowd_count:
@@ -136,31 +142,43 @@ class Strain:
         self._begun_s, self._was_full = now_s, False
 
     def note_bystander(self, elapsed_s: float, weight: int) -> None:
-        """Before `note`: nothing said that this one would be dear. Only pages have a weight, as
-        files are quick where an application is worst off."""
+        """Record the latency of a request that was not expected to be expensive.
+
+        Call this before `record_latency`. Only pages should have a nonzero weight, because static
+        files stay fast even when the application is overloaded.
+        """
         if self.is_in_force and self.now_s() - elapsed_s >= self._begun_s:
             self._held_up_count += elapsed_s > self._slow_s
             if weight:
                 self._bystanders.append((elapsed_s, weight))
 
     def is_dear(self, elapsed_s: float) -> bool:
-        """Whether an answer is among those that make it look slow; on a quiet day none is."""
+        """Whether a response time is high enough to mark its client or URL as expensive.
+
+        Always False under normal load.
+        """
         if elapsed_s <= self._slow_s or SLOW * elapsed_s < self.latency_s:
             return False
         return self.is_suffering or self._asking_count > self._crowd_count
 
     def count_taken(self, now_s: float) -> int:
-        """Places that are taken. What the engine sent before the line counts as long as others."""
+        """Return the number of concurrency slots in use.
+
+        Fast-path requests sent before enforcement began count only for `lease_s`.
+        """
         is_recent = not self.is_in_force or now_s - self.since_s < self.lease_s
         return self.in_flight + self.engine_in_flight * is_recent
 
     @property
     def lease_s(self) -> float:
-        """After which a request holds no place any more: a long poll is no work."""
+        """Maximum time that a request holds a slot, so that long polls do not count as load."""
         return max(5.0, 4 * self.quiet_s)
 
     def review(self) -> None:
-        """Several times a second while it suffers; this is how that ends."""
+        """Track saturation, and end the overload after `RECOVERY_S` without any.
+
+        Call this several times per second while the origin is overloaded.
+        """
         now_s = self.now_s()
         is_full = self.count_taken(now_s) >= self.places
         self._was_full = self._was_full or is_full
@@ -168,7 +186,7 @@ class Strain:
         if is_pressed or self.waiting_count:
             self._pressed_s = now_s
         elif now_s - self._pressed_s >= CALM_AFTER_S:
-            # What it has borne for a minute without anybody waiting is no crowd.
+            # A load that was sustained for a minute without queuing counts as normal.
             self.usual_count = max(self.usual_count, self.count_taken(now_s))
             self._set(is_suffering=False)
 
@@ -188,7 +206,7 @@ class Strain:
 
     @property
     def _are_bystanders_quick(self) -> bool:
-        """A queue at the origin would hold them up like all others."""
+        """Whether unaffected requests are fast, which rules out a queue at the origin."""
         if len(self._bystanders) < BYSTANDERS_MIN:
             return False
         return _find_median(self._bystanders) <= min(self._slow_s, self.latency_s / SLOW)
@@ -199,7 +217,7 @@ class Strain:
             return haste * self._judged_count >= WINDOW_COUNT and haste * passed_s >= WINDOW_S
         if passed_s >= ROUND_S_MAX:
             return self._judged_count > 0
-        # The first answers of a round are its fast ones.
+        # The first responses of a round are biased toward the fast ones.
         is_long = passed_s >= max(ROUND_S_MIN, 2 * self.latency_s)
         return is_long and self._judged_count >= ROUND_COUNT
 
@@ -216,7 +234,7 @@ class Strain:
         else:
             weight = min(passed_s, ROUND_S_MAX) / LEARN_S
             self.usual_count += weight * (self._asking_count - self.usual_count)
-            if self._window_count and self.latency_s < self.quiet_s:  # the first ones were cold
+            if self._window_count and self.latency_s < self.quiet_s:  # Early samples were cold.
                 self._window_count += 1
                 weight = max(weight, 1 / self._window_count)
             self.quiet_s += weight * (min(self.latency_s, self._slow_s) - self.quiet_s)
@@ -229,7 +247,7 @@ class Strain:
             self.is_slow_for_all = False
         elif not self.is_slow_for_all and self._held_up_count >= BYSTANDERS_MIN:
             self.is_slow_for_all = True
-            # The round is that of all who were let in.
+            # The round's latency reflects all admitted requests, including overflow.
             self.places = max(self.places, self.in_flight + self.beside_count)
         if not has_room and latency_s > max(self._slow_s, _BEARABLE * self._own_s):
             rounds[:] = [*rounds[-2:], latency_s]

@@ -1,6 +1,6 @@
-"""Metrics of the lines before origins that suffer.
+"""Prometheus metrics for overload protection.
 
-Owns names and help texts. Labels are origins of the configuration, and fixed words.
+Label values are configured origins or fixed strings, so cardinality is bounded.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 
 
 class LineCollector(Collector):
-    """Reads the figures at a scrape; `describe` gives the document of `/api/v1/overload`."""
+    """Prometheus collector that exports the `/api/v1/overload` document at each scrape."""
 
     def __init__(self, describe: Callable[[], Mapping[str, Any]]) -> None:
         self._describe = describe
 
     def collect(self) -> Iterator[Metric]:
-        """One series for each of the first origins, and one for all others."""
+        """Yield overload metrics per origin, merging origins beyond `ORIGINS_MAX` into one."""
         origins = self._describe()["origins"]
         if len(origins) > ORIGINS_MAX:
             origins = [*origins[:ORIGINS_MAX], _add_lines(origins[ORIGINS_MAX:])]
@@ -54,7 +54,7 @@ class LineCollector(Collector):
 
 
 def _add_lines(origins: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """As one, which suffers while any does, and is as slow as the slowest."""
+    """Merge origins into one that is overloaded if any is, with the highest baseline."""
     counts: Counter[str] = Counter()
     for origin in origins:
         counts.update(origin["counts"])

@@ -1,11 +1,10 @@
-"""Where a request stands in a line, and how long it waits there.
+"""Priority classes and queue timeouts for requests to an overloaded origin.
 
-Owns the order, for one site. Never a refusal: a standing only orders, so a wrong guess costs a
-visitor one page of three seconds.
+Classification only orders requests, so a mistake costs a user one 3 s waiting page.
 
-Who comes back goes ahead of who only looks as if he would. What anybody can make up (a cookie,
-`Authorization`, a method, a path) spares the page and leads to the front, but only to a share of
-the places; beyond that such requests stand behind all who have shown more.
+Clients that did retry rank above those that merely look like browsers. Signals that anyone can
+forge (a cookie, `Authorization`, a method, a path) skip the waiting page and are prioritized, but
+only for a share of the slots. Beyond that share, they rank below clients with stronger evidence.
 """
 
 from __future__ import annotations
@@ -36,12 +35,12 @@ if TYPE_CHECKING:
 
 NEW_PAGE_S: Final = 1.0
 PAGE_S: Final = 5.0
-"""Before a white window is worse than a page that says what happens."""
+"""Queue timeout for page navigations, after which a waiting page is better than a blank window."""
 PROGRAM_S: Final = 10.0
 LONGEST_S: Final = 30.0
-"""For what cannot be told to come back and is hardly a crawler's: a form, a regular's pictures."""
+"""Queue timeout for likely users' requests that cannot be retried, such as forms and images."""
 PART_WEIGHT: Final = 0.25
-"""Of a page, for all else that is asked for."""
+"""Usage charged for a request other than a page navigation, relative to one page."""
 
 _OPEN_PATHS: Final = PathSet(("/.well-known/*", "/robots.txt", "/favicon.ico"))
 _BROWSERS: Final = (b"mozilla/", b"opera/", b"lynx/", b"w3m/", b"links ", b"elinks/", b"dillo/")
@@ -73,11 +72,11 @@ _PREFETCH: Final = Rating(Standing.AHEAD, _AHEAD, 0.0, "browser prefetch")
 _OF_NODE: Final = Rating(
     Standing.NEW, _rank(Standing.NEW), 0.0, "request from a peer", is_of_client=False
 )
-"""It gets a place that is free. Else that node asks by its own line, as it knows its client."""
+"""A peer gets only a free slot. Otherwise it queues the request itself, as it knows the client."""
 
 
 class SiteLine:
-    """What one site wants of the lines of its origins."""
+    """Per-site classifier that assigns priorities to requests during origin overload."""
 
     def __init__(
         self, rules: SiteRules, lines: Sequence[Line], visitors: Visitors, engines: SearchEngines
@@ -96,7 +95,7 @@ class SiteLine:
         self._waited: Recent[bool] = Recent(600.0)
 
     def rate(self, claim: Claim) -> Rating:
-        """Where a request stands; it weighs on its client from now on."""
+        """Return a request's priority, and charge the request to its client's recent usage."""
         facts = claim.facts
         if is_for_everybody(facts):
             return _OWN
@@ -105,29 +104,32 @@ class SiteLine:
         return self._rate(facts, _fields_of(facts), is_sequel=claim.is_sequel, is_real=True)
 
     def would_send_away(self, claim: Claim) -> bool:
-        """Whether it would get the page where no place is free."""
+        """Whether the request would get the waiting page if all slots were in use."""
         if is_for_everybody(claim.facts) or claim.is_sequel:
             return False
         rating = self._rate(claim.facts, _fields_of(claim.facts))
         return rating.standing is Standing.NEW
 
     def lend(self, facts: AnyRequest) -> None:
-        """The request waits for the answer to another one, which may stand in a line."""
+        """Pass a collapsed request's priority to the possibly queued fetch that it waits for."""
         for line in self._lines:
             if line.strain.is_in_force and self.has_line:
                 line.lend(Claim(self, facts))
 
     def note_waited(self, facts: AnyRequest) -> None:
-        """For `has_waited`."""
+        """Record that a request was queued, so that `was_queued` can report it."""
         self._waited.put(cast("RequestEvent", facts).request, True, self._lines[0].strain.now_s())
 
     def has_waited(self, facts: RequestEvent) -> bool:
-        """Whether it stood in a line."""
+        """Whether the request had to wait in an origin's admission queue."""
         waited = self._waited
         return bool(waited and waited.get(facts.request, self._lines[0].strain.now_s()))
 
     def explain(self, facts: AnyRequest, fields: Fields) -> str | None:
-        """What would become of a request that needs the origin; None: no origin suffers."""
+        """Describe how overload protection would treat a request that needs the origin.
+
+        Returns None if protection is off or none of the site's origins is overloaded.
+        """
         line = next((line for line in self._lines if line.strain.is_suffering), None)
         if line is None or not (self.has_line or self.is_watching):
             return None
@@ -202,7 +204,7 @@ class SiteLine:
         )
 
     def _find_excuse(self, facts: AnyRequest, fields: Fields) -> str:
-        """Why a request gets no page, whoever sends it; empty: there is no reason."""
+        """Return why a request is exempt from the waiting page, or "" if it is not."""
         if facts.method not in (b"GET", b"HEAD"):
             return "method other than GET or HEAD"
         if b"authorization" in fields:
@@ -221,12 +223,12 @@ _PATIENCE_S: Final = {Standing.NEW: NEW_PAGE_S, Standing.PROGRAM: PROGRAM_S}
 
 
 def _fields_of(facts: AnyRequest) -> Fields:
-    """As its client sent them: tickets are taken out of what the cache and origins see."""
+    """Return the original headers, before queue cookies are stripped for cache and origin."""
     return Fields(cast("RequestEvent", facts).fields)
 
 
 def _is_page(method: bytes, agent: bytes, fields: Fields) -> bool:
-    """Whether a person would see the answer, in something that can ask again."""
+    """Whether the request is a browser navigation, which can show and reload a waiting page."""
     if method != b"GET" or not agent.startswith(_BROWSERS) or _PROGRAMS.search(agent):
         return False
     if fields.get(b"sec-fetch-mode") not in (None, b"navigate") or b"range" in fields:

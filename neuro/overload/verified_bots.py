@@ -1,8 +1,7 @@
-"""Whether a client that calls itself a search engine is one.
+"""Verification of search engine bots by forward-confirmed reverse DNS.
 
-Owns their names, and the proof that each of them documents: the address has a name in its domain,
-and that name has the address. Nobody waits for it, and nothing is asked on a quiet day. Never a
-list of addresses: those rot.
+Each listed search engine documents this method; address lists would become outdated. Lookups run in
+the background, and only during overload.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
 
 DOMAINS: Final = {
-    # Not googleusercontent.com, where anybody has a name who rents a machine.
+    # googleusercontent.com is excluded, because any cloud customer gets a name there.
     b"googlebot": (".googlebot.com", ".google.com"),
     b"bingbot": (".search.msn.com",),
     b"applebot": (".applebot.apple.com",),
@@ -30,33 +29,37 @@ DOMAINS: Final = {
     b"qwantbot": (".qwant.com",),
     b"mojeekbot": (".mojeek.com",),
 }
-"""By a word of the User-Agent, in lower case."""
+"""Reverse DNS suffixes of each search engine, keyed by a lowercase User-Agent substring."""
 LOOKUPS_MAX: Final = 4
-"""At once, each in a thread of its own: name servers of liars may be slow, and the loop's threads
-are for the names of origins."""
+"""Maximum concurrent lookups. Each has its own thread, because an impostor's name server may be
+slow and the event loop's executor is needed to resolve origins.
+"""
 _MS_PER_S: Final = 1_000
 
 
 def find_domains(agent: bytes) -> tuple[str, ...]:
-    """Those of the search engine that a User-Agent in lower case names; none: it names none."""
+    """Return the DNS suffixes of the search engine in a lowercase User-Agent, or ()."""
     return next((domains for word, domains in DOMAINS.items() if word in agent), ())
 
 
 class SearchEngines:
-    """What a node has found out."""
+    """Cache of reverse DNS checks on clients that claim to be search engine bots."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._verified: Recent[bool] = Recent(2 * DAY_S)
-        self._refuted: Recent[bool] = Recent(600.0)  # or its name server was away
+        self._refuted: Recent[bool] = Recent(600.0)  # Includes DNS failures.
         self._asked: set[str] = set()
 
     def is_verified(self, address: str) -> bool:
-        """Whether it is known to be one."""
+        """Whether this IP address has already been verified as a search engine bot."""
         return bool(self._verified.get(hash(address), self._now_s()))
 
     def verify(self, address: str, domains: tuple[str, ...]) -> None:
-        """Finds out for its next request, unless that is known or too many are asked about."""
+        """Start a background DNS check that `address` belongs to one of `domains`.
+
+        Does nothing if the result is cached or `LOOKUPS_MAX` checks are running.
+        """
         if address in self._asked or len(self._asked) >= LOOKUPS_MAX or self.is_verified(address):
             return
         if self._refuted.get(hash(address), self._now_s()):
@@ -66,7 +69,7 @@ class SearchEngines:
 
         def look_up() -> None:
             is_true = _has_name_in(address, domains)
-            with contextlib.suppress(RuntimeError):  # the node has stopped meanwhile
+            with contextlib.suppress(RuntimeError):  # The event loop may have closed.
                 loop.call_soon_threadsafe(self._note, address, is_true)
 
         threading.Thread(target=look_up, name="verify-crawler", daemon=True).start()
@@ -84,7 +87,7 @@ def _has_name_in(address: str, domains: tuple[str, ...]) -> bool:
         name = socket.getnameinfo((address, 0), socket.NI_NAMEREQD)[0].lower()
         if not name.endswith(domains):
             return False
-        # With its dot: a search list of this machine must not make another name of it.
+        # The trailing dot prevents the resolver from applying the host's search list.
         found = socket.getaddrinfo(name + ".", None, type=socket.SOCK_STREAM)
         return ipaddress.ip_address(address) in {ipaddress.ip_address(row[4][0]) for row in found}
     except (OSError, ValueError):

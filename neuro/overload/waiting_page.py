@@ -1,10 +1,8 @@
-"""What a client is told for whom there was no place: a page that comes back, or a line of text.
+"""Responses for shed requests: a self-reloading waiting page, or a plain text message.
 
-Owns the words, the ticket's cookie, and what is counted as told. Always 503 and never stored, so
-that no search engine or monitor takes it for the site.
-
-The page needs neither script nor cookie; both only better the standing. It has no outside parts,
-says in words that it will go on, and has a link for who cannot wait or does not follow `Refresh`.
+Both are 503 and never stored, so that search engines and monitors do not mistake them for the site.
+The page works without scripts or cookies, which only improve the client's priority. It has no
+external resources, and includes a link for clients that ignore `Refresh`.
 """
 
 from __future__ import annotations
@@ -30,7 +28,8 @@ BUSY: Final = "overload-shed"
 
 _STATUS: Final = 503
 _TEXT: Final = "This site is temporarily overloaded. Please try again in a few seconds."
-# The twin of `prove` in client_history.py. Then it keeps a fragment, which `Refresh` loses.
+# The script mirrors `compute_js_check` in client_history.py. It also preserves the URL fragment,
+# which `Refresh` would lose.
 _SCRIPT: Final = (
     b"var m=/(?:^|; )%b=([^;]+)/.exec(document.cookie),h=7,i=0;"
     b"if(m){for(;i<m[1].length;i++)h=h*31+m[1].charCodeAt(i)>>>0;"
@@ -54,14 +53,18 @@ _POLICY: Final = (
 
 
 def answer_turned_away(exchange: ClientExchange, error: TurnedAway, *, now_s: int) -> None:
-    """Tells a client so; a site's own page for 503 stands in for the words."""
+    """Send the 503 response for a shed request, and count it.
+
+    Browser navigations get the waiting page and a queue cookie; other requests get plain text. A
+    site's custom 503 page replaces either body.
+    """
     claim, facts = cast("Claim", error.claim), exchange.request
     rating, line, visitors = claim.rating, claim.line, claim.site.visitors
     assert rating is not None
     assert line is not None
     exchange.reason = COME_BACK if rating.is_page else BUSY
     status = CacheStatus(detail=exchange.reason.encode("ascii"))
-    # Another node takes this word as a reason to ask the origin itself.
+    # A peer that receives this Proxy-Status fetches from the origin itself.
     why = proxy.proxy_status(proxy.CONNECTION_LIMIT_REACHED)
     lines = [(proxy.PROXY_STATUS, why), (b"Retry-After", b"%d" % LATER_S)]
     if rating.is_of_client:
@@ -84,7 +87,10 @@ def answer_turned_away(exchange: ClientExchange, error: TurnedAway, *, now_s: in
 
 
 def _refer_to_itself(target: bytes) -> bytes:
-    """Without a URL, browsers only scroll where theirs has a fragment. A relative one is right
-    behind any proxy, and no target makes it another host's."""
+    """Return a relative URL for reloading the request target.
+
+    Without a URL, browsers only scroll if the location has a fragment. A relative URL works behind
+    any proxy and cannot point to another host.
+    """
     path, mark, query = target.partition(b"?")
     return b"./" + path.rpartition(b"/")[2] + mark + query
