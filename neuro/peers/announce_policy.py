@@ -1,8 +1,8 @@
-"""Which objects the group's log lists, and how often a node speaks of them.
+"""Policy for which objects a node announces in the object directory, and how often.
 
-Owns the thresholds, and the choice of a node's popular keys. Never announces. Each entry costs
-every node memory and time, so the log lists only what all gain from knowing; the rest is found at
-its key's owner (selection.py). See docs/development/decisions/0150-control-plane-backends.md.
+Each entry costs every node memory and time, so only large or popular objects are listed. Others are
+found at their key's owner (`selection`). See
+docs/development/decisions/0150-control-plane-backends.md.
 """
 
 from __future__ import annotations
@@ -11,42 +11,48 @@ from collections import Counter, OrderedDict
 from typing import Final
 
 LARGE_BYTES: Final = 1 << 20
-"""From here a second fetch hurts an origin, and the hash takes too long to be made for each answer
-to a node. One object in two hundred, by the logs of web sites in bench/slab/sizes.json."""
+"""Size from which an object is always announced: a second origin fetch is costly, and hashing it
+for each peer response is too slow. This is 1 in 200 objects in bench/slab/sizes.json.
+"""
 POPULAR_MAX: Final = 8_192
-"""Of one node: as many as it names to one that warms its cache. Of 128 nodes, 100 MB at most."""
+"""Popular keys per node, equal to the cache warming list. At most 100 MB for 128 nodes."""
 ADMITTED_MAX: Final = 256
 REPLACED_MAX: Final = 8
-"""In one batch, while there is room and when there is none: a long tail of keys that are asked for
-twice must not keep the log busy."""
+"""Keys added per batch while the set has space (`ADMITTED_MAX`) and once it is full, so that a long
+tail of rarely repeated keys does not keep the Raft log busy.
+"""
 BATCH_S_MIN: Final = 1.0
 BATCHES_PER_S_MAX: Final = 5
-"""Of all nodes together: each batch wakes every node and its disk, however little it says."""
+"""Cluster-wide batch rate. Each batch, however small, wakes every node and its disk."""
 
 
 def find_batch_s(node_count: int) -> float:
-    """How long a node gathers its words on pages."""
+    """Return the seconds between a node's announcement batches in a cluster of this size."""
     return max(BATCH_S_MIN, node_count / BATCHES_PER_S_MAX)
 
 
 class PopularKeys:
-    """The keys that a node lists for their hits, each with the handle of its object."""
+    """Bounded LRU set of the keys that a node announces because of their hit counts."""
 
     def __init__(self, count_max: int = POPULAR_MAX) -> None:
         self._count_max = count_max
         self.handles: OrderedDict[bytes, int] = OrderedDict()
-        """By key hash; what had a hit last is last."""
+        """Object handles by key hash, with the most recently hit last."""
         self._hits: Counter[tuple[bytes, int]] = Counter()
 
     def note_hits(self, key_hash: bytes, handle: int, count: int) -> None:
-        """Of a sample, which bounds how many there are until the next `choose`."""
+        """Record sampled hits on an object. Sampling bounds the memory used between batches."""
         if self.handles.get(key_hash) == handle:
             self.handles.move_to_end(key_hash)
         else:
             self._hits[key_hash, handle] += count
 
     def choose(self) -> tuple[list[tuple[bytes, int]], list[bytes]]:
-        """For one batch: who comes in, for most hits since the last one, and who makes room."""
+        """Admit the keys with the most hits since the last call, and evict the least recent.
+
+        Returns:
+            The admitted (key hash, handle) pairs, and the evicted key hashes.
+        """
         room = min(max(self._count_max - len(self.handles), REPLACED_MAX), ADMITTED_MAX)
         admitted = [both for both, _ in self._hits.most_common(min(room, self._count_max))]
         self._hits.clear()

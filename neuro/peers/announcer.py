@@ -1,12 +1,11 @@
-"""Tells the other nodes what this one holds, as far as all gain from knowing it.
+"""Publishes this node's large and popular objects in the cluster's object directory.
 
-Owns the way from the slab's ring of changes to announcements: the hash of each body, taken on a
-thread, the batches, and the walk through everything when a new epoch begins. Never decides what is
-stored, and never looks at a request: whatever stores or removes an object, the slab tells of it.
+The announcer polls the slab's change ring, hashes bodies on a worker thread and sends batches. It
+rescans the whole cache when a new epoch begins.
 
-Pages are listed when they are large or popular (neuro.peers.announce_policy). Objects of the object
-API always are, and at once: they lie where they were put, and no owner could fetch them. Left out
-are Vary markers and parts (206), which are no representations a peer could be asked for.
+Cached responses are listed according to `announce_policy`. Objects of the object API are always
+listed immediately, because they exist only where they were written. Vary markers and partial
+responses (206) are never listed, since peers cannot request them.
 """
 
 from __future__ import annotations
@@ -38,9 +37,9 @@ _log = logging.getLogger("neuro.edge")
 
 POLL_S: Final = 0.05
 RING_COUNT: Final = 65_536
-"""2 MiB: more objects than a node stores or evicts between two polls."""
+"""Entries in the change ring (2 MiB): more than a node stores or evicts between two polls."""
 BUSY_COUNT: Final = 512
-"""So many changes in one poll: the next one follows at once."""
+"""Number of changes in one poll from which the next poll follows immediately."""
 UNHASHED_MAX: Final = 65_536
 HASHED_AT_ONCE: Final = 256
 SCAN_STEP: Final = 512
@@ -49,21 +48,21 @@ PARTIAL: Final = 206
 ArgumentT = TypeVar("ArgumentT")
 ResultT = TypeVar("ResultT")
 Task = tuple[bytes, int]
-"""Key hash and handle."""
+"""Key hash and object handle."""
 Listing = tuple[bytes, int, bool]
-"""The same, and whether it is of the object API."""
+"""Key hash, object handle, and whether the object belongs to the object API."""
 
 
 class Announcer:
-    """One node's announcements; `start` once, then `stop`."""
+    """Background service that publishes this node's cached objects in the object directory."""
 
     def __init__(self, store: ObjectStore, metadata: Metadata, membership: Membership) -> None:
         self._store = store
         self._metadata = metadata
         self._membership = membership
         self._popular = PopularKeys()
-        self._listed: dict[bytes, bool] = {}  # whether it is of the object API
-        self._gone: set[bytes] = set()  # these two wait for the next batch
+        self._listed: dict[bytes, bool] = {}  # True for objects of the object API.
+        self._gone: set[bytes] = set()  # This and `_refreshed` wait for the next batch.
         self._refreshed: dict[bytes, int] = {}
         self._unhashed: dict[bytes, int] = {}
         self._hashing: set[bytes] = set()
@@ -78,7 +77,7 @@ class Announcer:
         self.scans = 0
 
     def start(self) -> None:
-        """Begins when the objects of an earlier process are all there."""
+        """Start the background tasks. Announcements begin once the recovery scan has finished."""
         self._tasks = [
             keep_running(self._run_poller, "announce changes"),
             keep_running(self._run_hasher, "announce hashes"),
@@ -86,7 +85,7 @@ class Announcer:
         ]
 
     async def stop(self) -> None:
-        """Ends; every pin is given back. Idempotent."""
+        """Stop the background tasks and release all pinned objects. Idempotent."""
         if self._leave is not None:
             self._leave()
             self._leave = None
@@ -101,12 +100,12 @@ class Announcer:
                 native.watch_changes(self._store.slab, 0)
 
     def note_hits(self, key_hash: bytes, handle: int, count: int) -> None:
-        """Clients were answered with this object; see `PopularKeys`."""
+        """Record sampled hits on an object, which may get it announced as popular."""
         if key_hash in self._popular.handles or key_hash not in self._listed:
             self._popular.note_hits(key_hash, handle, count)
 
     def stats(self) -> dict[str, int]:
-        """Counters."""
+        """Return announcement counters and queue sizes by name."""
         return {
             "announced": self.announced,
             "listed": len(self._listed),
@@ -122,7 +121,7 @@ class Announcer:
             await asyncio.sleep(ATTACH_POLL_S)
         native.watch_changes(self._store.slab, RING_COUNT)
         if self._leave is not None:
-            self._leave()  # of a run that failed
+            self._leave()  # Unsubscribe the watcher of an earlier, failed run.
         self._leave = self._membership.watch_epoch(self._note_epoch)
         sent_s = time.monotonic()
         while True:
@@ -130,7 +129,7 @@ class Announcer:
             for kind, key, handle in changes:
                 self._take(kind, key, handle)
             if dropped:
-                # Removals may be among them: what was said is void, and all is said again.
+                # Removals may have been lost, so start a new epoch and announce everything again.
                 self.overflows += 1
                 _log.warning(
                     "cache change events dropped before they were announced",
@@ -140,14 +139,14 @@ class Announcer:
             if time.monotonic() >= sent_s + find_batch_s(len(self._metadata.nodes())):
                 sent_s = time.monotonic()
                 self._send_batch()
-            # Many at a time: to poll and to wake the hashing thread costs more than one change.
+            # Batch changes: polling and waking the hash thread costs more than one change.
             await asyncio.sleep(POLL_S if len(changes) < BUSY_COUNT else 0)
 
     def _note_epoch(self, _epoch: int) -> None:
         self._wakes_scan.set()
 
     def _take(self, kind: int, key: bytes, handle: int) -> None:
-        """Runs for each object that comes or goes: most are worth no word, and must cost little."""
+        """Handle one slab change. This must be cheap, because most objects are never announced."""
         if kind == native.CHANGE_REFRESHED:
             if key in self._listed:
                 self._refreshed[key] = handle
@@ -165,7 +164,7 @@ class Announcer:
             pinned.release()
 
     def _withdraw_if_alike(self, key: bytes, pinned: Object) -> None:
-        """Others would take the new object for the listed one, and its content for wrong."""
+        """Withdraw an entry that peers would confuse with its replacement and find corrupt."""
         entry = self._metadata.find(key)
         if entry and (entry.size_bytes, entry.expires_at) == (pinned.body_length, pinned.expires):
             self._metadata.withdraw(key)
@@ -191,7 +190,7 @@ class Announcer:
         self._unhashed.pop(key, None)
         self._unhashed[key] = handle
         if len(self._unhashed) > UNHASHED_MAX:
-            # Announced by the next walk, if it is still there; until then peers ask its owner.
+            # The next scan announces the dropped object. Until then, peers query its owner.
             del self._unhashed[next(iter(self._unhashed))]
 
     def _send_batch(self) -> None:
@@ -245,7 +244,7 @@ class Announcer:
                 del self._unhashed[key]
                 self._hashing.add(key)
             for holding in await self._run(self._hash, taken):
-                # Removed or replaced meanwhile: then another change tells of it.
+                # Skip objects removed or replaced meanwhile; a later change covers them.
                 if holding.key_hash in self._hashing:
                     self._gone.discard(holding.key_hash)
                     self._metadata.announce(holding)
@@ -277,7 +276,7 @@ class Announcer:
         return asyncio.get_running_loop().run_in_executor(self._thread, work, argument)
 
     def _scan(self, cursor: int) -> tuple[list[Listing], int | None]:
-        """What is listed of so many objects more, and where to go on; None at the end."""
+        """Scan `SCAN_STEP` objects. Return those to list and the next cursor (None at the end)."""
         found: list[Listing] = []
         try:
             for _ in range(SCAN_STEP):
@@ -287,7 +286,7 @@ class Announcer:
                 if _is_always_listed(pinned):
                     found.append((hash_key(pinned.key), pinned.handle, _is_object(pinned)))
                 pinned.release()
-        except SlabError:  # closed meanwhile
+        except SlabError:  # The slab was closed.
             return [], None
         return found, cursor
 

@@ -1,8 +1,8 @@
-"""A new node is warm: before it takes visitors it copies from the others what is asked for most.
+"""Cache warming: a new node copies popular objects from peers before it serves clients.
 
-Owns what a node counts for the group, and the order and bounds of the copying. The group's log has
-the counts, of hashes; the URLs behind them only nodes know that were asked, and they tell a member
-who wants them. No origin is asked for any of it: what no node has any more is left out.
+The object directory has access counts by key hash. Only the nodes that served the requests know the
+URLs, so the new node gets the key lists from them. Warming never contacts an origin: objects that
+no node has are skipped.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ KEYS_MAX: Final = 8_192
 KEY_BYTES_MAX: Final = 1_024
 LIST_BYTES_MAX: Final = KEYS_MAX * (KEY_BYTES_MAX + 1)
 BLOCK_RECORDS_MAX: Final = 50
-"""Looked at of what is drained ten times a second: 2 ms of the event loop a second at most."""
+"""Records sampled per block. At 10 blocks per second, this uses at most 2 ms of loop time."""
 COPIES_AT_ONCE: Final = 16
-"""Hides the way to another continent, and leaves the others' loops to their own visitors."""
+"""Concurrent copies: enough to hide intercontinental latency without overloading the peers."""
 POLL_S: Final = 0.25
 QUIET_S: Final = 3.0
 _ANSWER: Final = struct.Struct(
     "=40xQ6xB"
-)  # object and outcome of nc_access in zig/include/neurocache.h
+)  # `object` and `outcome` of nc_access in zig/include/neurocache.h.
 _log = logging.getLogger("neuro.edge")
 
 
 class Demand:
-    """The stored keys that this node's clients have asked for again, by a sample of answers."""
+    """Tracker of recently hit cache keys, sampled from access records for cache warming."""
 
     def __init__(
         self,
@@ -52,15 +52,23 @@ class Demand:
         metadata: Metadata,
         note_hits: Callable[[bytes, int, int], None] = lambda *_: None,
     ) -> None:
-        """`find_key` gives the key of an object by its handle, while it is there; `note_hits` is
-        told key hash, handle and count, for the log has counts only of what it lists."""
+        """Create an empty tracker.
+
+        Args:
+            find_key: Returns the cache key for an object handle, or None if the object is gone.
+            record_hits: Receives key hash, handle and hit count. It is needed because the object
+                directory counts only the objects that it lists.
+        """
         self._note_hits = note_hits
         self._find_key = find_key
         self._metadata = metadata
         self._keys: dict[bytes, None] = {}
 
     def pick(self, block: bytes) -> bytes:
-        """Counts some of a block of access records for the group; leaves none for a queue."""
+        """Sample a block of access records and add its hits to the cluster's access counts.
+
+        Always returns b"", so that the access feed queues nothing for this subscriber.
+        """
         count = len(block) // RECORD_BYTES
         step = -(-count // BLOCK_RECORDS_MAX)
         sample = range(random.randrange(step), count, step)
@@ -80,12 +88,15 @@ class Demand:
         return b""
 
     def to_bytes(self) -> bytes:
-        """A line for each key, the latest first."""
+        """Serialize the tracked cache keys, one per line, most recent first."""
         return b"\n".join(reversed(self._keys))
 
 
 def choose_keys(keys: Iterable[bytes], metadata: Metadata, room_bytes: int) -> Iterator[bytes]:
-    """The primary keys of those that some node holds, by the group's counts, as far as they fit."""
+    """Yield the primary keys to copy, most accessed first, up to `budget_bytes` in total.
+
+    Keys that are not in the object directory are skipped.
+    """
     held = [(key, entry) for key in keys if (entry := metadata.find(hash_key(key))) is not None]
     chosen = set()
     for key, entry in sorted(held, key=lambda both: -both[1].access_count):
@@ -99,7 +110,7 @@ def choose_keys(keys: Iterable[bytes], metadata: Metadata, room_bytes: int) -> I
 async def warm_up(
     sources: PeerSources, fetcher: AheadFetcher, metadata: Metadata, room_bytes: int
 ) -> None:
-    """Copies up to so many bytes; whoever has no more time for it cancels."""
+    """Copy up to `budget_bytes` of popular objects from peers. Cancel it to limit the time."""
     await _wait_until_none(lambda: sources.is_alone)
     lists = await sources.ask_wanted(LIST_BYTES_MAX)
     named = {key: hash_key(key) for text in lists for key in text.split(b"\n")[:KEYS_MAX] if key}
@@ -121,7 +132,10 @@ async def warm_up(
 
 
 async def _wait_until_none(count_missing: Callable[[], int]) -> None:
-    """Or until they get no fewer: a node that was alone has only now begun to say what it holds."""
+    """Wait until the count is 0 or stops falling.
+
+    A formerly standalone node has only just begun to announce its objects.
+    """
     fewest, quiet_s = count_missing(), 0.0
     while fewest and quiet_s < QUIET_S:
         await asyncio.sleep(POLL_S)

@@ -1,8 +1,7 @@
-"""The door through which other nodes get objects, as this node opens it.
+"""Listening socket for cache requests from peers, and peer authentication.
 
-Owns the socket, the address that others are told, and the translation of the
-configuration. Bound before the node takes part in its group, so that what it tells of itself is
-true. Never answers: neuro.peers.service does.
+The socket is bound before the node joins the cluster, so that the advertised address is valid.
+`neuro.peers.service` handles the requests.
 """
 
 from __future__ import annotations
@@ -32,13 +31,13 @@ _log = logging.getLogger("neuro.server")
 
 
 class ContentDoor:
-    """One bound socket, until `hand_over` or `close`; nobody is let in yet."""
+    """Bound socket for peer cache traffic that does not accept connections yet."""
 
     def __init__(self, config: Config) -> None:
-        """Binds.
+        """Bind the configured peer cache address.
 
         Raises:
-            StartError: the address is taken, or would be open to everybody in clear.
+            StartError: The address is in use, or would expose plaintext traffic beyond loopback.
         """
         bind = config.sharing.content_bind
         is_secure = config.cluster.tls_certificate_file is not None or config.node.insecure
@@ -62,14 +61,14 @@ class ContentDoor:
 
     @property
     def address(self) -> str:
-        """What other nodes are told: the host they know this node by, and the port."""
+        """The host:port to advertise to peers, using this node's Raft host if it has one."""
         config = self._config
         own = [peer for peer in config.cluster.peers or () if peer.node == config.node.id]
         host = own[0].raft.host if own else config.sharing.content_bind.host
         return format_address(host, self.port)
 
     def hand_over(self, control: Control, plane: ControlPlane) -> PeerContentParts:
-        """What the edge needs; the socket is its own from now on."""
+        """Transfer the socket to the caller, with the settings needed to serve peers on it."""
         listener, self._socket = self._socket, None
         assert listener is not None
         tls = control.content_tls
@@ -85,22 +84,21 @@ class ContentDoor:
         )
 
     def close(self) -> None:
-        """Closes a socket that nobody took over. Idempotent."""
+        """Close the socket unless it has been transferred. Idempotent."""
         if self._socket is not None:
             self._socket.close()
             self._socket = None
 
 
-# -- Who is at the other end of a connection between nodes, by its certificate. The group's own
-# authority signs one certificate for each node (neuro.cluster.pki.ca); TLS has checked the chain
-# by the time this is asked, and `trust` knows what was taken back since.
+# The cluster CA signs one certificate per node (`neuro.cluster.pki.ca`). TLS has already verified
+# the chain at this point, and `trust` checks for later revocations.
 
 
 def identify_node(trust: Trust | None, transport: asyncio.Transport) -> int:
-    """The node that the certificate names; 0 on a connection in clear.
+    """Return the node ID in a peer's TLS certificate, or 0 for a plaintext connection.
 
     Raises:
-        QuestionError: it is a client's certificate, or nobody's of this group.
+        QuestionError: The certificate is untrusted, or belongs to a client or witness.
     """
     if trust is None:
         return 0

@@ -1,10 +1,10 @@
-"""How often keys were asked for lately: a count-min sketch that halves itself.
+"""Count-min sketch of recent request counts per key, aged by periodic halving.
 
-Owns the counts, in constant space. Never knows a key's text; it may count too much for a key whose
-cells are shared, never too little within an epoch.
+It uses constant space and stores no keys. Hash collisions can inflate a count, but within an epoch
+a count is never too low.
 
 Source: Cormode and Muthukrishnan, "An improved data stream summary", Journal of Algorithms 55
-(2005); ageing by halving as in Einziger, Friedman and Manes, "TinyLFU", ACM TOS 13 (2017).
+(2005); aging by halving as in Einziger, Friedman and Manes, "TinyLFU", ACM TOS 13 (2017).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final
 _ROWS: Final = 4
 _COUNT_MAX: Final = 255
 CELLS: Final = 1 << 16
-"""Cells of each row: 256 KiB in all, and few collisions among as many keys as an epoch counts."""
+"""Cells per row. The sketch takes 256 KiB and has few collisions within one epoch."""
 EPOCH_COUNT: Final = 8 * CELLS
 """Counted requests after which every count is halved, so that the past fades."""
 
@@ -26,19 +26,19 @@ class Popularity:
     """Approximate counts of recent requests by key."""
 
     def __init__(self, *, cells: int = CELLS, epoch_count: int = EPOCH_COUNT) -> None:
-        """`cells` is a power of two, at most 2^32."""
+        """Create an empty sketch. `cells` per row must be a power of two, at most 2^32."""
         self._rows = [bytearray(cells) for _ in range(_ROWS)]
         self._mask = cells - 1
         self._epoch_count = epoch_count
         self._counted = 0
 
     def note(self, key: bytes) -> int:
-        """Counts a request; how many there were lately, this one included."""
+        """Count a request for `key`, and return its estimated recent count (at most 255)."""
         places = self._places(key)
         least = min(row[place] for row, place in zip(self._rows, places, strict=True))
         count = min(least + 1, _COUNT_MAX)
         for row, place in zip(self._rows, places, strict=True):
-            # Only the lowest cells grow: conservative update, which counts less of what is shared.
+            # Conservative update: only the lowest cells grow, which reduces overcounting.
             row[place] = max(row[place], count)
         self._counted += 1
         if self._counted >= self._epoch_count:

@@ -1,16 +1,12 @@
-"""Where a node looks for what it does not have, and whether it keeps a copy of what it finds.
+"""Pure policy for which peers to query on a miss, and whether to store what they return.
 
-Owns the decisions between nodes that share content: whom to ask in which order, when a copy is
-worth its room. Never asks anybody. It exists so that the cluster's rules can be read, tested and
-tuned in one place.
+Rendezvous hashing assigns every key to a live owner. On a miss, a node queries a known holder of
+the object, then the owner, then the origin. Only the owner fetches from the origin for other nodes,
+so the origin gets one request however many nodes miss. Requests are never forwarded twice: a holder
+serves only from its cache, and an owner queries only holders.
 
-Every key has an owner, the live node that rendezvous hashing names. A node that misses asks a node
-that is known to hold the object, then the owner, then the origin. Only the owner asks the origin on
-behalf of others, so that one request reaches it however many nodes miss. Nobody passes a question
-on twice: a holder answers from what it has, and an owner asks at most holders.
-
-Holders are known only of what is large or popular (announce_policy.py). So a node that is new, or back,
-takes those for holders that owned its keys until it came: the next in their rank.
+Holders are known only for large or popular objects (`announce_policy`). A new or restarted node
+therefore also queries the previous owners of its keys, which are next in hash rank.
 """
 
 from __future__ import annotations
@@ -26,32 +22,33 @@ if TYPE_CHECKING:
 
 MIB: Final = 1 << 20
 VAIN_COUNT_MAX: Final = 256
-"""So many misses in a row that no former owner had: less than one in fifty is still to be found."""
+"""Consecutive failed lookups that end the fallback: fewer than 1 in 50 objects remain to be found.
+"""
 VAIN_MS_MAX: Final = 600_000
-"""The same for a node with few misses, each of which waits for the former owners."""
+"""Time without a successful lookup that ends the fallback on a node with few misses."""
 
 
 class Question(Enum):
-    """What a peer is asked."""
+    """Type of a cache request to a peer."""
 
     LOOKUP = "lookup"
-    """Only for what it has."""
+    """Serve the object only if it is cached."""
     FETCH = "fetch"
-    """For what it has, or can get from a holder or the origin."""
+    """Serve the object, fetching it from a holder or the origin if necessary."""
     WANTED = "wanted"
-    """For the keys that its clients have asked for last, whatever the target is."""
+    """List recently hit keys, for cache warming. The request target is ignored."""
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A peer to ask."""
+    """A peer to query on a miss, and the type of request to send."""
 
     node: int
     question: Question
 
 
 class Keeping(Enum):
-    """What to do with an object that a peer has."""
+    """Whether an object fetched from a peer is stored locally or only streamed to the client."""
 
     STORE = "store"
     STREAM = "stream"
@@ -59,44 +56,45 @@ class Keeping(Enum):
 
 @dataclass(frozen=True, slots=True)
 class SharingRules:
-    """The thresholds.
+    """Thresholds for querying peers and for storing local copies of their objects.
 
-    Counts are requests that this node had for the key lately (neuro.peers.popularity).
+    Counts are this node's recent requests for the key (`neuro.peers.popularity`).
     """
 
-    copy_bytes_max: int = 50 * MIB  # larger ones only when they are popular
-    popular_bytes_max: int = 100 * MIB  # larger ones never: they push out thousands of small ones
-    copy_after: int = 2  # a key asked for once lives once, at its owner
-    popular_after: int = 8  # as often as a whole copy pays for itself in bytes moved
-    holders_asked_max: int = 2  # each costs a round trip before the origin's
+    copy_bytes_max: int = 50 * MIB  # Larger objects are copied only if popular.
+    popular_bytes_max: int = 100 * MIB  # Larger ones would evict thousands of small ones.
+    copy_after: int = 2  # An object requested once is stored only at its owner.
+    popular_after: int = 8  # From here, a full copy saves more bytes than it costs.
+    holders_asked_max: int = 2  # Each adds a round trip before the origin fetch.
 
 
 class Succession:
-    """Whether a node still asks the former owners of its keys: for as long as that helps."""
+    """Tracker of whether a new node should still query the previous owners of its keys."""
 
     def __init__(self) -> None:
         self._left = 0
         self._until_ms = 0
 
     def renew(self, now_ms: int) -> None:
-        """The node has come, or a former owner had what it missed."""
+        """Restart the fallback period, after this node joins or a previous owner had an object."""
         self._left, self._until_ms = VAIN_COUNT_MAX, now_ms + VAIN_MS_MAX
 
     def note_vain(self) -> None:
-        """None of them had it."""
+        """Record a lookup in which no previous owner had the object."""
         self._left -= 1
 
     def is_over(self, now_ms: int) -> bool:
-        """Whether the origin is asked at once for what nobody is known to hold."""
+        """Whether previous owners are no longer queried, because they stopped producing hits."""
         return self._left <= 0 or now_ms >= self._until_ms
 
 
 def choose_former_owners(
     key: bytes, live: Iterable[int], rules: SharingRules, *, asker: int = 0
 ) -> tuple[Source, ...]:
-    """Whom the owner of a key asks while it is new; `live` are the others.
+    """Return the previous owners that the new owner of a key should query on a miss.
 
-    More than one, because the next in rank may be as new.
+    More than one is returned, because the next node in rank may be new too. `live` contains the
+    other live nodes; `requester` is skipped.
     """
     ranked = [node for node in rank_nodes(key, live) if node != asker]
     return tuple(Source(node, Question.LOOKUP) for node in ranked[: rules.holders_asked_max])
@@ -111,13 +109,13 @@ def choose_sources(
     *,
     asker: int = 0,
 ) -> tuple[Source, ...]:
-    """The peers to ask in turn; after them comes the origin.
+    """Return the peers to query for a key, in order, before falling back to the origin.
 
     Args:
-        own: this node.
-        live: nodes that may be asked.
-        holders: nodes that are known to have the object.
-        asker: the peer on whose behalf this node, the owner, looks; 0: a client of its own.
+        own: This node's ID.
+        live: Nodes that may be queried.
+        holders: Nodes that are known to have the object.
+        requester: The peer for which this node fetches as the owner, or 0 for a local client.
     """
     ranked = rank_nodes(key, {own, *live})
     asked = [node for node in ranked if node not in (own, asker)]
@@ -139,9 +137,10 @@ def judge_keeping(
     is_owner: bool,
     is_predicted: bool = False,
 ) -> Keeping:
-    """What to do with an object of this size that a peer has; None: of unknown size.
+    """Decide whether to store a local copy of an object from a peer, or only stream it.
 
-    The owner keeps what it is responsible for without waiting for a second request.
+    The key's owner stores it without waiting for a second request. `size_bytes` is None if unknown,
+    and `request_count` is the number of recent local requests for the key.
     """
     if size_bytes is not None and size_bytes > rules.popular_bytes_max:
         return Keeping.STREAM

@@ -1,7 +1,7 @@
-"""When a node warms its cache, and that it counts for those who come later.
+"""Scheduling of cache warming, and hit tracking for nodes that join later.
 
-Owns the moment and the time that it may take: once, after a start with nothing, as soon as the
-group and its configuration are heard. Never what is copied (neuro.peers.cache_warming).
+Warming runs once, for a limited time, after a start with an empty cache, as soon as the node has
+caught up with the cluster and its configuration. `cache_warming` selects the objects.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class WarmupEdge(Protocol):
 
 
 class Warmth:
-    """Of a node that shares content; `start` once, then `stop`."""
+    """Service that warms a new node's cache from peers and tracks hits for later nodes."""
 
     def __init__(
         self,
@@ -56,13 +56,17 @@ class Warmth:
         self._metadata = metadata
         self._task: asyncio.Task[None] | None = None
         self.is_due = has_peers and config.sharing.warm_up_ms > 0
-        """Whether visitors had better go to another node yet."""
+        """Whether warming is pending or running, so that clients should prefer other nodes."""
 
     def start(
         self, find_faults: Callable[[], Sequence[str]], note_hits: Callable[[bytes, int, int], None]
     ) -> None:
-        """`find_faults` says what of the group is missing; empty once the node has caught up.
-        `note_hits`: see `Demand`."""
+        """Start tracking hits, and start cache warming if it is due.
+
+        Args:
+            list_errors: Returns the reasons why the node has not caught up; empty once it has.
+            record_hits: Receives the key hash, object handle and count of sampled hits.
+        """
         peers = self._edge.peers
         assert peers is not None
         demand = Demand(self._store.find_key, self._metadata, note_hits)
@@ -75,7 +79,7 @@ class Warmth:
             self._task = asyncio.create_task(self._warm(find_faults), name="cache warming")
 
     async def stop(self) -> None:
-        """Ends. Idempotent."""
+        """Cancel cache warming if it is running. Idempotent."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
