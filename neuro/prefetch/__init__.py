@@ -1,1 +1,8 @@
-"""What is fetched before anybody asks: the shell around neuro.prefetch.predictors."""
+"""Prefetch and refresh-ahead: fetching objects before clients request them.
+
+`scheduler` runs the main loop. It takes candidates from `predictor_thread`, `url_tracker` and
+`refresh_candidates`; the algorithms and budgets are in `predictors`. `pattern_collector` and
+`sessionizer` gather anonymized access patterns for training, `model_sync` distributes trained
+models, and `erasure` replicates requests to forget URLs. `early_hints` passes predictions to
+browsers.
+"""

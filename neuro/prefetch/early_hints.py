@@ -1,9 +1,8 @@
-"""What browsers are told before they ask, by what visitors of a page did so far.
+"""Browser hints derived from learned traffic: preload links and speculation rules.
 
-Owns the words: `Link` fields for what a page is made of, which also go ahead of it as 103 Early
-Hints, and the speculation rules that name the pages visitors go to next. Both only for sites that
-want it, for pages that may be stored for everybody, and for URLs that several clients have asked
-for (neuro.prefetch.url_tracker). Never a decision about what the node itself fetches.
+`Link` headers name a page's subresources and are also sent as 103 Early Hints. Speculation rules
+name the likely next pages. Both are opt-in per site, and apply only to publicly cacheable pages and
+to URLs that several clients have requested (`url_tracker`).
 
 Source: RFC 8297; RFC 8288; HTML Standard section 7.6 (speculative loading).
 """
@@ -32,9 +31,9 @@ if TYPE_CHECKING:
 
 RULES_TYPE: Final = b"application/speculationrules+json"
 RULES_TTL_S: Final = 300
-"""For the browser: ways change slowly, and each view of a page asks."""
+"""Browser cache TTL of the rules: navigation changes slowly, and every page view requests them."""
 TAG: Final = "neurocache"
-"""In Sec-Speculation-Tags of what browsers fetch by these rules."""
+"""Tag that browsers send in Sec-Speculation-Tags when they prefetch by these rules."""
 NEXT_MAX: Final = 4
 SHARE_MIN: Final = 0.1
 HINTS_MAX: Final = 8
@@ -55,19 +54,19 @@ class HintSource(Protocol):
 
 @dataclass(slots=True)
 class HintCounts:
-    """What browsers were told, and what came of it; since the start, for all sites."""
+    """Cumulative counts of browser hints sent and used, across all sites."""
 
     early: int = 0
-    """Pages whose parts were named while their visitors waited."""
+    """103 Early Hints responses sent while a client waited for a page."""
     rules: int = 0
-    """Views of pages whose browsers got rules with at least one page."""
+    """Page views that received speculation rules with at least one URL."""
     used: int = 0
-    """Of these, how often the next page was one of those."""
+    """Page views among those whose next page was one of the suggested URLs."""
     told: OrderedDict[int, list[str]] = field(default_factory=OrderedDict, repr=False)
-    """What each client was told last. A hash of his address, which dies with the process."""
+    """URLs last suggested to each client, keyed by a per-process hash of its address."""
 
     def note_view(self, client: str, page: str, following: list[str]) -> None:
-        """A browser shows a page, and is told what may follow."""
+        """Record a page view and the next pages suggested for it, counting a followed hint."""
         number = hash(client)
         self.used += page in self.told.pop(number, ())
         if following:
@@ -77,12 +76,12 @@ class HintCounts:
                 self.told.popitem(last=False)
 
     def describe(self) -> dict[str, int]:
-        """The counts by name."""
+        """Return the hint counters by name."""
         return {"early": self.early, "rules": self.rules, "used": self.used}
 
 
 class SiteHints:
-    """Those of one site; a node that does not predict has none."""
+    """Generator of one site's preload links and speculation rules; needs prediction enabled."""
 
     def __init__(self, prediction: HintSource | None, site: SiteConfig) -> None:
         self._prediction = prediction
@@ -90,7 +89,7 @@ class SiteHints:
         self.has_rules = site.speculation_rules
 
     def find_links(self, key: bytes) -> Fields | None:
-        """Link fields for the styles and scripts of a page that is known; None: there are none."""
+        """Return preload Link headers for a page's known styles and scripts, or None."""
         forecast = self._find_forecast()
         if forecast is None or not self._has_links:
             return None
@@ -102,14 +101,17 @@ class SiteHints:
         return Fields(lines[:HINTS_MAX]) if lines else None
 
     def find_early(self, key: bytes) -> Fields | None:
-        """The same, to be sent ahead of a page that its visitor has to wait for."""
+        """Return and count the Link headers for a 103 Early Hints response, or None."""
         links = self.find_links(key)
         if links is not None and self._prediction is not None:
             self._prediction.hints.early += 1
         return links
 
     def find_lines(self, plan: StorePlan) -> Fields | None:
-        """What is added to a page that will be stored; None: nothing."""
+        """Return the Link and Speculation-Rules headers to add to a page before it is cached.
+
+        The result is None or empty if there is nothing to add.
+        """
         if not (self._has_links or self.has_rules):
             return None
         key = primary_of(plan.key)
@@ -127,7 +129,7 @@ class SiteHints:
         return lines
 
     def answer_rules(self, exchange: ClientExchange, now_s: int) -> None:
-        """Answers a browser that asks for the rules of a page."""
+        """Serve the speculation rules JSON that lists a page's likely next pages."""
         exchange.reason = "speculation-rules"
         fields = Fields(
             (
@@ -148,10 +150,10 @@ class SiteHints:
         exchange.answer_bytes(200, fields, rules.encode("ascii"), outcome=Outcome.BYPASS)
 
     def _find_following(self, site: str, page: str) -> list[str]:
-        """Where visitors of a page go next.
+        """Return the likely next pages after `page`.
 
-        Browsers act on it when somebody points at a link. What they fetched by themselves would
-        make each next page as frequent as it was thought to be.
+        Browsers prefetch them only on hover. Eager prefetches would make the predictions
+        self-fulfilling.
         """
         forecast = self._find_forecast()
         if forecast is None:
@@ -168,18 +170,21 @@ class SiteHints:
 
 
 def _target_of(url: str) -> str:
-    """Path and query."""
+    """Return the path and query of an absolute URL."""
     return url[url.index("/", url.index("://") + 3) :]
 
 
 def _refer_to(url: str) -> str:
-    """The same as a reference. One that began with two slashes would name another host, and anybody
-    can ask for such a path; browsers take a backslash for one. Source: RFC 3986 section 4.2."""
+    """Return a same-host relative reference to `url`.
+
+    A reference that starts with two slashes would name another host, and any client can request
+    such a path. Browsers treat a backslash as a slash. Source: RFC 3986 section 4.2.
+    """
     target = _target_of(url)
     return f"/.{target}" if target.startswith(("//", "/\\")) else target
 
 
 def _find_kind(url: str) -> str:
-    """What a browser is to load it as; empty: it is not in its way."""
+    """Return the preload `as` value for a URL, or "" if it does not block rendering."""
     path = url.partition("?")[0]
     return "style" if path.endswith(".css") else "script" if path.endswith(".js") else ""

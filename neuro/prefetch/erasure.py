@@ -1,8 +1,8 @@
-"""What one node is told to forget, all nodes of its group forget.
+"""Cluster-wide erasure of what the predictors have learned about a URL prefix.
 
-Owns how that travels: the starts of URLs, among the small values that nodes keep together. What was
-learned is in memory alone, so a node that was down has nothing to forget. Never clients: to name
-one in a log on every disk would be the contrary of forgetting him.
+Prefixes are replicated through the cluster's secret store. Learned state is only in memory, so a
+node that was down has nothing to erase. Client erasure is not replicated, because that would write
+the client's address to every node's disk.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ _log = logging.getLogger("neuro.server")
 
 _NAME: Final = "models/forgotten"
 REMEMBERED_MAX: Final = 16
-"""Later ones push out the first; a node hears of each within seconds."""
+"""Number of recent requests kept. Nodes see each one within seconds."""
 REMEMBERED_BYTES_MAX: Final = 48 << 10
-"""Likewise; of a value that is too long the group would take no later version either."""
+"""Size limit of the request list. An oversized value would block all later updates."""
 
 
 class Forgetting:
-    """One node's part; `start` once, then `stop` once."""
+    """Service that replicates requests to forget URLs, and applies those of other nodes."""
 
     def __init__(
         self, vault: Vault, forget: Callable[[str], Awaitable[dict[str, Any] | None]]
@@ -44,12 +44,12 @@ class Forgetting:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Does what others are told from now on."""
+        """Start applying the erasure requests that other nodes make from now on."""
         self._leave = self._vault.watch(self._has_changed.set)
         self._task = keep_running(self._run, "sync forgotten URLs")
 
     async def stop(self) -> None:
-        """Ends that."""
+        """Stop watching for erasure requests."""
         if self._leave is not None:
             self._leave()
         if self._task is not None:
@@ -57,9 +57,11 @@ class Forgetting:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def forget_urls(self, prefix: str) -> dict[str, Any] | None:
-        """Forgets here what was learned about URLs that begin so, and tells the others.
+        """Erase what was learned about URLs with this prefix, locally and on the other nodes.
 
-        `is_replicated` is False in the answer where they can not be: without a quorum.
+        Returns:
+            The local result plus `is_replicated`, which is False without a quorum. None if this
+            node does not learn URLs.
         """
         found = await self._forget(prefix)
         number = secrets.token_hex(8)

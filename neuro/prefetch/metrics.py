@@ -1,8 +1,7 @@
-"""Metrics of what is fetched before anybody asks, and of what that may cost.
+"""Prometheus metrics for prefetching, access patterns and policy tuning.
 
-Owns names, help texts and labels. `kind` says why something was fetched: `refresh` for popular
-objects that were about to expire, `next` for what visitors go to, `parts` for what pages are made
-of, `sequences` for next segments and pages.
+The `kind` label gives the reason for a prefetch: `refresh` (a popular object was about to expire),
+`next` (predicted next request), `subresources`, or `sequences` (next segment or page).
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ class PrefetchCollector(Collector):
 
 
 def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
-    """Families of one node; `stats` is what neuro.prefetch.scheduler gives."""
+    """Yield the prefetch metrics for the `stats` that `neuro.prefetch.scheduler` reports."""
     yield GaugeMetricFamily(
         "neurocache_prediction_threshold",
         "Minimum expected benefit of a prefetch; rises as the prefetch budgets run out",
@@ -101,12 +100,11 @@ def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield refused
 
 
-# -- Metrics of access patterns: what is kept of them, and why the rest was left out. Labels are
-# fixed words, never URLs or clients.
+# Access pattern metrics. Labels are fixed strings, never URLs or clients.
 
 
 def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
-    """Families of one node; `stats` is what neuro.server.shared_cache gives."""
+    """Yield the access pattern metrics for the `stats` from `neuro.server.shared_cache`."""
     yield GaugeMetricFamily(
         "neurocache_patterns_bytes",
         "Size of all nodes' access patterns in the KV store",
@@ -145,21 +143,21 @@ def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield left_out
 
 
-# -- Metrics of what a node decides for itself.
+# Policy tuning metrics.
 
 
 class PolicyCollector(Collector):
-    """Asks one node's policy at each scrape."""
+    """Prometheus collector for tuning knobs, stale responses and online learning."""
 
     def __init__(self, find_state: Callable[[], Mapping[str, Any]]) -> None:
         self._find_state = find_state
 
     def describe(self) -> Iterable[Metric]:
-        """Nothing: registering asks no node."""
+        """Return no metrics, so that registering the collector does not query the node."""
         return ()
 
     def collect(self) -> Iterator[Metric]:
-        """All of it."""
+        """Yield the policy tuning metrics from the node's current state."""
         state = self._find_state()
         knobs = GaugeMetricFamily(
             "neurocache_policy_knob",

@@ -1,8 +1,8 @@
-"""Brings the files of this node in line with what its group has decided about trained models.
+"""Distribution of trained prediction models across the cluster.
 
-Owns the way of a file: from whoever trained it into the cache, from there onto the disk of each
-node, by its hash. Never a reason for a node to fail: without the file, or with a damaged one, it
-goes on with what it had, and says so.
+The cluster records which models exist and which one is active. Each node downloads the active model
+by its hash from a peer's cache to its own disk. If the file is missing or corrupt, the node keeps
+its previous model and reports the error.
 """
 
 from __future__ import annotations
@@ -41,22 +41,22 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.server")
 
 LOOK_S: Final = 30.0
-"""Between looks whether others still find the file here: the cache may have evicted it."""
+"""Interval between checks that the model is still cached for peers, since it can be evicted."""
 AGAIN_S: Final = 1.0
 AGAIN_S_MAX: Final = 60.0
-"""Between attempts to get a file that nobody has given yet."""
+"""Maximum backoff between download attempts."""
 TELLING_FAILURE: Final = 2
-"""Names travel faster than files, so that the first attempt may well be too early."""
+"""The failed attempt that is logged. The first often fails, as the name arrives before the file."""
 _LOCAL: Final = "record"
-"""Where a node that is in no group keeps what others keep together."""
+"""File in which a standalone node keeps the model registry."""
 _KNOWN: Final = "models/known/"
 _IN_USE: Final = "models/in-use"
 MODELS_MAX: Final = 16
-"""Remembered; one a week is a season."""
+"""Models kept in the registry: a few months of weekly training."""
 EARLIER_MAX: Final = 16
-"""Models that `rollback` can go back through."""
+"""Length of the activation history available to `rollback`."""
 NONE: Final = "-"
-"""Stands for a time without a model."""
+"""History entry for a period without an active model."""
 REPORT_BYTES_MAX: Final = 16_384
 
 
@@ -77,10 +77,10 @@ class ModelSyncEdge(Protocol):
 async def following_models(
     config: Config, edge: ModelSyncEdge, control: Control | None
 ) -> AsyncIterator[ModelKeeper | None]:
-    """The keeper of a node, at work; None where nothing is predicted.
+    """Run model synchronization inside the context; yield None if prediction is disabled.
 
     Args:
-        control: the node's way to its group, if there is any.
+        control: The node's connection to its cluster, or None for a standalone node.
     """
     if not config.prediction.enabled:
         yield None
@@ -106,7 +106,10 @@ async def following_models(
 
 
 class ModelKeeper:
-    """One node's; `start` once, then `stop` once. All calls belong to the event loop."""
+    """Service that manages trained models and keeps this node on the cluster's active one.
+
+    All methods must be called on the event loop.
+    """
 
     def __init__(
         self,
@@ -129,32 +132,34 @@ class ModelKeeper:
         self.forgetting: Forgetting | None = None
 
     def start(self) -> None:
-        """Follows the group from now on."""
+        """Start following the cluster's active model in a background task."""
         self._leave = self._vault.watch(self._has_changed.set)
         self._task = keep_running(self._run, "model sync")
 
     async def stop(self) -> None:
-        """Ends that."""
+        """Stop the background model synchronization."""
         if self._leave is not None:
             self._leave()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    # ------------------------------------------------------ what people ask
+    # ----------------------------------------------------------- admin API
 
     async def describe(self) -> dict[str, Any]:
-        """All models, the latest first, and why the one in use is not here; plain JSON."""
+        """Return all known models, newest first, and the last sync error, as JSON data."""
         return {
             "error": self._fault,
             "models": [self._describe(model) for model in self._record.list_all()],
         }
 
     async def show(self, start: str) -> dict[str, Any]:
-        """One model with its URLs, as far as this node has it.
+        """Return the details of the model whose name starts with `prefix`.
+
+        Its URL list is empty unless this node has the file.
 
         Raises:
-            ModelInvalid: no model, or several, begin so; or its file is damaged.
+            ModelInvalid: The prefix does not match exactly one model, or the file is corrupt.
         """
         model = self._record.find(start)
         urls: list[str] = []
@@ -164,11 +169,11 @@ class ModelKeeper:
         return {**self._describe(model), "report": model.report, "urls": urls}
 
     async def add(self, data: bytes, *, is_for_use: bool) -> dict[str, Any]:
-        """Gives a model to the group, and puts it in use if that is wanted.
+        """Register an ONNX model with the cluster, optionally activate it, and describe it.
 
         Raises:
-            ModelInvalid: it is none.
-            OSError, NeuroCacheError: it can not be kept now.
+            ModelInvalid: `data` is not a valid model.
+            OSError, NeuroCacheError: The model could not be stored.
         """
         card, name = read_card(data), name_model(data)
         await asyncio.to_thread(self._folder.add, data)
@@ -180,21 +185,21 @@ class ModelKeeper:
         return self._describe(self._record.find(name))
 
     async def put_in_use(self, start: str) -> dict[str, Any]:
-        """Every node uses this model from now on, or none where `start` is empty.
+        """Activate the model whose name starts with `prefix` on all nodes, or none if it is empty.
 
         Raises:
-            ModelInvalid: no model, or several, begin so.
-            OSError, NeuroCacheError: the group can not be told now.
+            ModelInvalid: The prefix does not match exactly one model.
+            OSError, NeuroCacheError: The change could not be replicated.
         """
         await self._record.put_in_use(self._record.find(start).name if start else "")
         return {"active": self._record.in_use[:SHOWN]}
 
     async def roll_back(self) -> dict[str, Any]:
-        """Back to what was in use before.
+        """Reactivate the previously active model on all nodes.
 
         Raises:
-            ModelInvalid: there was nothing.
-            OSError, NeuroCacheError: the group can not be told now.
+            ModelInvalid: There is no previous model.
+            OSError, NeuroCacheError: The change could not be replicated.
         """
         await self._record.roll_back()
         return {"active": self._record.in_use[:SHOWN]}
@@ -217,7 +222,7 @@ class ModelKeeper:
 
     async def _run(self) -> None:
         failures = 0
-        await self._vault.wait_current()  # an old log would take back what was decided since
+        await self._vault.wait_current()  # A stale replica would activate an outdated model.
         while True:
             self._has_changed.clear()
             wanted = self._record.in_use
@@ -234,7 +239,7 @@ class ModelKeeper:
                 continue
 
     async def _follow(self, name: str) -> str:
-        """Uses what the group uses; why not, or an empty text."""
+        """Download and activate a model locally. Return an error message, or "" on success."""
         try:
             if name and not await self._has(name):
                 data = await self._files.fetch(name, MODEL_BYTES_MAX)
@@ -250,7 +255,7 @@ class ModelKeeper:
         return ""
 
     async def _has(self, name: str) -> bool:
-        """Whether the file is here and whole."""
+        """Whether the model file exists locally and is intact."""
         try:
             await asyncio.to_thread(self._folder.read, name)
         except (ModelInvalid, FileNotFoundError):
@@ -258,36 +263,39 @@ class ModelKeeper:
         return True
 
 
-# -- Which trained models a group knows, and which of them is in use.
+# The replicated registry of models.
 
 
 class KnownModel(NamedTuple):
-    """What the group remembers of a model."""
+    """Registry entry for a trained prediction model."""
 
     name: str
-    made_s: int  # wall seconds, when it was given to the group
+    made_s: int  # Unix time at which it was registered.
     size_bytes: int
     url_count: int
-    report: dict[str, Any]  # of its training
+    report: dict[str, Any]  # Training report.
 
 
 class ModelRecord:
-    """The group's models; reads never wait, writes may raise what `Vault.put` does."""
+    """Replicated list of trained models and their activation history.
+
+    Reads never block. Writes raise the errors of the underlying store.
+    """
 
     def __init__(self, vault: Vault) -> None:
         self._vault = vault
 
     def list_all(self) -> list[KnownModel]:
-        """The latest first."""
+        """Return all registered models, newest first."""
         found = self._vault.items(_KNOWN)
         models = [_read(name.removeprefix(_KNOWN), value) for name, value in found.items()]
         return sorted(models, key=lambda model: (model.made_s, model.name), reverse=True)
 
     def find(self, start: str) -> KnownModel:
-        """The model whose name begins so; with nothing the one in use.
+        """Return the model whose name starts with `prefix`, or the active model if it is empty.
 
         Raises:
-            ModelInvalid: there is none, or more than one.
+            ModelInvalid: There is not exactly one match.
         """
         start = start or self.in_use
         if not start:
@@ -300,12 +308,12 @@ class ModelRecord:
 
     @property
     def in_use(self) -> str:
-        """The name of the model in use; empty for none."""
+        """Name of the active model, or "" if there is none."""
         latest = self._read_earlier()[-1]
         return "" if latest == NONE else latest
 
     async def add(self, model: KnownModel) -> None:
-        """Remembers a model; of too many the oldest that nobody could go back to is forgotten."""
+        """Register a model, dropping the oldest beyond `MODELS_MAX` unless rollback needs them."""
         facts = model._asdict()
         del facts["name"]
         value = json.dumps(facts, separators=(",", ":")).encode()
@@ -322,16 +330,16 @@ class ModelRecord:
         await self._vault.put(_KNOWN + model.name, value)
 
     async def put_in_use(self, name: str) -> None:
-        """From now on this model, or none with an empty name."""
+        """Record `name` as the active model. An empty name deactivates the current one."""
         earlier = self._read_earlier()
         if earlier[-1] != (name or NONE):
             await self._write_earlier([*earlier, name or NONE])
 
     async def roll_back(self) -> None:
-        """Back to what was in use before.
+        """Remove the latest activation from the history, which restores the previous model.
 
         Raises:
-            ModelInvalid: there was nothing.
+            ModelInvalid: There is no previous model.
         """
         earlier = self._read_earlier()[:-1]
         if not earlier:
@@ -339,7 +347,7 @@ class ModelRecord:
         await self._write_earlier(earlier)
 
     def _read_earlier(self) -> list[str]:
-        """What was in use, the present one last; never empty."""
+        """Return the activation history, ending with the current entry. It is never empty."""
         return self._vault.items(_IN_USE).get(_IN_USE, b"").decode("ascii").split() or [NONE]
 
     async def _write_earlier(self, names: list[str]) -> None:

@@ -1,11 +1,8 @@
-"""Where clients go next, as this node's access events tell it, for all nodes to learn from.
+"""Samples this node's access records and publishes access patterns to the cluster.
 
-Owns the pace, how many clients are looked at, and the day's secret. Never what may be kept of them
-(neuro.prefetch.sessionizer), and never a hit's time: the engine writes 64 bytes into a ring, and
-drops them when nobody takes them in time.
-
-Sampling is by client, so that whoever is looked at is seen whole: under load there are fewer
-clients, not sessions with holes in them.
+`sessionizer` decides what may be published. Collection never delays a hit: the engine writes
+64-byte records into a ring and drops them if they are not read in time. Sampling is per client, so
+load reduces the number of sessions instead of leaving gaps in them.
 """
 
 from __future__ import annotations
@@ -28,11 +25,11 @@ if TYPE_CHECKING:
 
 TURN_S: Final = 1.0
 VISITS_MAX: Final = 2_000
-"""Looked at in a turn: a few milliseconds of the event loop, once a second."""
+"""Records processed per tick, which takes a few milliseconds of the event loop per second."""
 CLIENT_VISITS_MAX: Final = 64
-"""Of one client in a tenth of a second: a page with much on it, and no flood."""
+"""Records per client per 100 ms: enough for a large page, but not for a flood."""
 TELL_S: Final = 60.0
-"""One batch a minute at most: no more than 4 MB of log an hour for each node."""
+"""Interval between published batches, which limits each node to 4 MB of Raft log per hour."""
 DAY_S: Final = 24 * 3_600.0
 SHARE_ALL: Final = 1 << 32
 SHARE_MIN: Final = SHARE_ALL >> 16
@@ -41,37 +38,37 @@ _US_PER_MS: Final = 1_000
 
 @dataclass(frozen=True, slots=True)
 class VisitSettings:
-    """Who is looked at, and what is told."""
+    """Sampling and privacy settings for access pattern collection."""
 
     limits: VisitLimits = field(default_factory=VisitLimits)
-    sample_percent: int = 100  # a small site needs all of them to learn anything
+    sample_percent: int = 100  # A small site needs every client to learn anything.
     with_cookies: bool = False
 
 
 class ClientShare:
-    """How many clients are looked at: all of them while there is time, whole ones under load."""
+    """Adaptive sampler that selects all access records of a fraction of the clients."""
 
     def __init__(self, share_max: int, *, with_cookies: bool) -> None:
         self._share_max = share_max
         self._with_cookies = with_cookies
         self._seed = 0
         self.share = share_max
-        """Of SHARE_ALL."""
+        """Sampled fraction of clients, in units of 1 / `SHARE_ALL`."""
 
     def draw(self) -> None:
-        """From now on others are left out."""
+        """Choose a new random seed, so that a different set of clients is sampled."""
         self._seed = secrets.randbits(64)
 
     def pick(self, block: bytes) -> bytes:
-        """The access records that count, of the clients that are looked at."""
+        """Return the eligible access records of the sampled clients from a packed block."""
         return native.pick_visits(
             block, self._seed, self.share, CLIENT_VISITS_MAX, self._with_cookies
         )
 
     def adapt(self, count: int, count_max: int, *, has_overflowed: bool) -> None:
-        """Half of the clients when there were too many visits, and back when there is ample room.
+        """Halve the sampling rate after an overflow, or raise it slowly while `count` is low.
 
-        Those who stay in a smaller share were in the larger one, so nobody is seen in pieces.
+        A smaller sample is a subset of the larger one, so the remaining sessions have no gaps.
         """
         if has_overflowed:
             self.share = max(self.share // 2, SHARE_MIN)
@@ -80,7 +77,7 @@ class ClientShare:
 
 
 class VisitWatch:
-    """One node's part in the shared patterns; `start` once, then `stop`."""
+    """Background service that turns access records into access patterns for the cluster."""
 
     def __init__(
         self,
@@ -103,18 +100,18 @@ class VisitWatch:
         self.told = 0
 
     def start(self) -> None:
-        """Begins to look."""
+        """Start collecting access patterns in a background task."""
         self._task = keep_running(self._run, "record accesses")
 
     async def stop(self) -> None:
-        """Ends; sessions in progress are forgotten. Idempotent."""
+        """Stop collecting, and discard unfinished sessions. Idempotent."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
             await asyncio.wait([task])
 
     def stats(self) -> dict[str, Any]:
-        """Counters, and the share of clients that is looked at now."""
+        """Return the collection counters and the sampled fraction of clients."""
         return {
             "sampled": self._share.share / SHARE_ALL,
             "clients": self.collector.session_count,

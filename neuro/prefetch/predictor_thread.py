@@ -1,9 +1,9 @@
-"""The predictor of a node in a thread of its own: visits in, candidates out.
+"""Runs the predictor on a worker thread, turning access records into prefetch candidates.
 
-Owns that thread, how many clients are looked at, and the key under which they are known, which is
-drawn anew every day. Never on a request's path: the engine's records are read a quarter of a second
-later, and dropped when there are too many. The thread rests as long as it works, so that the event
-loop never waits for the interpreter, and never interrupts the engine's threads, which answer hits.
+It is never on the request path: records are read 250 ms later, and dropped if there are too many.
+Clients are sampled and identified by a hash whose key changes daily. The thread sleeps about as
+long as it works, so that the event loop does not wait for the GIL, and it never preempts the
+engine's threads.
 """
 
 from __future__ import annotations
@@ -34,43 +34,45 @@ if TYPE_CHECKING:
     from neuro.prefetch.predictors.predictor import Candidate
 
 VISITS_MAX: Final = 128
-"""Looked at in a turn of the prediction: 512 a second, some 4 % of a core. Of busier sites fewer
-clients are looked at, each of them whole; what many ask for is renewed without this."""
+"""Records per tick: 512 per second, about 4% of a core. Busier sites are sampled by client;
+refresh-ahead does not depend on this.
+"""
 SLICE: Final = 8
-"""Visits before the thread rests: less than half a millisecond."""
+"""Records processed before the thread sleeps, which takes less than 0.5 ms."""
 REST_S: Final = 0.0005
 ADDRESS_BYTES: Final = 16
 DAY_S: Final = 24 * 3_600.0
 LEARN_S: Final = 1.0
-"""Between lessons of the networks."""
+"""Interval between training runs of the networks."""
 LESSONS_MAX: Final = 8
-"""In a row, of two milliseconds each. The thread rests after each: a hit that has to wait for a
-core waits for one of them, not for all."""
+"""Training steps per run, 2 ms each. The thread sleeps after each, so a hit that needs the core
+waits for one step at most.
+"""
 LESSON_REST_S: Final = 0.002
 REPORT_S: Final = 5.0
 HORIZON_S_MIN: Final = 2.0
-"""Of what lives shorter nothing fetched ahead is there in time."""
+"""Shortest prediction horizon. With a shorter TTL, a prefetch cannot arrive in time."""
 HORIZON_STEP: Final = 0.02
-"""By which a visit moves it: it follows a site within some hundred."""
+"""Relative change of the horizon per request, so that it adapts within a few hundred requests."""
 HORIZON_WEIGHT_MIN: Final = 0.01
-"""However long something lives: a site whose pages live longer than before is followed, too."""
+"""Minimum weight of a long TTL, so that the horizon also follows TTLs that increase."""
 HORIZON_WEIGHT_MAX: Final = 4.0
 _FATES: Final = ("learned", "cookie", "bot", "ineligible", "not_stored", "private_url", "too_many")
 _US_PER_S: Final = 1_000_000
 PAGES_MAX: Final = 4_096
-"""With their ways about 5 MB; the longest unvisited goes."""
+"""Pages in the successor table (about 5 MB), evicted in LRU order."""
 WAYS_MAX: Final = 6
-"""From each page; of more the least used goes."""
+"""Successors per page. The least used one is replaced."""
 VOTERS_MAX: Final = 8
 WAY_CLIENTS_MAX: Final = 8_192
 WAY_GAP_S: Final = 30 * 60
-"""Of silence, after which a client begins anew; as in neuro.prefetch.predictors."""
+"""Idle time after which a client starts a new session, as in `neuro.prefetch.predictors`."""
 WAY_COUNT_MAX: Final = 64
-"""Then all ways of a page are halved: what visitors do changes."""
+"""Count at which all successor counts of a page are halved, to follow changing behavior."""
 
 
 class Visit(NamedTuple):
-    """One request, as the predictor is told of it."""
+    """One client request, as input to the predictor."""
 
     client: int
     url: str
@@ -80,7 +82,7 @@ class Visit(NamedTuple):
 
 
 class Forecast:
-    """What clients will ask for; `close` once."""
+    """Worker that learns from access records and predicts the URLs that clients request next."""
 
     def __init__(self, settings: PredictionSettings, feed: AccessFeed, slab: Slab) -> None:
         self._slab = slab
@@ -106,7 +108,7 @@ class Forecast:
         self.report: dict[str, Any] = {"evaluated": 0, "experts": []}
 
     async def take_turn(self) -> list[tuple[int, Candidate]]:
-        """Learns from what came since the last turn; what may follow, with the client behind it."""
+        """Learn from the new access records, and return (client, prefetch candidate) pairs."""
         now_s = time.monotonic()
         if now_s >= self._day_ends_s:
             self._day_ends_s = now_s + DAY_S
@@ -123,22 +125,22 @@ class Forecast:
             if visit is not None:
                 visits.append(visit)
             if index % SLICE == 0:
-                await asyncio.sleep(0)  # a page that is new is read: up to a millisecond
+                await asyncio.sleep(0)  # Parsing a new page takes up to 1 ms.
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._work, visits)
 
     def take_successors(self) -> list[Visit]:
-        """What follows the visits of the last turn by its name, each in the place of their URL."""
+        """Return and clear the last tick's requests, each with its URL's sequential successor."""
         found, self._successors = self._successors, []
         return found
 
     def count_requests(self) -> dict[str, int]:
-        """How many were `learned` from since the start, and why not the others."""
+        """Return how many requests were `learned` from, and how many were skipped per reason."""
         counts = {name: self._requests[name] for name in _FATES}
         counts["too_many"] += self._subscription.dropped
         return counts
 
     async def find_followers(self, url: str) -> list[dict[str, Any]]:
-        """Where visitors went from a URL, the most frequent first."""
+        """Return the URLs that clients requested after `url`, most frequent first."""
 
         def find() -> list[dict[str, Any]]:
             return [each._asdict() for each in self._get().followers(url)]
@@ -146,16 +148,18 @@ class Forecast:
         return await asyncio.get_running_loop().run_in_executor(self._thread, find)
 
     async def forget_urls(self, prefix: str) -> int:
-        """Forgets URLs that begin so, and all that is known of them; how many there were."""
+        """Erase all that was learned about URLs with this prefix, and return their number."""
         self.pages.forget(prefix)
         self.ways.forget(prefix)
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(self._thread, lambda: self._get().forget_urls(prefix))
 
     async def forget_client(self, packed: bytes) -> bool:
-        """Forgets the visit of an address; whether there was one. What it has taught others stays:
-        nothing there says who it was."""
-        # As the engine names a client in its records: see Address.hash of zig/src/net/remote_address.zig.
+        """Erase the session of a packed IP address, and return whether there was one.
+
+        Aggregate statistics remain, because they do not identify the client.
+        """
+        # This mirrors `Address.hash` in zig/src/net/remote_address.zig.
         is_short = len(packed) < ADDRESS_BYTES
         named = self._slab.hash(packed.ljust(ADDRESS_BYTES, b"\0") if is_short else packed[:8])[0]
         number = self._number(named)
@@ -170,7 +174,7 @@ class Forecast:
         return await asyncio.get_running_loop().run_in_executor(self._thread, forget)
 
     def close(self) -> None:
-        """Ends the thread with what it does now. Idempotent."""
+        """Unsubscribe and stop the worker thread, waiting for its current job. Idempotent."""
         self._feed.unsubscribe(self._subscription)
         self._thread.shutdown(wait=True, cancel_futures=True)
 
@@ -198,8 +202,11 @@ class Forecast:
         return visit
 
     def _follow_lifetime(self, lifetime_s: float) -> None:
-        """What is fetched ahead must be asked for while it lives, so the horizon goes to the median
-        lifetime of what visitors miss: what lives half as long is missing twice as often."""
+        """Move the horizon toward the median TTL of the objects that clients miss.
+
+        A prefetched object must be requested while it is fresh. Samples are weighted, because an
+        object with half the TTL is missed twice as often.
+        """
         if lifetime_s > 0:
             weight = max(HORIZON_WEIGHT_MIN, self.horizon_s / lifetime_s)
             step = HORIZON_STEP * min(HORIZON_WEIGHT_MAX, weight)
@@ -207,7 +214,7 @@ class Forecast:
             self.horizon_s = min(self._horizon_s_max, max(HORIZON_S_MIN, self.horizon_s * share))
 
     def _number(self, named: int) -> int:
-        """By which a client is known until the end of the day."""
+        """Return the client's pseudonymous ID for the current day."""
         digest = blake2b(named.to_bytes(8, "little"), key=self._secret, digest_size=8).digest()
         return int.from_bytes(digest, "little") or 1
 
@@ -217,7 +224,7 @@ class Forecast:
         return self._predictor
 
     def _work(self, visits: list[Visit]) -> list[tuple[int, Candidate]]:
-        """In the thread."""
+        """Update the predictor and return candidates. Runs on the worker thread."""
         predictor = self._get()
         predictor.set_horizon(self.horizon_s)
         is_report_due = time.monotonic() >= self._report_due_s
@@ -249,18 +256,17 @@ class Forecast:
 
 
 def _wait_for_turns() -> None:
-    """This thread gets a core when one is free or its turn has come, and never interrupts another.
+    """Switch this thread to SCHED_BATCH, so that it never preempts another thread.
 
-    Its share stays the same. With a lower priority it could hold the interpreter's lock and not be
-    let run, and the event loop would wait for it.
+    Its CPU share is unchanged. At a lower priority, it could be descheduled while holding the GIL
+    and block the event loop.
     """
-    with suppress(AttributeError, OSError):  # not on Linux; not allowed in this container
+    with suppress(AttributeError, OSError):  # Not Linux, or not permitted.
         os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
 
 
-# -- From which page visitors go on to which: documents only, whatever their browsers load between.
-# A client has one vote for each way until others have used it too, so that nobody alone decides
-# what others are told. One thread owns it.
+# The successor table covers documents only. A client counts once per transition until others have
+# made it too, so that a single client cannot control the hints.
 
 
 @dataclass(slots=True)
@@ -270,14 +276,14 @@ class _Way:
 
 
 class Ways:
-    """Those of one node."""
+    """Bounded counts of navigations from one HTML page to the next. Not thread-safe."""
 
     def __init__(self) -> None:
         self._ways: OrderedDict[str, dict[str, _Way]] = OrderedDict()
         self._last: OrderedDict[int, tuple[str, float]] = OrderedDict()
 
     def note(self, client: int, url: str, now_s: float) -> None:
-        """A client has asked for a document."""
+        """Record a client's page request as a transition from its previous page."""
         before, at_s = self._last.pop(client, ("", 0.0))
         self._last[client] = url, now_s
         if len(self._last) > WAY_CLIENTS_MAX:
@@ -302,14 +308,14 @@ class Ways:
                 each.count = (each.count + 1) // 2
 
     def find(self, url: str) -> list[tuple[str, float]]:
-        """Where visitors of a page go next, and the share of each, the largest first."""
+        """Return the pages visited after `url` with their shares (0 to 1), largest first."""
         ways = self._ways.get(url, {})
         total = sum(way.count for way in ways.values())
         shares = [(to, way.count / total) for to, way in ways.items()]
         return sorted(shares, key=lambda each: -each[1])
 
     def forget(self, prefix: str) -> None:
-        """Pages that begin so are unknown again."""
+        """Remove all transitions from or to URLs with this prefix."""
         for url in [url for url in self._ways if url.startswith(prefix)]:
             del self._ways[url]
         for ways in self._ways.values():
@@ -317,5 +323,5 @@ class Ways:
                 del ways[url]
 
     def forget_client(self, client: int) -> bool:
-        """Forgets where a client is; whether it was known."""
+        """Erase a client's last page, and return whether the client was known."""
         return self._last.pop(client, None) is not None

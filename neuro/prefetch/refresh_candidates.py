@@ -1,7 +1,7 @@
-"""Stored objects as neuro.prefetch.predictors.refresh_ahead wants to see them.
+"""Adapter that exposes cached objects to `neuro.prefetch.predictors.refresh_ahead`.
 
-Owns which of them may be renewed without a client, and what that would transfer. Requests for them
-are counted natively (AskedTable); nothing here runs on a request's path.
+It decides which objects may be refreshed in the background and estimates the transfer size. Hits
+are counted in native code, off the request path.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ _CHANGED_WEIGHT: Final = 0.02
 
 
 class StoredObjects:
-    """The slab, and how often each object was asked for."""
+    """View of the cache for refresh-ahead: object state and per-object hit counters."""
 
     def __init__(self, store: ObjectStore, asked: AskedTable) -> None:
         self._slab = store.slab
         self._asked = asked
         self.changed_share = _CHANGED_START
-        """Of the renewals with a validator, how many transferred the object again; it fades."""
+        """Moving average of the fraction of revalidations that transferred the body again."""
 
     def note_renewal(self, *, is_changed: bool) -> None:
-        """What came of one that had a validator."""
+        """Update the estimate of how often a revalidation finds that the object has changed."""
         self.changed_share += (is_changed - self.changed_share) * _CHANGED_WEIGHT
 
     def look(self, handle: int) -> Life | None:
-        """The object as it is now; None: it is gone, replaced, or must not be renewed."""
+        """Return an object's state, or None if it is gone, replaced or must not be refreshed."""
         pinned = self._slab.pin(handle)
         if pinned is None:
             return None
@@ -53,15 +53,15 @@ class StoredObjects:
             pinned.release()
 
     def take_hits(self, handle: int) -> int:
-        """Requests for it since the last call."""
+        """Return and reset an object's hit count."""
         return self._asked.take(handle)
 
     def follow(self, handle: int) -> bool:
-        """Counts its requests until `forget`; False: there is no room."""
+        """Start counting an object's hits. Return False if the counter table is full."""
         return self._asked.follow(handle)
 
     def forget(self, handle: int) -> None:
-        """Ends that."""
+        """Stop counting an object's hits."""
         self._asked.forget(handle)
 
     def _describe(self, pinned: Object, key: bytes) -> Life | None:

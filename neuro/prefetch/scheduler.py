@@ -1,11 +1,11 @@
-"""What one node fetches before anybody asks: the loop around neuro.prefetch.predictors.
+"""Main loop of prefetch and refresh-ahead on one node.
 
-Owns the pace, the way from a decision to a request and back to the account, and the document that
-people see. Hits never come here: the engine's records of them are counted natively, in bulk. Never
-decides what is worth a request.
+It passes candidates through the budget and the queue, sends the background requests and records
+their results. The decisions are made in `neuro.prefetch.predictors`. Hits are counted in bulk in
+native code.
 
-In a group each object is fetched ahead by its owner alone (neuro.cache.rendezvous_hash), so that an
-origin is asked once however many nodes hold it; the others get it from there when they miss it.
+In a cluster, only a key's owner prefetches it (`neuro.cache.rendezvous_hash`), so the origin gets
+one request. Other nodes fetch it from the owner on a miss.
 """
 
 from __future__ import annotations
@@ -49,24 +49,24 @@ _log = logging.getLogger("neuro.edge")
 
 TURN_S: Final = 0.25
 TURN_S_MIN: Final = 0.02
-"""When a log is replayed faster than life: the node has to be as much faster, as far as it can."""
+"""Shortest tick interval when a log is replayed at high speed."""
 MET_AT_ONCE: Final = 256
-"""New objects looked at before others get the event loop: about a millisecond."""
+"""New objects examined before yielding to the event loop, which takes about 1 ms."""
 CONSIDERED_AT_ONCE: Final = 32
-"""Of what may be asked for next; each is looked up as a client's request is, if it is worth it."""
+"""Candidates examined before yielding to the event loop. Each may need a cache lookup."""
 NEXT_DEADLINE_S: Final = 10.0
-"""What visitors may want next is of no use when they have gone on."""
+"""Maximum queue time of a predicted request, after which the client has moved on."""
 LANDING_S: Final = 30.0
-"""For a body that is still on its way when its head is there."""
+"""Maximum wait for a prefetched body after its headers have arrived."""
 PART_CHANCE: Final = 0.9
 PART_WEIGHT: Final = 20
-"""A first guess, as if it had been seen so often: browsers load what a page names."""
+"""Weight, in observations, of the prior that browsers load a page's subresources."""
 _MS_PER_S: Final = 1_000
 _OK: Final = 200
 
 
 class Prediction:
-    """One node's; `start` once, then `stop` once."""
+    """Background service that runs a node's prefetches and refresh-ahead revalidations."""
 
     def __init__(
         self,
@@ -101,9 +101,9 @@ class Prediction:
         self.steer(settings.terms)
 
     def steer(self, terms: AheadTerms) -> None:
-        """Other terms for everything that is bought from now on."""
-        # An object of mean size is bought at twice the odds at which one fetch pays: what is likely
-        # now is offered again when it is likelier (docs/development/internals/learned-policy.md).
+        """Apply new prefetch thresholds, budgets and rate limits from the tuning policy."""
+        # An object of mean size is admitted at twice the break-even odds, because a candidate is
+        # offered again when it becomes likelier (docs/development/internals/learned-policy.md).
         self._price.floor = terms.price
         self._price.set_budgets(Budgets(terms.extra_requests, wasted_bytes=terms.wasted_bytes))
         self._price.cautions["refresh"] = terms.refresh_threshold
@@ -111,27 +111,27 @@ class Prediction:
         self._queue.limit(terms.requests_per_s_max, terms.bytes_per_min_max)
 
     def find_rate(self, key: bytes) -> float:
-        """Requests a second for a stored object whose lifetime ends; 0: unknown."""
+        """Return a key's requests per second in the lifetime that just ended, or 0 if unknown."""
         return self._lifetimes.find_rate(key, self._now_s())
 
     def keep_account(self, ledger: Ledger) -> None:
-        """Whom to tell of everything that is bought, and what came of it."""
+        """Set the ledger that is notified of each admitted prefetch and its result."""
         self._price.ledger = ledger
 
     def count(self) -> tuple[Outcomes, tuple[Outcomes, ...], float]:
-        """What was renewed, what was foreseen, and how full the emptiest purse is."""
+        """Return the refresh counters, the prefetch counters by kind and the lowest budget fill."""
         foreseen = self._next, self._parts, self._successors
         return self._lifetimes.outcomes, foreseen, min(self._price.fills)
 
     def start(self) -> None:
-        """Begins to look."""
+        """Start the refresh-ahead loop and, if enabled, next-request prediction."""
         self._tasks.append(keep_running(self._run, "prefetch"))
         if self._settings.config.next_pages:
             self.forecast = Forecast(self._settings, self._feed, self._slab)
             self._tasks.append(keep_running(self._foresee, "predict"))
 
     async def stop(self) -> None:
-        """Begins nothing more; what is on its way belongs to the edge's background. Idempotent."""
+        """Stop scheduling prefetches. Requests in flight are not cancelled. Idempotent."""
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
@@ -141,7 +141,7 @@ class Prediction:
             await asyncio.to_thread(self.forecast.close)
 
     def describe(self) -> dict[str, Any]:
-        """What was fetched ahead, what came of it, and what it may cost now; plain JSON."""
+        """Return the prefetch counters, budgets, threshold and queue state as JSON data."""
         extra, growth, wasted = self._price.fills
         state: dict[str, Any] = {
             "threshold": round(self._price.value, 3),
@@ -166,7 +166,10 @@ class Prediction:
         return state | {"queue": self._queue.describe(self._now_s())}
 
     async def foresee(self, question: Question) -> dict[str, Any] | None:
-        """Where visitors of a URL go next, and whether that is here; None: nothing is learned."""
+        """Return the URLs that clients request after a given URL, with their cache state.
+
+        Returns None if next-request prediction is disabled.
+        """
         key = self._fetcher.make_key(question)
         if self.forecast is None:
             return None
@@ -179,8 +182,10 @@ class Prediction:
         return {"url": url, "successors": followers}
 
     async def forget_urls(self, prefix: str) -> dict[str, Any] | None:
-        """Forgets what was learned about URLs that begin so, by http and by https; None: nothing
-        is learned."""
+        """Erase what was learned about a URL prefix, for both HTTP and HTTPS.
+
+        Returns the number of URLs under `forgotten`, or None if prediction is disabled.
+        """
         if self.forecast is None:
             return None
         starts = both_schemes(prefix.encode("latin-1", "replace"))
@@ -188,11 +193,12 @@ class Prediction:
         return {"forgotten": sum(counts)}
 
     async def forget_client(self, address: str) -> dict[str, Any] | None:
-        """Forgets what a client has asked for, of IPv6 all of its network; None: nothing is
-        learned.
+        """Erase a client's session; for IPv6, that of its network.
+
+        Returns the number of sessions under `forgotten`, or None if prediction is disabled.
 
         Raises:
-            ExplainInvalid: this is no address.
+            ExplainInvalid: `address` is not an IP address.
         """
         if self.forecast is None:
             return None
@@ -255,10 +261,10 @@ class Prediction:
                 if index % CONSIDERED_AT_ONCE == 0:
                     await asyncio.sleep(0)
 
-    # --------------------------------------------------------- what follows
+    # ----------------------------------------------------------- candidates
 
     def _make_part(self, url: str) -> Candidate:
-        """What a page is made of: as likely as such parts were used so far."""
+        """Build a subresource candidate whose probability is the usage rate observed so far."""
         used, wasted = self._parts.used, self._parts.wasted
         chance = (used + PART_CHANCE * PART_WEIGHT) / (used + wasted + PART_WEIGHT)
         return Candidate(url, chance, round(self._price.mean_bytes), "links")
@@ -271,7 +277,7 @@ class Prediction:
             self._consider(visit.client, candidate, self._successors)
 
     def _consider(self, client: int, candidate: Candidate, account: Outcomes) -> None:
-        """Buys what may be asked for next, if it is not here."""
+        """Queue a prefetch if the candidate is not cached and the budget admits it."""
         key, p = candidate.url.encode("latin-1"), candidate.p
         if not self._price.is_worth(p, candidate.size_bytes, "prefetch") or key in self._jobs:
             return
@@ -279,7 +285,7 @@ class Prediction:
         stored = self._slab.acquire(key, touch=False)
         if stored is not None:
             is_fresh = stored.expires > now_s and not stored.flags & native.VARIANTS
-            if stored.etag or stored.last_modified:  # the origin may confirm it
+            if stored.etag or stored.last_modified:  # The origin may return 304.
                 size_bytes = round(size_bytes * self._objects.changed_share)
             stored.release()
             if is_fresh:
@@ -292,7 +298,7 @@ class Prediction:
             self._offer(job, key, p, now_s + NEXT_DEADLINE_S, client)
 
     def _land(self, now_s: float) -> None:
-        """Objects whose bodies have arrived are followed from now on."""
+        """Start tracking the prefetched objects whose bodies have arrived."""
         for key, (job, until_s) in list(self._landing.items()):
             stored = self._slab.acquire(key, touch=False)
             handle = 0
@@ -306,7 +312,7 @@ class Prediction:
                 job.outcomes.note_end(job.copy)
                 self._price.settle(job.copy)
             elif self.forecast is not None and job.outcomes is self._next:
-                # Whoever comes will want its parts too.
+                # A client that requests the page will also need its subresources.
                 self.forecast.pages.read(handle, is_given=False)
 
     # ------------------------------------------------------------- requests
@@ -353,27 +359,27 @@ class Prediction:
             self._landing[job.landed_as] = (job, now_s + LANDING_S)
 
 
-# -- The two reasons to fetch something ahead, from the purchase to the end of its answer.
+# Jobs for the two kinds of background request.
 
 
 class Job(Protocol):
-    """Something that was bought."""
+    """An admitted background request: a refresh-ahead or a prefetch."""
 
     def begin(self, fetcher: AheadFetcher, on_end: OnEnd) -> bool:
-        """Asks the origin; False: there is nothing to ask for."""
+        """Start the origin request. Return False if there is nothing to fetch."""
         ...
 
     def cancel(self) -> None:
-        """The origin was not asked."""
+        """Refund the budget of a request that was not sent."""
         ...
 
     def end(self, own: OwnRequest, result: FetchResult | None, now_s: float, /) -> None:
-        """The answer is there, or none will come."""
+        """Record the result of the origin request; None means that there was no response."""
         ...
 
 
 class RefreshJob:
-    """A popular object that is about to expire."""
+    """Background revalidation of a popular object that is about to expire."""
 
     def __init__(self, due: Due, lifetimes: Lifetimes, objects: StoredObjects) -> None:
         self._due = due
@@ -381,15 +387,15 @@ class RefreshJob:
         self._objects = objects
 
     def begin(self, fetcher: AheadFetcher, on_end: OnEnd) -> bool:
-        """Asks whether it still holds."""
+        """Start revalidating the object. Return False if no request was started."""
         return fetcher.renew(self._due.key, on_end)
 
     def cancel(self) -> None:
-        """It expires as it would have."""
+        """Refund the refresh's budget and let the object expire normally."""
         self._lifetimes.cancelled(self._due)
 
     def end(self, own: OwnRequest, result: FetchResult | None, now_s: float) -> None:
-        """It lives on, or has been replaced."""
+        """Record whether the refresh extended the object, replaced it or failed."""
         size_bytes = measure(result)
         if size_bytes is None:
             self._lifetimes.failed(self._due)
@@ -403,26 +409,26 @@ class RefreshJob:
 
 
 class NextJob:
-    """What visitors are likely to ask for next."""
+    """Prefetch of an uncached object that clients are predicted to request."""
 
     def __init__(self, key: bytes, copy: Copy, price: Price, outcomes: Outcomes) -> None:
         self.copy = copy
         self.landed_as = b""
-        """The key at which it will stand; empty: it will not."""
+        """Cache key under which the response is being stored, or empty if it is not."""
         self._key = key
         self._price = price
         self.outcomes = outcomes
 
     def begin(self, fetcher: AheadFetcher, on_end: OnEnd) -> bool:
-        """Asks for it as the next client would."""
+        """Start fetching the object as a client would. Return False if no request was started."""
         return fetcher.fetch(self._key, on_end)
 
     def cancel(self) -> None:
-        """Nobody was asked."""
+        """Refund the budget of a prefetch that was not sent."""
         self._price.cancel(self.copy)
 
     def end(self, own: OwnRequest, result: FetchResult | None, _: float) -> None:
-        """It is on its way into the slab, or was fetched in vain."""
+        """Record the prefetch's result, and settle its cost at once if nothing is stored."""
         size_bytes = measure(result)
         if size_bytes is None:
             self.outcomes.failed += 1
@@ -438,7 +444,7 @@ class NextJob:
 
 
 def measure(result: FetchResult | None) -> int | None:
-    """Bytes that an answer has transferred, 0 for a confirmation; None: it was of no use."""
+    """Return the body bytes that a fetch transferred: 0 for a 304, None if it was unusable."""
     if isinstance(result, Freshened):
         return 0
     if isinstance(result, Filling):

@@ -1,17 +1,14 @@
-"""From single answers to access patterns: whose visit went where, without anybody knowing whose.
+"""Groups access records into anonymized sessions (access patterns).
 
-Owns the sessions in progress and every rule about what may be kept of them. Never I/O, a clock or
-randomness: it takes visits, `now` and secrets, and gives back finished sessions.
+This module does no I/O: records, the time and secrets are passed in. All of these privacy filters
+apply, although each would suffice for most sites:
 
-What leaves here has passed all of these, each of which would do for most sites:
-
-- the engine calls the request open (zig/src/proxy/access_flags.zig), and its answer is a stored one;
-- the URL bears no sign of a secret or a person (`private_urls`), nor has the operator excluded it;
-- so many different clients have asked for it the same day. A URL that one person alone was given
-  is asked for by one client alone, whatever it looks like;
-- the client is known by a keyed hash of a keyed hash of its network address; the key is forgotten
-  after a day;
-- clients that behave like robots are left out.
+- The engine marks the request as anonymous (zig/src/proxy/access_flags.zig), and the response is
+  cached.
+- The URL shows no sign of secrets or personal data (`private_urls`) and is not excluded.
+- Several different clients requested the URL that day, which rules out personal links.
+- The client ID is a keyed hash of a keyed hash of its network, and the key changes daily.
+- Clients that behave like bots are excluded.
 """
 
 from __future__ import annotations
@@ -35,57 +32,58 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 SESSIONS_MAX: Final = 8_192
-"""At worst 20 MB, when all have made STEPS_MAX steps. Others wait until some have gone."""
+"""Maximum open sessions, at most 20 MB. Further clients are ignored until sessions end."""
 PAGES_MAX: Final = 32_768
-"""URLs of which it is known how many clients asked for them: 15 MB. The longest unseen goes."""
+"""URLs whose distinct clients are counted (15 MB), evicted in LRU order."""
 GAP_MS: Final = 30 * 60 * 1_000
-"""Silence of a client that ends its session: what web statistics call a visit."""
+"""Idle time that ends a session, as is usual in web analytics."""
 PACE_WINDOW_MS: Final = 60_000
 PACE_MAX: Final = 600
-"""Requests in a window; whoever makes more is no person, or many behind one address."""
+"""Requests per window above which a client is a bot, or many users behind one address."""
 _MS_PER_TICK: Final = 1_000 // TICKS_PER_S
 _ROBOTS_FILE: Final = b"/robots.txt"
 REASONS: Final = (
     *("gone", "crowded", "bot", "rare", "short"),
     *("object", "implicit_vary", "long", "excluded", "token", "parameter"),
 )
-"""Why something is left out. A visit: its object is gone, or there are too many clients. A session:
-a robot's, or too short to follow from. A step: too few clients ask for its URL. The others are
-about URLs, see `find_secret`."""
+"""Reasons for exclusion. A record: its object is gone, or there are too many clients. A session: it
+is a bot's, or too short. A step: too few clients requested the URL. The rest concern URLs; see
+`find_secret`.
+"""
 
 
 class Visit(NamedTuple):
-    """One answer that came from the cache, or went into it."""
+    """One request whose response was served from the cache or stored in it."""
 
     at_ms: int
-    """Wall clock."""
+    """Unix time of the request."""
     client: int
-    """64 bits that stand for the client's network."""
+    """64-bit hash of the client's network."""
     page: bytes
-    """What stands for the URL on this node; equal for all variants."""
+    """Node-local hash of the URL, equal for all variants."""
     handle: int
-    """Of the stored object."""
+    """Handle of the cached object."""
 
 
 @dataclass(frozen=True, slots=True)
 class VisitLimits:
-    """What is told of sessions."""
+    """Session timeout and privacy thresholds for published access patterns."""
 
     gap_ms: int = GAP_MS
-    clients_min: int = 3  # a link sent to one person is opened by him, and perhaps by a robot
+    clients_min: int = 3  # A personal link is opened by its recipient and perhaps by a bot.
     excluded: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
 class _Page:
     url: bytes
-    """Empty: not to be told."""
+    """Empty if the URL must not be published."""
     clients: tuple[int, ...] = ()
-    """The first who asked, until they are enough."""
+    """Distinct clients so far, until there are enough."""
     is_shared: bool = False
 
     def count(self, client: int, clients_min: int) -> None:
-        """One more has asked, or the same once more."""
+        """Count a client, and mark the URL as shared once it has `clients_min` distinct ones."""
         if not self.is_shared and client not in self.clients:
             self.clients += (client,)
             if len(self.clients) >= clients_min:
@@ -98,13 +96,13 @@ class _Session:
     last_ms: int
     pages: list[_Page] = field(default_factory=list)
     times_ms: array[int] = field(default_factory=lambda: array("Q"))
-    """For each page."""
+    """Request time of each entry in `pages`."""
     is_robot: bool = False
     window_ms: int = 0
     window_count: int = 0
 
     def is_too_fast(self, now_ms: int) -> bool:
-        """Counts one more request."""
+        """Count a request, and return whether the client's rate suggests a bot."""
         if now_ms - self.window_ms >= PACE_WINDOW_MS:
             self.window_ms, self.window_count = now_ms, 0
         self.window_count += 1
@@ -112,38 +110,38 @@ class _Session:
 
 
 class VisitCollector:
-    """The sessions at one node."""
+    """Builder of anonymized client sessions from a node's access records."""
 
     def __init__(self, limits: VisitLimits, find_key: Callable[[int], bytes | None]) -> None:
-        """Begins without a day: `begin_day` comes first.
+        """Create a sessionizer. Call `begin_day` before adding records.
 
         Args:
-            find_key: Gives the key of a stored object by its handle; None when it has gone.
+            find_key: Returns the cache key for an object handle, or None if the object is gone.
         """
         self._limits = limits
         self._find_key = find_key
         self._secret = b""
-        self._sessions: OrderedDict[int, _Session] = OrderedDict()  # the longest silent first
+        self._sessions: OrderedDict[int, _Session] = OrderedDict()  # Longest idle first.
         self._ended: list[_Session] = []
         self._pages: OrderedDict[bytes, _Page] = OrderedDict()
         self.left_out: Counter[str] = Counter()
-        """Of REASONS, how often each."""
+        """Number of exclusions for each of `REASONS`."""
 
     @property
     def session_count(self) -> int:
-        """Clients that may yet go on."""
+        """Number of open sessions."""
         return len(self._sessions)
 
     def begin_day(self, secret: bytes) -> None:
-        """From now on clients have other ids, and URLs have to prove anew that many want them.
+        """Rotate the secret for client IDs, and reset the distinct-client counts of all URLs.
 
-        Sessions in progress end as they began.
+        Open sessions keep their IDs.
         """
         self._secret = secret
         self._pages.clear()
 
     def take(self, visit: Visit) -> None:
-        """One more step of a client."""
+        """Append a request to its client's session, unless a privacy or bot filter excludes it."""
         self._end_silent(visit.at_ms)
         page = self._find_page(visit)
         if page is None:
@@ -174,9 +172,9 @@ class VisitCollector:
             session.times_ms.append(visit.at_ms)
 
     def finish(self, now_ms: int) -> list[AccessPattern]:
-        """The sessions that have ended since the last call: those of clients long silent.
+        """Return the publishable sessions that have timed out since the last call.
 
-        A session has no other end. Whoever never pauses fills one, and speaks once.
+        Sessions end only by idling, so a client that never pauses contributes only one.
         """
         self._end_silent(now_ms)
         ended, self._ended = self._ended, []
@@ -209,7 +207,7 @@ class VisitCollector:
         return page
 
     def _describe(self, session: _Session) -> AccessPattern | None:
-        """What may be told of a session; None where nothing follows from it."""
+        """Convert a session to an access pattern, or None if fewer than 2 steps are publishable."""
         urls: list[bytes] = []
         times: list[int] = []
         started_ms = session.times_ms[0]

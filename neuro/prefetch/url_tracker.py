@@ -1,11 +1,9 @@
-"""URLs that clients ask for, as far as others may profit from it: what the predictor is told.
+"""Tracks requested URLs and decides which may be learned from and prefetched.
 
-Owns which visits count. They have passed the rules of the access patterns
-(neuro.prefetch.sessionizer): no credentials, no cookies that matter, no robots, a stored answer, and
-a URL without signs of a secret. A URL is fetched for others only when several clients have asked
-for it, so that nobody can make the node fetch what he has invented, nor what one person was given;
-or when it is a part of a page that a client was given as it is now, or its successor
-(neuro.prefetch.predictors.sequential_prefetch).
+Requests must pass the privacy filters of `sessionizer`. A URL is prefetched only after several
+clients have requested it, so that one client cannot make the node fetch invented or personal URLs.
+The exceptions are subresources and sequential successors of a page that was served to a client in
+its current version.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ if TYPE_CHECKING:
     from neuro.native import Object, Slab
 
 PAGES_MAX: Final = 16_384
-"""About 6 MB; the longest unseen goes."""
+"""URLs tracked (about 6 MB), evicted in LRU order."""
 NEW_PARTS_MAX: Final = 512
 HANDLES_MAX: Final = 4
 _HTML: Final = b"text/html"
@@ -37,24 +35,24 @@ _MANIFEST_ENDS: Final = (b".m3u8", b".mpd")
 
 @dataclass(slots=True)
 class Page:
-    """A URL."""
+    """Metadata of a requested URL: size, TTL, subresources and first clients."""
 
     url: str
-    """Empty: not to be told."""
+    """Empty if the URL is private and must not be used."""
     size_bytes: int
     is_document: bool
     lifetime_s: int = 0
-    """For which it is fresh; 0: unknown."""
+    """Freshness lifetime, or 0 if unknown."""
     parts: tuple[str, ...] = ()
-    """Of the same host: scripts, styles and images that its HTML and its Link fields name."""
+    """Same-host scripts, styles and images referenced by the HTML or the Link headers."""
     clients: tuple[int, ...] = ()
-    """The first who asked, until they are enough."""
+    """The first `CLIENTS_MIN` distinct clients."""
     handles: tuple[int, ...] = ()
-    """Of the objects that it was read from; another one is another text, or a variant."""
+    """Objects already parsed. Another handle means new content or another variant."""
 
 
 class Pages:
-    """Those of one node."""
+    """Bounded table of requested URLs, their subresources and their prefetch eligibility."""
 
     def __init__(self, slab: Slab, excluded: tuple[str, ...]) -> None:
         self.sequences = Sequences()
@@ -65,7 +63,7 @@ class Pages:
         self._new_parts: list[str] = []
 
     def find(self, page_hash: bytes, handle: int, client: int) -> Page | None:
-        """What a client has asked for; None: it may not be told, or is gone."""
+        """Record a client's request and return the URL's metadata, or None if private or gone."""
         page = self._by_hash.get(page_hash)
         if page is None:
             page = self.read(handle)
@@ -81,7 +79,7 @@ class Pages:
         return page if page.url else None
 
     def _read_again(self, page: Page, handle: int) -> None:
-        """A site that was built anew has other scripts."""
+        """Parse a new version of the page, since a redeployed site has different scripts."""
         page.handles = (*page.handles, handle)[-HANDLES_MAX:]
         now = self.read(handle)
         if now is not None:
@@ -89,22 +87,22 @@ class Pages:
             page.lifetime_s = now.lifetime_s
 
     def may_fetch(self, url: str) -> bool:
-        """Whether several clients have asked for it."""
+        """Whether enough distinct clients have requested the URL for it to be prefetched."""
         page = self._by_url.get(url)
         return page is not None and len(page.clients) >= CLIENTS_MIN
 
     def take_new_parts(self) -> list[str]:
-        """What pages are made of that were read since the last call."""
+        """Return and clear the subresource URLs discovered since the last call."""
         found, self._new_parts = self._new_parts, []
         return found
 
     def find_parts(self, url: str) -> tuple[str, ...]:
-        """What a page is made of, as far as that is known."""
+        """Return the known subresource URLs of a page."""
         page = self._by_url.get(url)
         return () if page is None else page.parts
 
     def forget(self, prefix: str) -> None:
-        """They are unknown again."""
+        """Remove all tracked URLs with this prefix."""
         self.sequences.forget(prefix)
         for page_hash, page in list(self._by_hash.items()):
             if page.url.startswith(prefix):
@@ -120,11 +118,13 @@ class Pages:
             self._by_url.pop(oldest.url, None)
 
     def read(self, handle: int, *, is_given: bool = True) -> Page | None:
-        """What is stored, as a page; its parts are among the new ones. None: it is gone, or on the
-        disk, from where its next client brings it.
+        """Parse a cached object, queue its subresources for prefetch and return its metadata.
+
+        Returns None if the object is gone or would have to be read from disk.
 
         Args:
-            is_given: whether a client has it. If not, only parts count that clients have had.
+            was_served: Whether a client received the object. If not, only subresources that several
+                clients have requested are queued.
         """
         pinned = self._slab.pin(handle)
         if pinned is None:

@@ -1,5 +1,8 @@
-"""What visitors will ask for next, and what it is worth to fetch ahead.
+"""Algorithms that predict requests and decide which prefetches are worth their cost.
 
-Cores without input or output: they take plain records of requests and `now`, never the engine. Only
-`model_folder` touches the disk, where trained models lie.
+`predictor` learns next requests online; `model_predictor` and `onnx_inference` run a trained GPT-2.
+`subresources` and `sequential_prefetch` derive candidates from content and URLs, and
+`refresh_ahead` selects objects to revalidate early. `prefetch_budget` admits candidates and
+`prefetch_queue` paces them. These modules take plain records and the current time; only
+`model_store` accesses the disk.
 """

@@ -1,9 +1,8 @@
-"""Access logs of the past, read as plain records: what a site's visitors asked for, in order.
+"""Parser for the access logs of nginx, Apache, Caddy and NeuroCache.
 
-Owns the formats that nginx, Apache, Caddy and NeuroCache write: Common and Combined Log Format,
-with or without the virtual host in front, and one JSON object a line. Takes an open binary stream,
-compressed or not, and never opens a file. A line that cannot be read is counted and passed over:
-logs hold port scans, lines cut by a full disk and whatever else reached port 80.
+It reads Common and Combined Log Format, with or without a leading virtual host, and JSON lines,
+from a binary stream that may be gzipped. Invalid lines are counted and skipped, since real logs
+contain port scans and truncated lines.
 
 Source: Apache HTTP Server, mod_log_config; nginx, ngx_http_log_module; Caddy, "Log format".
 """
@@ -21,12 +20,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
 LINE_BYTES_MAX: Final = 65_536
-"""Servers refuse heads beyond 8 to 32 KiB; escaping makes them longer."""
+"""Maximum line length. Servers limit headers to 8 to 32 KiB, and escaping adds to that."""
 URL_LENGTH_MAX: Final = 8_192
-"""Longer ones are attacks or data, and no cache is asked for them twice."""
+"""Maximum URL length. Longer URLs are attacks or data, and are never requested twice."""
 TIME_MAX_S: Final = 1 << 33
 SIZE_BYTES_MAX: Final = 1 << 40
-"""No answer is larger; a log that says so is damaged, and one such line would outweigh the rest."""
+"""Maximum response size. A larger value is corrupt and would dominate all statistics."""
 _CHUNK_BYTES: Final = 262_144
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 
@@ -65,31 +64,31 @@ _JSON_NAMES: Final[Mapping[str, tuple[str, ...]]] = {
     "referer": ("referer", "http_referer"),
     "agent": ("user_agent", "http_user_agent"),
 }
-"""Our own names, then nginx's variables, after which most people name the fields, and Caddy's."""
+"""Accepted JSON keys for each field: NeuroCache's, then nginx's variable names and Caddy's."""
 
 
 class AccessRecord(NamedTuple):
-    """One request that was answered.
+    """One request parsed from an access log.
 
-    Texts are as the log has them, its escapes undone; a character beyond ASCII is a byte (Latin-1).
+    Strings are unescaped, and non-ASCII characters represent bytes (Latin-1).
     """
 
-    client: str  # an address, a name or a hash; empty where the log keeps none
-    time_s: float  # since 1970, UTC; most servers note the second in which the answer ended
+    client: str  # Address, host name or hash; empty if not logged.
+    time_s: float  # Unix time; most servers log the end of the response.
     method: str
-    host: str  # in lower case; empty where the log does not say
-    url: str  # path and query, without scheme and host
+    host: str  # Lowercase; empty if not logged.
+    url: str  # Path and query.
     status: int
-    size_bytes: int  # of the body as sent; 0 where the log says `-`
+    size_bytes: int  # Body bytes sent; 0 if the log has `-`.
     referer: str
     agent: str
 
 
 class AccessLogReader:
-    """The records of one log, once: `for record in AccessLogReader(stream)`.
+    """Single-use iterator over the records of an access log stream, in log order.
 
-    `lines` and `bad_lines` count what was read so far; `damage` says why a compressed log ended
-    early, else it is empty. Records come in the log's order, which is nearly that of time.
+    `lines` and `bad_lines` count the input read so far. `damage` is the error that ended a
+    compressed log early, or empty.
     """
 
     def __init__(self, stream: BinaryIO) -> None:
@@ -110,7 +109,7 @@ class AccessLogReader:
                 self.bad_lines += 1
 
     def _read_lines(self) -> Iterator[bytes]:
-        """Lines of bounded length, without their ends; a longer one counts as bad."""
+        """Yield lines without terminators, truncating overlong ones so that they fail to parse."""
         rest = b""
         is_skipping = False
         for chunk in self._read_chunks():
@@ -144,7 +143,7 @@ class AccessLogReader:
             self.damage = str(error)
 
     def _parse(self, line: bytes) -> AccessRecord:
-        """Raises ValueError for whatever is not a request that was answered."""
+        """Parse one log line. Raises ValueError if it is not a valid request record."""
         if len(line) > LINE_BYTES_MAX:
             raise ValueError("line too long")
         if line.startswith(b"{"):
@@ -178,7 +177,7 @@ class AccessLogReader:
             for name, keys in _JSON_NAMES.items()
         }
         method, url = str(found["method"]), str(found["url"])
-        if isinstance(request, str):  # nginx's $request, whole
+        if isinstance(request, str):  # The complete request line (nginx's $request).
             method, url = _split_request(request)
         time = found["time"]
         return _normalise(
@@ -196,7 +195,7 @@ class AccessLogReader:
         )
 
     def _read_time(self, text: str) -> float:
-        """`10/Oct/2000:13:55:36 -0700`, RFC 3339, or seconds; remembered, for lines share them."""
+        """Parse `10/Oct/2000:13:55:36 -0700`, RFC 3339 or Unix time, caching the last value."""
         if text == self._last_time[0]:
             return self._last_time[1]
         if text[2:3] == "/":
@@ -205,7 +204,7 @@ class AccessLogReader:
             day, month, year = int(text[:2]), _MONTHS.get(text[3:6], 0), int(text[7:11])
             hour, minute, second = int(text[12:14]), int(text[15:17]), int(text[18:20])
             zone = timezone(sign * offset)
-            second = min(second, 59)  # a leap second
+            second = min(second, 59)  # Clamp a leap second.
             moment_s = datetime(year, month, day, hour, minute, second, tzinfo=zone).timestamp()
         elif text[4:5] == "-":
             moment = datetime.fromisoformat(text)
@@ -219,7 +218,7 @@ class AccessLogReader:
 
 
 class _Rejoined:
-    """A stream whose first bytes were read to see what it is; it need not be seekable."""
+    """Reader that restores the bytes already read from a non-seekable stream."""
 
     def __init__(self, start: bytes, stream: BinaryIO) -> None:
         self._start = start
@@ -234,14 +233,14 @@ class _Rejoined:
 
 
 def _normalise(record: AccessRecord) -> AccessRecord:
-    """Brings the fields of any format to one form; ValueError for what cannot be true."""
+    """Normalize a record from any log format. Raises ValueError for impossible values."""
     host, url = record.host, record.url
     absolute = _ABSOLUTE.match(url)
-    if absolute is not None:  # as a proxy is asked; RFC 9112 section 3.2.2
+    if absolute is not None:  # Absolute form, RFC 9112 section 3.2.2.
         host, url = absolute[1], absolute[2] or "/"
     if not _METHOD.fullmatch(record.method) or not url.startswith("/") or len(url) > URL_LENGTH_MAX:
         raise ValueError("invalid method or URL")
-    if not 0 <= record.time_s < TIME_MAX_S:  # false for NaN too
+    if not 0 <= record.time_s < TIME_MAX_S:  # Also rejects NaN.
         raise ValueError("timestamp out of range")
     if not 100 <= record.status <= 999 or not 0 <= record.size_bytes <= SIZE_BYTES_MAX:
         raise ValueError("status or size out of range")
@@ -267,7 +266,7 @@ def _is_plain(value: object) -> bool:
 
 
 def _read_headers(headers: object) -> dict[str, Any]:
-    """Referrer and user agent of Caddy's `{"Name": ["value", ...]}`."""
+    """Extract the referrer and user agent from Caddy's `{"Name": ["value", ...]}`."""
     found = {}
     if isinstance(headers, dict):
         for name, key in (("Referer", "referer"), ("User-Agent", "user_agent")):
@@ -278,7 +277,7 @@ def _read_headers(headers: object) -> dict[str, Any]:
 
 
 def _split_names(text: str) -> tuple[str, str]:
-    """Virtual host and client, of `[host] client ident user`; a user's name may hold spaces."""
+    """Return host and client from `[host] client ident user`. The user may contain spaces."""
     names = text.split(" ")
     if len(names) >= 4 and names[2] == "-" and names[1] != "-":
         return names[0], names[1]
@@ -286,7 +285,7 @@ def _split_names(text: str) -> tuple[str, str]:
 
 
 def _split_request(line: str) -> tuple[str, str]:
-    """Method and URL of a request line, with or without a version."""
+    """Return the method and URL of a request line, whose HTTP version is optional."""
     method, _, rest = line.partition(" ")
     url, _, version = rest.rpartition(" ")
     return method, url if version.startswith("HTTP/") else rest

@@ -1,7 +1,7 @@
-"""What stands in the file of a trained model, read without the package that runs it.
+"""Metadata of trained model files, read without ONNX Runtime.
 
-Owns the name of a file (the hash of its bytes), its card (an entry of ONNX's own metadata, so that
-one file holds everything) and their limits. Never runs a model and never opens a file.
+A model is named by its SHA-256 digest. Its model card is an entry in the ONNX metadata, so one file
+holds everything.
 
 Source: ONNX, onnx/onnx.proto, message ModelProto; Protocol Buffers, "Encoding".
 """
@@ -18,43 +18,43 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 MODEL_BYTES_MAX: Final = 64 << 20
-"""Ten times what the largest network has that this project trains."""
+"""Maximum model file size: 10 times the largest network that this project trains."""
 CARD_NAME: Final = "neurocache"
 FORMAT: Final = 1
 METADATA_FIELD: Final = 14
-"""`metadata_props` in ModelProto, entries of a key (1) and a value (2)."""
+"""Field number of `metadata_props` in ModelProto. Each entry has a key (1) and a value (2)."""
 _VARINT, _FIXED_64, _BYTES, _FIXED_32 = 0, 1, 2, 5
 
 
 class ModelInvalid(NeuroCacheError):
-    """A file is not a model of ours, or no longer what it was."""
+    """Error for a model that is unknown, corrupt or not in NeuroCache's format."""
 
     code = "model_invalid"
 
 
 class ModelCard(NamedTuple):
-    """A model in words and numbers."""
+    """Metadata embedded in a trained model: vocabulary, context length and training report."""
 
-    urls: tuple[str, ...]  # host and path, or only the path; the token is the place, plus 2
-    context: int  # requests that it looks back
-    report: dict[str, Any]  # where it comes from, and what it was worth
+    urls: tuple[str, ...]  # Host and path, or path only. The token is the index plus 2.
+    context: int  # Context length, in requests.
+    report: dict[str, Any]  # Training data and evaluation results.
 
 
 def name_model(data: bytes) -> str:
-    """The SHA-256 of a model, in 64 letters: its name everywhere."""
+    """Return a model file's name: the SHA-256 hex digest of its bytes."""
     return hashlib.sha256(data).hexdigest()
 
 
 def write_card(card: ModelCard) -> str:
-    """The card as text, for the file's metadata."""
+    """Serialize a model card as JSON for the ONNX metadata."""
     return json.dumps({"format": FORMAT, **card._asdict()}, separators=(",", ":"))
 
 
 def read_card(data: bytes) -> ModelCard:
-    """The card of a model.
+    """Extract the model card from the bytes of an ONNX file.
 
     Raises:
-        ModelInvalid: there is none, or it is of another format.
+        ModelInvalid: The file is too large or corrupt, or has no card in a supported format.
     """
     if len(data) > MODEL_BYTES_MAX:
         raise ModelInvalid(f"model file too large: the limit is {MODEL_BYTES_MAX >> 20} MiB")
@@ -84,7 +84,7 @@ def _parse(document: dict[str, Any]) -> ModelCard:
 
 
 def _read_fields(data: bytes) -> Iterator[tuple[int, bytes | int]]:
-    """Number and value of each field of a message; ValueError where it is none."""
+    """Yield the number and value of each protobuf field. Raises ValueError if malformed."""
     at = 0
     while at < len(data):
         tag, at = _read_varint(data, at)

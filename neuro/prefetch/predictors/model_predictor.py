@@ -1,7 +1,7 @@
-"""A trained model at work: the latest requests of each client, and what the model makes of them.
+"""Prefetch candidates from a trained GPT-2 model.
 
-Owns those requests, in bounded memory, and the way from the model's names to URLs of this node. It
-stands beside the predictor that counts, and answers in the same words. One thread owns it.
+This module keeps each client's recent requests in bounded memory and maps the model's vocabulary to
+URLs. Its candidates are merged with those of the online predictor. Not thread-safe.
 """
 
 from __future__ import annotations
@@ -22,35 +22,36 @@ _log = logging.getLogger("neuro.prefetch.predictors")
 
 NAME: Final = "gpt2"
 CLIENTS_MAX: Final = 8_192
-"""As many as the predictor knows; 400 bytes each."""
+"""Sessions kept, the same as in the online predictor; 400 bytes each."""
 SIZES_MAX: Final = 16_384
-"""A model knows fewer URLs, but one from logs without hosts knows them for every host."""
+"""URL sizes kept. This exceeds the vocabulary, since a model without hosts applies to every host.
+"""
 GAP_S: Final = 30 * 60
-"""Of silence, after which a client begins anew; as in training."""
+"""Idle time after which a client starts a new session, as in training."""
 SHOWN: Final = 12
-"""Letters of a model's name; more than enough to tell models apart."""
+"""Characters of a model's name that are displayed."""
 GUESSES: Final = 5
-"""For each request. What comes behind them is hardly ever worth a fetch."""
+"""Predictions per request. Lower-ranked ones are rarely worth a prefetch."""
 
 
 @dataclass(slots=True)
 class _Visit:
     last_s: float
-    site: str = ""  # scheme and host of the latest request
+    site: str = ""  # Scheme and host of the latest request.
     tokens: list[int] = field(default_factory=list)
 
 
 class TrainedExpert:
-    """Observes requests, and says for all of them at once what comes next."""
+    """Predictor that tracks client sessions and runs a trained model on them in batches."""
 
     def __init__(self, model: OnnxExpert) -> None:
         self.model = model
-        self._visits: OrderedDict[int, _Visit] = OrderedDict()  # the longest silent first
+        self._visits: OrderedDict[int, _Visit] = OrderedDict()  # Longest idle first.
         self._asking: dict[int, None] = {}
-        self._sizes: OrderedDict[str, int] = OrderedDict()  # of URLs that the model knows
+        self._sizes: OrderedDict[str, int] = OrderedDict()  # Only URLs in the vocabulary.
 
     def observe(self, client: int, url: str, now_s: float, size_bytes: int) -> None:
-        """A client has asked for something that may be cached; 0 is an unknown client."""
+        """Append a cacheable request to a client's session. Client 0 (unknown) is ignored."""
         if client == 0:
             return
         visit = self._visits.get(client)
@@ -73,9 +74,10 @@ class TrainedExpert:
         self._asking[client] = None
 
     def candidates(self, p_min: float = 0.02) -> list[tuple[int, Candidate]]:
-        """What follows the last request of each client that asked since the last call.
+        """Return (client, candidate) pairs for the clients observed since the last call.
 
-        `p` is the chance that this client asks next: at most the chance that anybody does.
+        A candidate's `p` is the probability that this client requests it next, which is a lower
+        bound on the probability that any client does.
         """
         asking = [client for client in self._asking if client in self._visits]
         self._asking.clear()
@@ -92,29 +94,29 @@ class TrainedExpert:
         return found
 
     def forget_client(self, client: int) -> bool:
-        """Forgets what a client has asked for; whether there was something."""
+        """Erase a client's session, and return whether there was one."""
         return self._visits.pop(client, None) is not None
 
 
 class ModelInUse:
-    """The trained model that the operator has put in use, loaded when that changes."""
+    """Holder of the active trained model, which reloads it when the selection changes."""
 
     def __init__(self, folder: ModelFolder) -> None:
         self._folder = folder
         self._name = ""
-        self._seen = "", 0, ""  # the name, its file's stamp, and why none could be read
+        self._seen = "", 0, ""  # Name, file modification time and read error.
         self.expert: TrainedExpert | None = None
         self.fault = ""
-        """Why the model in use can not be asked."""
+        """Error that prevented the active model from loading, or ""."""
 
     def follow(self) -> None:
-        """Looks what is in use now; a model that can not be loaded is none, and is said."""
+        """Reload the active model if it has changed. On failure, log it and use no model."""
         name = fault = ""
         try:
             name = self._folder.find_active()
-        except OSError as error:  # somebody else's directory, perhaps
+        except OSError as error:  # For example, the directory belongs to another user.
             fault = str(error)
-        # A damaged file may have been replaced by a whole one.
+        # The modification time detects a corrupt file that has been replaced.
         seen = name, self._folder.find_stamp(name) if name else 0, fault
         if seen == self._seen:
             return
@@ -129,11 +131,11 @@ class ModelInUse:
             _log.warning("cannot load the trained model", extra={"reason": self.fault})
 
     def describe(self) -> dict[str, str]:
-        """The start of the model's name, and its fault."""
+        """Return the active model's short name and its load error, if any."""
         return {"name": self._name[:SHOWN], "error": self.fault}
 
     def add_to(self, found: list[tuple[int, Candidate]]) -> list[tuple[int, Candidate]]:
-        """Candidates of clients, with those of the model; of two for one URL the likelier."""
+        """Return `found` plus the model's candidates, keeping the likelier of duplicates."""
         if self.expert is None:
             return found
         best = {(client, candidate.url): candidate for client, candidate in found}

@@ -1,8 +1,7 @@
-"""Trained models as files of one node, and which of them it asks.
+"""Local directory of trained model files.
 
-Owns a directory: each model under the hash of its bytes, and a file `active` with the name of the
-one in use. Every file is whole or not there. Needs no torch. What the group has decided stands in
-its log; neuro.prefetch brings this directory in line with it.
+Each model is stored under its SHA-256 digest, and the file `active` names the one in use. Writes
+are atomic. `neuro.prefetch.model_sync` keeps the directory consistent with the cluster.
 """
 
 from __future__ import annotations
@@ -21,22 +20,22 @@ from neuro.prefetch.predictors.model_card import (
 )
 
 DIRECTORY_NAME: Final = "models"
-"""Below the data directory of a node."""
+"""Name of the model directory inside a node's data directory."""
 _SUFFIX: Final = ".onnx"
 _ACTIVE: Final = "active"
 _NAME: Final = re.compile(r"[0-9a-f]{64}")
 FILES_MAX: Final = 32
-"""Beyond, the oldest that is not in use goes: as many as a group remembers, and as many again."""
+"""Files kept, twice the size of the cluster's registry. The oldest inactive ones are deleted."""
 
 
 class ModelFolder:
-    """The models of one directory; it need not exist before one is added."""
+    """Directory of model files named by their hash, created on the first write."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
     def add(self, model: bytes) -> str:
-        """Stores a model; its name."""
+        """Store a model file, delete the oldest beyond `FILES_MAX`, and return its name."""
         name = name_model(model)
         self._write(name + _SUFFIX, model)
         files = sorted(self._list_files(), key=lambda file: file.stat().st_mtime, reverse=True)
@@ -46,11 +45,11 @@ class ModelFolder:
         return name
 
     def read(self, name: str) -> bytes:
-        """The bytes of a model, checked.
+        """Read a model file and verify its hash.
 
         Raises:
-            ModelInvalid: it is damaged.
-            OSError: it can not be read.
+            ModelInvalid: The content does not match the name.
+            OSError: The file cannot be read.
         """
         with (self.directory / (name + _SUFFIX)).open("rb") as file:
             model = file.read(MODEL_BYTES_MAX + 1)
@@ -61,18 +60,18 @@ class ModelFolder:
         return model
 
     def has(self, name: str) -> bool:
-        """Whether there is a file of that name, whole or not."""
+        """Whether a model file with this name exists. Its content is not verified."""
         return self.find_stamp(name) > 0
 
     def find_stamp(self, name: str) -> int:
-        """When the file of a model was written, in nanoseconds; 0: there is none."""
+        """Return a model file's modification time in nanoseconds, or 0 if it does not exist."""
         try:
             return (self.directory / (name + _SUFFIX)).stat().st_mtime_ns
         except OSError:
             return 0
 
     def find_active(self) -> str:
-        """The name of the model in use; empty for none."""
+        """Return the name of the active model, or "" if there is none."""
         try:
             name = (self.directory / _ACTIVE).read_text("ascii").strip()
         except (FileNotFoundError, UnicodeDecodeError):
@@ -80,11 +79,11 @@ class ModelFolder:
         return name if _NAME.fullmatch(name) else ""
 
     def activate(self, name: str) -> None:
-        """Puts a model in use, or none with an empty name.
+        """Verify a model and mark it as active. An empty name deactivates the current one.
 
         Raises:
-            ModelInvalid: it is damaged.
-            OSError: it can not be read, or the directory not be written.
+            ModelInvalid: The model is corrupt.
+            OSError: The model cannot be read, or the directory cannot be written.
         """
         if name:
             read_card(self.read(name))
@@ -95,7 +94,7 @@ class ModelFolder:
         return [file for file in self.directory.glob("*" + _SUFFIX) if _NAME.fullmatch(file.stem)]
 
     def _write(self, name: str, data: bytes) -> None:
-        """Whole or not at all, also after a crash of the machine."""
+        """Write a file atomically and durably."""
         self.directory.mkdir(parents=True, exist_ok=True)
         with tempfile.NamedTemporaryFile(dir=self.directory, prefix=".", delete=False) as file:
             partial = Path(file.name)
@@ -103,7 +102,7 @@ class ModelFolder:
                 file.write(data)
                 file.flush()
                 os.fsync(file.fileno())
-                partial.chmod(0o644)  # a node may run as another user
+                partial.chmod(0o644)  # The node may run as another user.
                 partial.replace(self.directory / name)
             except BaseException:
                 partial.unlink(missing_ok=True)

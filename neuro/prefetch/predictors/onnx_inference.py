@@ -1,8 +1,8 @@
-"""A trained GPT-2 says what visitors ask for next.
+"""Next-URL inference with a trained GPT-2 model on ONNX Runtime.
 
-Owns the running of a model: one thread, many visits in one call, about 0.2 ms each. Meant for a
-thread beside the event loop; the interpreter is free while it computes. Without onnxruntime, or
-with a file that is not what it was, there is no expert, and everything else works as before.
+Inference is single-threaded and batched, takes about 0.2 ms per session, and releases the GIL. Run
+it off the event loop. If ONNX Runtime is missing or the file is corrupt, the node works without the
+model.
 """
 
 from __future__ import annotations
@@ -16,32 +16,32 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 START: Final = 0
-"""The token before the first request of a visit."""
+"""Token that precedes the first request of a session."""
 OTHER: Final = 1
-"""The token of every URL that the model does not know."""
+"""Token for every URL outside the model's vocabulary."""
 SPECIAL_COUNT: Final = 2
 BATCH_MAX: Final = 64
-"""More at once are not faster, and take memory."""
+"""Maximum sessions per batch. Larger batches use more memory and are no faster."""
 
 
 class RuntimeMissing(ModelInvalid):
-    """numpy or onnxruntime is not installed."""
+    """Error raised when numpy or onnxruntime is not installed."""
 
     code = "onnxruntime_missing"
 
 
 class OnnxExpert:
-    """One model, ready to be asked. One thread at a time."""
+    """A loaded ONNX model that predicts a session's next URL. Not thread-safe."""
 
     def __init__(self, model: bytes, *, name: str = "") -> None:
-        """Loads a model.
+        """Load a model from the bytes of an ONNX file.
 
         Args:
-            name: its hash, as it is known from elsewhere; checked when given.
+            name: The expected SHA-256 hex digest, verified if given.
 
         Raises:
-            ModelInvalid: the file is damaged or no model of ours.
-            RuntimeMissing: what runs models is not installed.
+            ModelInvalid: The file is corrupt or not a NeuroCache model.
+            RuntimeMissing: numpy or onnxruntime is not installed.
         """
         self.name = name_model(model)
         if name and name != self.name:
@@ -61,17 +61,20 @@ class OnnxExpert:
         self._numpy = numpy
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = options.inter_op_num_threads = 1
-        options.log_severity_level = 4  # what fails is raised
+        options.log_severity_level = 4  # Failures are raised, so do not log them.
         try:
             self._session = onnxruntime.InferenceSession(
                 model, options, providers=["CPUExecutionProvider"]
             )
-        except Exception as error:  # its errors have no common root
+        except Exception as error:  # ONNX Runtime errors have no common base class.
             raise ModelInvalid(f"ONNX Runtime cannot run the model: {str(error)[:200]}") from error
         self._tokens = {url: at + SPECIAL_COUNT for at, url in enumerate(self.card.urls)}
 
     def find_token(self, url: str) -> int:
-        """The token of `http://host/path`, `host/path` or `/path`; logs often name no host."""
+        """Return the token for `http://host/path`, `host/path` or `/path`; `OTHER` if unknown.
+
+        Falls back to the path alone, because training logs often have no host.
+        """
         name = url.partition("://")[2] or url
         token = self._tokens.get(name)
         if token is None and not name.startswith("/"):
@@ -81,10 +84,10 @@ class OnnxExpert:
     def predict(
         self, contexts: Sequence[Sequence[int]], count: int = 10
     ) -> list[list[tuple[str, float]]]:
-        """For each visit, its tokens in order, the `count` most probable next URLs, best first.
+        """Return the `count` likeliest next URLs with their probabilities, for each context.
 
-        A probability is that of being the client's very next request. URLs are as the model knows
-        them: `host/path`, or only the path where its logs named no host.
+        A context is a session's tokens in order. URLs have the form `host/path`, or `/path` if the
+        training logs had no host.
         """
         found = []
         for row in self.score(contexts):
@@ -93,7 +96,7 @@ class OnnxExpert:
         return found
 
     def score(self, contexts: Sequence[Sequence[int]]) -> Any:
-        """Probabilities of the next token after each context: float32 [contexts, vocabulary]."""
+        """Return next-token probabilities for each context: float32 [batch, vocab]."""
         numpy = self._numpy
         rows = [
             self._score(contexts[at : at + BATCH_MAX]) for at in range(0, len(contexts), BATCH_MAX)

@@ -1,10 +1,8 @@
-"""What clients will ask for next, and the chance that anybody does.
+"""Online predictor of the URLs that clients will request next.
 
-Owns the settings of the predictor and the words in which it answers. The counting is compiled, in
-`_core/predict.pyx`. Never fetches, and never decides what a fetch is worth: that is prefetch_budget.py.
-
-One thread owns a predictor. A request costs some 50 us (`observe` and `candidates` together), so it
-belongs behind a queue, not on a request's path.
+This is the Python interface to the compiled model in `_core/predict.pyx`. `prefetch_budget` decides
+which candidates are fetched. A predictor is not thread-safe. A request costs about 50 us (`observe`
+plus `candidates`), so it must stay off the request path.
 """
 
 from __future__ import annotations
@@ -18,51 +16,51 @@ if TYPE_CHECKING:
     from neuro.native import VisitModel
 
 LESSONS_MAX: Final = 8
-"""Steps of the networks in one call of `learn`, two milliseconds of one core each."""
+"""Training steps per call of `learn`, 2 ms of CPU time each."""
 CANDIDATES_MAX: Final = 10
-"""That a node looks at after each request."""
+"""Candidates that a node considers after each request."""
 CLIENTS_MIN: Final = 2
-"""Who must have asked for a candidate before it is fetched for others."""
+"""Distinct clients that must have requested a URL before it may be prefetched."""
 
 
 @dataclass(frozen=True, slots=True)
 class PredictorOptions:
-    """Bounds. Memory grows with what is seen, to at most 140 MB with these."""
+    """Size limits and time horizon of the predictor. The defaults use at most 140 MB."""
 
     urls_max: int = 32_768
-    """URLs that are known at a time, 1.3 KB each; the least wanted make room."""
+    """URLs tracked, 1.3 KB each. The least requested are evicted."""
     clients_max: int = 8_192
-    """Sessions at a time, 2.2 KB each; the longest silent makes room."""
+    """Sessions tracked, 2.2 KB each. The longest idle is evicted."""
     contexts_max: int = 131_072
-    """Sequences of two and three URLs, 100 bytes each."""
+    """Sequences of two and three URLs tracked, 100 bytes each."""
     samples_max: int = 8_192
-    """Predictions that are remembered to learn from, 6.9 KB each."""
+    """Past predictions kept as training samples, 6.9 KB each."""
     horizon_s: float = 300.0
-    """A candidate is worth something if anybody asks for it within this time."""
+    """Time within which a candidate must be requested to count as useful."""
 
 
 class Candidate(NamedTuple):
-    """Something that may be asked for soon."""
+    """A URL that is predicted to be requested soon and could be prefetched."""
 
     url: str
     p: float
-    """Chance that anybody asks for it within the horizon."""
+    """Probability that any client requests it within the horizon."""
     size_bytes: int
     expert: str
-    """Which count speaks most for it."""
+    """Name of the predictor component that supports it most."""
 
 
 class Follower(NamedTuple):
-    """Where visitors went next."""
+    """A URL that clients requested directly after a given URL, with its frequency."""
 
     url: str
     sessions: float
     share: float
-    """Of all sessions that went on."""
+    """Fraction of the sessions that continued from the given URL."""
 
 
 class Predictor:
-    """The predictor of a node."""
+    """Online model that learns from client requests and predicts the next URLs."""
 
     def __init__(self, options: PredictorOptions | None = None) -> None:
         options = options or PredictorOptions()
@@ -75,24 +73,24 @@ class Predictor:
         )
 
     def observe(self, client: int, url: str, now_s: float, size_bytes: int, is_page: bool) -> None:
-        """A client has asked for something that may be cached.
+        """Record a client's request for a cacheable URL.
 
         Args:
-            client: A keyed hash of 64 bits; 0: unknown, then only the URL is noted.
-            now_s: Of any clock that only grows.
-            is_page: A document that a person looks at, rather than a part of one.
+            client: A 64-bit keyed hash of the client. With 0 (unknown), only the URL is recorded.
+            now_s: Time on any monotonic clock.
+            is_page: Whether the URL is a document rather than a subresource.
         """
         self._model.observe(client, url, now_s, size_bytes, is_page)
 
     def foresee(self, client: int, now_s: float) -> int:
-        """Predicts without telling: the client's next request judges the experts and teaches them.
+        """Predict a client's next request, and return only the number of candidates.
 
-        `candidates` does so too. Gives how many candidates there are.
+        The actual next request then scores and trains the model, as it does after `candidates`.
         """
         return self._model.predict(client, now_s)
 
     def candidates(self, client: int, now_s: float, p_min: float = 0.02) -> list[Candidate]:
-        """What is likely after this client's last request, the likeliest first; at most 40."""
+        """Return up to 40 URLs likely to follow the client's last request, likeliest first."""
         if not self._model.predict(client, now_s):
             return []
         experts = native.EXPERTS
@@ -102,36 +100,36 @@ class Predictor:
         ]
 
     def next_chances(self, client: int, now_s: float) -> dict[str, float]:
-        """For each candidate, the chance that it is the very next request of this client."""
+        """Return each candidate URL's probability of being this client's very next request."""
         self._model.predict(client, now_s)
         return dict(self._model.next_chances())
 
     def set_horizon(self, horizon_s: float) -> None:
-        """Within which somebody must ask for a candidate, from now on."""
+        """Set the time within which a candidate must be requested to count as useful."""
         self._model.set_horizon(horizon_s)
 
     def learn(self, lessons_max: int = LESSONS_MAX) -> bool:
-        """Lets the networks learn from what came since; True: there may be more to learn.
+        """Train the networks on new samples, and return whether more may remain.
 
-        Other threads run meanwhile.
+        The GIL is released during training.
         """
         return self._model.learn(lessons_max) == lessons_max
 
     def followers(self, url: str) -> list[Follower]:
-        """Where visitors went from a URL, the most frequent first."""
+        """Return the URLs that clients requested after `url`, most frequent first."""
         return [Follower(*each) for each in self._model.followers(url)]
 
     def forget_client(self, client: int) -> bool:
-        """Forgets a session; what it has taught stays, since nothing there says who it was."""
+        """Erase a client's session and return whether it existed. Anonymous aggregates remain."""
         return self._model.forget_client(client)
 
     def forget_urls(self, prefix: str) -> int:
-        """Forgets URLs and all that is known of them; gives how many there were."""
+        """Erase all that was learned about URLs with this prefix, and return their number."""
         found = [url for url in self._model.urls() if url.startswith(prefix)]
         return sum(map(self._model.forget_url, found))
 
     def report(self) -> dict[str, Any]:
-        """How well each expert foresaw the next request, since the start; plain data for JSON."""
+        """Return each component's cumulative top-k accuracy and mean reciprocal rank, as JSON."""
         experts = self._model.report()
         asked = next(iter(experts.values()))["asked"]
         return {

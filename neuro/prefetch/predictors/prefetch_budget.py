@@ -1,15 +1,11 @@
-"""What is worth fetching ahead, and how much of it: one price, and the budgets that move it.
+"""Admission of prefetches by expected benefit, under request and byte budgets.
 
-Owns the account of everything that was fetched ahead, whatever proposed it. An object is bought
-when
+An object is admitted if `p / ((1 - p) * (size + 1)) >= threshold`, where `p` is the probability of
+use and `size` is in units of the mean object size. This is the expected benefit divided by the
+expected waste.
 
-    p / ((1 - p) * (size + one request))  >=  price
-
-with sizes in mean objects: the hits it will save for what it costs if nobody comes. The budgets are
-purses. Each request of a client puts a little in, each copy that saved nothing takes something out,
-and the emptier the emptiest purse, the higher the price: it settles where spending equals income.
-
-Never: what may be fetched, how, or any clock but the caller's.
+The budgets are token buckets. Client requests add tokens, and prefetches that avoid no miss remove
+them. The threshold rises as the emptiest bucket drains, so it settles where spending equals income.
 """
 
 from __future__ import annotations
@@ -18,51 +14,57 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final, Literal, Protocol
 
 Reason = Literal["refresh", "prefetch"]
-"""Why something is bought: it is about to expire, or visitors may ask for it next."""
+"""Reason for a background fetch: the object is about to expire, or is predicted to be requested."""
 PRICE_MIN: Final = 0.05
-"""With full purses: an object of mean size is bought from a chance of one in eleven on."""
+"""Threshold with full buckets: an object of mean size is admitted from a probability of 1/11."""
 PRICE_EMPTY: Final = 10.0
-"""With an empty purse: twenty chances in twenty-one. The price moves gently between the two: what
-is bought while it is low is missing when it is high."""
+"""Threshold with an empty bucket: a probability of 20/21. The range is moderate, because tokens
+spent at a low threshold are missing at a high one.
+"""
 HORIZON: Final = 2_048
-"""Clients' requests whose income a purse holds: what may be spent at once after a quiet time."""
+"""Bucket capacity, as the income from this many client requests. It bounds bursts."""
 AT_RISK_MAX: Final = 8
-"""Purses full that may be out in copies of which nobody knows yet whether they are used. However
-clients behave, more than this and one purse is never spent beyond the budget."""
+"""Maximum outstanding cost of unsettled prefetches, in bucket capacities. Overspending never
+exceeds this plus one bucket, whatever clients do.
+"""
 _MEAN_WINDOW: Final = 10_000
 
 
 @dataclass(frozen=True, slots=True)
 class Budgets:
-    """What fetching ahead may cost, as shares."""
+    """Limits on the cost of prefetching, as fractions of client traffic."""
 
     extra_requests: float = 0.10
-    """Requests to origins that it adds, for each request of a client."""
+    """Additional origin requests per client request."""
     origin_growth: float = 0.2
-    """The same, for each request that the origin would get without it. It protects the origins of
-    sites whose visitors hardly ever miss."""
+    """Additional origin requests per origin request without prefetching. This protects the origins
+    of sites with a very high hit ratio.
+    """
     wasted_bytes: float = 0.15
-    """Bytes fetched ahead for nobody, for each byte that clients asked for."""
+    """Wasted prefetch bytes per byte that clients requested."""
 
 
 @dataclass(slots=True)
 class Copy:
-    """One object that was fetched ahead, from `Price.buy` to `Price.settle`."""
+    """Cost and usage record of one prefetch, from admission until it is settled."""
 
     p: float
     size: float
-    """What it cost to transfer, in mean objects."""
+    """Transfer size, in units of the mean object size."""
     size_bytes: int
     would_expire_s: float
-    """Until then clients would have found the object without us."""
+    """Time until which clients would have had hits without this prefetch."""
     was_used: bool = False
     saved: int = 0
-    """Requests that would have gone to the origin without us."""
+    """Misses that this prefetch avoided."""
     page: Any = None
-    """For the ledger."""
+    """The ledger's window record for this prefetch."""
 
     def note_asked(self, now_s: float, lifetime_s: float) -> None:
-        """A client was answered from it; `lifetime_s` is for how long the origin lets it live."""
+        """Record a hit on the prefetched object, whose TTL is `lifetime_s`.
+
+        It counts as an avoided miss if the object would have expired without the prefetch.
+        """
         self.was_used = True
         if now_s >= self.would_expire_s:
             self.saved += 1
@@ -70,28 +72,28 @@ class Copy:
 
 
 class Ledger(Protocol):
-    """Who else keeps account of copies; see neuro.tuning.core.reward."""
+    """Observer that accounts for prefetches and can veto them; see `neuro.tuning.core.reward`."""
 
     def may_buy(self) -> bool:
-        """Whether there is any credit left."""
+        """Whether the ledger has credit left for another prefetch."""
         ...
 
     def note_bought(self, copy: Copy) -> None:
-        """A copy will be fetched."""
+        """Record that a prefetch was admitted."""
         ...
 
     def note_ended(self, copy: Copy, *, was_fetched: bool) -> None:
-        """It has ended, or never came."""
+        """Record that a prefetch was settled or, if not `was_fetched`, cancelled."""
         ...
 
     def note_lost(self, count: int) -> None:
-        """Clients missed what they would have found without us."""
+        """Record `count` misses that would have been hits without prefetching."""
         ...
 
 
 @dataclass(slots=True)
 class _Purse:
-    """What may be spent, in requests or in mean objects."""
+    """Token bucket that holds requests, or bytes in units of the mean object size."""
 
     share: float
     start_fill: float
@@ -129,48 +131,49 @@ class _Purse:
         self.at_risk += p * amount
 
     def settle(self, p: float, amount: float, cost: float) -> None:
-        """`cost` is what it came to; what was expected, (1 - p) * amount, is paid already."""
+        """Charge the difference between the actual `cost` and the prepaid (1 - p) * amount."""
         self.at_risk -= p * amount
         self.level = min(self.capacity, self.level + (1 - p) * amount - cost)
 
 
 class Price:
-    """The one price of a node, or of a site."""
+    """Admission controller for prefetches, whose threshold rises as the budgets are spent."""
 
     def __init__(self, budgets: Budgets | None = None) -> None:
         budgets = budgets or Budgets()
         self.ledger: Ledger | None = None
         self.cautions: dict[Reason, float] = {"refresh": 1.0, "prefetch": 1.0}
-        """How many times its price something must be worth; infinite: nothing is bought."""
+        """Threshold multiplier for each reason. Infinity disables that kind of fetch."""
         self.floor = PRICE_MIN
-        """The least price, however full the purses are: what origin work is worth to people."""
+        """Minimum threshold, which represents the configured cost of an origin request."""
         self._requests = _Purse(budgets.extra_requests, 0.5)
-        self._growth = _Purse(budgets.origin_growth, 1.0)  # where nobody misses, it hardly fills
+        # Starts full, as it refills only on misses.
+        self._growth = _Purse(budgets.origin_growth, 1.0)
         self._bytes = _Purse(budgets.wasted_bytes, 0.5)
         self._mean_bytes = 0.0
         self._mean_count = 0
 
     @property
     def value(self) -> float:
-        """The price now, at least `floor`."""
+        """Current admission threshold for a prefetch's benefit-to-cost ratio; at least `floor`."""
         fill = max(0.0, min(self.fills))
         return float(max(self.floor, PRICE_MIN * (PRICE_EMPTY / PRICE_MIN) ** (1 - fill)))
 
     @property
     def mean_bytes(self) -> float:
-        """The size of an object that clients ask for, on average."""
+        """Moving average of the size of the objects that clients request."""
         return self._mean_bytes
 
     @property
     def fills(self) -> tuple[float, float, float]:
-        """How full the purses are: extra requests, growth of the origin's, wasted bytes."""
+        """Fill levels (1 is full) of the extra request, origin growth and wasted byte budgets."""
         return self._requests.fill, self._growth.fill, self._bytes.fill
 
     def note_requests(self, count: int, size_bytes: int, miss_count: int) -> None:
-        """Clients have asked for so many cacheable objects, of so many bytes together.
+        """Refill the budgets for `count` cacheable client requests of `size_bytes` in total.
 
         Args:
-            miss_count: How many of them went to an origin.
+            miss_count: How many of these requests went to an origin.
         """
         if count <= 0:
             return
@@ -181,32 +184,37 @@ class Price:
         self._bytes.earn(size_bytes / self._mean_bytes if self._mean_bytes else 0)
 
     def worth(self, p: float, size_bytes: int) -> float:
-        """What an object is worth that somebody asks for with chance `p`, to compare with `value`.
+        """Return the benefit-to-cost ratio of a prefetch that is used with probability `p`.
 
         Args:
-            size_bytes: To be transferred; 0 where the origin will only confirm what is here.
+            size_bytes: Expected transfer size; 0 if the origin will return 304.
         """
         size = size_bytes / self._mean_bytes if self._mean_bytes else 1.0
         return p / (max(1 - p, 1e-3) * (size + 1))
 
     def set_budgets(self, budgets: Budgets) -> None:
-        """Other budgets from here on; the purses stay as full as they are."""
+        """Change the budget sizes, keeping each bucket's relative fill level."""
         self._requests.change(budgets.extra_requests)
         self._growth.change(budgets.origin_growth)
         self._bytes.change(budgets.wasted_bytes)
 
     def is_worth(self, p: float, size_bytes: int, reason: Reason) -> bool:
-        """Whether `buy` might take it."""
+        """Whether a prefetch reaches the admission threshold. Remaining tokens are not checked."""
         return self.worth(p, size_bytes) >= self.cautions[reason] * self.value
 
     def buy(
         self, p: float, size_bytes: int, would_expire_s: float, reason: Reason = "refresh"
     ) -> Copy | None:
-        """Pays for an object, if it is worth its price; the caller fetches it.
+        """Admit a prefetch if its expected benefit reaches the threshold, and charge the budgets.
 
         Args:
-            p: The chance that anybody asks for it while the copy is fresh.
-            would_expire_s: Until when clients find the object anyway; the past where they do not.
+            p: Probability, 0 to 1, that the object is requested while it is fresh.
+            size_bytes: Expected transfer size.
+            would_expire_s: When the cached copy expires without this prefetch; in the past if there
+                is none.
+
+        Returns:
+            A record to pass to `settle` or `cancel`, or None if the prefetch is rejected.
         """
         size = size_bytes / self._mean_bytes if self._mean_bytes else 1.0
         if not self.is_worth(p, size_bytes, reason):
@@ -228,15 +236,17 @@ class Price:
         return copy
 
     def note_lost(self, count: int = 1) -> None:
-        """Clients missed what they would have found without us: a copy has expired that was fetched
-        earlier than theirs would have been, `now` is before its `would_expire_s`."""
+        """Charge the budgets for misses that prefetching caused.
+
+        An object that was fetched early also expires early, before its `would_expire_s`.
+        """
         self._requests.level -= count
         self._growth.level -= count
         if self.ledger is not None:
             self.ledger.note_lost(count)
 
     def cancel(self, copy: Copy) -> None:
-        """It was not fetched after all, and has cost nothing."""
+        """Refund an admitted prefetch that was never sent."""
         self._requests.settle(copy.p, 1, 0)
         self._growth.settle(copy.p, 1, 0)
         self._bytes.settle(copy.p, copy.size, 0)
@@ -244,9 +254,10 @@ class Price:
             self.ledger.note_ended(copy, was_fetched=False)
 
     def settle(self, copy: Copy) -> None:
-        """The copy has expired, has left, or is renewed: what it cost is known now.
+        """Charge the actual cost of a prefetch once its object is expired, evicted or refreshed.
 
-        It is told once. Its `would_expire_s` outlives it: for the next copy, or `note_lost`.
+        Call this once per record. Its `would_expire_s` stays valid for the next refresh or for
+        `record_lost_hits`.
         """
         self._growth.earn(copy.saved)
         self._requests.settle(copy.p, 1, 1 - copy.saved)
@@ -256,31 +267,31 @@ class Price:
             self.ledger.note_ended(copy, was_fetched=True)
 
 
-# -- What became of everything that was fetched ahead: the account that people see.
+# Prefetch statistics for the status API.
 
 
 @dataclass(slots=True)
 class Outcomes:
-    """Counts since the start; what is neither used nor wasted yet is still fresh."""
+    """Cumulative prefetch results. Objects that are still fresh may be neither used nor wasted."""
 
     fetched: int = 0
-    """Answers that were taken, 304 included."""
+    """Usable responses, including 304s."""
     confirmed: int = 0
-    """Of these the 304: the origin sent no body."""
+    """Responses that were 304s."""
     late: int = 0
-    """Of these those for which a client had come already, and waited."""
+    """Responses for which a client was already waiting."""
     failed: int = 0
-    """The origin was asked and gave nothing that could be used."""
+    """Origin requests without a usable response."""
     used: int = 0
     wasted: int = 0
     saved: int = 0
-    """Requests of clients that would have gone to an origin."""
+    """Client misses avoided."""
     fetched_bytes: int = 0
     used_bytes: int = 0
     wasted_bytes: int = 0
 
     def note_answer(self, copy: Copy | None, size_bytes: int, *, was_waited_for: bool) -> None:
-        """An answer was taken; `size_bytes` is 0 for a 304."""
+        """Count a usable prefetch response. `size_bytes` is 0 for a 304."""
         self.fetched += 1
         self.confirmed += not size_bytes
         self.late += was_waited_for
@@ -289,7 +300,7 @@ class Outcomes:
             copy.size_bytes = size_bytes
 
     def note_end(self, copy: Copy) -> None:
-        """The copy has expired, has left, or is renewed."""
+        """Count a prefetch as used or wasted once its object is expired, evicted or refreshed."""
         self.saved += copy.saved
         if copy.was_used:
             self.used += 1
@@ -299,5 +310,5 @@ class Outcomes:
             self.wasted_bytes += copy.size_bytes
 
     def describe(self) -> dict[str, int]:
-        """All of them, by name."""
+        """Return the prefetch counters by name."""
         return asdict(self)

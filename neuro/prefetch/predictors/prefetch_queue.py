@@ -1,11 +1,9 @@
-"""The queue of what the node fetches for itself: never in anybody's way.
+"""Priority queue and per-origin congestion control for background requests.
 
-Owns who waits, who goes next, and how much of it an origin takes: one window for each origin, which
-opens by one answer after another and closes by half as soon as answers take longer than they did,
-as LEDBAT does for downloads in the background (RFC 6817). Below one it is a share of the time: an
-origin that stays slow is hardly asked any more. 429 and 503 end everything for as long as the
-origin says. Above all stand two hard limits, requests a second and bytes a minute, which no
-promise of worth can move. Never sends anything, and has no clock.
+Each origin has a concurrency window that grows with every fast response and halves when latency
+rises, like LEDBAT (RFC 6817). A window below 1 is a duty cycle, so a slow origin gets almost no
+prefetches. A 429 or 503 pauses the origin for its Retry-After. Hard limits on requests per second
+and bytes per minute always apply. This module does no I/O and has no clock.
 """
 
 from __future__ import annotations
@@ -16,22 +14,23 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 WAITING_MAX: Final = 1_024
-"""The least worth goes when there are more."""
+"""Queue capacity. Beyond it, the lowest-priority entry is dropped."""
 WINDOW_START: Final = 2.0
 WINDOW_MAX: Final = 16.0
 WINDOW_MIN: Final = 1 / 16
 SLOWER_THAN: Final = 2.0
-"""An origin that takes so many times as long as on a quiet day is busy with its clients."""
+"""Multiple of the baseline latency at which an origin counts as busy."""
 SLOWER_BY_S: Final = 0.05
 TAKEN_S_MIN: Final = 0.001
-"""As fine as it is measured: nothing at all would be an origin of which nothing is known."""
+"""Measurement resolution. A latency of 0 would mean an unknown baseline."""
 _QUIET_GROWTH: Final = 1.02
-"""By which the quiet time of an answer may rise with each one: it follows an origin that moves."""
+"""Maximum growth factor of the baseline latency per response, so that it follows lasting changes.
+"""
 PAUSE_S: Final = 30.0
-"""After a 429 or 503 that says nothing, and after a failure."""
+"""Pause after a failure, or after a 429 or 503 without Retry-After."""
 PAUSE_S_MAX: Final = 3_600.0
 CLIENT_FETCHES_MAX: Final = 20
-"""Fetched for what one client did, within CLIENT_WINDOW_S: a visit, and no flood."""
+"""Prefetches that one client can trigger per `CLIENT_WINDOW_S`: enough for a normal session."""
 CLIENT_WINDOW_S: Final = 60.0
 _CLIENTS_MAX: Final = 8_192
 _BUSY: Final = frozenset((429, 503))
@@ -39,33 +38,33 @@ _BUSY: Final = frozenset((429, 503))
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Wanted:
-    """Something to be fetched."""
+    """A queued background request for one cache key."""
 
     key: bytes
     origin: str
     worth: float
     deadline_s: float
-    """When it is of no use any more."""
+    """Time after which the prefetch is useless."""
     client: int = 0
-    """Whose requests made us want it; 0: everybody's."""
+    """Client that triggered the prefetch, or 0 if it was no single client."""
 
 
 @dataclass(slots=True)
 class OriginPace:
-    """What one origin takes now."""
+    """Congestion control state for background requests to one origin."""
 
     window: float = WINDOW_START
     running: int = 0
     rests_until_s: float = 0.0
-    """Where the window is below one."""
+    """End of the idle period that implements a window below 1."""
     quiet_s: float = 0.0
-    """How long an answer takes when nothing is in its way; 0: unknown."""
+    """Latency of the unloaded origin; 0 until measured."""
     paused_until_s: float = 0.0
 
 
 @dataclass(slots=True)
 class _Allowance:
-    """What may be spent; it fills again evenly, and may be overdrawn once."""
+    """Token bucket with a constant refill rate, which can be overdrawn once."""
 
     per_s: float = 0.0
     full: float = math.inf
@@ -79,38 +78,41 @@ class _Allowance:
 
 
 class OwnFetches:
-    """All of one node."""
+    """A node's priority queue of background requests, paced per origin."""
 
     def __init__(self, pace: int = 1) -> None:
-        """`pace`: how many times faster than life clients are, when a log is replayed."""
+        """Create an empty queue. `time_scale` is the speedup factor when a log is replayed."""
         self._client_window_s = CLIENT_WINDOW_S / pace
         self._requests = _Allowance()
         self._bytes = _Allowance()
         self._refilled_s = 0.0
         self.held = 0
-        """Waiting because of the hard limits, at the last look."""
+        """Requests that the hard limits held back at the last poll."""
         self._waiting: dict[bytes, Wanted] = {}
         self._running: set[bytes] = set()
         self._clients: OrderedDict[int, tuple[float, int]] = OrderedDict()
         self.origins: dict[str, OriginPace] = {}
         self.refused: dict[str, int] = {"twice": 0, "full": 0, "client": 0, "paused": 0, "late": 0}
-        """Why something was not fetched, how often each."""
+        """Dropped requests by reason."""
 
     def __len__(self) -> int:
         return len(self._waiting)
 
     @property
     def running(self) -> int:
-        """Fetches in progress."""
+        """Number of background requests in flight."""
         return len(self._running)
 
     def limit(self, requests_per_s: float, bytes_per_min: float) -> None:
-        """What is never exceeded, over a second and a minute."""
+        """Set the hard rate limits for background requests."""
         self._requests.change(requests_per_s, requests_per_s)
         self._bytes.change(bytes_per_min / 60, bytes_per_min)
 
     def offer(self, wanted: Wanted, now_s: float) -> Wanted | None:
-        """Enters something; gives back what will not be fetched, itself or another one."""
+        """Enqueue a background request, and return the one dropped as a result, if any.
+
+        The dropped request is either the new one or the lowest-priority entry of a full queue.
+        """
         if wanted.key in self._waiting or wanted.key in self._running:
             return self._refuse("twice", wanted)
         if self._pace(wanted.origin).paused_until_s > now_s:
@@ -125,7 +127,7 @@ class OwnFetches:
         return self._refuse("full", least)
 
     def take(self, now_s: float) -> tuple[list[Wanted], list[Wanted]]:
-        """What to fetch now, the most worth first, and what has become too late."""
+        """Dequeue the requests to start now, best first, and those to drop as late or paused."""
         self._pass_time(now_s)
         self.held = 0
         begun: list[Wanted] = []
@@ -157,13 +159,13 @@ class OwnFetches:
         retry_after_s: int = 0,
         size_bytes: int = 0,
     ) -> None:
-        """A fetch is over.
+        """Record a finished background request, and adjust its origin's window.
 
         Args:
-            size_bytes: Of the body that it brings.
-            status: Of the answer; 0: there was none.
-            taken_s: Until its head arrived.
-            retry_after_s: What the origin asks for.
+            status: HTTP status, or 0 if there was no response.
+            latency_s: Time to first byte.
+            retry_after_s: The origin's Retry-After, or 0.
+            size_bytes: Body size.
         """
         pace = self._pace(wanted.origin)
         self._running.discard(wanted.key)
@@ -183,12 +185,12 @@ class OwnFetches:
         pace.rests_until_s = now_s + taken_s * max(0.0, 1 / pace.window - 1)
 
     def cancel(self, wanted: Wanted) -> None:
-        """It was not begun after all."""
+        """Release the slot of a dequeued request that was not sent."""
         self._running.discard(wanted.key)
         self._pace(wanted.origin).running -= 1
 
     def describe(self, now_s: float) -> dict[str, Any]:
-        """What waits, what was refused, and what each origin takes; plain JSON."""
+        """Return the queue length, drop counts and per-origin windows as JSON data."""
         return {
             "waiting": len(self._waiting),
             "running": len(self._running),
@@ -206,7 +208,7 @@ class OwnFetches:
         }
 
     def _pass_time(self, now_s: float) -> None:
-        """Fills what may be spent. Where the clock was set back, what has an end moves with it."""
+        """Refill the token buckets. If the clock went backward, shift the pauses with it."""
         passed_s, self._refilled_s = now_s - self._refilled_s, now_s
         for allowance in (self._requests, self._bytes):
             allowance.refill(passed_s)

@@ -1,12 +1,10 @@
-"""Which popular objects are about to expire, and whether to renew them now.
+"""Refresh-ahead: selects popular objects to revalidate shortly before they expire.
 
-Owns the lifetimes of the objects that clients ask for: how often each was asked for, when it ends,
-and what came of the last one. At the end of each, the table of observed rates gives the chance of
-another request, and the price (prefetch_budget.py) says whether that is worth a renewal. Never fetches, and
-never sees a client: hits are counted by the caller, in bulk.
+For each tracked object, this module records the hits per freshness lifetime. Near expiry, a table
+of observed rates gives the probability of another request, and `prefetch_budget` decides whether a
+refresh is worthwhile. The caller counts hits and performs the fetches.
 
-Bounded: OBJECTS_MAX objects. When there are more, the one that has been here longest goes, unless
-it was asked for since it was looked at last.
+At most `OBJECTS_MAX` objects are tracked, with second-chance (CLOCK) eviction.
 """
 
 from __future__ import annotations
@@ -25,98 +23,101 @@ if TYPE_CHECKING:
     from neuro.prefetch.predictors.prefetch_budget import Copy, Price
 
 OBJECTS_MAX: Final = 16_384
-"""About 8 MB; a site has few objects that are asked for again and again."""
+"""Objects tracked (about 8 MB). Few objects of a site are requested repeatedly."""
 LIFETIME_S_MIN: Final = 1.5
-"""What lives shorter would be renewed all the time."""
+"""Shortest TTL that is tracked. Shorter ones would be refreshed constantly."""
 LIFETIME_S_MAX: Final = 86_400.0
-"""What lives longer is seldom worth watching for so long; it expires as it always did."""
+"""Longest TTL that is tracked. Longer ones are rarely worth it and expire normally."""
 REQUESTS_MIN: Final = 2
-"""In two lifetimes. What was asked for once expires as its origin has said, and is then validated;
-to renew it too gains nothing on public logs."""
+"""Minimum requests within two lifetimes. Refreshing objects that were requested once gains nothing
+on public logs.
+"""
 LONG_S: Final = 600.0
 LOOK_S: Final = 5.0
-"""What was fetched ahead and lives longer than the first is looked at after the second, then ever
-more seldom: until its use is known it counts as lost, and keeps others from being bought."""
+"""A prefetched object with a TTL above `LONG_S` is checked for use after this time, then at growing
+intervals. Until its use is known, it counts as wasted and ties up budget.
+"""
 SURE: Final = 0.9
-"""What is asked for again with this chance is renewed although a stale answer would do: that costs
-next to no request more, and risks nothing."""
+"""Probability from which an object is refreshed even if it could be served stale, since that adds
+almost no requests and avoids the risk.
+"""
 LEAD_SHARE: Final = 1 / 32
 LEAD_S_MIN: Final = 1.0
 LEAD_S_MAX: Final = 5.0
-"""How long before its end an object is renewed: time for an origin to answer, up to twice as long
-so that what was stored together does not ask together for ever."""
+"""Upper bound of the lead time before expiry, which lets the origin respond. Jitter of up to 2x
+spreads out objects that were stored together.
+"""
 LEAD_S_LEAST: Final = 0.2
-"""For a log that is replayed many times faster than life: its origin still takes its time."""
+"""Minimum lead time when a log is replayed at high speed, since the origin is no faster."""
 _POINTS_MAX: Final = 8
 HITS_PLACES: Final = 8
 BEFORE_PLACES: Final = 4
 SEEN_MAX: Final = 4_096
-"""Lifetimes that a place of the table remembers; then both counts are halved, so that it follows a
-site that changes."""
+"""Observations per table cell at which its counts are halved, so that it follows changes."""
 _PRIOR_WEIGHT: Final = 2.0
-"""Lifetimes that the first guess counts for: a handful of observations replaces it."""
+"""Weight of the prior, in observations."""
 
 
 class Life(NamedTuple):
-    """A stored object as the slab has it now."""
+    """Snapshot of a cached object's key, expiry time and refresh cost."""
 
     key: bytes
     expires_s: float
     size_bytes: int
-    """To be transferred for a renewal, as far as that is known; 0: the origin will confirm it."""
+    """Expected bytes transferred by a refresh; 0 if the origin will return 304."""
     grace_s: float = 0.0
-    """How long a stale answer may be given while it is renewed; nobody waits within that time."""
+    """The stale-while-revalidate window, during which no client waits."""
 
 
 class Objects(Protocol):
-    """Where the objects are; a handle stands for one until it is replaced or evicted."""
+    """Cache interface for refresh-ahead. A handle is valid until replacement or eviction."""
 
     def look(self, handle: int) -> Life | None:
-        """The object as it is now; None: it is gone, or must not be renewed."""
+        """Return an object's current state, or None if it is gone or must not be refreshed."""
         ...
 
     def take_hits(self, handle: int) -> int:
-        """Requests for it since the last call."""
+        """Return and reset an object's hit count."""
         ...
 
     def follow(self, handle: int) -> bool:
-        """Counts its requests until `forget`; False: there is no room."""
+        """Start counting an object's hits. Return False if the counter table is full."""
         ...
 
     def forget(self, handle: int) -> None:
-        """Ends that."""
+        """Stop counting an object's hits."""
         ...
 
 
 @dataclass(slots=True, eq=False)
 class Followed:
-    """An object, from its first request on."""
+    """Refresh-ahead state of one cached object."""
 
     life: Life
     handle: int
     begins_s: float
     due_s: float
     hits: int = 0
-    """Taken from the caller's counters already."""
+    """Hits already collected from the caller's counters."""
     hits_before: int = 0
     place: int | None = None
-    """In the table, of the lifetime that ended last, until it is known what came of it."""
+    """Table cell of the previous lifetime, until its outcome is known."""
     would_expire_s: float = 0.0
-    """Until when clients would have found it without us."""
+    """Time until which clients would have had hits without refresh-ahead."""
     copy: Copy | None = None
     account: Outcomes | None = None
-    """Where the copy's end is counted; None: among the renewals."""
+    """Counters that receive this prefetch's result, or None for the refresh counters."""
     is_over: bool = False
-    """It was not renewed; if clients want it again, they have fetched it by themselves."""
+    """Whether the tracked lifetime has ended and no new one has begun."""
     is_watched: bool = False
-    """It is due for a look at its copy, and not at its end."""
+    """Whether the next scheduled event is a usage check rather than the expiry."""
     is_fixed: bool = False
-    """Its origin names the moment at which it expires, and does not move it."""
+    """Whether the origin sets a fixed expiry time that revalidation does not extend."""
 
 
 @dataclass(frozen=True, slots=True)
 class Due:
-    """Renew this object now, then tell `renewed` or `failed`."""
+    """An object to refresh now. Report the result with `record_refreshed` or `record_failed`."""
 
     key: bytes
     handle: int
@@ -124,17 +125,18 @@ class Due:
 
 
 class Lifetimes:
-    """All of one node."""
+    """Tracker of popular cached objects that decides which to refresh before they expire."""
 
     def __init__(
         self, objects: Objects, price: Price, table: RefreshTable | None = None, *, pace: int = 1
     ) -> None:
-        """`pace`: how many times faster than life clients are, when a log is replayed."""
+        """Create an empty tracker. `time_scale` is the speedup factor when a log is replayed."""
         self.table = table or RefreshTable()
         self._pace = pace
         self.outcomes = Outcomes()
         self.is_covered: Callable[[bytes], bool] = lambda _: False
-        """Whether nobody would wait for the object at a key, by neuro.stale.budget."""
+        """Whether the staleness budget (`neuro.stale.budget`) would serve this key without a wait.
+        """
         self._objects = objects
         self._price = price
         self._followed: dict[bytes, Followed] = {}
@@ -145,7 +147,7 @@ class Lifetimes:
         return len(self._followed)
 
     def meet(self, handle: int, now_s: float) -> None:
-        """An object was asked for that nobody had asked for before; or it has replaced another."""
+        """Start tracking a newly requested object, or switch to it if it replaced a tracked one."""
         life = self._objects.look(handle)
         if life is None or not LIFETIME_S_MIN <= life.expires_s - now_s <= LIFETIME_S_MAX:
             return
@@ -162,9 +164,9 @@ class Lifetimes:
         self._schedule(followed, life.expires_s - self._lead_s(life, now_s))
 
     def adopt(self, handle: int, copy: Copy, account: Outcomes, now_s: float) -> bool:
-        """An object was fetched for clients who may come; its copy is settled when it ends.
+        """Track a prefetched object, so that its cost is settled when it expires.
 
-        False: it is gone already, or there is no room to follow it.
+        Returns False if the object is already gone or cannot be tracked.
         """
         life = self._objects.look(handle)
         if life is None or life.expires_s <= now_s or not self._objects.follow(handle):
@@ -180,7 +182,7 @@ class Lifetimes:
         return True
 
     def find_rate(self, key: bytes, now_s: float) -> float:
-        """Requests a second in the lifetime that has ended last; 0: unknown."""
+        """Return a key's requests per second in the lifetime that just ended, or 0 if unknown."""
         followed = self._followed.get(key)
         if followed is None or not followed.is_over or now_s <= followed.begins_s:
             return 0.0
@@ -188,11 +190,11 @@ class Lifetimes:
 
     @property
     def next_due_s(self) -> float:
-        """Before then `take_due` has nothing to do."""
+        """Earliest time at which `pop_due` has work to do; infinity if nothing is tracked."""
         return self._order[0][0] if self._order else inf
 
     def take_due(self, now_s: float) -> list[Due]:
-        """The objects to be renewed now. Call it often: every half second or so."""
+        """Process due events and return the objects to refresh now. Call about every 0.5 s."""
         due: list[Due] = []
         while self._order and self._order[0][0] <= now_s:
             due_s, _, followed = heapq.heappop(self._order)
@@ -210,11 +212,11 @@ class Lifetimes:
         return due
 
     def renewed(self, due: Due, now_s: float) -> None:
-        """The renewal has succeeded; what is stored may be a new object, which `meet` tells."""
+        """Record a successful refresh. If it replaced the object, `track` reports the new one."""
         followed = due.followed
         life = self._objects.look(followed.handle)
         if life is None:
-            return  # replaced: `meet` comes before the end of the old one, or nobody wants it
+            return  # Replaced. `track` follows if a client requests the new object.
         if life.expires_s > followed.life.expires_s:
             self._enter_lifetime(followed, life, now_s)
         else:
@@ -222,14 +224,14 @@ class Lifetimes:
             self.failed(due)
 
     def failed(self, due: Due) -> None:
-        """No answer that could be used: it expires as it would have."""
+        """Record a refresh without a usable response, and charge its cost."""
         copy, due.followed.copy = due.followed.copy, None
         self.outcomes.failed += 1
         if copy is not None:
             self._price.settle(copy)
 
     def cancelled(self, due: Due) -> None:
-        """The origin was not asked."""
+        """Record that a refresh was not sent, and refund its cost."""
         copy, due.followed.copy = due.followed.copy, None
         if copy is not None:
             self._price.cancel(copy)
@@ -242,7 +244,7 @@ class Lifetimes:
         heapq.heappush(self._order, (due_s, self._entered, followed))
 
     def _watch(self, followed: Followed, now_s: float) -> None:
-        """What was fetched for clients who may come has saved all that it can with the first."""
+        """Settle a prefetch at its first hit, which is its full benefit, or check again later."""
         life, age_s = followed.life, now_s - followed.begins_s
         followed.hits = self._take_hits(followed)
         if followed.hits and age_s:
@@ -254,7 +256,7 @@ class Lifetimes:
         self._schedule(followed, look_s if followed.is_watched else end_s)
 
     def _end_lifetime(self, followed: Followed, now_s: float) -> bool:
-        """Whether the next one is bought."""
+        """Close the current lifetime, and return whether a refresh was admitted."""
         hits = self._take_hits(followed)
         self._learn(followed, was_asked=hits > 0)
         life = followed.life
@@ -266,7 +268,7 @@ class Lifetimes:
         place = followed.place = place_of(hits, followed.hits_before)
         is_popular = hits + followed.hits_before >= REQUESTS_MIN
         followed.hits_before = hits
-        # Within the grace nobody would wait, so a request then earns nothing.
+        # Requests within the stale window would not wait, so they add no benefit.
         share = max(0.0, 1 - life.grace_s / lifetime_s)
         copy = None
         is_ending = life.expires_s - now_s <= 2 * LEAD_S_MAX
@@ -276,7 +278,7 @@ class Lifetimes:
                 copy = self._price.buy(chance, life.size_bytes, would_expire_s)
         followed.copy = copy
         followed.is_over = True
-        # When a lifetime has passed, whoever wanted it has asked.
+        # One lifetime later, it is known whether the object was requested again.
         self._schedule(followed, life.expires_s + lifetime_s - 2 * self._lead_s(life, now_s))
         return copy is not None
 
@@ -287,14 +289,14 @@ class Lifetimes:
         self._schedule(followed, life.expires_s - self._lead_s(life, now_s))
 
     def _begin_again(self, followed: Followed, life: Life, now_s: float) -> None:
-        """Somebody else has renewed it: a client that found it stale, or a peer."""
+        """Start a new lifetime after a client request or a peer revalidated the object."""
         if followed.is_over:
             self._learn(followed, was_asked=True)
             self._note_miss(followed, now_s)
         self._enter_lifetime(followed, life, now_s)
 
     def _replace(self, followed: Followed, handle: int, life: Life, now_s: float) -> None:
-        """The same URL has a new object, after a miss of a client or a renewal of ours."""
+        """Switch to the object that replaced the tracked one after a miss or a refresh."""
         old, followed.handle = followed.handle, handle
         is_late = followed.is_over and followed.copy is None
         if is_late:
@@ -313,7 +315,7 @@ class Lifetimes:
             followed.place = None
 
     def _settle(self, followed: Followed, hits: int, now_s: float) -> None:
-        """Closes the account of the copy that ends; its hits count as evenly spread."""
+        """Settle the current prefetch, assuming that its hits were evenly spread."""
         copy, followed.copy = followed.copy, None
         if copy is None:
             return
@@ -328,7 +330,7 @@ class Lifetimes:
         self._price.settle(copy)
 
     def _note_miss(self, followed: Followed, now_s: float) -> None:
-        """A client has fetched it; without us it might have been there yet."""
+        """Charge a client miss that would have been a hit without refresh-ahead."""
         if followed.would_expire_s > now_s:
             self._price.note_lost()
         followed.would_expire_s = 0
@@ -354,7 +356,7 @@ class Lifetimes:
         self._followed.pop(followed.life.key, None)
 
     def _make_room(self) -> None:
-        """Drops the oldest that was not asked for of late, or the last that was looked at."""
+        """Evict the oldest object without recent hits, or the last one examined."""
         key, followed = next(iter(self._followed.items()))
         for _ in range(_POINTS_MAX):
             hits = self._objects.take_hits(followed.handle)
@@ -366,26 +368,26 @@ class Lifetimes:
         self._drop(followed)
 
 
-# -- Whether an object that is about to expire will be asked for again, learned by watching. That
-# needs no history of clients, and follows the site: a news page and an archive get other rates.
+# The probability of another request is learned from observation. It needs no client history and
+# adapts to the site: a news page and an archive get different rates.
 
 
 def place_of(hits: int, hits_before: int) -> int:
-    """The place in the table for an object that expires.
+    """Return the refresh table's cell index for an expiring object's hit counts.
 
     Args:
-        hits: Requests of clients in the lifetime that ends, the one that stored it included.
-        hits_before: As many in the lifetime before; 0: there was none.
+        hits: Requests in the ending lifetime, including the one that stored the object.
+        hits_before: Requests in the previous lifetime, or 0 if there was none.
     """
     row = min(HITS_PLACES - 1, int(1.5 * log2(1 + hits)))
     return row * BEFORE_PLACES + min(BEFORE_PLACES - 1, int(log2(1 + hits_before)))
 
 
 class RefreshTable:
-    """Observed rates of "asked for again within the next lifetime"; 32 places, 512 bytes.
+    """Learned probabilities that an expiring object is requested within its next lifetime.
 
-    Each lifetime that ends is told twice: `chance` when it ends, `settle` when it is known whether
-    anybody asked within the next one. Whether the object was renewed meanwhile does not matter.
+    The 32 cells (512 bytes) are indexed by past hit counts. Call `probability` at expiry and
+    `settle` once the outcome is known, whether or not the object was refreshed.
     """
 
     def __init__(self) -> None:
@@ -393,14 +395,14 @@ class RefreshTable:
         self._asked = [0.0] * (HITS_PLACES * BEFORE_PLACES)
 
     def chance(self, place: int) -> float:
-        """The chance that it is asked for again within a lifetime, above 0 and below 1."""
-        # Before anything was seen: one request says nothing, eight in a lifetime say a lot.
+        """Return the probability, strictly between 0 and 1, of a request in the next lifetime."""
+        # The prior: one request is weak evidence, and eight in a lifetime are strong evidence.
         hits = 2 ** (place // BEFORE_PLACES / 1.5)
         guess = hits / (hits + 1)
         return (self._asked[place] + guess * _PRIOR_WEIGHT) / (self._seen[place] + _PRIOR_WEIGHT)
 
     def settle(self, place: int, *, was_asked: bool) -> None:
-        """What came of an object that expired at this place."""
+        """Record whether an object in this cell was requested again within one lifetime."""
         self._seen[place] += 1
         self._asked[place] += was_asked
         if self._seen[place] >= SEEN_MAX:
@@ -408,7 +410,7 @@ class RefreshTable:
             self._asked[place] /= 2
 
     def rows(self) -> list[list[float]]:
-        """All chances, for people: a row for each number of hits, a column for those before."""
+        """Return all probabilities for display: rows by recent hits, columns by earlier hits."""
         return [
             [round(self.chance(row * BEFORE_PLACES + column), 3) for column in range(BEFORE_PLACES)]
             for row in range(HITS_PLACES)

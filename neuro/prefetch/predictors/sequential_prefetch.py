@@ -1,10 +1,9 @@
-"""What comes next by its name, or because a manifest says so: nobody need have asked for it before.
+"""Sequential prefetch: predicts the next media segment or page without prior requests.
 
-Owns the two ways to know a successor, and the chance that it is asked for. A manifest or a page
-that a client was given names it (HLS, DASH, `rel=next`); or the client has just gone from 6 to 7,
-so 8 is next. Only segments, images and the pages of a list are counted on: after /delete/4 comes
-nothing. Chances are counted for each site and ending, and only of successors that were missing:
-the image after the last one of a gallery never comes. Never fetches.
+A successor is either declared by a manifest or page (HLS, DASH, `rel=next`) or inferred from
+numbering: after 6 and 7 comes 8. Numbering applies only to segments, images and list pages, never
+to URLs such as /delete/4. Probabilities are learned per host and file extension, from uncached
+successors only.
 
 Source: RFC 8216 sections 4.1 and 4.3.2.5; ISO/IEC 23009-1 section 5.3.9.
 """
@@ -22,18 +21,18 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 NAMED_MAX: Final = 16_384
-"""Successors that are remembered, about 5 MB; and as many steps of clients."""
+"""Entries in each table; about 5 MB for declared successors."""
 SEGMENTS_MAX: Final = 1_024
-"""Read of one manifest; numbers lead on from there."""
+"""Segments read from one manifest. Later ones are predicted by numbering."""
 QUALITIES_MAX: Final = 16
 TAGS_MAX: Final = 4 * SEGMENTS_MAX
-"""For each quality all of them may be looked at, while the event loop waits."""
+"""Maximum XML tags. Each representation may scan all of them while the event loop waits."""
 URL_LENGTH_MAX: Final = 512
 HORIZON_S: Final = 300.0
-"""A successor that nobody has asked for by then was none."""
+"""Time after which an unrequested successor counts as a wrong prediction."""
 _GUESS_WEIGHT: Final = 4
 _GUESSES: Final = {False: 0.85, True: 0.4}
-"""Before anything is known: a player goes on, a reader may not."""
+"""Prior probability, keyed by `is_document`: a player continues, but a reader may not."""
 _SEEN_MAX: Final = 256
 _NUMBER: Final = re.compile(r"[0-9]{1,18}")
 _MEDIA: Final = re.compile(
@@ -50,7 +49,7 @@ ValueT = TypeVar("ValueT")
 
 
 class Sequences:
-    """Those of one node; one thread owns it."""
+    """Predictor of the next URL in a playlist or numbered series. Not thread-safe."""
 
     def __init__(self) -> None:
         self._named: OrderedDict[str, str] = OrderedDict()
@@ -59,13 +58,13 @@ class Sequences:
         self._counts: OrderedDict[int, tuple[float, float]] = OrderedDict()
 
     def name(self, chain: list[str]) -> None:
-        """These follow each other."""
+        """Record that each URL in `chain` is followed by the next one."""
         for url, successor in pairwise(chain):
             if url != successor:
                 _note(self._named, url, successor)
 
     def follow(self, client: int, url: str, now_s: float) -> str:
-        """A client has got this; what he will ask for next, or nothing."""
+        """Record a client's request, and return the next URL in its sequence, or "" if none."""
         while self._expected and next(iter(self._expected.values()))[0] < now_s:
             self._count(self._expected.popitem(last=False)[1][1], was_asked=False)
         if (expected := self._expected.pop(hash(url), None)) is not None:
@@ -74,7 +73,10 @@ class Sequences:
         return self._named.get(url, counted)
 
     def expect(self, url: str, now_s: float, *, is_document: bool) -> float:
-        """A successor is missing; the chance that it is asked for. 0: it is expected already."""
+        """Register an uncached successor, and return the probability that it is requested.
+
+        Returns 0 if it is already registered.
+        """
         if hash(url) in self._expected:
             return 0.0
         host, _, path = url.partition("://")[2].partition("?")[0].partition("/")
@@ -85,18 +87,18 @@ class Sequences:
         return (asked + _GUESSES[is_document] * _GUESS_WEIGHT) / (seen + _GUESS_WEIGHT)
 
     def forget(self, prefix: str) -> None:
-        """URLs that begin so are unknown again."""
+        """Remove the declared successors from or to URLs with this prefix."""
         for url, successor in list(self._named.items()):
             if url.startswith(prefix) or successor.startswith(prefix):
                 del self._named[url]
 
     def forget_client(self, client: int) -> None:
-        """Forgets where a client is."""
+        """Erase a client's position in all numbered sequences."""
         for key in [key for key in self._steps if key[0] == client]:
             del self._steps[key]
 
     def _count_on(self, client: int, url: str) -> str:
-        """The URL with the next number, where this client's last one like it had the one before."""
+        """Return the URL with the next number if the client just advanced by one, or ""."""
         found = list(_NUMBER.finditer(url, url.find("/", len("https://"))))
         if not found:
             return ""
@@ -119,15 +121,18 @@ class Sequences:
 
 
 def _may_count(url: str, number: re.Match[str]) -> bool:
-    """Whether it is in the path of a segment or an image, or that of a page in a list."""
+    """Whether the number is in the path of a segment or image, or is a page number."""
     if (media := _MEDIA.match(url)) is not None:
         return number.end() < media.end()
     return any(number.span() in (page.span(1), page.span(2)) for page in _PAGE.finditer(url))
 
 
 def read_manifest(url: str, text: bytes) -> list[list[str]]:
-    """The URLs of a playlist of HLS or DASH, as chains of what follows each other; segments of its
-    own host only, for anybody may have uploaded it. What cannot be read has none."""
+    """Parse an HLS or DASH manifest into lists of URLs in playback order.
+
+    Only segments on the manifest's host are included, because anyone may have uploaded it. An
+    invalid manifest yields no URLs.
+    """
     try:
         if text.startswith(b"#EXTM3U"):
             chains = [_read_playlist(url, text.decode("latin-1"))]
@@ -140,7 +145,7 @@ def read_manifest(url: str, text: bytes) -> list[list[str]]:
 
 
 def _is_tame(text: bytes) -> bool:
-    """XML that declares no entity; in UTF-16, which has zeros, that could not be seen."""
+    """Whether the XML is small and declares no entities. UTF-16 could hide them, so it fails."""
     is_plain = b"\0" not in text and b"<!" not in text.replace(b"<!--", b"")
     return is_plain and text.count(b"<") <= TAGS_MAX
 
@@ -156,8 +161,8 @@ def _is_short(url: str) -> bool:
 
 def _read_playlist(url: str, text: str) -> list[str]:
     if "#EXTINF" not in text:
-        return []  # a list of qualities, among which the player chooses
-    # Who watches live begins near the end. The last line may have been cut.
+        return []  # A master playlist, from which the player chooses.
+    # Live playback starts near the end. The last line may be truncated.
     chain = [url] if "#EXT-X-ENDLIST" in text or "#EXT-X-PLAYLIST-TYPE:VOD" in text else []
     for line in islice(text.split("\n")[:-1], 4 * SEGMENTS_MAX):
         begin = _MAP.match(line)
@@ -204,7 +209,7 @@ def _find_segments(group: ElementTree.Element, quality: ElementTree.Element) -> 
 
 
 def _find_times(template: ElementTree.Element) -> Iterator[int]:
-    """When each segment begins; without a timeline there are at least the first ones."""
+    """Yield each segment's start time. Without a timeline, assume the first segments exist."""
     time, runs = 0, template.findall("{*}SegmentTimeline/{*}S")
     yield from () if runs else range(_NUMBERED_FIRST)
     for run in runs:
@@ -215,7 +220,7 @@ def _find_times(template: ElementTree.Element) -> Iterator[int]:
 
 
 def _join(base: str, target: str) -> str:
-    """Most are plain names, and a manifest has a thousand."""
+    """Resolve a URL, with a fast path for the plain names that fill most manifests."""
     if target and target[0] not in "/.?" and ":" not in target and "./" not in target:
         return base.partition("?")[0].rpartition("/")[0] + "/" + target
     return target if target.startswith(("http://", "https://")) else urljoin(base, target)

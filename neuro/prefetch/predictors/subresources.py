@@ -1,9 +1,7 @@
-"""What a page is made of: scripts, styles and images that its visitor's browser will ask for.
+"""Extraction of a page's same-host scripts, styles and images from Link headers and HTML.
 
-Owns finding them in a response's Link fields and in the beginning of its HTML, as URLs of the same
-host. It is no HTML parser: what it misses costs a prediction. But what browsers read as text is one
-here too, or whoever may write into a page could have things fetched that no visitor asks for. Never
-fetches.
+This is not a full HTML parser: a missed URL only costs a prediction. It does skip everything that
+browsers treat as text, so that user-supplied content cannot trigger fetches.
 
 Source: RFC 8288 (Link); HTML Standard sections 4.2.3, 4.2.4, 4.8.3, 4.12.1 and 13.2.5; URL Standard
 section 1.3.
@@ -21,17 +19,18 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 HTML_BYTES_MAX: Final = 65_536
-"""Looked at: heads with their scripts and styles are shorter."""
+"""Bytes of HTML scanned, which covers the head with its scripts and styles."""
 PARTS_MAX: Final = 24
 TARGETS_MAX: Final = 4 * PARTS_MAX
-"""Looked at for them: a gallery has hundreds."""
+"""References examined per page, since a gallery can have hundreds."""
 _URL_LENGTH_MAX: Final = 512
 _LINK: Final = re.compile(r"<([^<>]{1,512})>([^<]*)")
 _RELATIONS: Final = re.compile(r';\s*rel="?([^";,]+)', re.IGNORECASE)
 _WANTED: Final = frozenset(("stylesheet", "preload", "modulepreload", "prefetch"))
 _NEXT: Final = frozenset(("next",))
-# None looks at a letter more than a few times, whatever a page holds: the event loop waits. So each
-# tag has an end, be it where the next one begins or where the page was cut off.
+# These patterns run on the event loop and must take linear time on any input. Every tag therefore
+# ends, at the latest where the next one begins or the input is cut off.
+#
 # Repeated groups are written `(?>(?:x)*)`. The equivalent `(?:x)*+` matches incorrectly before
 # Python 3.11.5 (CPython issue 106052), and Debian 12 has 3.11.2.
 _QUOTED: Final = r"""(?>(?:"[^"]*+(?:"|\Z)|'[^']*+(?:'|\Z))?)"""
@@ -39,9 +38,9 @@ _INSIDE: Final = rf"(?>(?:[^<>=]++|=\s*+{_QUOTED})*)(?:>|(?=<)|\Z)"
 _TEXTS: Final = "script|style|textarea|title|noscript|template|iframe|noembed|noframes|xmp"
 _NAMED: Final = rf"(?:{_TEXTS}|link|img|base)[\s/>]"
 _MARKUP: Final = re.compile(
-    rf"(?>(?:[^<]++|<(?!!--|{_NAMED})(?>(?:[a-z]{_INSIDE})?))*)"  # nothing of interest, then:
+    rf"(?>(?:[^<]++|<(?!!--|{_NAMED})(?>(?:[a-z]{_INSIDE})?))*)"  # Skip other content.
     r"(?:<!--(?:-?>|(?>(?:[^-]++|-(?!-!?>))*))"
-    rf"|(<({_TEXTS}){_INSIDE})(?>(?:[^<]++|<(?!/\2[\s/>]))*)"  # with all until its end tag
+    rf"|(<({_TEXTS}){_INSIDE})(?>(?:[^<]++|<(?!/\2[\s/>]))*)"  # Up to its end tag.
     rf"|(<[a-z]{_INSIDE})"
     r"|\Z)",
     re.IGNORECASE,
@@ -50,17 +49,17 @@ _TAG: Final = re.compile(r"<(script|link|img|base)\s([^<>]{1,2048}+)>", re.IGNOR
 _ATTRIBUTE: Final = re.compile(
     r"""(?<![a-z-])([a-z-]++)\s*+=\s*+(?:"([^"]*+)"|'([^']*+)'|([^\s"'>]++))""", re.IGNORECASE
 )
-# What browsers leave as it is: a copy under another spelling is found by nobody.
+# Characters that browsers do not encode. A differently encoded URL would never be hit.
 _PATH_SAFE: Final = "/&=%:+,;@!$'()*~.-_[]|"
 _QUERY_SAFE: Final = "/?&=%:+,;@!$()*~.-_[]|{}^`\\"
 
 
 def find_parts(url: str, link_fields: list[str], html: bytes) -> list[str]:
-    """URLs that whoever sees the page at `url` will ask for, in the order in which they stand.
+    """Return the same-host subresource URLs of the page at `url`, in document order.
 
     Args:
-        link_fields: The values of its Link fields.
-        html: The beginning of its body.
+        link_headers: The values of the page's Link headers.
+        html: The beginning of the page's body.
     """
     parts: dict[str, None] = {}
     for base, target in islice(_find_targets(link_fields, html, _WANTED), TARGETS_MAX):
@@ -73,7 +72,7 @@ def find_parts(url: str, link_fields: list[str], html: bytes) -> list[str]:
 
 
 def find_next(url: str, link_fields: list[str], html: bytes) -> str:
-    """The URL that a page calls its next one, if any. Its text may be anybody's: `a` counts not."""
+    """Return the page's `rel=next` URL, or "". Anchors are ignored as possible user content."""
     html = html if b"next" in html else b""
     found = next(_find_targets(link_fields, html, _NEXT), None)
     return "" if found is None else _resolve(url, *found)
@@ -82,7 +81,7 @@ def find_next(url: str, link_fields: list[str], html: bytes) -> str:
 def _find_targets(
     link_fields: list[str], html: bytes, relations: frozenset[str]
 ) -> Iterator[tuple[str, str]]:
-    """As they are written, one after another, each with the base that the page gives itself."""
+    """Yield (base URL, unresolved reference) pairs in document order."""
     for value in link_fields:
         yield from (("", target) for target in _find_links(value, relations))
     text, base = html[:HTML_BYTES_MAX].decode("utf-8", errors="replace"), ""
@@ -114,7 +113,7 @@ def _find_links(value: str, relations: frozenset[str]) -> list[str]:
 
 
 def _resolve(url: str, base: str, target: str) -> str:
-    """The absolute URL as a client would ask for it; empty where another host has it."""
+    """Return the absolute URL as a browser would request it, or "" if it is on another host."""
     target = target.strip()
     if not target or len(target) > _URL_LENGTH_MAX or target.startswith(("data:", "#")):
         return ""
