@@ -1,12 +1,11 @@
-"""Carries out in this node what any node of the cluster has purged: in order, and before it serves.
+"""Applies the cluster's replicated purges on this node, in order.
 
-Owns how far this node is in the shared log, kept in its own purge journal with the purges
-themselves, so that the two never disagree. Never strikes an object: the purger does.
+The node's position in the replicated log is stored in the local purge journal together with the
+purges, so the two cannot disagree.
 
-A node that starts may have missed purges. What it holds is hidden, not removed, until its replica
-is as new as any acknowledged purge and all of them are in force here; objects fetched meanwhile are
-served. Without a quorum that may take long: older objects stay hidden, which costs requests to the
-origin but never a stale answer.
+A starting node may have missed purges. During purge catch-up, its older objects are hidden but not
+removed, until its replica is current and all purges are applied. Newly fetched objects are served.
+Without a quorum this can take long, which costs origin requests but never serves purged content.
 """
 
 from __future__ import annotations
@@ -28,13 +27,13 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 APPLIED_WAIT_S: Final = 2.0
-"""How long an answer waits for other live nodes; on one machine they need some 20 ms."""
+"""Maximum wait for other live nodes to apply a purge. On one host they need about 20 ms."""
 JOBS_KEPT: Final = 1_024
 RETRY_S: Final = 1.0
 
 
 class Striker(Protocol):
-    """Carries purges out in this node's slab."""
+    """Interface for applying purges to the local cache and hiding objects during catch-up."""
 
     def hide(self) -> None: ...
     def show(self) -> None: ...
@@ -42,7 +41,7 @@ class Striker(Protocol):
 
 
 class SharedPurges:
-    """One node's way through the shared log; `start` once, then `stop`."""
+    """Background service that applies the cluster's purge log to this node's cache."""
 
     def __init__(
         self,
@@ -64,15 +63,16 @@ class SharedPurges:
         self._leave: Callable[[], None] | None = None
         self._task: asyncio.Task[None] | None = None
         self.is_hiding = may_have_missed
-        """Whether purges of before this start may be missing: older objects are not served."""
+        """Whether purge catch-up is active, so that objects from before the start are not served.
+        """
 
     @property
     def position(self) -> int:
-        """Up to here every purge is in force in this node, durably."""
+        """Sequence number up to which all cluster purges are durably in effect on this node."""
         return self._position
 
     def start(self) -> None:
-        """Before the first hit."""
+        """Start applying cluster purges. Call this before the node serves its first hit."""
         self._find_position()
         if self.is_hiding:
             self._purger.hide()
@@ -81,7 +81,7 @@ class SharedPurges:
         self._task = keep_running(self._run, "shared purges")
 
     async def stop(self) -> None:
-        """Ends; what was not carried out is carried out after the next start. Idempotent."""
+        """Stop applying purges. Pending ones are applied after the next start. Idempotent."""
         if self._leave is not None:
             self._leave()
             self._leave = None
@@ -94,15 +94,18 @@ class SharedPurges:
             self._moved.notify_all()
 
     async def carry_out(self, purge: Purge) -> tuple[int, PurgeJob | None]:
-        """Into the shared log, and in force here; the sequence number, and what it does here.
+        """Append a purge to the cluster's log, and wait until it is in effect on this node.
+
+        Returns:
+            Its sequence number, and its local job if that is still known.
 
         Raises:
-            PurgeRefused, PurgeUncertain: there is no quorum.
-            OSError: this node's disk refuses; the other nodes carry the purge out.
+            PurgeRefused, PurgeUncertain: There is no quorum.
+            OSError: The local disk write failed. Other nodes still apply the purge.
         """
         sequence = await self._shared.append(purge)
         async with self._moved:
-            self._failure = None  # of before: the disk is asked again
+            self._failure = None  # Clear an earlier failure, so that the disk is retried.
             self._has_news.set()
             await self._moved.wait_for(lambda: self._position >= sequence or self._is_stuck)
         if self._position < sequence and self._failure is not None:
@@ -114,7 +117,7 @@ class SharedPurges:
         return self._task is None or self._failure is not None
 
     async def wait_applied(self, sequence: int) -> PurgeProgress:
-        """Who has carried it out, after a bounded wait for those that are there."""
+        """Wait up to `APPLIED_WAIT_S` for live nodes to apply a purge, and return the progress."""
         return await self._shared.wait_applied(sequence, APPLIED_WAIT_S)
 
     async def _run(self) -> None:
@@ -122,7 +125,7 @@ class SharedPurges:
             await self._has_news.wait()
             self._has_news.clear()
             try:
-                # Asked first: what is known when it is current are all purges of before.
+                # Read this first: a current replica already contains all earlier purges.
                 is_current = self._shared.is_current
                 await self._catch_up()
             except OSError as error:
@@ -143,7 +146,7 @@ class SharedPurges:
                 _log.info("purge catch-up finished", extra={"position": self._position})
 
     async def _forget_all(self) -> None:
-        """Until this node is stopped, nothing is served for longer than a moment."""
+        """Hide all cached objects repeatedly until the node stops, since it gets no purges."""
         _log.error(
             "node removed from the cluster no longer receives purges",
             extra={"fix": "stop this node"},
@@ -154,7 +157,7 @@ class SharedPurges:
             await asyncio.sleep(RETRY_S)
 
     def _find_position(self) -> None:
-        """Where this node is in the log; one that is reached later is known later."""
+        """Load this node's position when the log's identity becomes known or changes."""
         identity = self._shared.identity
         if identity != self._identity:
             self._identity = identity
@@ -167,7 +170,7 @@ class SharedPurges:
         replay = self._shared.replay(self._position)
         purges = replay.purges
         if not replay.is_complete:
-            # Some are forgotten that this node has missed: they may have named anything.
+            # Missed purges were dropped from the log, and they could have matched anything.
             _log.warning("cluster purges missed, entire cache purged")
             last = max(self._shared.last_sequence, self._position)
             everything = Purge(last, 0, False, "missed purges", (Selector(Kind.ALL, b""),))

@@ -1,10 +1,7 @@
-"""The log of purges: each one in order, durable before it is acknowledged.
+"""The node's local purge log, in which each purge is durable before it is acknowledged.
 
-Owns sequence numbers, and how far purges were carried out in this node's slab. Never decides what a
-purge means.
-
-Where the journal is damaged before its end, any purge may be missing: then everything counts as
-purged.
+The log assigns sequence numbers and records how far purges have been applied to the slab. If the
+journal is corrupt before its end, any purge may be missing, so the entire cache is purged.
 """
 
 from __future__ import annotations
@@ -27,20 +24,20 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 RETAINED_MAX: Final = 4_096
-"""Purges kept for the case that the machine crashes; with more the arena is synced first."""
-_REACH: Final = struct.Struct("<I")  # the generation, before the message
+"""Purges retained for replay after a host crash. Beyond this, the arena is synced to drop them."""
+_REACH: Final = struct.Struct("<I")  # The generation, which precedes the purge message.
 _SEQUENCE: Final = struct.Struct("<Q")
 _POSITION: Final = struct.Struct("<16sQ")
 _PURGE, _APPLIED, _SHARED = 1, 2, 3
 PURGE_LOG_NAME: Final = "purges"
-"""Below the data directory."""
+"""Name of the purge log inside the data directory."""
 GENERATION_ANY: Final = 0
-"""Reach of a purge that strikes whatever was there before this start."""
+"""Generation of a purge that matches every object stored before this start."""
 
 
 @dataclass(frozen=True, slots=True)
 class LoggedPurge:
-    """A purge, and the generation up to which it reaches in this node's slab."""
+    """A purge, with the newest local slab generation to which it applies."""
 
     purge: Purge
     generation: int
@@ -48,7 +45,7 @@ class LoggedPurge:
 
 @dataclass(slots=True)
 class PurgeJob:
-    """A purge on its way; `shared` is where it stands in the log that nodes share."""
+    """A purge in progress. `shared` is the cluster log's identity and sequence number, if any."""
 
     entry: LoggedPurge
     in_force: asyncio.Future[LoggedPurge]
@@ -60,13 +57,13 @@ class PurgeJob:
 
 
 class LocalPurgeLog:
-    """Purges in order, in the node's journal. Its calls block; one thread at a time makes them."""
+    """Durable, ordered log of this node's purges. Calls block and are not thread-safe."""
 
     def __init__(self, path: Path) -> None:
-        """Opens or creates it.
+        """Open or create the log at `path`.
 
         Raises:
-            OSError: it cannot be read or written.
+            OSError: The file cannot be read or written.
         """
         self._journal = PurgeJournal.open(path)
         self._purges: list[LoggedPurge] = []
@@ -84,29 +81,29 @@ class LocalPurgeLog:
 
     @property
     def last_sequence(self) -> int:
-        """Of the newest purge."""
+        """Sequence number of the newest purge."""
         return self._last
 
     @property
     def applied_sequence(self) -> int:
-        """Up to here every purge was carried out."""
+        """Sequence number up to which all purges have been applied."""
         return self._applied
 
     @property
     def is_long(self) -> bool:
-        """Whether the slab's file should be synced, so that purges can be forgotten."""
+        """Whether the log needs compaction, which requires syncing the slab's file first."""
         return len(self._purges) > RETAINED_MAX or self._journal.needs_compaction
 
     def position_in(self, identity: bytes) -> int:
-        """How far a shared log of that name was taken over; 0: not at all."""
+        """Return the last sequence number copied from the cluster log `identity`, or 0."""
         return self._shared[1] if self._shared[0] == identity else 0
 
     def append(
         self, purges: Sequence[LoggedPurge], shared: tuple[bytes, int] | None = None
     ) -> list[LoggedPurge]:
-        """Gives purges their sequence numbers; durable when it returns.
+        """Durably append purges, and return them with their new sequence numbers.
 
-        `shared` names a log of several nodes that is taken over up to a sequence number with this.
+        `shared` is the cluster log's identity and the position that these purges reach in it.
         """
         self.mend()
         numbered = [
@@ -118,7 +115,7 @@ class LocalPurgeLog:
                 record = self._journal.append(_PURGE, _payload(entry))
                 self._records[entry.purge.sequence] = record
             if shared is not None:
-                # Behind the purges: a torn end takes it along with them, never without them.
+                # Written last, so that a torn write never keeps the position without the purges.
                 self._journal.append(_SHARED, _POSITION.pack(*shared))
             self._journal.flush()
         except SlabFull as error:
@@ -129,42 +126,42 @@ class LocalPurgeLog:
         return numbered
 
     def purge_all(self, why: str) -> None:
-        """Strikes whatever was stored before this start, or before the next one; durable.
+        """Durably log a purge of all objects stored before this start or the next one.
 
         Raises:
-            OSError: the disk refused.
+            OSError: The disk write failed.
         """
         everything = Purge(0, 0, False, why, (Selector(Kind.ALL, b""),))
         self.append([LoggedPurge(everything, GENERATION_ANY)])
 
     def mend(self) -> None:
-        """Begins a new file where the disk has refused the old one.
+        """Rewrite the journal to a new file if an earlier write failed.
 
         Raises:
-            OSError: it still refuses.
+            OSError: The disk still fails.
         """
         if self._journal.has_failed:
             self._compact()
             _log.info("purge log writable again")
 
     def replay(self, after: int) -> list[LoggedPurge]:
-        """Purges with a greater sequence number that are still known, in order."""
+        """Return the retained purges with a sequence number above `after`, in order."""
         return [entry for entry in self._purges if entry.purge.sequence > after]
 
     def mark_applied(self, sequence: int) -> None:
-        """Everything up to here was carried out; survives the process, not the machine."""
+        """Record that purges up to `sequence` are applied. May be lost in a host crash."""
         if sequence > self._applied:
             self._applied = sequence
             self._journal.append(_APPLIED, _SEQUENCE.pack(sequence))
 
     def forget(self, sequence: int) -> None:
-        """Drops purges up to here from the file."""
+        """Drop the purges up to `sequence` and compact the file."""
         self._purges = self.replay(sequence)
         self._applied = max(self._applied, sequence)
         self._compact()
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the journal file. Idempotent."""
         self._journal.close()
 
     # ------------------------------------------------------------- helpers
@@ -185,18 +182,18 @@ class LocalPurgeLog:
             raise PurgeInvalid(f"unknown record kind {record.kind} in the purge log")
 
     def _distrust(self) -> None:
-        """What cannot be read may have named anything.
+        """Purge the entire cache, because unreadable records could have matched anything.
 
         Raises:
-            OSError: that cannot be written down.
+            OSError: The purge cannot be written.
         """
         _log.error("purge log corrupt, entire cache purged")
-        self._shared = (bytes(16), 0)  # what is missing may be of the shared log
+        self._shared = (bytes(16), 0)  # The lost records may be from the cluster log.
         self._compact()
         self.purge_all("damaged log")
 
     def _compact(self) -> None:
-        """The file holds what is still to be known, and nothing else."""
+        """Rewrite the file with only the retained purges and the current positions."""
         applied = self._journal.number(_APPLIED, _SEQUENCE.pack(self._applied))
         kept = {entry.purge.sequence for entry in self._purges}
         self._records = {

@@ -1,7 +1,6 @@
-"""The method PURGE on the edge: for applications that purge what they have just changed.
+"""Authorization and handling of HTTP PURGE requests on the edge listener.
 
-Owns who may and what is answered. Never: what a purge means (neuro.cache) or how it is carried out
-(purger.py).
+Applications use this to purge what they have just changed. `purger` applies the purge.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class PurgeMethod:
-    """Answers PURGE requests. Who may has a token, or an address that was named."""
+    """Handler for PURGE requests, which require a token or an allowed client address."""
 
     def __init__(self, purger: Purger, tokens: Tokens, clock: Clock) -> None:
         self._purger = purger
@@ -39,11 +38,11 @@ class PurgeMethod:
         self._clients = self._proxies = NetworkSet(())
 
     def admit(self, clients: Iterable[Network], *, proxies: Iterable[Network]) -> None:
-        """From now on these need no token; `proxies` are those that the engine believes."""
+        """Set the client networks that may purge without a token, and the trusted proxies."""
         self._clients, self._proxies = NetworkSet(clients), NetworkSet(proxies)
 
     async def handle(self, exchange: ClientExchange) -> None:
-        """Answers one request."""
+        """Authorize and apply a PURGE request, and respond with a JSON report or an error."""
         exchange.reason = "purge"
         if not self._may_purge(exchange):
             return
@@ -91,7 +90,7 @@ class PurgeMethod:
         return False
 
     def _find_doubt(self, exchange: ClientExchange) -> str:
-        """Why the client's address may be that of somebody who asks for others; empty if not."""
+        """Return why the client address may belong to an intermediary, or "" if it is reliable."""
         facts = exchange.request
         names = {name.lower() for name, _ in facts.fields}
         if b"origin" in names:
@@ -100,7 +99,7 @@ class PurgeMethod:
             return ""
         if not facts.is_relayed:
             return "the request came through a proxy that is not in `--trusted-proxies`"
-        # A proxy that writes one of the two hands on the other as a client has made it up.
+        # A proxy that writes one of these two headers passes the other on unchecked.
         if facts.client_address in self._proxies or names >= {b"forwarded", b"x-forwarded-for"}:
             return "the proxy did not identify exactly one client in `X-Forwarded-For`"
         return ""

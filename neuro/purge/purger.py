@@ -1,13 +1,16 @@
-"""Carries purges out: in order, durable, and in force before they are acknowledged.
+"""Applies purges to a node's cache, in order and durably, before acknowledging them.
 
-Owns the queue of purges, their way into this node's log, the rules in force in the slab and the
-sweep that makes these superfluous; the audit log. In a cluster purges come from the log that all
-nodes share (purge/cluster_purge.py), and take the same way here. Never: who may purge (see whoever
-calls), or what a purge means (neuro.cache.purge_rule).
+In a cluster, purges arrive from the replicated log (`cluster_purge`) and take the same path. Each
+purge goes through these steps:
 
-The order that makes it safe, for each purge: no fetch that is under way may store what it names;
-its reach is the newest fill; the log has it durably; the slab strikes it; it is acknowledged; the
-sweep. Purges that come while others are on their way share one write and one sweep.
+1. Fetches in progress are prevented from storing matching objects.
+2. The purge is bounded by the generation of the newest fill.
+3. It is written durably to the local log.
+4. A rule in the slab stops matching objects from being served.
+5. The purge is acknowledged.
+6. A sweep removes the objects, after which the rule is dropped.
+
+Concurrent purges share one write and one sweep.
 """
 
 from __future__ import annotations
@@ -48,7 +51,7 @@ _audit = logging.getLogger("neuro.audit")
 
 QUEUE_MAX: Final = 1_024
 SWEEP_WAIT_S: Final = 0.1
-"""How long an answer waits for the sweep, to say how many objects there were."""
+"""How long a purge response waits for the sweep in order to report the number of objects."""
 ATTACH_POLL_S: Final = 0.05
 REFUSED_POLL_S: Final = 2.0
 SAMPLE_COUNT: Final = 10
@@ -56,15 +59,18 @@ _NO_RULES: Final = PackedRules(b"", b"", (0, 0, 0), 0)
 
 
 class PurgeBusy(PurgeInvalid):
-    """Too many purges are on their way; nothing of this one was done."""
+    """Error raised when the purge queue is full. Nothing was purged."""
 
     code = "purge_busy"
 
 
 @dataclass(frozen=True, slots=True)
 class PurgeReport:
-    """What a purge did, or would do. `objects` is None while the sweep goes on: the purge is in
-    force already. Purges that were carried out together count together."""
+    """Result of a purge or dry run.
+
+    `objects` is None if the sweep is still running; the purge is in effect regardless. Purges that
+    were swept together report their combined counts.
+    """
 
     sequence: int
     is_soft: bool
@@ -73,10 +79,10 @@ class PurgeReport:
     body_bytes: int | None
     sample: tuple[bytes, ...]
     progress: PurgeProgress | None = None
-    """Of a cluster: where it is in force. The counts are this node's."""
+    """Cluster nodes that have applied the purge. The object counts are for this node only."""
 
     def to_document(self) -> dict[str, Any]:
-        """For JSON."""
+        """Return the purge result as JSON data for the API."""
         nodes = self.progress
         return {
             "sequence": self.sequence or None,
@@ -96,7 +102,7 @@ class PurgeReport:
 
 
 class Purger:
-    """The purges of one node."""
+    """Service that logs a node's purges, enforces them in the slab and sweeps purged objects."""
 
     def __init__(
         self,
@@ -114,7 +120,7 @@ class Purger:
         self._flights = flights
         self._clock = clock
         self._queue: list[PurgeJob] = []
-        self._standing: list[LoggedPurge] = []  # in force, and not swept yet
+        self._standing: list[LoggedPurge] = []  # In effect, but not yet swept.
         self._waiting: list[PurgeJob] = []
         self._hidden: list[LoggedPurge] = []
         self._veiled: list[LoggedPurge] = []
@@ -124,22 +130,22 @@ class Purger:
         self._wakes_sweeper = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self.is_refused = False
-        """Whether the disk takes no purges now; it is tried again until it does."""
+        """Whether purge log writes are failing. They are retried until they succeed."""
 
     @property
     def is_sweeping(self) -> bool:
-        """Whether a purge is in force that has not been carried out yet."""
+        """Whether a purge is in effect whose objects have not all been removed yet."""
         return bool(self._standing)
 
     def start(self) -> None:
-        """What an earlier process did not finish is in force when this returns."""
+        """Reapply purges left unfinished by the previous process, and start the workers."""
         self._standing = self._find_unfinished()
         if self._standing:
             self._enforce()
             self._wakes_sweeper.set()
             _log.info("unfinished purges resumed", extra={"count": len(self._standing)})
         elif self._log.last_sequence and self._store.attachment().previous != "killed":
-            # What a process left behind that was killed may not be on the disk yet.
+            # After a kill, the previous process's removals may not be on disk yet.
             self._log.forget(self._log.last_sequence)
         self._tasks = [
             keep_running(self._run_logger, "purge-log"),
@@ -149,16 +155,15 @@ class Purger:
             self._shared.start()
 
     def share(self, log: SharedPurgeLog, *, may_have_missed: bool) -> SharedPurges:
-        """From `start` on purges go through a log that all nodes carry out.
+        """Route purges through the cluster's replicated log. Call this before `start`.
 
-        With `may_have_missed`, what is stored is not served before the node knows what was purged
-        while it was down.
+        With `may_have_missed`, cached objects are hidden until purge catch-up has finished.
         """
         self._shared = SharedPurges(self, self._log, log, may_have_missed=may_have_missed)
         return self._shared
 
     async def stop(self) -> None:
-        """Ends the work; what was acknowledged is carried out at the next start. Idempotent."""
+        """Stop the workers. Acknowledged purges are completed at the next start. Idempotent."""
         if self._shared is not None:
             await self._shared.stop()
         tasks, self._tasks = self._tasks, []
@@ -175,13 +180,13 @@ class Purger:
     async def purge(
         self, selectors: Sequence[Selector], *, is_soft: bool, actor: str
     ) -> PurgeReport:
-        """Purges; returns when nothing of it is served any more, also not after a crash.
+        """Purge the matching objects, and return once they cannot be served, even after a crash.
 
         Raises:
-            PurgeInvalid: nothing is named, or too much at once.
-            PurgeBusy: too many purges are on their way.
-            PurgeRefused, PurgeUncertain: the cluster has no quorum.
-            OSError: the disk refused; the purge must be repeated.
+            PurgeInvalid: There are no selectors, or too many.
+            PurgeBusy: The purge queue is full.
+            PurgeRefused, PurgeUncertain: The cluster has no quorum.
+            OSError: The disk write failed, and the purge must be repeated.
         """
         self._check(selectors)
         if len(self._queue) >= QUEUE_MAX or not self._tasks:
@@ -204,10 +209,13 @@ class Purger:
         return PurgeReport(sequence, is_soft, False, count, size, tuple(sample), progress)
 
     def enter(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob:
-        """Begins to carry a purge out in this node. `shared`: see LocalPurgeLog.append."""
-        # A soft one ends freshness at its time, which another node's clock may put ahead of now.
+        """Queue a purge on this node, and return the job that tracks it.
+
+        `shared` is the cluster log's identity and sequence number, for a replicated purge.
+        """
+        # A soft purge expires objects at its timestamp, which clock skew may put in the future.
         purge = replace(purge, at_s=min(purge.at_s, self._clock.wall_s()))
-        # From here on nothing that was asked for before is stored, nor an old body stored anew.
+        # From here, earlier requests cannot store anything, and old bodies cannot be restored.
         self._shelf.purges.begin_pending()
         self._shelf.note_purge(purge)
         self._flights.restart(lambda key: purge.matches(primary_of(key), ()))
@@ -218,40 +226,40 @@ class Purger:
         return job
 
     def hide(self) -> None:
-        """What is stored now, or comes from an earlier arena, is not served until `show`."""
+        """Stop serving all objects stored so far, including restored ones, until `show`."""
         everything = Purge(0, 0, False, "", (Selector(Kind.ALL, b""),))
         self._hidden = [LoggedPurge(everything, self._store.slab.generation() or 1)]
         self._enforce()
 
     def show(self) -> None:
-        """Ends `hide`; what purges named meanwhile is struck by their own rules."""
+        """Serve the objects hidden by `hide` again, except those purged in the meantime."""
         self._hidden = []
         self._enforce()
 
     def veil(self, selectors: Sequence[Selector]) -> None:
-        """Until the next call, this node does not serve what it has stored of these so far."""
+        """Stop serving matching objects stored so far, replacing the previous call's selectors."""
         purge = Purge(0, 0, False, "", tuple(selectors))
         self._veiled = [LoggedPurge(purge, self._store.slab.generation() or 1)] if selectors else []
         self._enforce()
 
     async def purge_here(self, selectors: Sequence[Selector], *, actor: str) -> None:
-        """Purges in this node alone, which needs no quorum.
+        """Purge matching objects on this node only, without needing a quorum.
 
         Raises:
-            OSError: the disk refused.
+            OSError: The disk write failed.
         """
         job = self.enter(Purge(0, self._clock.wall_s(), False, actor, tuple(selectors)))
         await asyncio.shield(job.in_force)
 
     def refuse_rules(self, digest: bytes) -> None:
-        """Requests that began under these rules, and still wait, store nothing."""
+        """Prevent in-flight requests under the site rules with this digest from storing objects."""
         self._shelf.refused_rules = digest
 
     async def dry_run(self, selectors: Sequence[Selector], *, is_soft: bool) -> PurgeReport:
-        """What the purge would strike now; nothing is changed or logged.
+        """Report which objects a purge would match, without changing or logging anything.
 
         Raises:
-            PurgeInvalid: nothing is named, or too much at once.
+            PurgeInvalid: There are no selectors, or too many.
         """
         self._check(selectors)
         purge = Purge(0, self._clock.wall_s(), is_soft, "", tuple(map(self._normalise, selectors)))
@@ -300,8 +308,7 @@ class Purger:
             self._wakes_sweeper.set()
 
     async def _wait_for_purges(self) -> None:
-        """Until there are some. A disk that has refused is tried meanwhile, so that the node is
-        ready again as soon as it can purge again."""
+        """Wait for queued purges, retrying a failed disk so that the node becomes ready again."""
         while self.is_refused and not self._wakes_logger.is_set():
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(REFUSED_POLL_S):
@@ -326,12 +333,12 @@ class Purger:
             await self._wakes_sweeper.wait()
             while self._store.attachment().is_scanning:
                 await asyncio.sleep(ATTACH_POLL_S)
-            # Only now: whatever fails from here on is done again.
+            # The event is cleared only at the end, so that a failure from here on is retried.
             swept, count = list(self._standing), len(self._waiting)
             if swept:
                 found = await finish_in_thread(partial(self._sweep, _pack(swept), is_dry_run=False))
                 jobs, self._waiting = self._waiting[:count], self._waiting[count:]
-                # Others may have come into force meanwhile: those stay.
+                # Keep the purges that took effect during the sweep.
                 self._standing = self._standing[len(swept) :]
                 self._enforce()
                 for job in jobs:
@@ -379,7 +386,7 @@ class Purger:
             self._log.forget(self._log.last_sequence)
 
     def _find_unfinished(self) -> list[LoggedPurge]:
-        """What the arena may still hold of what was purged, by how its file was left."""
+        """Return the purges to reapply, depending on how the previous process ended."""
         previous = self._store.attachment().previous
         if previous == "crashed":
             after = 0

@@ -1,7 +1,4 @@
-"""A purge as an operator asks for it: a JSON document, or the fields of a PURGE request.
-
-Owns both forms. Never: who may ask, or carrying it out.
-"""
+"""Parsing of purge requests: the admin API's JSON document and the PURGE method's headers."""
 
 from __future__ import annotations
 
@@ -32,15 +29,15 @@ _OF_OTHER_CACHES: Final = (
     b"cache-tag cache-tags purge-cache-tags surrogate-key x-ban-regex x-ban-url x-cache-tags "
     b"x-cache-tags-pattern x-magento-tags-pattern x-purge-regex xkey xkey-purge xkey-softpurge"
 ).split()
-"""Fields by which plugins name something else than the URL that they send PURGE to."""
+"""Headers with which plugins for other caches select something other than the request URL."""
 _BEGINNING: Final = re.compile(r"((?:[^\\^$*+?()\[\]{}|]|\\\W)*)(?:\.\*|\(\.\*\))\$?")
-"""A regular expression that says only how a URL begins. Its dots are taken for dots."""
+"""Matches a regular expression that only specifies a URL prefix. Dots are taken literally."""
 _WAYS: Final = "set the `NeuroCache-Purge` header to url, prefix, host, tag or all"
 
 
 @dataclass(frozen=True, slots=True)
 class PurgeRequest:
-    """What is to be purged, and how."""
+    """A parsed purge request: its selectors, and whether it is soft or a dry run."""
 
     selectors: tuple[Selector, ...]
     is_soft: bool = False
@@ -48,11 +45,13 @@ class PurgeRequest:
 
 
 def parse_document(document: Any) -> PurgeRequest:
-    """Reads `{"urls": [...], "prefixes": [...], "hosts": [...], "tags": [...], "all": true,
-    "soft": true, "dry_run": true}`, each member optional.
+    """Parse the JSON body of a purge request.
+
+    All members are optional: the lists `urls`, `prefixes`, `hosts` and `tags`, and the booleans
+    `all`, `soft` and `dry_run`.
 
     Raises:
-        PurgeInvalid: a member is unknown or of another type, nothing is named, or too much.
+        PurgeInvalid: A member is unknown or invalid, or there are no or too many selectors.
     """
     if not isinstance(document, dict):
         raise PurgeInvalid("invalid purge request: expected a JSON object")
@@ -116,14 +115,14 @@ def _parse_pattern(kind: str, text: str) -> Selector:
 
 
 def parse_method(url: str, fields: Fields) -> PurgeRequest:
-    """Reads a request with the method PURGE: its URL, or what the field `NeuroCache-Purge` says.
+    """Parse an HTTP PURGE request from its URL and headers.
 
-    That field is `url` (the default), `prefix`, `host`, `all`, or `tag`, with the tags in
-    `Surrogate-Key` or `Cache-Tag`. `NeuroCache-Purge-Soft: 1` and `NeuroCache-Purge-Dry-Run: 1`
-    are the switches.
+    `NeuroCache-Purge` is `url` (the default), `prefix`, `host`, `all` or `tag`; tags come from
+    `Surrogate-Key` or `Cache-Tag`. `NeuroCache-Purge-Soft: 1` and `NeuroCache-Purge-Dry-Run: 1` set
+    the options.
 
     Raises:
-        PurgeInvalid: the field says something else, or names nothing.
+        PurgeInvalid: A header has an unsupported value, or nothing is selected.
     """
     what = (fields.combined(WHAT) or b"").decode("latin-1").lower()
     selectors: tuple[Selector, ...]
@@ -146,8 +145,11 @@ def parse_method(url: str, fields: Fields) -> PurgeRequest:
 
 
 def _read_plugin(url: str, fields: Fields) -> Selector:
-    """What a plugin for Varnish or nginx means. Never less: it would be told 200, and old pages
-    would stay."""
+    """Parse a request from a Varnish or nginx purge plugin.
+
+    Unsupported forms are rejected, because a 200 for a narrower purge would leave old content
+    cached.
+    """
     for name in _OF_OTHER_CACHES:
         if name in fields:
             raise PurgeInvalid(
