@@ -1,15 +1,13 @@
-"""A budget of staleness: who gets an expired copy at once, while it is renewed behind him.
+"""Staleness budget: decides when an expired object is served during its revalidation.
 
-Owns the chance that a copy is outdated, and the purse that pays for it. Each request puts the
-allowed share of an answer into the purse. Each stale answer takes a whole one out, and gets it back
-when the renewal has confirmed the copy. So the share is kept however wrong the chances are: they
-only decide how many waits it buys.
+The budget is a token bucket. Each request adds the allowed fraction of outdated responses. Each
+stale response takes one token, which is refunded if revalidation finds the object unchanged. The
+limit therefore holds however wrong the estimates are; they only affect how many waits are avoided.
 
-Chances come from renewals: a rate of change for the site, for each kind of object in it, and for
-each object. What no rate foresees, a deploy or an edit, shows in a change that was unlikely, or in
-a purge: older copies of its kind are then validated first, until some have been confirmed.
+Change rates are learned from revalidations per site, per content kind and per object. An improbable
+change or a purge suggests a deployment or an edit. Older objects of that kind are then revalidated
+before serving, until several turn out unchanged.
 
-Never: which responses may be stale at all, or what a change is (neuro.stale.serve_stale).
 Source: RFC 9111 section 4.2.4; docs/development/decisions/0291-adaptive-ttl.md.
 """
 
@@ -22,71 +20,75 @@ from operator import sub
 from typing import Final, NamedTuple
 
 KINDS: Final = ("page", "code", "media", "data")
-"""Documents; styles, scripts and fonts; images, sound and films; all else."""
+"""Content kinds: documents; styles, scripts and fonts; images, audio and video; the rest."""
 PAGE, CODE, MEDIA, DATA = range(len(KINDS))
 ADVISED_ONE_IN: Final = 1_000
-"""Where no budget is set, the node reckons what this one would bring."""
+"""Budget (1 in N responses) whose effect is projected when none is configured."""
 STALE_S_MAX: Final = 86_400
-"""Beyond its lifetime nothing is given for longer, however seldom it changes."""
+"""Maximum time past expiry for which an object is served, however rarely it changes."""
 RISK_SHARES: Final = 40
-"""With a full purse one answer may take so many times the allowed share: most risk far less."""
+"""Risk accepted per response with a full bucket, as a multiple of the allowed fraction. Most
+responses risk far less.
+"""
 RISK_MAX: Final = 0.25
 PURSE_MIN: Final = 10.0
-"""Answers that a purse may hold at least: a page with its parts."""
+"""Minimum bucket capacity in responses: one page with its subresources."""
 PURSE_S: Final = 600.0
-"""Else it holds what came in within this time: a quiet day does not pay for a bad hour."""
+"""The bucket holds this period's income, so that savings cannot pay for a later burst."""
 HISTORIES_MAX: Final = 32_768
-"""About 7 MB; the object that was not renewed for longest goes, and is judged by its kind."""
+"""Per-object histories kept (about 7 MB, LRU). Other objects use the rate of their kind."""
 
 _KIND_WEIGHT: Final = 1.0
 _OWN_WEIGHT: Final = 0.5
-"""Changes that the rate of the site counts for in that of a kind, and this in an object's."""
+"""Prior weights, in changes: of the site's rate for a kind, and of a kind's rate for an object."""
 _REMEMBERED: Final = 2_048
 _OWN_REMEMBERED: Final = 64
-"""Renewals after which a rate's past counts half."""
+"""Revalidations after which a rate's history is halved."""
 _RESTLESS: Final = 2
-"""Changes in a row, after which an object is left alone until it is confirmed once."""
+"""Consecutive changes after which an object is not served stale until it is unchanged once."""
 _UNLIKELY: Final = 0.25
 _DOUBT: Final = 3
-"""Confirmations that make up for an unlikely change, or a purge."""
+"""Unchanged revalidations needed to clear the suspicion from an improbable change or a purge."""
 _DEPLOY: Final = 10
-"""So much doubt, four such changes nearly in a row, is a deploy: no older copy is given again."""
+"""Suspicion that indicates a deployment (about 4 improbable changes in a row). Older objects are
+then never served stale.
+"""
 _TOUCH_RENEWALS: Final = 30
 _TOUCHES_MAX: Final = 10.0
-"""Where purges or POSTs come all the time, one in so many renewals raises doubt, after these."""
+"""Burst of purges or POSTs that raise suspicion; after that, one per 30 revalidations does."""
 
 
 class Held(NamedTuple):
-    """A stored copy."""
+    """Identity, content kind and freshness times of a cached object."""
 
     name: int
-    """Of its URL."""
+    """Hash of the object's URL."""
     kind: int
     born_s: float
-    """When the origin made or last confirmed it."""
+    """When the origin generated or last revalidated it."""
     expires_s: float
 
 
 @dataclass(slots=True)
 class Tally:
-    """Counts of one budget, or of all."""
+    """Request and stale response counters of one or more staleness budgets."""
 
     requests: float = 0
     spared: int = 0
-    """Stale answers: so many did not wait."""
+    """Responses served stale, each of which avoided a wait."""
     confirmed: int = 0
     outdated: int = 0
-    """What is neither waits for its renewal, or that has failed."""
+    """Stale responses found outdated. Pending and failed revalidations are in neither count."""
 
     def add(self, other: Tally) -> None:
-        """Those of another."""
+        """Add the counters of `other` to this tally, in place."""
         self.requests += other.requests
         self.spared += other.spared
         self.confirmed += other.confirmed
         self.outdated += other.outdated
 
     def describe(self) -> dict[str, int]:
-        """Plain JSON."""
+        """Return the stale response counters as JSON data."""
         return {
             "requests": round(self.requests),
             "served_stale": self.spared,
@@ -97,20 +99,20 @@ class Tally:
 
 @dataclass(slots=True)
 class StaleFigures:
-    """Of all budgets that are in force, since the start."""
+    """Cumulative statistics of a node's active staleness budgets, used for policy tuning."""
 
     spared: int = 0
     lost: float = 0.0
-    """What outdated answers are worth in waits."""
+    """Cost of the outdated responses, in client waits."""
     renewed: tuple[int, ...] = (0,) * len(KINDS)
     changed: tuple[int, ...] = (0,) * len(KINDS)
     fill: float = 0.0
-    """Of the purse that was used last."""
+    """Fill level of the most recently used budget, up to 1."""
     risk_max: float = 0.0
-    """Of the same."""
+    """Maximum risk per response of the most recently used budget."""
 
     def since(self, before: StaleFigures) -> StaleFigures:
-        """The difference of the counts."""
+        """Return the change in the counters since the snapshot `before`."""
         return replace(
             self,
             spared=self.spared - before.spared,
@@ -128,7 +130,7 @@ class _Rate:
     in_a_row: int = 0
 
     def find(self, prior: float, weight: float) -> float:
-        """Changes a second: the mean of a gamma posterior."""
+        """Return the changes per second, as the mean of a gamma posterior."""
         return (self.changes + weight) / (self.watched_s + weight / prior)
 
     def note(self, age_s: float, remembered: int, *, is_changed: bool) -> None:
@@ -142,7 +144,7 @@ class _Rate:
 
 @dataclass(slots=True)
 class _Doubt:
-    """About the copies of one kind."""
+    """Suspicion that the cached objects of one content kind have changed."""
 
     since_s: float = 0.0
     weight: int = 0
@@ -150,26 +152,29 @@ class _Doubt:
 
 
 class Staleness:
-    """What all budgets of a node have in common."""
+    """State shared by a node's staleness budgets: risk multipliers, statistics and histories."""
 
     def __init__(self) -> None:
         self.darings: tuple[float, ...] = (1.0,) * len(KINDS)
-        """For each kind, how many times the rule's risk it may take."""
+        """Multiplier of the baseline risk limit for each content kind."""
         self.figures = StaleFigures()
         self.histories: OrderedDict[int, _Rate] = OrderedDict()
 
     def read(self) -> StaleFigures:
-        """As they are now."""
+        """Return a snapshot of the staleness statistics."""
         return replace(self.figures)
 
 
 class Budget:
-    """Of a site, or of some of its paths. Until `allow` it only reckons."""
+    """Limit on the share of outdated responses for a site or some of its paths.
+
+    Until `set_limit` activates it, it only projects what a budget would achieve.
+    """
 
     def __init__(self, node: Staleness) -> None:
         self._node = node
         self._site = _Rate()
-        # Of objects that were never renewed, that never changed, and that did.
+        # Per kind, the rates of objects never revalidated, never changed, and changed.
         self._kinds = [(_Rate(), _Rate(), _Rate()) for _ in KINDS]
         self._doubts = [_Doubt() for _ in KINDS]
         self._touches = _TOUCHES_MAX
@@ -179,8 +184,10 @@ class Budget:
         self.tally = Tally()
 
     def allow(self, one_in: int) -> None:
-        """One answer in so many may be outdated; 0: none. Another number begins another account,
-        and what was learned stays."""
+        """Allow 1 in `one_in` responses to be outdated; 0 deactivates the budget.
+
+        A new value resets the tokens and counters, but keeps the learned change rates.
+        """
         if one_in != self.one_in * self.is_in_force:
             self.one_in, self.is_in_force = one_in or ADVISED_ONE_IN, one_in > 0
             self._level = self._of_late = 0.0
@@ -188,11 +195,11 @@ class Budget:
 
     @property
     def risk_max(self) -> float:
-        """Of one answer, with a full purse: the rule gives so many outdated answers for a wait."""
+        """Highest accepted probability that a stale response is outdated, with a full bucket."""
         return min(RISK_MAX, RISK_SHARES / self.one_in)
 
     def note_requests(self, count: float, now_s: float) -> None:
-        """Clients were answered."""
+        """Refill the budget for `count` client requests."""
         income = count / self.one_in
         self._of_late = self._of_late * exp(min(0.0, self._paid_s - now_s) / PURSE_S) + income
         self._paid_s = now_s
@@ -200,7 +207,7 @@ class Budget:
         self.tally.requests += count
 
     def may_lend(self, held: Held, now_s: float) -> bool:
-        """Whether a client may have this copy, which has expired by then."""
+        """Whether an object that has expired by `now_s` may be served stale within the budget."""
         if self._level < 1 or now_s - held.expires_s > STALE_S_MAX:
             return False
         doubt = self._doubts[held.kind]
@@ -210,13 +217,13 @@ class Budget:
         return self._find_risk(held, now_s) < self.risk_max * daring * self._level / self._capacity
 
     def lend(self, count: int = 1) -> None:
-        """Clients get such a copy."""
+        """Charge the budget for `count` stale responses."""
         self._level -= count
         self.tally.spared += count
         self._node.figures.spared += count * self.is_in_force
 
     def settle(self, count: int, *, is_changed: bool) -> None:
-        """The renewal of what so many were given is there."""
+        """Settle `count` stale responses after revalidation, refunding them if nothing changed."""
         if is_changed:
             self.tally.outdated += count
             self._node.figures.lost += count * self.is_in_force / self.risk_max
@@ -225,20 +232,23 @@ class Budget:
             self._level = min(self._capacity, self._level + count)
 
     def rehearse(self, held: Held, now_s: float, count: int, *, is_changed: bool) -> None:
-        """So many have waited for a renewal, since the budget is not in force; before `learn`."""
+        """Simulate serving stale to `count` clients that waited because the budget is inactive.
+
+        Call this before `learn`.
+        """
         if self.may_lend(held, now_s):
             self.lend(count)
             self.settle(count, is_changed=is_changed)
 
     def learn(self, held: Held, now_s: float, *, is_changed: bool) -> None:
-        """The origin has said whether a copy still holds, whoever asked."""
+        """Update the estimated change rates with the result of revalidating an object."""
         age_s = now_s - held.born_s
         if age_s <= 0:
             return
         self._count(held.kind, is_changed=is_changed)
         self._touches = min(_TOUCHES_MAX, self._touches + 1 / _TOUCH_RENEWALS)
         if held.born_s <= self._doubts[held.kind].deployed_s and is_changed:
-            return  # says nothing of this object
+            return  # A deployment says nothing about this object's rate.
         histories = self._node.histories
         own = histories.get(held.name)
         if own is None or not own.in_a_row:
@@ -254,10 +264,10 @@ class Budget:
         own.in_a_row = own.in_a_row + 1 if is_changed else 0
 
     def touch(self, name: int | None, now_s: float) -> None:
-        """Somebody has purged something, or changed it by a request: other pages may show it.
+        """Record a purge or unsafe request, which suggests that other pages have changed too.
 
         Args:
-            name: Of its URL, where it is one.
+            url_hash: Hash of the affected URL, or None if there is no single one.
         """
         if name is not None and (own := self._node.histories.get(name)) is not None:
             own.changes += 1

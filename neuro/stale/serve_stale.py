@@ -1,9 +1,8 @@
-"""Stale answers by the operator's budget: the event loop's side of neuro.stale.budget.
+"""Applies the staleness budget (`neuro.stale.budget`) to requests.
 
-Owns which responses and requests it is for, what a change is, and the answers whose renewal is on
-its way. Each such answer passes here and is paid for; nothing of it is written into the slab, so
-neither a restart, nor another node, nor a purge finds a grace that would have to be taken back.
-Never: the risk, or the renewal itself (background_revalidation.py).
+This module decides which requests and responses are eligible, detects whether content has changed,
+and tracks stale responses until their revalidation ends. Nothing is written to the slab, so no
+grace period has to be revoked after a restart or purge, or on another node.
 """
 
 from __future__ import annotations
@@ -52,12 +51,11 @@ if TYPE_CHECKING:
     from neuro.proxy.site_table import SiteTable
 
 LOOKED_MAX: Final = 32
-"""Of the access records of a tenth of a second: so many are asked for their site, and stand for
-the others."""
+"""Access records sampled per 100 ms block to attribute requests to sites."""
 COMPARED_BYTES_MAX: Final = 1 << 20
-"""Of longer bodies only the validators are compared."""
+"""Largest body that is compared by checksum. Larger ones are compared by validators."""
 NOTED_MAX: Final = 16_384
-"""Copies with open answers, and copies that the engine has fetched: 4 MB each."""
+"""Entries in the tables of pending stale responses and fast-path fetches; 4 MB each."""
 SHOWN_MAX: Final = 20
 _KINDS: Final = (
     (PAGE, (b"text/html", b"application/xhtml")),
@@ -71,7 +69,7 @@ ValueT = TypeVar("ValueT")
 
 
 class Version(NamedTuple):
-    """By what two responses are told apart; None: that is not known."""
+    """Fingerprint for detecting changed content: status and checksums (None if unknown)."""
 
     status: int
     body: int | None
@@ -79,7 +77,7 @@ class Version(NamedTuple):
 
     @classmethod
     def read(cls, pinned: Object) -> Version:
-        """Of a whole object; nothing waits for the disk."""
+        """Compute the fingerprint of a complete cached object, without waiting for the disk."""
         length, body = pinned.body_length or 0, None
         if length <= COMPARED_BYTES_MAX and is_at_hand(pinned, 0, length):
             body = at = 0
@@ -90,7 +88,7 @@ class Version(NamedTuple):
         return cls(pinned.status, body, zlib.crc32(told) if has_validator else None)
 
     def differs(self, other: Version) -> bool:
-        """In doubt it does."""
+        """Whether two response fingerprints differ. If they cannot be compared, they do."""
         if self.status != other.status:
             return True
         if self.body is not None and other.body is not None:
@@ -100,17 +98,17 @@ class Version(NamedTuple):
 
 @dataclass(slots=True)
 class _Loan:
-    """Answers from one copy, of which it is not known yet whether they were outdated."""
+    """Stale responses served from one object whose revalidation result is not yet known."""
 
     born_s: int
     tally: Tally
-    """The account that has paid for them."""
+    """Counters of the budget that was charged for them."""
     count: int = 0
     is_renewing: bool = True
 
 
 class Lending:
-    """Of one node: the budgets outlive a reload."""
+    """Registry of a node's staleness budgets, which keeps them across configuration reloads."""
 
     def __init__(
         self, slab: Slab, feed: AccessFeed, clock: Clock, get_sites: Callable[[], SiteTable]
@@ -127,11 +125,11 @@ class Lending:
 
     @property
     def now_s(self) -> float:
-        """The wall clock."""
+        """Current Unix time in seconds."""
         return self.clock.wall_ms() / _MS_PER_S
 
     def open(self, title: str, terms: Iterable[tuple[tuple[str, ...], int]]) -> list[Budget]:
-        """The budgets of a site, by their paths and what each allows."""
+        """Return a site's budget for each (paths, 1-in-N limit) rule, reusing existing ones."""
         known, budgets = self._budgets.get(title, {}), []
         kept = self._budgets[title] = {}
         for paths, one_in in terms:
@@ -144,11 +142,11 @@ class Lending:
         return budgets
 
     def keep(self, titles: set[str]) -> None:
-        """Other sites are gone, or not open."""
+        """Drop the budgets of all sites except those with these titles."""
         self._budgets = {title: each for title, each in self._budgets.items() if title in titles}
 
     def find_lender(self, key: bytes) -> Lender | None:
-        """That of the site whose key this is."""
+        """Return the staleness budget handler of the site that a cache key belongs to, if any."""
         key = primary_of(key)
         if not key.startswith(SITE_PREFIXES):
             return None
@@ -156,7 +154,7 @@ class Lending:
         return None if site is None else site.lender
 
     def peek(self, request: CacheRequest) -> tuple[StoredResponse, Version] | None:
-        """What is stored for a request; eviction does not take that for a use."""
+        """Return a request's cached response and fingerprint, without counting an access."""
         keys = [request.key]
         while keys:
             if (pinned := self._slab.acquire(keys.pop(0), touch=False)) is None:
@@ -173,7 +171,10 @@ class Lending:
         return None
 
     def note_purge(self, purge: Purge) -> None:
-        """What is like the purged may have changed with it; a tag may be of any site."""
+        """Warn the affected budgets that related content may have changed with a purge.
+
+        A tag purge affects every site.
+        """
         is_anywhere = False
         for selector in purge.selectors:
             is_anywhere |= selector.kind is Kind.TAG
@@ -184,7 +185,7 @@ class Lending:
                 budget.touch(None, self.now_s)
 
     def describe(self) -> dict[str, Any]:
-        """What budgets have brought, and what one would where there is none; plain JSON."""
+        """Return the results of active budgets and the projections of inactive ones, as JSON."""
         totals, rows = {True: Tally(), False: Tally()}, []
         for title, budgets in self._budgets.items():
             for number, (paths, budget) in enumerate(budgets.items(), 1):
@@ -204,8 +205,11 @@ class Lending:
         }
 
     def _count(self, block: bytes) -> bytes:
-        """Fills the purses. What was not stored or is gone counts for none; a stale copy soon is,
-        so `Lender.lend` counts its own."""
+        """Refill the budgets from a sample of access records.
+
+        Uncached and evicted objects are skipped. Stale objects are soon replaced, so
+        `SiteStaleness.serve_stale` counts those requests itself.
+        """
         count, now_s = len(block) // RECORD_BYTES, self.now_s
         looked = min(count, LOOKED_MAX)
         for index in range(looked):
@@ -222,7 +226,7 @@ class Lending:
 
 
 class Lender:
-    """Of one site."""
+    """Per-site handler that serves expired objects within the site's staleness budgets."""
 
     def __init__(
         self,
@@ -233,7 +237,12 @@ class Lender:
         *,
         advises: bool,
     ) -> None:
-        """`one_in`: for paths without a rule; `advises`: it reckons where that is 0."""
+        """Set up the budgets of a site.
+
+        Args:
+            one_in: Limit for paths without their own rule; 0 disables it.
+            should_project: Whether to project the effect of a budget if none is active.
+        """
         self._lending = lending
         self._policy = policy
         self._paths = [PathSet(rule.path) for rule in config.stale]
@@ -245,7 +254,7 @@ class Lender:
             self._budgets = [each if term[1] or not term[0] else None for term, each in pairs]
 
     def find_budget(self, key: bytes) -> Budget | None:
-        """None: a rule keeps it out, or it has a spelling that might get round one."""
+        """Return the budget for a cache key, or None if it has none or its path is ambiguous."""
         if self._paths:
             path = path_of(b"/" + url_of(primary_of(key)).partition(b"://")[2].partition(b"/")[2])
             for paths, budget in zip(self._paths, self._budgets, strict=False):
@@ -254,16 +263,16 @@ class Lender:
         return self._budgets[-1]
 
     def covers(self, stored: StoredResponse, at_s: float) -> bool:
-        """Whether a client would get it at once then, as far as can be said now."""
+        """Whether this response is expected to be served stale, without a wait, at `at_s`."""
         budget = self.find_budget(stored.key) if self.is_in_force else None
         if budget is None or not budget.is_in_force or not may_be_lent(stored, self._policy):
             return False
         if (loan := self._find_loan(stored)) is not None and not loan.is_renewing:
-            return False  # its renewal has come to nothing: the next client asks by himself
+            return False  # Its revalidation failed, so the next client must wait.
         return budget.may_lend(_hold(stored), at_s)
 
     def offer(self, request: CacheRequest, plan: Plan) -> Serve | None:
-        """The stale answer that a client would get instead of waiting; nothing is changed."""
+        """Return a plan to serve stale instead of waiting, or None. Has no side effects."""
         if not self.is_in_force or not isinstance(plan, Fetch | Revalidate) or plan.stored is None:
             return None
         if not self.covers(plan.stored, self._lending.now_s):
@@ -278,10 +287,13 @@ class Lender:
         found: Found | None,
         renewals: Renewals,
     ) -> Serve | None:
-        """That answer, paid for and with its renewal under way; None: the client has to wait."""
+        """Charge the budget, start a background revalidation and return a plan to serve stale.
+
+        Returns None if the client has to wait for the origin.
+        """
         serve = self.offer(request, plan)
         if serve is None or serve.refresh is None or found is None or asker_of(facts):
-            return None  # another node has a budget of its own
+            return None  # Peers have their own budgets.
         stored, budget = found.stored, self.find_budget(found.stored.key)
         assert budget is not None
         if (loan := self._find_loan(stored)) is None:
@@ -299,14 +311,14 @@ class Lender:
         return serve
 
     def withhold(self, stored: StoredResponse) -> None:
-        """This copy is not lent until it has been confirmed."""
+        """Stop serving this cached response stale until a revalidation confirms it."""
         budget = self.find_budget(stored.key) if self.is_in_force else None
         loan = self._lending.loans.get(hash(stored.key))
         if budget is not None and (loan is None or not (loan.is_renewing and loan.count)):
             _note(self._lending.loans, stored.key, _Loan(stored.born_s, budget.tally, 0, False))
 
     def touch(self, keys: Iterable[bytes]) -> None:
-        """These URLs were purged or changed, or some that have no names."""
+        """Record that these cache keys were purged or modified; empty means unknown URLs."""
         names: list[int | None] = [hash(key) for key in keys]
         for name in names or [None]:
             for budget in filter(None, self._budgets):
@@ -315,7 +327,7 @@ class Lender:
     def note_result(
         self, facts: RequestEvent, request: CacheRequest, found: Found, result: FetchResult
     ) -> None:
-        """The origin, or another node, was asked for something of which there is a copy."""
+        """Learn from an origin or peer fetch whether the previously cached content changed."""
         stored, budget = found.stored, self.find_budget(found.stored.key)
         if budget is None or found.pinned is None or not may_be_lent(stored, self._policy):
             return
@@ -330,10 +342,10 @@ class Lender:
         if isinstance(result, Freshened):
             learn(is_changed=False)
         elif request.is_personal:
-            return  # he may have got a page of his own
+            return  # The response may be personalized.
         elif isinstance(result, Filling):
             if result.run.stored.born_s < stored.born_s + bool(result.peer):
-                return  # another node, or a cache before the origin, knows no more than this one
+                return  # The peer or upstream cache has nothing newer.
             before = Version.read(found.pinned)
             result.run.when_whole(lambda new: learn(is_changed=before.differs(Version.read(new))))
         elif _is_other(result) and not request.unkeyed:
@@ -341,8 +353,10 @@ class Lender:
             self.withhold(stored)
 
     def note_alone(self, request: CacheRequest, weight: int, *, was_stale: bool) -> None:
-        """The engine has stored or renewed the answer to this by itself, and so many others that it
-        does not tell of. What it has replaced is known only if that was told, too."""
+        """Learn from a sampled fast-path fetch that represents `weight` fetches.
+
+        A change can be detected only if the previous version was sampled too.
+        """
         budget, seen = self.find_budget(request.key), self._lending.peek(request)
         if budget is None or seen is None or not may_be_lent(seen[0], self._policy):
             return
@@ -368,7 +382,7 @@ class Lender:
             count, loan.count = loan.count, 0
             if loan.tally is budget.tally:
                 budget.settle(count, is_changed=is_changed)
-            if not is_changed:  # else it stays, and keeps others from what is known to be old
+            if not is_changed:  # Otherwise the entry keeps blocking the outdated object.
                 del self._lending.loans[hash(key)]
         if waited and not budget.is_in_force:
             budget.rehearse(held, now_s, waited, is_changed=is_changed)
@@ -382,7 +396,7 @@ def _hold(stored: StoredResponse) -> Held:
 
 
 def _is_other(result: FetchResult) -> bool:
-    """Whether the origin has said that the page is gone, or not for all any more."""
+    """Whether the origin's response shows that the object is gone or no longer cacheable."""
     if isinstance(result, Streaming):
         status = result.response.head.status
         return status < _SERVER_ERRORS and status not in _SAYS_NOTHING
