@@ -1,7 +1,8 @@
-"""The Python face of the slab: heads, stored objects, figures.
+"""Python interface to the slab, the native store that holds cached objects.
 
-Owns the form in which a head lies in the slab. Never decides whether to store or to reuse
-(that is neuro.cache), and imports no native code before a slab is opened.
+`objects` stores and finds objects by key, `head` serializes their headers, and `async_io` transfers
+bodies without blocking the event loop. `purge_journal` and `atomic_files` provide durability, and
+`restore_status` reports the recovery after a restart. Caching decisions are made in `neuro.cache`.
 """
 
 from __future__ import annotations

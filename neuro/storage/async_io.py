@@ -1,8 +1,7 @@
-"""Bodies on their way into the slab and out of it, for an event loop that must not wait.
+"""Slab reads and writes that do not block the event loop.
 
-Owns: threads that do the waiting, for the disk or for readers to leave what was evicted. Each step
-is first tried where it is called, and nearly always done there; only what would wait goes to a
-thread. Never: what is stored, or when.
+Each operation is first tried inline, which nearly always succeeds. It moves to a worker thread only
+if it would wait for the disk or for readers of evicted objects.
 """
 
 from __future__ import annotations
@@ -21,41 +20,41 @@ if TYPE_CHECKING:
     from neuro.native import Fill, Object
 
 THREADS_MAX: Final = 8
-"""Of each kind; begun as they are needed."""
+"""Maximum threads in each of the two pools, started on demand."""
 
 EARLY_BYTES: Final = 256 << 10
-"""So much of a body does not stand in line behind downloads. The twin is in slab/fill.zig."""
+"""Writes within this start of a body do not queue behind downloads. Mirrored in slab/fill.zig."""
 
 BEHIND_S: Final = 2.0
-"""A write that has waited so long says that the disk does not keep up with the origins."""
+"""Write delay that indicates that the disk cannot keep up with the origins."""
 
 PIECE_BYTES: Final = 1 << 20
-"""Stored bytes that are copied in one turn of the event loop: about 0.1 ms."""
+"""Bytes copied per event loop iteration, which takes about 0.1 ms."""
 
 
 class Begin(Protocol):
-    """Begins a fill, as `Slab.begin_fill` does."""
+    """Callable that starts a cache fill, like `Slab.begin_fill` with its arguments bound."""
 
     def __call__(self, *, may_wait: bool) -> Fill: ...
 
 
 class Transfers:
-    """Those of one store. Each raises what the slab's own call raises."""
+    """Asynchronous wrappers for slab operations that can block. Slab errors propagate."""
 
     def __init__(self) -> None:
         self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="transfer")
         self._writers = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="writer")
-        self._writes: dict[object, float] = {}  # when each began, the oldest first
+        self._writes: dict[object, float] = {}  # Start times, oldest first.
 
     @property
     def is_behind(self) -> bool:
-        """Whether who follows a fill that begins now would get its bytes at the disk's pace."""
+        """Whether disk writes are backed up, so that readers of a new fill would be slowed."""
         return any(
             time.monotonic() - began_s > BEHIND_S for began_s in islice(self._writes.values(), 1)
         )
 
     async def begin(self, begin: Begin) -> Fill:
-        """Room for an object."""
+        """Allocate space and start a cache fill, on a worker thread if that would block."""
         try:
             return begin(may_wait=False)
         except BlockingIOError:
@@ -67,25 +66,27 @@ class Transfers:
             raise
 
     async def write(self, fill: Fill, data: bytes | bytearray | memoryview) -> None:
-        """Adds bytes to a body, which do not change meanwhile. The fill may be aborted meanwhile:
-        then this returns, or raises WrongState."""
+        """Append bytes to a fill. `data` must not change until this returns.
+
+        If the fill is aborted meanwhile, this returns or raises WrongState.
+        """
         if rest := write_nowait(fill, data):
             await self._write(fill.filled + len(rest), lambda: fill.write(rest))
 
     async def compact(self, fill: Fill) -> None:
-        """After the last byte of a body of unknown length; then `publish` waits for nothing."""
+        """Compact a finished body of unknown length, so that `publish` does not block."""
         try:
             fill.compact(may_wait=False)
         except BlockingIOError:
             await self._run(fill.compact)
 
     async def load(self, stored: Object, offset: int, length: int) -> None:
-        """Afterwards these bytes can be read at once."""
+        """Load a byte range of a stored body into memory, so that reading it does not block."""
         if not is_at_hand(stored, offset, length):
             await self._run(lambda: stored.load(offset, length))
 
     async def is_sound(self, stored: Object) -> bool:
-        """Checks a body that is in doubt since a restart; one that is damaged has left the slab."""
+        """Verify a body restored after a restart. If it is corrupt, remove it and return False."""
         try:
             await self.load(stored, 0, 0)
         except ObjectCorrupt:
@@ -100,7 +101,7 @@ class Transfers:
         fill: Fill,
         on_piece: Callable[[], None] = lambda: None,
     ) -> None:
-        """Adds stored bytes to a body; others have their turn between its pieces."""
+        """Append a range of a stored body to a fill, yielding to the event loop between chunks."""
         end = offset + length
         for start in range(offset, end, PIECE_BYTES):
             if start != offset:
@@ -116,7 +117,7 @@ class Transfers:
         try:
             fill.write(source.chunk(at)[: stop - at], may_wait=False)
         except BlockingIOError:
-            # No view lives here while it waits: a task that is cancelled would keep its pin.
+            # Hold no view while waiting, or a cancelled task would keep the object pinned.
             rest = at + fill.filled - before
             await self._write(
                 before + stop - at, lambda: fill.write(source.chunk(rest)[: stop - rest])
@@ -135,13 +136,13 @@ class Transfers:
         await asyncio.wrap_future(self._threads.submit(call))
 
     def close(self) -> None:
-        """Waits for what is under way. Idempotent."""
+        """Shut down the worker threads, waiting for running operations. Idempotent."""
         self._threads.shutdown(cancel_futures=True)
         self._writers.shutdown(cancel_futures=True)
 
 
 def write_nowait(fill: Fill, data: bytes | bytearray | memoryview) -> memoryview | None:
-    """Adds as much to a body as waits for nothing; what is left, if anything is."""
+    """Append as much to a fill as possible without blocking. Return the rest, or None."""
     before = fill.filled
     try:
         fill.write(data, may_wait=False)
@@ -151,7 +152,7 @@ def write_nowait(fill: Fill, data: bytes | bytearray | memoryview) -> memoryview
 
 
 def is_at_hand(stored: Object, offset: int, length: int) -> bool:
-    """Whether these bytes of a body can be read at once, and are known to be right."""
+    """Whether a range of a stored body is verified and readable without blocking."""
     try:
         stored.load(offset, length, may_wait=False)
     except (BlockingIOError, ObjectCorrupt):

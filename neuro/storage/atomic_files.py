@@ -1,7 +1,4 @@
-"""Files of the store that must be whole after a crash, and fit on their disk.
-
-Owns the order of writes that makes it so. Never decides what is in a file.
-"""
+"""Crash-safe file replacement and a check for free disk space."""
 
 from __future__ import annotations
 
@@ -9,14 +6,14 @@ import errno
 import os
 from pathlib import Path
 
-_BLOCK_BYTES = 512  # the unit of st_blocks, whatever the file system
+_BLOCK_BYTES = 512  # The unit of st_blocks on every file system.
 
 
 def replace_file(path: Path, content: bytes) -> None:
-    """The file holds `content`, durably, or what it held before; nothing between.
+    """Replace a file's content atomically and durably.
 
     Raises:
-        OSError: it cannot be written.
+        OSError: The file cannot be written.
     """
     temporary = path.with_name(path.name + ".new")
     with temporary.open("wb") as file:
@@ -28,7 +25,7 @@ def replace_file(path: Path, content: bytes) -> None:
 
 
 def sync_directory(directory: Path) -> None:
-    """Names made, changed and removed in it so far are durable."""
+    """Fsync a directory, so that created, renamed and removed entries are durable."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
@@ -37,12 +34,12 @@ def sync_directory(directory: Path) -> None:
 
 
 def check_room(path: Path, size_bytes: int) -> None:
-    """The disk has room for a file of this size at `path`, with what that file takes already.
+    """Check that the disk has space for the file at `path` to grow to `size_bytes`.
 
-    To find out by reserving would leave nothing to every other program on the disk meanwhile.
+    Testing this by allocating would temporarily fill the disk for other programs.
 
     Raises:
-        OSError: ENOSPC where it has not; or its directory cannot be read.
+        OSError: ENOSPC if there is not enough space, or the directory cannot be read.
     """
     disk = os.statvfs(path.parent)
     taken_bytes = path.stat().st_blocks * _BLOCK_BYTES if path.exists() else 0

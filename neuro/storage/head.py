@@ -1,8 +1,7 @@
-"""The head of a stored object: what is written beside a body.
+"""Serialization of a cached object's head: status, headers and freshness metadata.
 
-Owns the serialised field block, the place of the entity-tag in it and the subset for a 304. Never
-touches the slab. This is the last door before the wire: the engine sends the block as it stands,
-so each line is checked here whoever made it.
+The engine sends the stored header block to clients unchanged, so every header is validated here,
+whatever its source.
 """
 
 from __future__ import annotations
@@ -16,9 +15,9 @@ from neuro.native import NEEDS_PYTHON
 from neuro.record_decorator import record
 
 SECONDS_MAX = 2**32 - 1
-"""Times and windows are 32 bits wide in the slab; as a time this value means "never"."""
+"""Largest time or duration in the slab (32 bits). As a time, it means "never"."""
 
-# Framing and what is written anew on each answer: stored, they would be sent twice.
+# Framing headers and headers generated per response would be sent twice if they were stored.
 _NEVER_STORED = frozenset(
     (b"age", b"cache-status", b"connection", b"content-length", b"transfer-encoding")
 )
@@ -26,7 +25,7 @@ _NEVER_STORED = frozenset(
 
 @record(frozen=True, slots=True)
 class RenderedHead:
-    """The byte blocks of a head. `etag_length` 0: there is no valid entity-tag."""
+    """Serialized headers for full and 304 responses. `etag_length` is 0 without a valid ETag."""
 
     fields: bytes
     fields_304: bytes
@@ -36,10 +35,9 @@ class RenderedHead:
 
 @record(frozen=True, slots=True)
 class ObjectHead:
-    """Everything about an object but its key and body. Times are wall seconds, windows seconds.
+    """Status, headers and freshness metadata of a cached object. Times are Unix seconds.
 
-    `fields` are the lines to be sent, without framing, Age, Cache-Status and Connection; `meta` is
-    opaque here.
+    The headers exclude framing, Age, Cache-Status and Connection. `meta` is opaque to this package.
     """
 
     status: int
@@ -53,17 +51,17 @@ class ObjectHead:
     meta: bytes = b""
 
     def render(self) -> RenderedHead:
-        """The blocks as they go to the slab.
+        """Validate the head and serialize its headers for the slab.
 
         Raises:
-            InvalidFieldError: a name is no token, or a value holds CR, LF, NUL or other controls.
-            InvalidArgument: a line is written by whoever sends the answer, or a number is out of
-                range.
+            InvalidFieldError: A name is not a token, or a value contains control characters.
+            InvalidArgument: A header must not be stored, or a number is out of range.
+
         Source: RFC 9110 sections 5.5 and 15.4.5.
         """
         self._check_numbers()
         fields = Fields.checked(self.fields)
-        # An age that `born` cannot hold: the engine leaves such an object to Python.
+        # If the age is too large for `born`, Age is stored and Python serves the object.
         is_ancient = self.born == 0 and self.flags & NEEDS_PYTHON
         for name in fields.only(_NEVER_STORED).names():
             if not (is_ancient and name == b"age"):

@@ -1,7 +1,7 @@
-"""The store: objects by key, with heads in and heads out.
+"""Object store: a wrapper around one slab that stores and finds cached objects by key.
 
-Owns one slab. Never holds a pin longer than its caller does. Exists so that the layers above speak
-of heads and bodies, not of offsets into field blocks.
+It lets higher layers work with heads and bodies instead of offsets into header blocks. It never
+keeps an object pinned longer than the caller does.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class StoredObject:
-    """A pinned object and its head. `release` (or leaving a `with`) gives the pin back."""
+    """A cached object that is pinned against eviction until `release` or the end of `with`."""
 
     __slots__ = ("_fields", "pinned")
 
@@ -53,10 +53,10 @@ class StoredObject:
 
     @property
     def fields(self) -> Fields:
-        """The stored field lines, parsed on first use.
+        """The stored response headers, parsed on first use.
 
         Raises:
-            InvalidFieldError: they were not written by an ObjectHead, or are damaged.
+            InvalidFieldError: They are corrupt or were not written by `ObjectHead`.
         """
         if self._fields is None:
             self._fields = Fields.from_bytes(self.pinned.fields)
@@ -64,7 +64,7 @@ class StoredObject:
 
     @property
     def head(self) -> ObjectHead:
-        """The head as it would be stored again."""
+        """The object's status, headers and freshness metadata, in a form that can be stored."""
         pinned = self.pinned
         return ObjectHead(
             status=pinned.status,
@@ -80,22 +80,22 @@ class StoredObject:
 
     @property
     def body_length(self) -> int | None:
-        """Bytes; None while a fill without a promise goes on."""
+        """Body size in bytes, or None while a body of unknown length is being filled."""
         return self.pinned.body_length
 
     def release(self) -> None:
-        """Gives the pin back. Idempotent."""
+        """Unpin the object, so that it can be evicted. Idempotent."""
         self.pinned.release()
 
 
 class ObjectStore:
-    """Objects by key in one slab, which it closes."""
+    """Key-based store of cached objects that owns and closes one slab."""
 
     def __init__(self, slab: Slab, *, is_file: bool = False, is_claimed: bool = True) -> None:
         self.slab = slab
         self.transfers = Transfers()
         self._is_file = is_file
-        self.is_claimed = is_claimed  # False: objects of another identity were dropped
+        self.is_claimed = is_claimed  # False if objects of another identity were dropped.
 
     @classmethod
     def open(
@@ -108,17 +108,19 @@ class ObjectStore:
         scrub_bytes_per_s: int = 0,
         identity: bytes | None = None,
     ) -> Self:
-        """A store over the arena file at `path`, or over memory of its own.
+        """Open an object store on the arena file at `path`, or in memory if there is none.
 
-        So many bytes of a file as `memory_bytes` says may be in memory; 0: all.
-        Objects of an earlier process appear while the store is used already; see `attachment`.
-        `identity` says whose responses these are: a file of another identity is emptied.
+        Objects of an earlier process are restored in the background; see `restore_status`.
+
+        Args:
+            memory_bytes: How much of the file may be resident in memory; 0 for all of it.
+            identity: Whose responses these are. A file with another identity is emptied.
 
         Raises:
-            InvalidArgument: fewer than 8 pages, or more than 256 GiB.
-            SlabBusy: another process holds the file at `path`.
-            OSError: the file cannot be made or is too large for its disk.
-            MemoryError: no memory for the arena or its tables.
+            InvalidArgument: The arena has fewer than 8 slab pages or more than 256 GiB.
+            SlabBusy: Another process is using the file.
+            OSError: The file cannot be created or does not fit on its disk.
+            MemoryError: There is no memory for the arena or its tables.
         """
         from neuro.native import Slab  # noqa: PLC0415  (the layer above may run without a slab)
 
@@ -138,24 +140,26 @@ class ObjectStore:
 
     @property
     def arena_bytes(self) -> int:
-        """Size of the slab."""
+        """Total size of the cache's arena in bytes."""
         return cast("int", self.slab.stats()["arena_bytes"])
 
     def set_eviction(self, policy: str, goal_percent: int) -> None:
-        """Another eviction policy from here on; what is stored stays.
+        """Change the eviction policy, keeping the stored objects.
+
+        `goal_percent` ranges from 0 (optimize the byte hit ratio) to 100 (object hit ratio).
 
         Raises:
-            InvalidArgument: no such policy, or a goal outside 0 to 100.
+            InvalidArgument: The policy is unknown, or the goal is out of range.
         """
         self.slab.set_policy({"policy": policy, "goal_permille": 10 * goal_percent})
 
     def find(self, key: bytes, *, touch: bool = True) -> StoredObject | None:
-        """The live object of a key, pinned; `touch` counts it as an access."""
+        """Return the pinned object for a key, or None. `touch` counts an access for eviction."""
         pinned = self.slab.acquire(key, touch)
         return None if pinned is None else StoredObject(pinned)
 
     def find_key(self, handle: int) -> bytes | None:
-        """The key of an object by its handle; None when it is gone."""
+        """Return the cache key for an object handle, or None if the object is gone."""
         pinned = self.slab.pin(handle)
         if pinned is None:
             return None
@@ -165,17 +169,19 @@ class ObjectStore:
             pinned.release()
 
     def begin(self, key: bytes, head: ObjectHead, body_length: int | None) -> Fill:
-        """Starts to store an object; None as length: as it comes. It may wait: see `make_room`.
+        """Start storing an object, and return the fill that takes its body. May block.
+
+        `body_length` is None if unknown. On the event loop, use `begin_async`.
 
         Raises:
-            InvalidFieldError, InvalidArgument: the head may not go to the wire (ObjectHead.render).
-            ObjectTooLarge: the body, the fields or the meta exceed their bounds.
-            SlabFull: nothing could be evicted.
+            InvalidFieldError, InvalidArgument: The head is invalid (see `ObjectHead.render`).
+            ObjectTooLarge: The body, headers or metadata exceed their limits.
+            SlabFull: Nothing could be evicted.
         """
         return self._prepare(key, head, body_length)(may_wait=True)
 
     async def make_room(self, key: bytes, head: ObjectHead, body_length: int | None) -> Fill:
-        """As `begin`, for the event loop; `transfers` takes the body."""
+        """Start storing an object without blocking the event loop; otherwise like `begin`."""
         return await self.transfers.begin(self._prepare(key, head, body_length))
 
     def _prepare(self, key: bytes, head: ObjectHead, body_length: int | None) -> Begin:
@@ -199,29 +205,29 @@ class ObjectStore:
         )
 
     def delete(self, key: bytes) -> bool:
-        """Removes a key; bytes in flight are finished. False when there was none.
+        """Remove an object, and return whether it existed. Responses in progress still finish.
 
-        Not even a machine crash brings it back once `make_durable` has returned.
+        The removal survives a host crash once `make_durable` has returned.
         """
         return self.slab.delete(key)
 
     async def make_durable(self) -> None:
-        """Returns when removals and confirmed replacements so far are on the disk.
+        """Flush earlier removals and confirmed replacements to disk.
 
-        Calls at the same time share one write. To be awaited before a removal is acknowledged.
+        Await this before acknowledging a removal. Concurrent calls share one write.
 
         Raises:
-            OSError: the disk refused; the removal must not be acknowledged.
+            OSError: The write failed, and the removal must not be acknowledged.
         """
         if self._is_file:
             await asyncio.to_thread(self.slab.flush)
 
     def attachment(self) -> Attachment:
-        """What was found at the start, and how far the scan is."""
+        """Return the progress and results of restoring objects from the previous process."""
         return Attachment.from_mapping(self.slab.attachment())
 
     def scan(self) -> Iterator[StoredObject]:
-        """Every live object, each released when the next is taken."""
+        """Iterate over all live objects. Each is unpinned when the next is requested."""
         cursor = 0
         while True:
             pinned, cursor = self.slab.scan(cursor)
@@ -235,10 +241,10 @@ class ObjectStore:
         return self.slab.stats()
 
     def close(self) -> None:
-        """Closes the slab. Idempotent.
+        """Close the slab and its I/O threads. Idempotent.
 
         Raises:
-            SlabBusy: an object is pinned, a fill open, or an engine runs.
+            SlabBusy: An object is pinned, a fill is open, or an engine is running.
         """
         self.transfers.close()
         self.slab.close()

@@ -1,12 +1,11 @@
-"""The purge journal: rules of removal that outlive the process and the machine.
+"""Append-only file of numbered purge records that survives process and host crashes.
 
-Owns a small append-only file of numbered records. A record has a kind and a payload that only the
-cache layer understands (a prefix, a surrogate key, "everything", with the generation from which
-objects are newer). Single objects are not its business: the slab journals those by itself. Never
-decides what a record removes, nor when it may be forgotten: `compact` is told what to keep.
+Payloads are opaque here, and the caller decides which records `compact` keeps. The slab journals
+removals of single objects itself.
 
-Layout: a head of 20 bytes (magic, next sequence at the last compaction, CRC32C), then records of
-payload length (u32), sequence (u64), kind (u16), CRC32C (u32) and payload, all little-endian.
+Layout (little-endian): a 20-byte header (magic, next sequence number at the last compaction,
+CRC32C), followed by records of payload length (u32), sequence (u64), kind (u16), CRC32C (u32) and
+payload.
 """
 
 from __future__ import annotations
@@ -27,13 +26,13 @@ if TYPE_CHECKING:
     from typing import Self
 
 PAYLOAD_BYTES_MAX: Final = 1 << 20
-"""A purge that names a thousand URLs, most of them long ones."""
+"""Maximum record payload: enough for a purge of 1,000 long URLs."""
 
 FILE_BYTES_MAX: Final = 16 << 20
-"""Read whole at the start; about 200,000 purges by tag."""
+"""Maximum file size, about 200,000 tag purges. The file is read completely at startup."""
 
 COMPACTION_BYTES: Final = 1 << 20
-"""From here on `needs_compaction` says so."""
+"""File size from which `needs_compaction` is true."""
 
 KIND_MAX: Final = 65_535
 
@@ -44,7 +43,7 @@ _RECORD: Final = struct.Struct("<IQHI")
 
 @dataclass(frozen=True, slots=True)
 class PurgeRecord:
-    """One rule; `sequence` grows by one with each and is never used again."""
+    """One record of the purge journal. Sequence numbers increase by 1 and are never reused."""
 
     sequence: int
     kind: int
@@ -52,10 +51,10 @@ class PurgeRecord:
 
 
 class PurgeJournal:
-    """One file, one process at a time (the data directory's lock sees to that).
+    """Checksummed append-only file of purge records, used by one process at a time.
 
-    `is_damaged`: something before the end cannot be read, so rules may be missing and whatever they
-    removed must not be served. The caller drops the cache, then calls `compact`.
+    If `is_damaged` is set, records before the end are unreadable and purges may be missing. The
+    caller must then drop the cache and call `compact`.
     """
 
     def __init__(self, path: Path) -> None:
@@ -77,21 +76,21 @@ class PurgeJournal:
 
     @classmethod
     def open(cls, path: Path) -> Self:
-        """The journal at `path`, made when missing; a torn end is cut off.
+        """Open or create the purge journal at `path`, truncating a torn final record.
 
         Raises:
-            OSError: the file cannot be read or written.
+            OSError: The file cannot be read or written.
         """
         return cls(path)
 
     def _load(self, content: bytes) -> int:
-        """Takes in what is whole; the length of that, 0 for a file to be made anew."""
+        """Load the intact records and return their end offset; 0 means recreate the file."""
         self._next_sequence = 1
         if not content:
             return 0
         sequence = _read_head(content)
         if sequence is None:
-            # The head was durable before the first record: without it, rules are lost.
+            # The header is synced before any record, so a bad header means lost records.
             self.is_damaged = True
             return 0
         self._next_sequence = sequence
@@ -105,12 +104,12 @@ class PurgeJournal:
 
     @property
     def size_bytes(self) -> int:
-        """Of the file."""
+        """Current size of the journal file in bytes."""
         return self._size_bytes
 
     @property
     def has_failed(self) -> bool:
-        """Whether the disk refused something: only a new file is to be trusted."""
+        """Whether a disk write has failed, so that `compact` must create a new file."""
         return self._failure is not None
 
     @property
@@ -119,12 +118,12 @@ class PurgeJournal:
         return self._size_bytes >= COMPACTION_BYTES
 
     def append(self, kind: int, payload: bytes) -> PurgeRecord:
-        """Writes a rule; it is durable after the next `flush`.
+        """Append a record to the journal and return it. It is durable after the next `flush`.
 
         Raises:
-            InvalidArgument: kind or payload are out of range.
-            SlabFull: the file is as large as it may be; compact it.
-            OSError: the disk refused, now or before.
+            InvalidArgument: The kind or the payload size is out of range.
+            SlabFull: The file has reached its maximum size and must be compacted.
+            OSError: This or an earlier disk write failed.
         """
         if not 0 <= kind <= KIND_MAX:
             raise InvalidArgument(
@@ -152,7 +151,7 @@ class PurgeJournal:
             return record
 
     def number(self, kind: int, payload: bytes) -> PurgeRecord:
-        """A rule for `compact` to write; the file does not change."""
+        """Create a record with the next sequence number for `compact`, without writing it."""
         with self._lock:
             return self._number(kind, payload)
 
@@ -166,11 +165,11 @@ class PurgeJournal:
             rest = rest[self._file.write(rest) :]
 
     def flush(self) -> None:
-        """Blocks until every record so far is durable. Callers at the same time share one write.
+        """Block until all appended records are on disk. Concurrent callers share one sync.
 
         Raises:
-            OSError: the disk refused; until `compact` the journal takes nothing more, because what
-                a later write would say of the lost pages is not known.
+            OSError: The sync failed. The journal then rejects writes until `compact`, because a
+                later sync might not report the lost pages.
         """
         wanted = self._next_sequence - 1
         with self._lock:
@@ -187,15 +186,14 @@ class PurgeJournal:
             self._synced_sequence = reached
 
     async def make_durable(self) -> None:
-        """`flush`, beside the event loop. To be awaited before a purge is acknowledged."""
+        """Sync the journal on a worker thread. Await this before acknowledging a purge."""
         await asyncio.to_thread(self.flush)
 
     def compact(self, kept: Iterable[PurgeRecord]) -> None:
-        """Replaces the file, durably, by the records that still matter; clears `is_damaged` and
-        `has_failed`.
+        """Durably rewrite the journal with only `kept`, clearing `is_damaged` and `has_failed`.
 
         Raises:
-            OSError: the new file cannot be written; the old one stays.
+            OSError: The new file cannot be written. The old one remains.
         """
         with self._lock:
             records = sorted(kept, key=lambda record: record.sequence)
@@ -211,7 +209,7 @@ class PurgeJournal:
             self._failure = None
 
     def close(self) -> None:
-        """Closes the file; what was not flushed is left to the system. Idempotent."""
+        """Close the file without syncing it. Idempotent."""
         self._file.close()
 
 
@@ -241,7 +239,7 @@ def _encode(record: PurgeRecord) -> bytes:
 
 
 def _decode(content: bytes, offset: int) -> PurgeRecord | None:
-    """The record at an offset; None when there is no whole one."""
+    """Decode the record at `offset`, or return None if it is incomplete or corrupt."""
     if offset + _RECORD.size > len(content):
         return None
     length, sequence, kind, checksum = _RECORD.unpack_from(content, offset)
@@ -255,7 +253,7 @@ def _decode(content: bytes, offset: int) -> PurgeRecord | None:
 
 
 def _read_records(content: bytes, offset: int) -> Iterator[tuple[PurgeRecord, int]]:
-    """Whole records one after the other, each with the offset of its end."""
+    """Yield consecutive intact records, each with its end offset."""
     sequence = 0
     while (record := _decode(content, offset)) is not None and record.sequence > sequence:
         sequence = record.sequence
@@ -264,7 +262,7 @@ def _read_records(content: bytes, offset: int) -> Iterator[tuple[PurgeRecord, in
 
 
 def _has_later_record(content: bytes, offset: int, sequence: int) -> bool:
-    """Whether a newer whole record lies behind something that cannot be read."""
+    """Whether an intact newer record follows the unreadable data at `offset`."""
     return any(
         (record := _decode(content, place)) is not None and record.sequence >= sequence
         for place in range(offset + 1, len(content) - _RECORD.size + 1)

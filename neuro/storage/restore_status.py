@@ -1,7 +1,7 @@
-"""What a store found in its data directory when it was opened.
+"""Status of restoring the cache after a restart, and the arena's identity file.
 
-Owns the words for it and the note that says whose responses the arena holds. Never reads the arena:
-the native library does.
+The identity file records whose responses the arena holds. The native library scans the arena
+itself.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ _REASONS = {
 
 @dataclass(frozen=True, slots=True)
 class Attachment:
-    """How far the scan for earlier objects is.
+    """Progress and results of the recovery scan that restores objects after a restart.
 
-    `previous` is `none` (nothing was there), `clean`, `killed`, `crashed` (bodies are checked
-    before they are served), or why the file was emptied. `torn` counts headers that were not whole,
-    `superseded` objects that had been removed or replaced.
+    `previous` is `none` (no file), `clean`, `killed`, `crashed` (bodies are verified before
+    serving), or the reason why the file was emptied. `torn` counts incomplete object headers, and
+    `superseded` counts objects that had been removed or replaced.
     """
 
     objects: int
@@ -48,27 +48,27 @@ class Attachment:
 
     @classmethod
     def from_mapping(cls, figures: Mapping[str, Any]) -> Attachment:
-        """Reads what `Slab.attachment()` gives."""
+        """Build the restore status from the result of `Slab.attachment()`."""
         return cls(**figures)
 
     @property
     def drop_reason(self) -> str | None:
-        """Why what was there was dropped; None: it was not."""
+        """Explanation of why the previous cache file was discarded, or None if it was not."""
         return _REASONS.get(self.previous)
 
 
 def claim_arena(path: Path, identity: bytes) -> bool:
-    """Makes sure that the arena file at `path` holds responses of this identity only.
+    """Delete the arena file at `path` unless it belongs to `identity`, and record the identity.
 
-    One of another identity is removed before the note is changed, so a crash between the two leaves
-    nothing to be mixed up. The caller holds the directory's lock.
+    The arena is deleted first, so a crash cannot leave it with the wrong identity. The caller must
+    hold the data directory's lock.
 
     Returns:
-        False when an arena was removed.
+        False if an arena was deleted.
 
     Raises:
-        InvalidArgument: the identity is empty or longer than IDENTITY_BYTES_MAX.
-        OSError: the note cannot be written.
+        InvalidArgument: The identity is empty or longer than `IDENTITY_BYTES_MAX`.
+        OSError: The identity file cannot be written.
     """
     if not 0 < len(identity) <= IDENTITY_BYTES_MAX:
         raise InvalidArgument(
