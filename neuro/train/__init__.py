@@ -1,6 +1,6 @@
-"""Training, in processes of its own: the only place that imports torch.
+"""Model training, which runs in separate processes and is the only user of torch.
 
-Owns what learns from much data at once: a small GPT-2 for the order of requests (`gpt`), and PPO
-for decisions (`ppo`); and PPO's small steps while a node runs (`online`). Never runs inside a node:
-what comes out are files (neuro.prefetch.predictors.model_store).
+`gpt` trains a small GPT-2 to predict the next URL. `ppo` implements PPO, `policy` trains the tuning
+policy in a simulator, and `online` updates it from live measurements. `job` and `log_reader` are
+shared by the training processes. The results are files that nodes load.
 """

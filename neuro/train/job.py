@@ -1,8 +1,8 @@
-"""A training as a process of its own: what it tells its parent, and how it fails.
+"""Progress and error reporting for training subprocesses.
 
-Owns the lines on stdout, one JSON object each: `step` with `share` and `note`, `warning`, and last
-the result, or `error` with `code`. The parent sets its CPU priority. It ends when the parent stops
-reading its output.
+A job writes one JSON object per line to stdout: `step` with `share` and `note`, `warning`, and
+finally the result or `error` with `code`. The parent sets its CPU priority. The job exits when the
+parent stops reading.
 """
 
 from __future__ import annotations
@@ -24,19 +24,19 @@ _TOLD_EVERY_S: Final = 0.25
 
 
 class TooLittle(NeuroCacheError):
-    """The logs hold too little to learn from."""
+    """Error raised when the access logs contain too little data for training."""
 
     code = "too_little"
 
 
 class Teller:
-    """Says how far the work is, a few times a second."""
+    """Reporter that sends training progress to the parent process, a few times per second."""
 
     def __init__(self) -> None:
         self._told_s = 0.0
 
     def step(self, step: str, share: float, note: str = "") -> None:
-        """`share`: of this step, 0 to 1."""
+        """Report the completed fraction (`share`, 0 to 1) of a training step, rate-limited."""
         now_s = time.monotonic()
         if share >= 1 or now_s - self._told_s >= _TOLD_EVERY_S:
             self._told_s = now_s
@@ -44,18 +44,18 @@ class Teller:
 
 
 def tell(document: dict[str, Any]) -> None:
-    """One line for the parent."""
+    """Write one JSON line to stdout for the parent process."""
     sys.stdout.write(json.dumps(document) + "\n")
     sys.stdout.flush()
 
 
 def run_job(work: Callable[[], dict[str, Any]], packages: Sequence[str]) -> int:
-    """Does the work and tells its result, or why there is none; the exit code.
+    """Run a training job, write its result or error to stdout, and return the exit code.
 
     Args:
-        packages: what it needs beyond this program; `work` imports them.
+        packages: Optional packages that `work` imports; checked before it runs.
     """
-    # Before torch is loaded: threads of so small a network only wait for each other.
+    # Set this before torch loads: with such a small network, threads only wait for each other.
     os.environ["OMP_NUM_THREADS"] = "1"
     try:
         open_learning_packages()
@@ -66,7 +66,7 @@ def run_job(work: Callable[[], dict[str, Any]], packages: Sequence[str]) -> int:
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:
-        os._exit(1)  # the parent has gone, and with it whoever wanted the result
+        os._exit(1)  # The parent has exited.
     except ImportError as error:
         tell({"error": f"cannot train: the package {error.name} is missing", "code": "missing"})
         return 1

@@ -1,7 +1,4 @@
-"""Access logs as trainings read them.
-
-Owns the way through several files, and which of their requests are for pages.
-"""
+"""Batched reading of access log files for training jobs."""
 
 from __future__ import annotations
 
@@ -19,21 +16,21 @@ if TYPE_CHECKING:
     from neuro.prefetch.predictors.log_parser import AccessRecord
 
 STATUSES: Final = frozenset((200, 206, 304))
-"""Of answers that a cache keeps."""
+"""Statuses of the cacheable responses that are used for training."""
 _PART: Final = re.compile(
     r"\.(?:css|m?js|json|xml|ico|svg|gif|jpe?g|png|webp|avif|woff2?|ttf)$", re.IGNORECASE
 )
 
 
 def is_page(url: str) -> bool:
-    """A document rather than a part of one, as far as its name says."""
+    """Whether a URL looks like a document rather than a subresource, by its file extension."""
     return _PART.search(url.partition("?")[0]) is None
 
 
 def read_logs(
     files: Sequence[Path], take: Callable[[list[AccessRecord]], None], teller: Teller
 ) -> dict[str, int]:
-    """Gives all records to `take`, some at a time; how many lines there were."""
+    """Pass the records of all log files to `consume` in batches, and return line counts."""
     line_count = bad_count = 0
     size_bytes = sum(file.stat().st_size for file in files) or 1
     read_bytes = 0

@@ -1,9 +1,7 @@
-"""Access logs become visits, and visits sequences of numbers.
+"""Conversion of access logs into sessions and token sequences for training.
 
-Owns which requests may teach: those that many make and that name nobody. Robots, forms, errors,
-and URLs that look like a secret or that few ask for are left out, as neuro.prefetch.sessionizer
-does.
-Never keeps a client: an address becomes a number that means nothing outside this process.
+As in `neuro.prefetch.sessionizer`, bots, forms, errors, rare URLs and URLs that look secret are
+excluded. Clients are reduced to hashes that are meaningless outside this process.
 """
 
 from __future__ import annotations
@@ -24,28 +22,28 @@ if TYPE_CHECKING:
     from neuro.prefetch.predictors.log_parser import AccessRecord
 
 REQUESTS_MAX: Final = 1_000_000
-"""The latest ones of longer logs: sites change, and a core learns a million in about 10 minutes."""
+"""Most recent requests used. Sites change, and 1 million take about 10 minutes on one core."""
 GAP_S: Final = 30 * 60
-"""Of silence, after which a client's next request begins another visit."""
+"""Idle time after which a client starts a new session."""
 VOCABULARY_MAX: Final = 4_096
-"""Of URLs the most asked for. What is rare cannot be learned from so few requests."""
+"""Maximum vocabulary size. Rarer URLs cannot be learned from this little data."""
 REQUESTS_MIN: Final = 5
 CLIENTS_MIN: Final = 3
-"""A URL that fewer ask for may be somebody's own."""
+"""Minimum distinct clients per URL. A URL with fewer may be personal."""
 _ROBOTS_FILE: Final = "/robots.txt"
 _ROBOT_NAMES: Final = ("bot", "crawl", "spider", "curl/", "wget/", "python-", "monitor")
 
 
 class Visit(NamedTuple):
-    """What one client asked for without a long pause."""
+    """One client's consecutive requests without a long pause."""
 
     client: int
     times_s: np.ndarray  # float64 [requests]
-    urls: np.ndarray  # int64 [requests], places in `History.urls`
+    urls: np.ndarray  # int64 [requests], indices into `History.urls`
 
 
 class History(NamedTuple):
-    """All visits of a log, by their beginning."""
+    """All sessions of the access logs, ordered by start time, and the URLs that they index."""
 
     urls: list[str]
     visits: list[Visit]
@@ -53,7 +51,7 @@ class History(NamedTuple):
 
 
 class HistoryReader:
-    """Collects requests until `finish`; logs may come in any order."""
+    """Builder that groups access log records, in any order, into client sessions."""
 
     def __init__(self, requests_max: int = REQUESTS_MAX) -> None:
         self._requests_max = requests_max
@@ -61,10 +59,10 @@ class HistoryReader:
         self._rows: list[tuple[float, int, int]] = []  # time, client, URL
         self._robots: set[int] = set()
         self.left_out: Counter[str] = Counter()
-        """Why requests do not count: method, status, robot, private, old."""
+        """Excluded requests by reason: `method`, `status`, `robot`, `private` or `old`."""
 
     def take(self, records: Iterable[AccessRecord]) -> None:
-        """Adds the requests of one log."""
+        """Add access log records, skipping those that are unsuitable for training."""
         for record in records:
             reason = self._take(record)
             if reason:
@@ -75,7 +73,7 @@ class HistoryReader:
     def _take(self, record: AccessRecord) -> str:
         if record.method != "GET":
             return "method"
-        client = hash((record.client, record.agent))  # salted for each process
+        client = hash((record.client, record.agent))  # Salted per process.
         agent = record.agent.lower()
         if record.url == _ROBOTS_FILE or any(name in agent for name in _ROBOT_NAMES):
             self._robots.add(client)
@@ -93,17 +91,17 @@ class HistoryReader:
         return ""
 
     def _forget_old(self) -> None:
-        """Keeps the latest, and only their URLs."""
+        """Keep only the most recent requests and their URLs."""
         self._rows.sort()
         self.left_out["old"] += len(self._rows) - self._requests_max
         del self._rows[: -self._requests_max]
-        names = list(self._places)  # in the order of their places
+        names = list(self._places)  # In index order.
         kept = {place: at for at, place in enumerate(sorted({row[2] for row in self._rows}))}
         self._rows = [(time, client, kept[place]) for time, client, place in self._rows]
         self._places = {names[place]: at for place, at in kept.items()}
 
     def finish(self) -> History:
-        """The visits. Clients that no person can be are left out."""
+        """Group the collected requests into sessions, excluding clients that behave like bots."""
         if len(self._rows) > self._requests_max:
             self._forget_old()
         rows = sorted(self._rows, key=lambda row: (row[1], row[0]))
@@ -125,21 +123,24 @@ class HistoryReader:
 
 
 def _is_too_fast(times_s: np.ndarray) -> bool:
-    """Whether some minute holds more requests than a person makes."""
+    """Whether the request rate in any minute suggests a bot."""
     if len(times_s) <= PACE_MAX:
         return False
     return bool(((times_s[PACE_MAX:] - times_s[:-PACE_MAX]) * 1_000 < PACE_WINDOW_MS).any())
 
 
 def split_by_time(history: History, share_max: float = 0.3) -> float:
-    """When the last day begins, or the last 30 % of the requests where that is later."""
+    """Return the start time of the test set: the last day, or the last `share_max` if shorter."""
     times = np.sort(np.concatenate([visit.times_s for visit in history.visits]))
     latest_share = float(times[int(len(times) * (1 - share_max))])
     return max(float(times[-1]) - 86_400, latest_share)
 
 
 def choose_vocabulary(history: History, until_s: float) -> np.ndarray:
-    """For each URL its token, int64 [urls]: OTHER unless many have asked for it before a moment."""
+    """Return each URL's token, int64 [urls], from the requests before `until_s`.
+
+    URLs with too few requests or clients get `OTHER`.
+    """
     requests = np.zeros(len(history.urls), np.int64)
     askers: list[set[int]] = [set() for _ in history.urls]
     for visit in history.visits:
@@ -157,7 +158,7 @@ def choose_vocabulary(history: History, until_s: float) -> np.ndarray:
 
 
 def make_sequences(history: History, tokens: np.ndarray, until_s: float) -> list[np.ndarray]:
-    """What there is to learn before a moment: START and the tokens of each visit, int64."""
+    """Return the training sequences before `until_s`: START plus URL tokens, int64 [time]."""
     found = []
     for visit in history.visits:
         seen = tokens[visit.urls[visit.times_s < until_s]]

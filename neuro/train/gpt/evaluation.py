@@ -1,9 +1,8 @@
-"""Is a trained model worth having? It competes on the last day, which it has not seen.
+"""Held-out evaluation of a trained model against the node's online predictor.
 
-Owns the rules: every request is predicted from what came before it, then revealed. The opponent is
-the predictor that every node has, and it learns while it predicts, as it does there. What counts is
-how many requests do not wait in a cache that fetches ahead by each, with the same budget
-(neuro.train.policy.scenario); how often the next URL is guessed is only told.
+Each request of the last day is predicted from those before it, while the online predictor keeps
+learning as it does in a node. The deciding metric is the hit ratio of a simulated prefetching cache
+under equal budgets (`neuro.train.policy.scenario`). Top-k accuracy is only reported.
 """
 
 from __future__ import annotations
@@ -28,25 +27,25 @@ if TYPE_CHECKING:
     from neuro.train.gpt.dataset import History
 
 JUDGED_MAX: Final = 20_000
-"""Requests; with as many, a difference of one point is no luck."""
+"""Requests evaluated: enough for a difference of 1 percentage point to be significant."""
 LEARNED_MAX: Final = 200_000
-"""Requests that the node's predictor sees before. It remembers no more, and takes a minute."""
+"""Requests that the online predictor sees first. It remembers no more, and they take a minute."""
 LIFETIME_S: Final = 300
 WARM_WINDOWS: Final = 20
-"""Played before those that count, so that the cache and its purses are as on any day."""
+"""Warm-up windows that bring the cache and its budgets to a steady state."""
 _BATCH: Final = 256
 _LESSON_EVERY: Final = 8
 
 
 class Score(NamedTuple):
-    """How often the next request was the first guess, and among the first ten."""
+    """Top-1 and top-10 accuracy of next-request prediction, from 0 to 1."""
 
     hit_at_1: float
     hit_at_10: float
 
 
 class Hits(NamedTuple):
-    """Shares of requests that did not wait; the bounds of their difference, in 95 of 100 cases."""
+    """Hit ratios without (`node`) and with (`both`) the model, and the 95% CI of the gain."""
 
     node: float
     both: float
@@ -55,13 +54,13 @@ class Hits(NamedTuple):
 
     @classmethod
     def compare(cls, node: Sequence[float], both: Sequence[float]) -> Hits:
-        """Of the same windows. With fewer than three anything may be."""
+        """Compare paired per-window hit ratios. With fewer than 3 windows, the CI is [-1, 1]."""
         lower, upper = find_bounds([with_it - own for own, with_it in zip(node, both, strict=True)])
         return cls(fmean(node or [0]), fmean(both or [0]), max(-1.0, lower), min(1.0, upper))
 
 
 class Verdict(NamedTuple):
-    """The result of a contest."""
+    """Accuracy of the online predictor, the model and both combined, and the hit ratio gain."""
 
     requests: int
     node: Score
@@ -71,16 +70,16 @@ class Verdict(NamedTuple):
 
     @property
     def is_won(self) -> bool:
-        """Whether fewer wait with the model, beyond chance."""
+        """Whether the model improves the hit ratio with statistical significance."""
         return self.hits.lower > 0
 
 
 class _Question(NamedTuple):
-    """One request that is to be foreseen."""
+    """One request to predict, with its context."""
 
-    tokens: list[int]  # of the visit before it
+    tokens: list[int]  # The session's earlier requests.
     url: str
-    chances: dict[str, float]  # as the node sees them
+    chances: dict[str, float]  # From the online predictor.
 
 
 def compete(
@@ -90,10 +89,12 @@ def compete(
     since_s: float,
     on_progress: Callable[[float], None] = lambda _: None,
 ) -> Verdict:
-    """Everybody predicts each request from a moment on; before it, the node only learns.
+    """Evaluate a trained model against the online predictor on the requests from `since_s` on.
+
+    Earlier requests only train the online predictor.
 
     Args:
-        tokens: for each URL of the history its token.
+        tokens: The token of each URL in the history, int64 [urls].
     """
     urls = ["http://" + (name if name[0] != "/" else "-" + name) for name in history.urls]
     token_of = {url: int(token) for url, token in zip(urls, tokens, strict=True)}
@@ -113,7 +114,7 @@ def compete(
         client = visit.client & (1 << 64) - 1 or 1
         url = urls[visit.urls[at]]
         chances = predictor.next_chances(client, time_s)
-        # The first request of a visit follows from nothing: as everywhere, it is not judged.
+        # The first request of a session has no context and is not scored.
         if at and time_s >= since_s:
             waiting.append(_Question(tokens[visit.urls[:at]].tolist(), url, chances))
         predictor.observe(client, url, time_s, 1, is_page(url))
@@ -134,7 +135,7 @@ def compete(
 
 
 def count_hits(visits: Sequence[Visit], first: int, expert: TrainedExpert) -> Hits:
-    """Of the visits from the `first` on, with what a node fetches ahead by itself and advised."""
+    """Simulate prefetching with and without the model, and compare hit ratios from `first` on."""
     alone = foresee(visits, (LIFETIME_S,))[LIFETIME_S]
     advised = Traffic(list(alone.requests), alone.things)
     numbers = {thing.url: number for number, thing in enumerate(alone.things)}
@@ -160,7 +161,7 @@ def count_hits(visits: Sequence[Visit], first: int, expert: TrainedExpert) -> Hi
 def _place_all(
     question: _Question, row: np.ndarray, token_of: dict[str, int], names: dict[int, str]
 ) -> tuple[int, int, int]:
-    """The place of the URL in the lists of node, model and both together; 0 is the first."""
+    """Return the URL's zero-based rank for the online predictor, the model and both."""
     best = np.argsort(-row[SPECIAL_COUNT:])[:10] + SPECIAL_COUNT
     guessed = {names[int(token)]: float(row[token]) for token in best}
     both = {
@@ -176,7 +177,7 @@ def _place_all(
 
 
 def _place(url: str, chances: dict[str, float]) -> int:
-    """How many are before it; far behind all if it is not there."""
+    """Return the URL's zero-based rank by probability, or 1,000 if it is absent."""
     own = chances.get(url)
     if own is None:
         return 1_000

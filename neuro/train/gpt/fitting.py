@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
 EPOCHS: Final = 8
 TOKENS_MAX: Final = 6_000_000
-"""Read in all passes together: some 15 minutes of a core. Long logs are gone through less often."""
+"""Token limit over all epochs, about 15 minutes on one core. Long logs get fewer epochs."""
 _BATCH: Final = 32
 _LEARNING_RATE: Final = 3e-3
 _WEIGHT_DECAY: Final = 0.05
 _GRADIENT_NORM_MAX: Final = 1.0
 _WARM_SHARE: Final = 0.05
 _IGNORED: Final = -100
-"""The target of places behind the end of a visit, as cross_entropy knows it."""
+"""Target value for padding, which `cross_entropy` ignores."""
 
 
 def fit(
@@ -34,10 +34,10 @@ def fit(
     epochs: int = EPOCHS,
     on_progress: Callable[[float, float], None] = lambda *_: None,
 ) -> Gpt2:
-    """A network that has learned from visits, each int64 [requests], with the start token in front.
+    """Train a GPT-2 on token sequences, and return it in evaluation mode.
 
-    Args:
-        on_progress: gets the share that is done, and the loss in nats a request.
+    Each sequence is int64 [time] and begins with the start token. `on_progress` receives the
+    completed fraction and the loss in nats per request.
     """
     torch.manual_seed(seed)
     network = Gpt2(config)
@@ -66,17 +66,17 @@ def fit(
 
 
 def compute_loss(network: Gpt2, windows: torch.Tensor) -> torch.Tensor:
-    """Mean surprise at each next request, in nats; windows: int64 [batch, context + 1]."""
-    length = int((windows != _IGNORED).sum(-1).max())  # no work for padding that all have
+    """Return the mean next-token cross-entropy in nats for int64 [batch, context + 1] windows."""
+    length = int((windows != _IGNORED).sum(-1).max())  # Skip padding common to all rows.
     inputs, targets = windows[:, : length - 1], windows[:, 1:length]
-    logits = network(inputs.clamp(min=0))  # padding reads as a token, and is not judged
+    logits = network(inputs.clamp(min=0))  # Padding is read as token 0 and not scored.
     return functional.cross_entropy(logits.flatten(0, 1), targets.flatten(), ignore_index=_IGNORED)
 
 
 def cut_windows(visits: Sequence[np.ndarray], context: int) -> np.ndarray:
-    """Pieces of visits, int64 [windows, context + 1], padded behind.
+    """Cut token sequences into right-padded windows, int64 [windows, context + 1].
 
-    Long visits give several that overlap by half: no request has to be guessed from nothing.
+    Windows of a long sequence overlap by half, so that every request has some context.
     """
     pieces = []
     for visit in visits:
@@ -91,7 +91,7 @@ def cut_windows(visits: Sequence[np.ndarray], context: int) -> np.ndarray:
 
 
 def _schedule(done: float) -> float:
-    """A short rise, then half a cosine down to nothing."""
+    """Return the learning rate factor: linear warm-up, then cosine decay to 0."""
     if done < _WARM_SHARE:
         return (done + 1e-3) / _WARM_SHARE
     return 0.5 * (1 + math.cos(math.pi * (done - _WARM_SHARE) / (1 - _WARM_SHARE)))

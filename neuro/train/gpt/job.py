@@ -1,8 +1,7 @@
-"""The child process that trains a model: `python -m neuro.train.gpt.job --models DIR LOG...`.
+"""Subprocess that trains a GPT-2 model: `python -m neuro.train.gpt.job --models DIR LOG...`.
 
-Owns the order of the work. The last line that it tells has `name` and `report`, or `error`.
-
-Import numpy and torch only inside `run`: the single binary makes them importable in `run_job`.
+Its last output line contains `name` and `report`, or `error`. Import numpy and torch only inside
+`run`: the single binary makes them importable in `run_job`.
 """
 
 from __future__ import annotations
@@ -21,11 +20,11 @@ if TYPE_CHECKING:
 
 VISITS_MIN: Final = 100
 URLS_MIN: Final = 20
-"""With less, whatever a model learns is luck."""
+"""Minimum vocabulary size. With less data, any result is noise."""
 
 
 def main(words: list[str] | None = None) -> int:
-    """Reads, trains, competes and stores; the exit code."""
+    """Run the GPT-2 training process with command-line arguments, and return the exit code."""
     parser = argparse.ArgumentParser(prog="neuro.train.gpt.job", description=__doc__)
     parser.add_argument("--models", type=Path, required=True)
     parser.add_argument("--epochs", type=int, default=0)
@@ -36,7 +35,7 @@ def main(words: list[str] | None = None) -> int:
 
 
 def run(options: argparse.Namespace) -> dict[str, Any]:
-    """The whole work; the name of the stored model and what is known of it."""
+    """Train, evaluate and store a model, and return its `name` and training `report`."""
     teller = Teller()
     history, told = read_history(options.logs, teller)
 
@@ -96,7 +95,7 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def read_history(files: list[Path], teller: Teller) -> tuple[History, dict[str, Any]]:
-    """The visits of all logs, and how many lines there were."""
+    """Read access logs, and return their sessions and the line and exclusion counts."""
     from neuro.train.gpt.dataset import HistoryReader  # noqa: PLC0415 (numpy may be missing)
 
     collected = HistoryReader()

@@ -1,7 +1,7 @@
-"""GPT-2 itself: blocks, shapes and parameter names are those of Hugging Face's `GPT2LMHeadModel`.
+"""GPT-2 with the blocks, shapes and parameter names of Hugging Face's `GPT2LMHeadModel`.
 
-Owns the forward pass while learning. Weights of one load into the other, and give the same logits:
-a test holds them against values of `transformers`.
+Weights are interchangeable between the two, and a test compares the logits with values from
+`transformers`.
 
 Source: Radford et al., "Language Models are Unsupervised Multitask Learners", 2019, section 2.3;
 huggingface/transformers, models/gpt2/modeling_gpt2.py.
@@ -18,12 +18,12 @@ from torch.nn import functional
 
 LAYER_NORM_EPSILON = 1e-5
 _SPREAD = 0.02
-"""Standard deviation of the first weights."""
+"""Standard deviation of the initial weights."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GptConfig:
-    """Sizes, by their names in `GPT2Config`. The defaults take 0.2 ms of a core for a request."""
+    """Model dimensions, named as in `GPT2Config`. The defaults cost 0.2 ms per prediction."""
 
     vocab_size: int
     n_positions: int = 32
@@ -34,7 +34,7 @@ class GptConfig:
 
 
 class Conv1D(nn.Module):
-    """A linear layer whose weight is [inputs, outputs], as GPT-2 keeps it."""
+    """Linear layer with GPT-2's weight layout, float32 [inputs, outputs]."""
 
     def __init__(self, inputs: int, outputs: int) -> None:
         super().__init__()
@@ -42,12 +42,12 @@ class Conv1D(nn.Module):
         self.bias = nn.Parameter(torch.zeros(outputs))
 
     def forward(self, hidden: Tensor) -> Tensor:
-        """[..., inputs] becomes [..., outputs]."""
+        """Apply the affine map: float32 [..., inputs] to float32 [..., outputs]."""
         return hidden @ self.weight + self.bias
 
 
 class Attention(nn.Module):
-    """Each request looks back at those before it."""
+    """Causal multi-head self-attention."""
 
     def __init__(self, config: GptConfig) -> None:
         super().__init__()
@@ -57,7 +57,7 @@ class Attention(nn.Module):
         self.c_proj = Conv1D(config.n_embd, config.n_embd)
 
     def forward(self, hidden: Tensor) -> Tensor:
-        """float32 [batch, time, embedding] to the same."""
+        """Apply causal self-attention. Input and output: float32 [batch, time, n_embd]."""
         batch, time, size = hidden.shape
         query, key, value = (
             part.view(batch, time, self.n_head, -1).transpose(1, 2)  # [batch, head, time, size]
@@ -72,7 +72,7 @@ class Attention(nn.Module):
 
 
 class Mlp(nn.Module):
-    """What a request means after its look back."""
+    """Position-wise feed-forward network with a GELU activation."""
 
     def __init__(self, config: GptConfig) -> None:
         super().__init__()
@@ -80,14 +80,14 @@ class Mlp(nn.Module):
         self.c_proj = Conv1D(4 * config.n_embd, config.n_embd)
 
     def forward(self, hidden: Tensor) -> Tensor:
-        """float32 [batch, time, embedding] to the same."""
+        """Apply the feed-forward network. Input and output: float32 [batch, time, n_embd]."""
         widened = functional.gelu(self.c_fc(hidden), approximate="tanh")  # `gelu_new`
         narrowed: Tensor = self.c_proj(widened)
         return narrowed
 
 
 class Block(nn.Module):
-    """One layer; each half adds to what was there."""
+    """Pre-norm transformer block: self-attention and an MLP, each with a residual connection."""
 
     def __init__(self, config: GptConfig) -> None:
         super().__init__()
@@ -98,13 +98,13 @@ class Block(nn.Module):
         self.drop = nn.Dropout(config.dropout)
 
     def forward(self, hidden: Tensor) -> Tensor:
-        """float32 [batch, time, embedding] to the same."""
+        """Apply the transformer block. Input and output: float32 [batch, time, n_embd]."""
         hidden = hidden + self.drop(self.attn(self.ln_1(hidden)))
         return hidden + self.drop(self.mlp(self.ln_2(hidden)))
 
 
 class Transformer(nn.Module):
-    """Everything but the last step from meaning to URL."""
+    """GPT-2 without its output head: embeddings, transformer blocks and final layer norm."""
 
     def __init__(self, config: GptConfig) -> None:
         super().__init__()
@@ -115,7 +115,7 @@ class Transformer(nn.Module):
         self.ln_f = nn.LayerNorm(config.n_embd, eps=LAYER_NORM_EPSILON)
 
     def forward(self, input_ids: Tensor) -> Tensor:
-        """int64 [batch, time] becomes float32 [batch, time, embedding]."""
+        """Map tokens, int64 [batch, time], to hidden states, float32 [batch, time, n_embd]."""
         positions = torch.arange(input_ids.shape[1])
         hidden = self.drop(self.wte(input_ids) + self.wpe(positions))
         for block in self.h:
@@ -125,7 +125,7 @@ class Transformer(nn.Module):
 
 
 class Gpt2(nn.Module):
-    """What comes next, after each of a visitor's requests."""
+    """GPT-2 language model whose tokens are URLs, for predicting a session's next request."""
 
     def __init__(self, config: GptConfig) -> None:
         super().__init__()
@@ -135,11 +135,11 @@ class Gpt2(nn.Module):
         for name, weight in self.named_parameters():
             if name.endswith(("wte.weight", "wpe.weight")):
                 nn.init.normal_(weight, std=_SPREAD)
-            elif name.endswith("c_proj.weight"):  # both halves of each layer add to one sum
+            elif name.endswith("c_proj.weight"):  # Scaled for two residuals per layer.
                 nn.init.normal_(weight, std=_SPREAD / math.sqrt(2 * config.n_layer))
-        self.lm_head.weight = self.transformer.wte.weight  # one table for reading and saying
+        self.lm_head.weight = self.transformer.wte.weight  # Weight tying.
 
     def forward(self, input_ids: Tensor) -> Tensor:
-        """int64 [batch, time] becomes logits, float32 [batch, time, vocabulary]."""
+        """Map tokens, int64 [batch, time], to next-token logits, float32 [batch, time, vocab]."""
         logits: Tensor = self.lm_head(self.transformer(input_ids))
         return logits

@@ -1,8 +1,7 @@
-"""The trained network as an ONNX file: the same computation, written down for onnxruntime.
+"""Export of the trained GPT-2 as an ONNX file.
 
-Owns the graph. It answers one question only, what follows the last request of each visit, so it is
-smaller than what trains. Written node by node: torch's own exporter takes seconds, needs three more
-packages, and leaves a graph that nobody can read.
+The graph computes logits only for the last request of each session. It is written node by node,
+because torch's exporter takes seconds, needs three more packages and produces an unreadable graph.
 
 Source: ONNX operators, opset 20.
 """
@@ -22,7 +21,7 @@ if TYPE_CHECKING:
 
 _OPSET: Final = 20
 _IR_VERSION: Final = 9
-"""The oldest that knows the opset: any onnxruntime from 1.17 on reads it."""
+"""Oldest IR version that supports the opset, readable by ONNX Runtime 1.17 and later."""
 FLOAT: Final = 1
 INT64: Final = 7
 """TensorProto.DataType."""
@@ -33,14 +32,15 @@ Attribute = int | float | str | list[int]
 
 
 def write_model(network: Gpt2, card: ModelCard) -> bytes:
-    """The file.
+    """Serialize a trained network and its model card as an ONNX file.
 
-    Inputs: input_ids int64 [batch, time], padded behind; position_ids int64 [time]; last int64
-    [batch, 1], the place of each visit's last request. Output: logits float32 [batch, vocabulary].
+    The graph's inputs are `input_ids` (int64 [batch, time], right-padded), `position_ids` (int64
+    [time]) and `last` (int64 [batch, 1], the index of each session's last request). Its output is
+    `logits` (float32 [batch, vocab]).
     """
     graph = Graph("gpt2")
     for name, tensor in network.state_dict().items():
-        if name != "lm_head.weight":  # the same table as wte
+        if name != "lm_head.weight":  # Tied to wte.
             graph.add_constant(name, list(tensor.shape), tensor.contiguous().numpy().tobytes())
     graph.add_input("input_ids", INT64, ["batch", "time"])
     graph.add_input("position_ids", INT64, ["time"])
@@ -52,7 +52,7 @@ def write_model(network: Gpt2, card: ModelCard) -> bytes:
     entry = Message()
     entry.add_text(1, CARD_NAME)
     entry.add_text(2, write_card(card))
-    model.add_message(METADATA_FIELD, entry)  # first, where a reader finds it at once
+    model.add_message(METADATA_FIELD, entry)  # Before the graph, so that it is found quickly.
     opset = Message()
     opset.add_number(2, _OPSET)
     model.add_message(8, opset)
@@ -65,7 +65,7 @@ def _add_computation(graph: Graph, layers: int, heads: int, size: int) -> None:
     meaning = add("Gather", "transformer.wte.weight", "input_ids")
     place = add("Gather", "transformer.wpe.weight", "position_ids")
     hidden = add("Add", meaning, place)  # [batch, time, embedding]
-    # A request sees itself and those before it.
+    # Causal mask: each position attends to itself and earlier positions.
     rows = add("Unsqueeze", "position_ids", graph.add_numbers([1]))
     columns = add("Unsqueeze", "position_ids", graph.add_numbers([0]))
     is_seen = add("GreaterOrEqual", rows, columns)  # [time, time]
@@ -90,7 +90,7 @@ def _add_attention(
     add = graph.add_node
     joined = _add_linear(graph, hidden, f"{name}.c_attn")
     parts = graph.add_split(joined, 3)
-    shape = graph.add_numbers([0, 0, heads, size // heads])  # 0: as it was
+    shape = graph.add_numbers([0, 0, heads, size // heads])  # 0 keeps the dimension.
     query, key, value = (add("Reshape", part, shape) for part in parts)
     query = add("Transpose", query, perm=[0, 2, 1, 3])  # [batch, head, time, size]
     key = add("Transpose", key, perm=[0, 2, 3, 1])
@@ -119,38 +119,38 @@ def _add_norm(graph: Graph, hidden: str, name: str) -> str:
     )
 
 
-# -- The few messages of ONNX's protocol buffers that a graph needs. Source: ONNX, onnx/onnx.proto;
-# Protocol Buffers, "Encoding".
+# Minimal writer for ONNX's protobuf messages. Source: ONNX, onnx/onnx.proto; Protocol Buffers,
+# "Encoding".
 
 
 class Message:
-    """A message as it grows."""
+    """Builder of a serialized protobuf message."""
 
     def __init__(self) -> None:
         self.data = bytearray()
 
     def add_number(self, field: int, value: int) -> None:
-        """A varint; negative ones take ten bytes, as int64 does."""
+        """Append an int64 field as a varint. Negative values take 10 bytes."""
         self._add_varint(field << 3)
         self._add_varint(value & ((1 << 64) - 1))
 
     def add_float(self, field: int, value: float) -> None:
-        """A float32."""
+        """Append a float32 field."""
         self._add_varint(field << 3 | 5)
         self.data += struct.pack("<f", value)
 
     def add_bytes(self, field: int, value: bytes | bytearray) -> None:
-        """Bytes with their length."""
+        """Append a length-delimited bytes field."""
         self._add_varint(field << 3 | 2)
         self._add_varint(len(value))
         self.data += value
 
     def add_text(self, field: int, value: str) -> None:
-        """UTF-8."""
+        """Append a UTF-8 string field."""
         self.add_bytes(field, value.encode())
 
     def add_message(self, field: int, value: Message) -> None:
-        """A message within this one."""
+        """Append an embedded message field."""
         self.add_bytes(field, value.data)
 
     def _add_varint(self, value: int) -> None:
@@ -161,7 +161,7 @@ class Message:
 
 
 class Graph:
-    """A GraphProto: nodes in the order in which they are computed. Names are made here."""
+    """Builder of an ONNX GraphProto. Nodes must be added in topological order."""
 
     def __init__(self, name: str) -> None:
         self._message = Message()
@@ -169,19 +169,19 @@ class Graph:
         self._count = 0
 
     def add_node(self, operator: str, *inputs: str, output: str = "", **options: Attribute) -> str:
-        """One operation; the name of its output."""
+        """Add an ONNX operator node, and return the name of its output tensor."""
         output = output or self._make_name(operator)
         self._add_node(operator, inputs, [output], options)
         return output
 
     def add_split(self, whole: str, count: int) -> list[str]:
-        """Equal parts along the last axis."""
+        """Split a tensor into `count` equal parts along its last axis, and return their names."""
         parts = [self._make_name("Split") for _ in range(count)]
         self._add_node("Split", [whole], parts, {"axis": -1, "num_outputs": count})
         return parts
 
     def add_constant(self, name: str, shape: Sequence[int], data: bytes, kind: int = FLOAT) -> None:
-        """A TensorProto: weights, in the order of memory, little endian."""
+        """Add a constant tensor from row-major, little-endian `data` of ONNX type `kind`."""
         tensor = Message()
         for size in shape:
             tensor.add_number(1, size)
@@ -191,27 +191,27 @@ class Graph:
         self._message.add_message(5, tensor)
 
     def add_numbers(self, values: list[int]) -> str:
-        """A list of whole numbers, for shapes and axes; its name."""
+        """Add an int64 [len(values)] constant, such as a shape or axes, and return its name."""
         name = self._make_name("numbers")
         self.add_constant(name, [len(values)], struct.pack(f"<{len(values)}q", *values), INT64)
         return name
 
     def add_floats(self, values: list[float]) -> str:
-        """A list of numbers; its name."""
+        """Add a float32 [len(values)] constant, and return its name."""
         name = self._make_name("floats")
         self.add_constant(name, [len(values)], struct.pack(f"<{len(values)}f", *values))
         return name
 
     def add_input(self, name: str, kind: int, shape: Sequence[int | str]) -> None:
-        """What the graph is given; an axis with a name has any length."""
+        """Declare a graph input of ONNX type `kind`. A string in `shape` is a dynamic axis."""
         self._message.add_message(11, _describe_value(name, kind, shape))
 
     def add_output(self, name: str, kind: int, shape: Sequence[int | str]) -> None:
-        """What it gives."""
+        """Declare a graph output of ONNX type `kind`. A string in `shape` is a dynamic axis."""
         self._message.add_message(12, _describe_value(name, kind, shape))
 
     def finish(self) -> Message:
-        """The whole message."""
+        """Return the completed GraphProto message."""
         return self._message
 
     def _make_name(self, kind: str) -> str:
@@ -256,7 +256,7 @@ def _describe_attribute(name: str, value: Attribute) -> Message:
 
 
 def _describe_value(name: str, kind: int, shape: Sequence[int | str]) -> Message:
-    """A ValueInfoProto: a tensor with its axes."""
+    """Build a ValueInfoProto that gives a tensor's name, type and shape."""
     axes = Message()
     for size in shape:
         axis = Message()

@@ -1,7 +1,6 @@
-"""PPO that learns on while a node runs, from what the node has measured (neuro.tuning.core.exploration).
+"""Online PPO updates from a running node's measurements (`neuro.tuning.core.exploration`).
 
-    update.py   one update, in plain Python: the small file has neither torch nor numpy
-    job.py      the process that makes it; neuro.tuning.online_learning starts one for each
-
-docs/development/internals/learned-policy.md says what it has learned.
+`update` performs one update in pure Python, because the small binary has neither torch nor numpy.
+`job` is the process that `neuro.tuning.online_learning` starts for each update. Results are in
+docs/development/internals/learned-policy.md.
 """

@@ -1,13 +1,10 @@
-"""Advisers of the rule: `python -m neuro.train.policy` makes the shipped one.
+"""Simulator-based training of the learned policy; `python -m neuro.train.policy` runs it.
 
-    synthetic_sites.py, annotated_trace.py   made-up visitors; requests with what would be foreseen
-    scenario_sampler.py             scenarios: prices, budgets, lifetimes, changes, a slow origin
-    simulated_origin.py, simulated_cache.py    such an origin; a cache around the product's own rules
-    scenario.py            what a window costs, with a node's policy in charge
-    episodes.py            windows as steps; the reward is the difference to the rule
-    environment.py         the same for gymnasium
-    neuro.train.ppo        what learns in it
-    job.py, fine_tune.py      learning on from a site's own log: `neurocache ctl policy train`
+`synthetic_sites` generates traffic, and `annotated_trace` adds predictions to it.
+`scenario_sampler` varies costs, budgets, TTLs, content changes and origin load. `scenario` computes
+each window's cost on `simulated_cache` and `simulated_origin`. `episodes` and `environment` expose
+this to `neuro.train.ppo`, with the gain over the baseline policy as the reward. `job` and
+`fine_tune` implement `neurocache ctl policy train`.
 
-docs/development/internals/learned-policy.md says what it has learned.
+Results are in docs/development/internals/learned-policy.md.
 """

@@ -1,7 +1,7 @@
-"""Requests with what the product's own predictor would have said after each.
+"""Request traces annotated with the online predictor's candidates after each request.
 
-Owns the way from a log to `Traffic`. What clients ask for does not depend on what a cache holds, so
-the predictor runs once over a log, and every simulated window reads its answers.
+Requests do not depend on the cache's contents, so the predictor runs once per log and all
+simulations reuse its output.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 CHANCE_MIN: Final = 0.05
-"""What is less likely is bought at no price."""
+"""Probability below which a candidate is never admitted."""
 HORIZONS_S: Final = (60, 300)
-"""For sites whose objects live so long, and longer; a node moves its horizon by itself."""
+"""Prediction horizons for sites with these TTLs or longer. A real node adapts its horizon."""
 _CODE: Final = (".css", ".js", ".mjs", ".woff", ".woff2", ".ttf")
 
 
 class Visit(NamedTuple):
-    """One request of a client, as an access log has it."""
+    """One client request from an access log."""
 
     at_s: float
     client: str
@@ -36,45 +36,46 @@ class Visit(NamedTuple):
     size_bytes: int
     is_page: bool
     is_learned: bool = True
-    """Else the cache answers it, and the predictor never hears of it."""
+    """If False, the cache serves the request but the predictor does not see it."""
     is_person: bool = False
-    """Whether it has a cookie that may mean a login."""
+    """Whether the request has a session cookie."""
 
 
 class Request(NamedTuple):
-    """The same with its object as a number."""
+    """One simulated request: its time, object index and the prefetch candidates that follow."""
 
     at_s: float
     asked: int
     is_person: bool
     offers: tuple[tuple[int, float], ...]
-    """Objects that may be asked for next, each with the chance that anybody does soon; the
-    likeliest first."""
+    """(object index, probability of a request soon) pairs, likeliest first."""
 
 
 class Thing(NamedTuple):
-    """An object."""
+    """URL, size and content kind of a simulated object."""
 
     url: str
     size_bytes: int
     kind: int
-    """Among neuro.stale.budget.KINDS."""
+    """Index into `neuro.stale.budget.KINDS`."""
 
 
 class Traffic(NamedTuple):
-    """Requests by time, and the objects by their numbers."""
+    """A request trace in time order, with the objects that its requests refer to by index."""
 
     requests: list[Request]
     things: list[Thing]
 
     def cut(self, first: int, count: int) -> Traffic:
-        """Some requests of it."""
+        """Return a trace with only `count` requests, starting at index `first`."""
         return self._replace(requests=self.requests[first : first + count])
 
 
 def foresee(visits: Sequence[Visit], horizons_s: Sequence[int] = HORIZONS_S) -> dict[int, Traffic]:
-    """Runs the predictor over a log, in the order of time, with each horizon; some 0.2 ms for each
-    request and horizon."""
+    """Run the predictor over time-ordered requests, and return an annotated trace per horizon.
+
+    This takes about 0.2 ms per request and horizon.
+    """
     return {horizon_s: _foresee(visits, horizon_s) for horizon_s in horizons_s}
 
 
@@ -104,7 +105,7 @@ def _foresee(visits: Sequence[Visit], horizon_s: int) -> Traffic:
 
 
 def find_kind(visit: Visit) -> int:
-    """By its name, for a log has no media types."""
+    """Guess a request's content kind from its URL, since logs have no media types."""
     if visit.is_page:
         return PAGE
     return CODE if visit.url.partition("?")[0].endswith(_CODE) else MEDIA

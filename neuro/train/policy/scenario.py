@@ -1,8 +1,8 @@
-"""A stretch of traffic with an operator, an origin and a node's policy, played window by window.
+"""Window-by-window simulation of a cache, its origin and its tuning policy.
 
-Owns what a window costs, in waits of visitors for a quiet origin: each wait counts as long as it
-is, each request to the origin the operator's price, and each outdated answer as many waits as the
-rule would risk it for (25 with a budget of 1 in 1,000).
+Cost is measured in client waits for an unloaded origin. Each wait is weighted by its duration, each
+origin request by the configured origin cost, and each outdated response by the waits for which the
+baseline policy would risk it (25 with a budget of 1 in 1,000).
 """
 
 from __future__ import annotations
@@ -30,30 +30,30 @@ if TYPE_CHECKING:
 WINDOW: Final = WINDOW_REQUESTS
 LOOKS: Final = 5
 LOOK: Final = WINDOW // LOOKS
-"""Requests after which a node has noticed that its origin is slow."""
+"""Requests after which a node notices that its origin is slow."""
 NOT_AHEAD: Final = Action(refresh_threshold=inf, prefetch_threshold=inf)
 OFF: Final = replace(NOT_AHEAD, darings=(0.0,) * len(KINDS))
-"""Nothing is fetched ahead, and nothing given stale."""
+"""Action that disables both prefetching and serving stale."""
 
 
 class Conditions(NamedTuple):
-    """What does not come from the clients."""
+    """Configuration and origin load in a simulation, independent of the client traffic."""
 
     origin_work: str = "normal"
     one_in: int = 0
-    """Answers of which one may be outdated; 0: none."""
+    """Staleness budget: 1 in this many responses may be outdated; 0 disables it."""
     origin_load: float = 0.0
-    """Share of the origin's time that others take."""
+    """Origin utilization caused by other traffic, 0 to 1."""
     origin_capacity: float = inf
-    """Requests a second that it could answer if it had nothing else to do."""
+    """Requests per second that the otherwise idle origin can serve."""
 
 
 class Window(NamedTuple):
-    """What came of 250 requests."""
+    """Observation, cost and counts of one simulated window of 250 requests."""
 
     observation: Observation
     cost: float
-    """For each request."""
+    """Cost per request, in client waits."""
     waits: int
     fetches: int
     outdated: int
@@ -61,24 +61,24 @@ class Window(NamedTuple):
 
 @dataclass(slots=True)
 class Scenario:
-    """Plays of it are alike for the same actions."""
+    """Deterministic simulation input: traffic, TTLs, content changes and conditions."""
 
     name: str
     traffic: Traffic
     lifetimes_s: Sequence[float]
-    """Of each object."""
+    """TTL of each object."""
     changes: Sequence[Changes]
     conditions: dict[int, Conditions]
-    """By the window from which on they hold; the first is 0."""
+    """Conditions keyed by the window in which they take effect, starting with 0."""
     _windows: dict[Action, list[Window]] = field(default_factory=dict, init=False)
 
     @property
     def window_count(self) -> int:
-        """A last one that is not full is left out."""
+        """Number of complete windows in the traffic."""
         return len(self.traffic.requests) // WINDOW
 
     def play(self, action: Action = RULE) -> list[Window]:
-        """All windows when the same is done in each; remembered."""
+        """Simulate all windows with the same action, caching the result."""
         if action not in self._windows:
             play = Play(self)
             self._windows[action] = [play.step(action) for _ in range(self.window_count)]
@@ -86,10 +86,10 @@ class Scenario:
 
 
 class Play:
-    """One way through a scenario. Whoever acts, the guard may overrule him for a while."""
+    """One run of a scenario, stepped window by window. The guardrail can override actions."""
 
     def __init__(self, scenario: Scenario, advisers: Sequence[Adviser] = ()) -> None:
-        """`advisers`: those that the node tries by itself."""
+        """Start a run. `learned_policies` are those that the simulated node tests by itself."""
         self.cache = SimulatedCache(scenario.traffic.things, scenario.lifetimes_s, scenario.changes)
         self.policy = Policy(Said(), 0, advisers)
         self.cache.price.ledger = self.policy.account
@@ -98,10 +98,10 @@ class Play:
         self._at = 0
         self._passed_s = 0.0
         self._fetches = deque[int](maxlen=LOOKS)
-        """Requests to the origin, in each of the last looks."""
+        """Origin requests in each of the most recent intervals."""
 
     def step(self, action: Action = RULE) -> Window:
-        """Does so for a window."""
+        """Simulate the next window with this action, and return its observation and cost."""
         cache, policy = self.cache, self.policy
         if (conditions := self._scenario.conditions.get(self._at // WINDOW)) is not None:
             self._conditions = conditions
@@ -123,7 +123,7 @@ class Play:
         return Window(policy.seen, cost, cache.bill.waits - before.waits, fetches, outdated)
 
     def _steer(self) -> None:
-        """As neuro.tuning.service does it."""
+        """Apply the knobs to the simulated cache, as `neuro.tuning.service` does."""
         knobs, price = self.policy.knobs, self.cache.price
         price.floor = knobs["origin_cost"]
         extra, wasted = knobs["extra_requests"] / 100, knobs["wasted_bytes"] / 100
@@ -133,7 +133,7 @@ class Play:
         self.cache.staleness.darings = tuple(knobs[f"{kind}_stale_risk"] for kind in KINDS)
 
     def _look(self) -> float:
-        """A part of the window; how long visitors waited in it, in waits for a quiet origin."""
+        """Simulate one interval, and return the waiting time in waits for an unloaded origin."""
         cache, requests = self.cache, self._scenario.traffic.requests
         waits, fetches = cache.bill.waits, cache.bill.fetches
         for request in requests[self._at : self._at + LOOK]:

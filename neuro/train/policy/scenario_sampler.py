@@ -1,7 +1,6 @@
-"""Scenarios drawn from traffic: which operators, origins and changes an adviser is to expect.
+"""Random training scenarios: origin costs, budgets, TTLs, content changes and origin load.
 
-Owns the three kinds that are trained and tested with, and how objects change, which no log tells.
-Never: the traffic itself.
+Content changes are synthetic, because access logs do not record them.
 """
 
 from __future__ import annotations
@@ -21,15 +20,17 @@ if TYPE_CHECKING:
     from neuro.train.policy.simulated_cache import Changes
 
 KINDS: Final = ("steady", "changing", "slow")
-"""One site as it is; another site, price and lifetimes every quarter; an origin that slows down in
-the second third, by itself and by what it is asked."""
-LIFETIMES_S: Final = (60, 300, 3_600, None)  # None: each object one of the others
+"""Scenario kinds: one constant site; a different site, cost and TTL in each quarter; and an origin
+that is slowed by load in the middle third.
+"""
+LIFETIMES_S: Final = (60, 300, 3_600, None)  # None: a random one of the others per object.
 ONE_INS: Final = (0, 1_000, 1_000, 100)
 UNCHANGED_S: Final = (3_600 * 3, 86_400, 30 * 86_400)
-"""For how long a usual page of a site stays as it is; single ones ten times more or less, and
-what pages are made of twenty times as long."""
+"""Typical time between changes of a page. Individual pages vary by 10x either way, and subresources
+change 20 times less often.
+"""
 RESTLESS_SHARES: Final = (0.0, 0.0, 0.05, 0.3)
-"""Of the pages: those that differ at every view."""
+"""Possible fractions of pages that differ on every request."""
 DEPLOY_COUNTS: Final = (0, 0, 1, 3)
 WINDOWS: Final = 24
 
@@ -37,16 +38,16 @@ WINDOWS: Final = 24
 def draw_scenario(
     random: Random, traffic: Mapping[str, Mapping[int, Traffic]], kind: str, windows: int = WINDOWS
 ) -> Scenario:
-    """One of a kind, of so many windows, or as many as there are.
+    """Sample a random scenario of the given kind, with at most `windows` windows.
 
     Args:
-        traffic: By name, then by horizon (`foresee`).
+        traffic: Annotated traces by site name, then by prediction horizon.
     """
     if kind == "changing":
         return _join([draw_scenario(random, traffic, "steady", windows // 4) for _ in range(4)])
     name = random.choice(sorted(traffic))
     lifetime_s = random.choice(LIFETIMES_S)
-    # Where lifetimes differ, what lives shortest is missing most often.
+    # With mixed TTLs, the shortest causes the most misses.
     whole = traffic[name][min(lifetime_s or min(HORIZONS_S), max(HORIZONS_S))]
     windows = min(windows, len(whole.requests) // WINDOW)
     part = whole.cut(random.randrange(len(whole.requests) - windows * WINDOW + 1), windows * WINDOW)
@@ -58,7 +59,7 @@ def draw_scenario(
 
 
 def draw_times(random: Random, begin_s: float, end_s: float, mean_s: float) -> list[float]:
-    """Of what happens at any moment with the same chance."""
+    """Sample the event times of a Poisson process with a mean interval of `mean_s`."""
     times = []
     while (begin_s := begin_s + random.expovariate(1 / mean_s)) < end_s:
         times.append(begin_s)
@@ -80,7 +81,7 @@ def _draw_changes(random: Random, traffic: Traffic) -> list[Changes]:
 
 
 def _slow_down(random: Random, scenario: Scenario) -> Scenario:
-    """With an origin that its busiest hours keep busy, and others for a third of the time."""
+    """Limit the origin's capacity near its peak load, and add other load in the middle third."""
     rates = sorted(
         window.fetches / WINDOW * window.observation.requests_per_s for window in scenario.play(OFF)
     )
@@ -92,7 +93,7 @@ def _slow_down(random: Random, scenario: Scenario) -> Scenario:
 
 
 def _join(parts: list[Scenario]) -> Scenario:
-    """One behind the other, each with objects of its own, under the budget of the first."""
+    """Concatenate scenarios with disjoint objects, using the first one's staleness budget."""
     whole = Traffic([], [])
     changes: list[Changes] = []
     conditions = {}

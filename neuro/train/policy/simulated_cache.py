@@ -1,8 +1,7 @@
-"""A node's cache without bytes and sockets: copies expire, are lent, and are fetched ahead.
+"""Discrete-event simulation of a cache with expiry, stale serving and prefetching.
 
-Owns what neuro.edge does around the product's own price, lifetimes and budget of stale answers, and
-the truth that a node never sees: when each object changes. It has room for everything, so what a
-fetch ahead evicts is not seen, nor that an expired copy is the first to leave.
+It uses the production prefetch budget, refresh-ahead and staleness budget, and knows when each
+object really changes. Capacity is unlimited, so the effects of eviction are not modeled.
 """
 
 from __future__ import annotations
@@ -26,24 +25,24 @@ if TYPE_CHECKING:
     from neuro.train.policy.annotated_trace import Request, Thing
 
 Changes = tuple[float, ...] | None
-"""When an object changes, in order; None: at every view."""
+"""Sorted times at which an object changes, or None if it changes on every request."""
 NOTICED_S: Final = 0.5
-"""Until a node has read a request, and begun what it foresees."""
+"""Delay between a request and the start of the prefetches that it triggers."""
 TURN: Final = 10
-"""Requests that are counted together, as a node counts them in bulk."""
+"""Requests per budget update, which models the node's bulk counting."""
 _CHANGED_WEIGHT: Final = 0.02
 
 
 @dataclass(slots=True)
 class Bill:
-    """Counts since the start."""
+    """Cumulative request, wait and origin fetch counts of a simulated cache."""
 
     requests: int = 0
     waits: int = 0
     fetches: int = 0
-    """Requests to the origin, whoever caused them."""
+    """Origin requests, including background requests."""
     outdated: int = 0
-    """Answers beyond their lifetime that the origin would not have given."""
+    """Stale responses whose content had changed at the origin."""
     sent_bytes: int = 0
 
 
@@ -67,7 +66,7 @@ class _Flight:
 
 
 class SimulatedCache:
-    """Of one site; it is the `Objects` of its lifetimes, too."""
+    """Simulated cache of one site, which also serves as the object view for refresh-ahead."""
 
     def __init__(
         self, things: Sequence[Thing], lifetimes_s: Sequence[float], changes: Sequence[Changes]
@@ -90,7 +89,7 @@ class SimulatedCache:
         self._worth_min, self._chance_min = inf, 1.0
 
     def ask(self, request: Request) -> None:
-        """A client does, and the node foresees what comes next."""
+        """Simulate a client request and the prefetches that it triggers."""
         now_s, number, is_person, offers = request
         self._catch_up(now_s)
         stored, size_bytes = self._stored.get(number), self._things[number].size_bytes
@@ -116,7 +115,7 @@ class SimulatedCache:
                 self._consider(offered, chance, now_s)
 
     def look(self, handle: int) -> Life | None:
-        """The object as it is now; None: it is replaced."""
+        """Return an object's current state, or None if it has been replaced."""
         stored = self._handles.get(handle)
         if stored is None or self._stored[stored.number] is not stored:
             return None
@@ -124,23 +123,23 @@ class SimulatedCache:
         return Life(b"%d" % stored.number, stored.held.expires_s, size_bytes)
 
     def take_hits(self, handle: int) -> int:
-        """Requests for it since the last call."""
+        """Return and reset an object's hit count."""
         stored = self._handles[handle]
         hits, stored.hits = stored.hits, 0
         return hits
 
     def follow(self, handle: int) -> bool:
-        """There is always room."""
+        """Mark an object as tracked by refresh-ahead. Always succeeds."""
         self._handles[handle].is_met = True
         return True
 
     def forget(self, handle: int) -> None:
-        """It goes on being counted."""
+        """Do nothing, because the simulation always counts hits."""
 
     # ------------------------------------------------------------- helpers
 
     def _take_turn(self, now_s: float) -> None:
-        """Fills the purses, and notes below which chance nothing is bought, however small."""
+        """Refill the budgets, and compute the lowest probability that could be admitted."""
         self.budget.note_requests(TURN, now_s)
         self.price.note_requests(TURN, self.bill.sent_bytes - self._sent_bytes, self._misses)
         self._sent_bytes, self._misses = self.bill.sent_bytes, 0
@@ -191,7 +190,7 @@ class SimulatedCache:
         return flight
 
     def _catch_up(self, now_s: float) -> None:
-        """Everything that has happened since the last request, in its order."""
+        """Process all fetch completions and refreshes up to `now_s`, in time order."""
         while True:
             lands_s = self._landings[0][0] if self._landings else inf
             due_s = self.lifetimes.next_due_s

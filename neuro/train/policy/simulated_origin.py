@@ -1,7 +1,7 @@
-"""An origin that slows down with what it is asked.
+"""Simulated origin whose latency grows with its load.
 
-Owns the model: a queue with one server. With a share u of its time taken, answers take 1 / (1 - u)
-times as long as on a quiet day, at most twenty times.
+It is a single-server queue: at utilization u, latency is 1 / (1 - u) times the baseline, up to 20
+times.
 """
 
 from __future__ import annotations
@@ -11,27 +11,27 @@ from math import exp
 from neuro.prefetch.predictors.prefetch_queue import SLOWER_BY_S, SLOWER_THAN
 
 QUIET_S = 0.1
-"""How long answers take that nobody competes with."""
+"""Latency of the unloaded origin."""
 _LOAD_MAX = 0.95
 _BITS = 32
 
 
 class SlowOrigin:
-    """One, and what a node measures of it."""
+    """Single-server queue model of an origin, with the latency histogram that a node sees."""
 
     def __init__(self) -> None:
         self.factor = 1.0
-        """How many times as long as usual its last answers took."""
+        """Current latency as a multiple of the baseline."""
         self.answers = [0] * _BITS
-        """By the bit length of their microseconds, in hundredths of an answer."""
+        """Latency histogram by bit length of the microseconds, in hundredths of a response."""
 
     @property
     def is_busy(self) -> bool:
-        """Whether they were so slow that a node asks for nothing of its own."""
+        """Whether latency is so high that a node would stop sending background requests."""
         return QUIET_S * self.factor > SLOWER_THAN * QUIET_S + SLOWER_BY_S
 
     def answer(self, fetches: int, load: float) -> None:
-        """So many requests to it, while a share `load` of its time is taken."""
+        """Simulate `fetches` requests at utilization `load` (0 to 1), and record their latency."""
         self.factor = 1 / (1 - min(_LOAD_MAX, load))
         slower = [exp(-(2.0**bits) / (1e6 * QUIET_S * self.factor)) for bits in range(-1, _BITS)]
         for bits in range(_BITS):
