@@ -1,8 +1,7 @@
-"""The policy's eyes and hands: a node's counters go in, its knobs are turned.
+"""Connects the tuning controller (`neuro.tuning.core`) to a running node.
 
-Owns the pace, the log lines of decisions, what each knob moves (eviction in the slab, what is
-fetched ahead, what is given stale), and the file of an adviser that was trained on. Never decides
-anything (neuro.tuning.core).
+The service reads the node's counters, applies knob values to eviction, prefetching and stale
+serving, and logs changes. It also stores uploaded policy weights.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ _log = logging.getLogger("neuro.tuning.core")
 
 TURN_S: Final = 1.0
 TRAINED_NAME: Final = "adviser.json"
-"""In the data directory: what `neurocache ctl policy train` has made of an adviser."""
+"""File in the data directory with the weights from `neurocache ctl policy train`."""
 _MS_PER_S: Final = 1_000
 
 
@@ -62,7 +61,7 @@ class TuningEdge(Protocol):
 
 
 class NodePolicy:
-    """One node's; `start` once, then `stop` once."""
+    """Background service that tunes a node's eviction, prefetching and stale serving."""
 
     def __init__(self, config: Config, edge: TuningEdge, store: ObjectStore, clock: Clock) -> None:
         self._edge = edge
@@ -82,11 +81,11 @@ class NodePolicy:
         self._turn_knobs()
 
     def start(self) -> None:
-        """Begins to look."""
+        """Start the periodic tuning task."""
         self._task = keep_running(self._run, "policy")
 
     async def stop(self) -> None:
-        """Idempotent."""
+        """Stop the tuning task and online learning. Idempotent."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
@@ -94,7 +93,7 @@ class NodePolicy:
         await self._learning.stop()
 
     def configure(self, config: Config) -> None:
-        """Another configuration is in force; what the node has learned stays."""
+        """Apply a reloaded configuration to the tuning policy, keeping all learned state."""
         self._eviction_policy = config.cache.eviction_policy
         self._adviser_file = config.policy.weights_file
         self._policy.consult(self._load_advisers())
@@ -103,10 +102,10 @@ class NodePolicy:
         self._turn_knobs()
 
     def change(self, document: Any, *, by: str) -> dict[str, Any]:
-        """An operator sets knobs or takes that back; the new state.
+        """Apply an operator's `set` or `reset` request for knobs, and return the new state.
 
         Raises:
-            KnobInvalid: nothing was changed.
+            KnobInvalid: The request is invalid. Nothing was changed.
         """
         asked = document if isinstance(document, dict) else {}
         values, names = asked.get("set", {}), asked.get("reset", [])
@@ -122,15 +121,15 @@ class NodePolicy:
         return self.describe()
 
     def describe(self) -> dict[str, Any]:
-        """The body of `/api/v1/policy`."""
+        """Return the tuning state, as served by `GET /api/v1/policy`."""
         parts = {"stale": self._edge.lending.describe(), "learning": self._learning.describe()}
         return self._policy.describe() | parts
 
     def show_adviser(self) -> dict[str, Any]:
-        """The file that training goes on from: what it made last, or what came with this version.
+        """Return the policy weights to fine-tune from: the last trained ones, or the built-in.
 
         Raises:
-            AdviserConfigured: it is the operator's.
+            AdviserConfigured: The weights are set by `policy.weights_file`.
         """
         self._check_free()
         for file in (self._trained_file, path_of(SHIPPED[0])):
@@ -144,23 +143,23 @@ class NodePolicy:
         )
 
     async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """Another file: its adviser is tried from now on, also after a restart; the new state.
+        """Store new policy weights, make them the candidate policy, and return the tuning state.
 
         Raises:
-            AdviserInvalid: nothing was changed.
-            AdviserConfigured: the same.
-            OSError: the disk refuses.
+            AdviserInvalid: `data` is not a valid weights file. Nothing was changed.
+            AdviserConfigured: The weights are set by `policy.weights_file`. Nothing was changed.
+            OSError: The file cannot be written.
         """
         self._check_free()
         read_adviser(data)
-        async with self._taking:  # two at once would write to one file
+        async with self._taking:  # Concurrent uploads would write the same file.
             await asyncio.to_thread(replace_file, self._trained_file, data)
             self._policy.consult(self._load_advisers())
         _log.info("policy weights uploaded", extra={"by": by})
         return self.describe()
 
     def look(self) -> None:
-        """Decides anew, if a window has ended; it is called once in `TURN_S`."""
+        """Read the node's counters, and update the knobs if a window has ended."""
         monotonic_s = self._clock.monotonic_ms() / _MS_PER_S
         if self._policy.observe(self._read_figures(), monotonic_s, self._now_s()):
             self._turn_knobs()
@@ -216,7 +215,7 @@ class NodePolicy:
         )
 
     def _turn_knobs(self) -> None:
-        """What is in force becomes what happens."""
+        """Log knob changes, and apply the current values to the node."""
         for decision in self._policy.knobs.take_decisions():
             facts = {name: value for name, value in decision.describe().items() if name != "at"}
             _log.info("knob changed", extra=facts)
@@ -239,7 +238,7 @@ class NodePolicy:
 
 
 def sum_fetches(*outcomes: Outcomes) -> Fetches:
-    """Of several reasons to fetch something ahead."""
+    """Add up the fetched, used and wasted counts of several kinds of prefetch."""
     return Fetches(
         sum(each.fetched for each in outcomes),
         sum(each.used for each in outcomes),
@@ -248,7 +247,7 @@ def sum_fetches(*outcomes: Outcomes) -> Fetches:
 
 
 def read_said(config: Config) -> Said:
-    """What an operator has written, as the policy is told."""
+    """Extract the tuning settings from a node's configuration."""
     return Said(
         goal=config.policy.goal,
         origin_work=config.policy.origin_cost,

@@ -1,1 +1,7 @@
-"""What may change in a running node, by whom, and what it earned."""
+"""Decision logic of run-time tuning.
+
+`controller` sets the `knobs` once per traffic window, from the `presets`, `origin_slowdown` and a
+`learned_policy`. `reward` measures the benefit of prefetching, `switchback` compares policies on
+live traffic, `exploration` collects training data, and `guardrail` suspends prefetching while it
+does harm.
+"""

@@ -1,9 +1,8 @@
-"""What a node decides about itself: once a window, by the operator's words and what it sees.
+"""Tuning controller that sets a node's knobs once per traffic window.
 
-Owns the order of the decisions: the rule, an adviser that may be heard, PPO's practice, the guard.
-Figures since the start come in, values of the knobs come out; the shell (neuro.tuning.service) reads
-the ones and turns the others. All of it stays inside what RFC 9111 leaves open: what makes room,
-what is asked for before anybody does, and for what a budget of stale answers is spent.
+It combines the baseline policy, a learned policy, exploration and the guardrail. Cumulative
+counters go in and knob values come out; `neuro.tuning.service` does the I/O. The knobs affect only
+what RFC 9111 leaves open: eviction, prefetching and how the staleness budget is spent.
 """
 
 from __future__ import annotations
@@ -25,63 +24,63 @@ from neuro.tuning.core.switchback import Trial
 
 WINDOW_REQUESTS: Final = 250
 WINDOW_S: Final = 5.0
-"""A window has at least so many requests, and lasts at least so long."""
+"""Minimum duration of a window, which also needs `WINDOW_REQUESTS` requests."""
 NOT_SPARE: Final = 1.5
-"""An origin that takes so many times as long as when it is quiet has no time to spare."""
+"""Multiple of the baseline latency at which an origin has no spare capacity."""
 DOUBT_WINDOWS: Final = 200
-"""For which the word `low` counts as `normal` then."""
+"""Windows for which an origin cost of `low` is treated as `normal` after such a slowdown."""
 
 
 @dataclass(frozen=True, slots=True)
 class Said:
-    """What the configuration says."""
+    """Tuning settings from the `[policy]` section of the configuration."""
 
     goal: str = "latency"
     origin_work: str = "normal"
     knobs: Mapping[str, float | None] = field(default_factory=dict)
-    """Values that an operator has given by name; None: he leaves it to the node."""
+    """Knob values fixed by the operator. None leaves a knob to the node."""
 
 
 @dataclass(frozen=True, slots=True)
 class Fetches:
-    """Own fetches of one kind since the start, and what came of those whose end is known."""
+    """Cumulative counts of background fetches of one kind, and of those used or wasted."""
 
     fetched: int = 0
     used: int = 0
     wasted: int = 0
 
     def since(self, before: Fetches) -> Fetches:
-        """The difference."""
+        """Return the change in the counters since the snapshot `before`."""
         return Fetches(
             self.fetched - before.fetched, self.used - before.used, self.wasted - before.wasted
         )
 
     @property
     def used_share(self) -> float:
-        """A half where nothing is known."""
+        """Fraction of the settled fetches that were used, or 0.5 if none are settled."""
         known = self.used + self.wasted
         return self.used / known if known else 0.5
 
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """Counters of a node since its start."""
+    """Cumulative counters of a node, which are the input to the tuning controller."""
 
     requests: int = 0
-    """That the cache could have answered."""
+    """Requests that were looked up in the cache."""
     hits: int = 0
     sent_bytes: int = 0
     first_bytes: Mapping[str, Histogram] = field(default_factory=dict)
-    """How long each origin took until its answer began."""
+    """Time-to-first-byte histogram of each origin, by URL."""
     renewed: Fetches = Fetches()
     foreseen: Fetches = Fetches()
     purse: float = 1.0
-    """How full the emptiest budget is now."""
+    """Current fill level of the emptiest prefetch budget."""
     stale: StaleFigures = field(default_factory=StaleFigures)
 
 
 class Policy:
-    """One node's."""
+    """Controller that sets a node's tuning knobs from its settings and observed traffic."""
 
     def __init__(self, said: Said, now_s: float, advisers: Sequence[Adviser] = ()) -> None:
         self.knobs = Knobs(now_s)
@@ -89,9 +88,9 @@ class Policy:
         self.guard = Guard()
         self.trials = [Trial(adviser) for adviser in advisers]
         self.practice: Practice | None = None
-        """None: PPO does not learn on."""
+        """Exploration state, or None if online learning is off."""
         self.seen: Observation | None = None
-        """The last window."""
+        """Observation of the last complete window."""
         self._usual = RULE
         self._doubt_windows = 0
         self._said = said
@@ -104,14 +103,16 @@ class Policy:
         self.configure(said, now_s)
 
     def configure(self, said: Said, now_s: float) -> None:
-        """The configuration was read; what the node has learned stays."""
+        """Apply new tuning settings and recompute the knobs, keeping all learned state."""
         self._said = said
         self.knobs.configure(said.knobs, now_s)
         self._decide(now_s)
 
     def consult(self, advisers: Sequence[Adviser]) -> None:
-        """Others may advise from now on; who did before goes on from where he was, unless he has
-        failed."""
+        """Replace the candidate learned policies.
+
+        An unchanged policy keeps its switchback test state, unless it has failed.
+        """
         known = {trial.name: trial for trial in self.trials if trial.state != "failed"}
         self.trials = [
             known[each.name]
@@ -121,16 +122,16 @@ class Policy:
         ]
 
     def impose(self, action: Action, now_s: float) -> None:
-        """From now on this stands in the place of the rule: for whoever trains an adviser."""
+        """Replace the baseline policy's action with a fixed one, for training in the simulator."""
         self._usual = action
         self._decide(now_s)
 
     def observe(self, figures: Figures, monotonic_s: float, now_s: float) -> bool:
-        """Looks at a node; whether a window has ended, and everything was decided anew.
+        """Process a node's counters. If a window has ended, update the knobs and return True.
 
         Args:
-            monotonic_s: For what lasts how long.
-            now_s: The wall clock, for people.
+            monotonic_s: Monotonic time, used for durations.
+            now_s: Unix time, used for display.
         """
         before, passed_s = self._before, monotonic_s - self._began_s
         requests, hits = figures.requests - before.requests, figures.hits - before.hits
@@ -142,7 +143,7 @@ class Policy:
         is_slow = self._slowdown.now >= NOT_SPARE
         self._doubt_windows = DOUBT_WINDOWS if is_slow else max(0, self._doubt_windows - 1)
         price = self._find_price()
-        # By the operator's price: what a slow origin makes dear is not bought, and loses nothing.
+        # Use the configured cost: a slowdown surcharge prevents fetches, but is not a loss.
         window = self.account.end_window(requests, hits, self._find_worth(), monotonic_s)
         stale = figures.stale.since(before.stale)
         window.page.earned_stale = stale.spared - stale.lost
@@ -176,7 +177,7 @@ class Policy:
         return True
 
     def describe(self) -> dict[str, Any]:
-        """Everything that people see; plain JSON."""
+        """Return the active policy, knobs, reward and guardrail state as JSON data."""
         heard = self._find_heard()
         name = "exploration" if self.knobs.tried else heard.name if heard else "baseline"
         return {
@@ -205,11 +206,11 @@ class Policy:
         return next((trial for trial in self._list_trials() if trial.is_heard), None)
 
     def _is_free(self) -> bool:
-        """Whether practice would disturb neither the guard nor a comparison."""
+        """Whether exploration would disturb neither the guardrail nor a switchback test."""
         return not self.guard.pause and not any(each.is_comparing for each in self._list_trials())
 
     def _compare(self, window: Window, observation: Observation, now_s: float) -> None:
-        """Who may be heard in the next window."""
+        """Update the guardrail, switchback tests and exploration for the next window."""
         was_quiet, was_free, trials = self.guard.pause > 0, self._is_free(), self._list_trials()
         has_lost = self.guard.observe(window.earned, window.borne)
         for trial in trials:
@@ -228,17 +229,17 @@ class Policy:
                 self.practice.ask(observation)
 
     def _find_worth(self) -> float:
-        """The operator's price, unless he has called an origin spare that is not."""
+        """Return the configured origin cost, raising `low` to `normal` after a recent slowdown."""
         is_doubted = self._doubt_windows and self._said.origin_work == "low"
         return price_of("normal" if is_doubted else self._said.origin_work)
 
     def _find_price(self) -> float:
-        """That, doubled as often as the slowness of origins asks for."""
+        """Return the base origin cost, doubled as often as the origins' slowdown requires."""
         price = self._find_worth()
         return float(price * 2 ** round(log2(max(1.0, self._slowdown.price / price))))
 
     def _decide(self, now_s: float) -> None:
-        """Turns the knobs that the operator leaves to the node."""
+        """Set the knobs that the operator has not fixed."""
         heard = self._find_heard()
         self._action = self._usual if heard is None else heard.advice
         by: By = "baseline"

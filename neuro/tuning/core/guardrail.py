@@ -1,9 +1,8 @@
-"""Ends what loses, whoever decided it.
+"""Guardrail that suspends prefetching while its reward is negative, under any policy.
 
-Owns when that is: three to five windows in which own fetches cost more than they saved, by more
-than a hundredth of what clients and origins bore together. Then it is quiet for a while, twice as
-long each time it happens again soon. Hard limits on requests and bytes stand beside it
-(neuro.prefetch.predictors.prefetch_queue): an account is always late.
+It trips when the net loss over 3 to 5 windows exceeds 1% of the total cost to clients and origins.
+The pause doubles each time it trips again soon. Rewards arrive late, so
+`neuro.prefetch.predictors.prefetch_queue` also enforces hard rate limits.
 """
 
 from __future__ import annotations
@@ -12,37 +11,38 @@ from collections import deque
 from typing import Any, Final
 
 LOSS_MIN: Final = 5.0
-"""Waits of clients. On a quiet site a hundredth is a fetch or two, which say nothing."""
+"""Smallest loss that trips, in client waits. On a quiet site, 1% is only a fetch or two."""
 WINDOWS_MIN: Final = 3
 WINDOWS_MAX: Final = 5
-"""That are looked at together."""
+"""Maximum number of windows whose rewards are summed."""
 LOSS_MAX: Final = 0.01
 PAUSE_WINDOWS: Final = 5
-"""Short at first: after a change of traffic losses are known before gains. Twenty windows cost 1.1
-points more there."""
+"""Initial pause. It is short, because after a traffic change losses are known before gains; 20
+windows cost 1.1 percentage points more in that case.
+"""
 PAUSE_DOUBLINGS_MAX: Final = 5
 LOSS: Final = "prefetching cost more than it saved"
 FORGIVEN_AFTER: Final = 100
-"""Windows without a loss, after which the next pause is a short one again."""
+"""Windows without a trip after which the pause returns to its initial length."""
 
 
 class Guard:
-    """Of one node, and of whoever decides there."""
+    """Circuit breaker that pauses a node's prefetching while it costs more than it saves."""
 
     def __init__(self) -> None:
         self.pause = 0
-        """Windows that it still lasts."""
+        """Remaining windows of the current pause; 0 if not tripped."""
         self.trips = 0
         self._since = FORGIVEN_AFTER
         self._again = 0
         self._latest: deque[tuple[float, float]] = deque(maxlen=WINDOWS_MAX)
 
     def observe(self, earned: float, borne: float) -> bool:
-        """A window has ended; whether this one was too much.
+        """Record one finished window, and return whether it tripped the guardrail.
 
         Args:
-            earned: By own fetches, in waits of clients.
-            borne: By clients and origins without them, in the same unit.
+            reward: Net benefit of prefetching, in client waits.
+            baseline_cost: Cost to clients and origins without prefetching, in the same unit.
         """
         if self.pause:
             self.pause -= 1
@@ -61,7 +61,7 @@ class Guard:
         return True
 
     def describe(self) -> dict[str, Any]:
-        """Plain JSON."""
+        """Return the guardrail's state and trip count as JSON data."""
         return {
             "is_tripped": self.pause > 0,
             "windows_left": self.pause,

@@ -1,14 +1,12 @@
-"""The one owner of what may change while a node runs.
+"""Run-time tuning knobs: their bounds, current values and change history.
 
-Owns each knob's bounds, who has set it, since when and why, and the log of decisions. Three have a
-say, and the first that speaks wins:
+Each knob takes its value from the first of these sources that sets it:
 
-    1. the operator here and now   `neurocache ctl policy set`, until `reset` or a restart
-    2. the operator's configuration   replaced by a reload, which touches nothing else
-    3. the node itself   the rule, an adviser, the guard: `decide`
+1. An operator override (`neurocache ctl policy set`), until `reset` or a restart.
+2. The configuration, which a reload replaces.
+3. The node itself: the baseline policy, a learned policy or the guardrail.
 
-So what a node has learned outlives a reload, and nothing that an operator has said is changed by a
-program. Never decides anything, and never touches what a knob moves.
+Learned values therefore survive a reload, and never override the operator.
 """
 
 from __future__ import annotations
@@ -28,19 +26,19 @@ if TYPE_CHECKING:
 By = Literal["operator", "baseline", "learned", "guardrail"]
 
 OFF: Final = math.inf
-"""The value of a caution at which nothing is fetched; people read and write `off`."""
+"""Threshold multiplier that disables fetching. It is shown and entered as `off`."""
 DECISIONS_MAX: Final = 200
 
 
 class KnobInvalid(NeuroCacheError):
-    """There is no such knob, or it does not take such a value."""
+    """Error for an unknown knob or an invalid knob value."""
 
     code = "policy_invalid"
 
 
 @dataclass(frozen=True, slots=True)
 class Knob:
-    """Something that may be set between two bounds."""
+    """Definition of a tunable parameter: its name, unit, bounds and initial value."""
 
     name: str
     text: str
@@ -51,10 +49,10 @@ class Knob:
     may_be_off: bool = False
 
     def check(self, value: object) -> float:
-        """A value from outside: a number within the bounds, or `off`.
+        """Validate a user-supplied knob value, and return it as a float (infinity for `off`).
 
         Raises:
-            KnobInvalid: with what it takes.
+            KnobInvalid: The value is neither a number within the bounds nor an allowed `off`.
         """
         if value == "off" and self.may_be_off:
             return OFF
@@ -133,7 +131,7 @@ KNOB_ALIASES: Final = {
 
 
 class Decision(NamedTuple):
-    """A knob has another value."""
+    """Record of one change of a knob's value, with its source and reason."""
 
     at_s: float
     knob: str
@@ -143,7 +141,7 @@ class Decision(NamedTuple):
     why: str
 
     def describe(self) -> dict[str, Any]:
-        """Plain JSON; `off` is null."""
+        """Return the knob change as JSON data, with `off` as null."""
         return {
             "at": _format_time(self.at_s),
             "knob": self.knob,
@@ -156,7 +154,7 @@ class Decision(NamedTuple):
 
 @dataclass(slots=True)
 class _State:
-    """One knob, now."""
+    """Current values of one knob from each source."""
 
     own: float
     since_s: float
@@ -167,7 +165,7 @@ class _State:
 
     @property
     def said(self) -> float | None:
-        """The operator's word."""
+        """The operator's override or configured value, or None."""
         return self.configured if self.set_here is None else self.set_here
 
     @property
@@ -183,34 +181,34 @@ class _State:
 
 
 class Knobs:
-    """All of one node. Times are seconds of the wall clock, for people alone."""
+    """Current values and change history of a node's knobs. Unix times are for display only."""
 
     def __init__(self, now_s: float) -> None:
         self._states = {name: _State(knob.start, now_s) for name, knob in KNOBS.items()}
         self._decisions: deque[Decision] = deque(maxlen=DECISIONS_MAX)
         self._untold: list[Decision] = []
         self.tried: Mapping[str, float] = {}
-        """Values for one window of practice. They are no decisions, and would drown those."""
+        """Exploration values for the current window. They are too frequent to log as changes."""
 
     def __getitem__(self, name: str) -> float:
-        """The value in force."""
+        """Return the effective value of a knob."""
         value = self._states[name].value
         return self.tried.get(name, value) if self.is_free(name) else value
 
     def is_free(self, name: str) -> bool:
-        """Whether the operator leaves it to the node."""
+        """Whether the node may tune this knob, because the operator has not set it."""
         return self._states[name].said is None
 
     def configure(self, values: Mapping[str, float | None], now_s: float) -> None:
-        """What the configuration says from now on; None: nothing. What was learned stays."""
+        """Replace the knob values from the configuration. None leaves a knob to the node."""
         for name in KNOBS:
             self._put(name, now_s, configured=values.get(name))
 
     def change(self, values: Mapping[str, object], reset: Sequence[str], now_s: float) -> None:
-        """The operator sets knobs by hand, and takes back what he has set so.
+        """Apply operator overrides from `values`, and remove those named in `reset`.
 
         Raises:
-            KnobInvalid: nothing was changed.
+            KnobInvalid: A name or value is invalid. Nothing was changed.
         """
         said: dict[str, float | None] = {find_knob(name).name: None for name in reset}
         for name, value in values.items():
@@ -220,19 +218,19 @@ class Knobs:
             self._put(name, now_s, set_here=checked)
 
     def decide(self, name: str, value: float, by: By, why: str, now_s: float) -> None:
-        """What the node itself would have; it counts where the operator has said nothing."""
+        """Set the node's own value for a knob, clamped to its bounds. Operator values prevail."""
         knob = KNOBS[name]
         if not (value == OFF and knob.may_be_off):
             value = min(knob.maximum, max(knob.minimum, value))
         self._put(name, now_s, own=value, own_by=by, own_why=why)
 
     def take_decisions(self) -> list[Decision]:
-        """Those since the last call, for the log."""
+        """Return and clear the knob changes that have not been logged yet."""
         untold, self._untold = self._untold, []
         return untold
 
     def describe(self) -> dict[str, Any]:
-        """All knobs and the latest decisions; plain JSON, `off` as null."""
+        """Return all knobs and their recent changes as JSON data, with `off` as null."""
         return {
             "knobs": [_describe(KNOBS[name], state) for name, state in self._states.items()],
             "decisions": [one.describe() for one in reversed(self._decisions)],
@@ -249,10 +247,10 @@ class Knobs:
 
 
 def find_knob(name: object) -> Knob:
-    """The knob of a name, which comes from outside.
+    """Return the knob definition for a user-supplied name or alias.
 
     Raises:
-        KnobInvalid: there is none; it says which there are.
+        KnobInvalid: The name is unknown. The message lists the valid names.
     """
     if isinstance(name, str):
         name = KNOB_ALIASES.get(name, name)
@@ -263,7 +261,7 @@ def find_knob(name: object) -> Knob:
 
 
 def to_json(value: float) -> float | None:
-    """A number as JSON has it; `off` is null."""
+    """Convert a knob value for JSON: rounded to 4 decimals, or None for `off`."""
     if value == OFF:
         return None
     return int(value) if value == int(value) else round(value, 4)

@@ -1,11 +1,9 @@
-"""How much slower origins answer than on a quiet day, and what their work costs meanwhile.
+"""Measurement of origin slowdown, and the resulting cost of a background request.
 
-Owns each origin's quiet latency, found by watching. The latency of a window is the median of its
-answers, which a few slow pages do not move. A request that nobody waits for makes those slower that
-somebody waits for: with a share u of a latency made by load, another one costs them 4 u / (1 - u)
-(measured in a queue; docs/guides/prefetch/tuning.md says what comes of it).
-
-Never: what one origin takes at once (neuro.prefetch.predictors.prefetch_queue).
+A window's median latency, which ignores a few slow pages, is compared with each origin's observed
+baseline. Background requests delay client requests: if a fraction u of the latency is due to load,
+one more request costs 4u / (1 - u) client waits. This was measured in a queue; see
+docs/guides/prefetch/tuning.md.
 """
 
 from __future__ import annotations
@@ -15,24 +13,25 @@ from dataclasses import dataclass, field
 from typing import Final
 
 Histogram = Sequence[int]
-"""Answers by the bit length of their microseconds, since the start."""
+"""Cumulative response counts, indexed by the bit length of the latency in microseconds."""
 
 ANSWERS_MIN: Final = 8
-"""In a window; fewer say nothing."""
+"""Minimum responses per window for a meaningful median."""
 TOLERANCE: Final = 2.0
-"""Pages differ among each other: what takes less than twice as long is not slow."""
+"""Slowdown that is tolerated, since pages normally differ by this factor."""
 NOISE_US: Final = 20_000.0
-"""An origin next door takes one millisecond or ten, as the machine has time; nobody feels that."""
+"""Latency increase that is ignored. A nearby origin varies from 1 to 10 ms unnoticed."""
 PRICE_MAX: Final = 10.0
-"""In waits of visitors. Only what is all but certain is fetched ahead at this price, and it has
-to come down again."""
+"""Maximum cost in client waits. It admits only near-certain prefetches, and must be able to fall
+again.
+"""
 QUIET_DOUBLES_S: Final = 3_600.0
-"""An origin that is slow for so long has become a slower one."""
+"""Time in which the baseline can double, so that a lasting slowdown becomes normal."""
 PEAK_REMAINS: Final = 0.9
-"""After each window, so that the price does not fall at the first quiet moment."""
+"""Decay of the peak load per window, so that the cost does not drop at the first lull."""
 _COST: Final = 4.0
 _DOUBLINGS_MAX: Final = 32.0
-"""A microsecond is an hour by then, and a window may last for months."""
+"""Caps the exponent, since a window can last for months. 2^32 us is already over an hour."""
 
 
 @dataclass(slots=True)
@@ -42,28 +41,28 @@ class _Origin:
 
 
 class Slowdown:
-    """Of all origins of a node, each by its share of the answers."""
+    """Latency of a node's origins relative to their baselines, weighted by response count."""
 
     def __init__(self) -> None:
         self.now = 1.0
-        """Latency over the quiet latency, at least 1."""
+        """Current latency divided by the baseline latency; at least 1."""
         self.latency_ms = 0.0
-        """Until an answer begins."""
+        """Time to first byte in the last window with responses."""
         self._load_peak = 0.0
         self._origins: dict[str, _Origin] = {}
 
     @property
     def peak(self) -> float:
-        """The highest of late."""
+        """Highest recent slowdown factor, which decays with each window."""
         return 1 / (1 - self._load_peak)
 
     @property
     def price(self) -> float:
-        """What a request of our own costs in waits of visitors, by latency alone."""
+        """Cost of one background request implied by the slowdown, in client waits."""
         return min(PRICE_MAX, _COST * (max(1.0, self.peak / TOLERANCE) - 1))
 
     def observe(self, histograms: Mapping[str, Histogram], passed_s: float) -> None:
-        """A window has passed; `histograms` are those of each origin by its URL."""
+        """Update the slowdown after a window, from cumulative latency histograms by origin URL."""
         seen_now = list[tuple[int, float, float]]()
         for url, histogram in histograms.items():
             origin = self._origins.setdefault(url, _Origin())
@@ -71,7 +70,7 @@ class Slowdown:
             answers = [now - before for now, before in zip(histogram, seen, strict=True)]
             count = sum(answers)
             if count < ANSWERS_MIN:
-                continue  # they count in the next window
+                continue  # These responses carry over to the next window.
             origin.seen = tuple(histogram)
             latency_us = find_median(answers)
             doublings = min(_DOUBLINGS_MAX, passed_s / QUIET_DOUBLES_S)
@@ -89,7 +88,7 @@ class Slowdown:
 
 
 def find_median(answers: Sequence[int]) -> float:
-    """Of a histogram by bit lengths, interpolated within the one where it lies."""
+    """Return the interpolated median of a histogram that is indexed by bit length."""
     half = sum(answers) / 2
     for bits, count in enumerate(answers):
         if count and half <= count:

@@ -1,8 +1,6 @@
-"""What the operator's words mean in figures.
+"""Numeric values for the `policy.goal` and `policy.origin_cost` presets.
 
-Owns the two tables. `policy.goal` says what the cache is for, `policy.origin_cost` how dear a
-request to the origin is that no visitor waits for. Measured on public logs;
-docs/guides/prefetch/tuning.md says what each word changes.
+They were measured on public logs. docs/guides/prefetch/tuning.md describes their effects.
 """
 
 from __future__ import annotations
@@ -10,22 +8,23 @@ from __future__ import annotations
 from typing import Final
 
 ORIGIN_PRICES: Final = {"low": 0.1, "normal": 0.25, "high": 0.5}
-"""What such a request costs, in waits of visitors for the origin."""
+"""Cost of one background request for each preset, in client waits."""
 LARGE_BYTES: Final = 160 * 1024
-"""Answers of this size on average spend a quarter of a miss on the line: 50 ms until the first
-byte, then 10 MB/s. Then bytes matter to whoever waits, too."""
+"""Mean response size at which transfer is 25% of a miss (50 ms to first byte, then 10 MB/s), so
+that bytes affect latency too.
+"""
 _EXTRA_PERCENT: Final = 2.5
 _WASTED_PERCENT: Final = 3.75
 _BUDGET_PERCENT_MAX: Final = 50
 
 
 def price_of(origin_work: str) -> float:
-    """The price that `policy.origin_cost` names, by a word or as a number."""
+    """Convert a `policy.origin_cost` preset or number to a cost in client waits."""
     return ORIGIN_PRICES.get(origin_work) or float(origin_work)
 
 
 def budgets_of(price: float) -> tuple[int, int]:
-    """Extra requests to origins, and bytes fetched for nobody; per cent of what clients ask for."""
+    """Return the extra request and wasted byte budgets for an origin cost, in percent."""
     extra, wasted = (
         min(_BUDGET_PERCENT_MAX, int(percent / price + 0.5))
         for percent in (_EXTRA_PERCENT, _WASTED_PERCENT)
@@ -34,12 +33,12 @@ def budgets_of(price: float) -> tuple[int, int]:
 
 
 def eviction_goal_of(goal: str, mean_bytes: float, current: float) -> tuple[int, str]:
-    """What eviction shall mind, in per cent (100: hits of objects, 0: of bytes), and why.
+    """Return the eviction goal (100: object hit ratio, 0: byte hit ratio) and its reason.
 
     Args:
-        goal: `policy.goal`.
-        mean_bytes: Of an answer to a client; 0: nothing was asked for yet.
-        current: What it minds now, so that a mean near the limit does not move it to and fro.
+        goal: The value of `policy.goal`.
+        mean_bytes: Mean response size, or 0 before any request.
+        current: The current eviction goal, used for hysteresis.
     """
     if goal == "hits":
         return 100, "policy.goal is hits"

@@ -1,20 +1,11 @@
-"""The live account: what the node's own fetches have earned, as it becomes known.
+"""Online measurement of the reward of prefetching, in client waits.
 
-Owns the pages, one for each window of traffic. A copy that a client used after it would have
-expired saved a miss: the wait of a client, and the request that the client would have caused. Each
-fetch cost a request. In waits of clients that is
+An avoided miss saves one wait and one origin request, and each prefetch costs one origin request.
+Its reward is `saved * (1 + cost) - cost`, credited to the window in which it was admitted, whenever
+it settles. On public logs, this correlates with the true gain at r = 0.93 to 1.0.
 
-    saved * (1 + price) - price
-
-and it stands on the page of the window in which the copy was bought, whenever it ends. So who
-decided then gets the credit and the blame. On public logs this follows the true gain with r = 0.93
-to 1.0.
-
-What is out counts as lost until it is known, and may not come to more than was earned of late and a
-hundredth of what clients and origins bear anyway. However wrong a prediction is, it cannot cost
-more than that.
-
-Never: what a copy is, or what is bought (neuro.prefetch.predictors.prefetch_budget).
+Unsettled prefetches count as lost. They may not exceed the recent reward plus 1% of the baseline
+cost to clients and origins, which bounds the harm of wrong predictions.
 """
 
 from __future__ import annotations
@@ -27,63 +18,63 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 SHOWN: Final = 60
-"""Windows whose earnings people see."""
+"""Number of recent windows whose rewards are reported."""
 KNOWN_AFTER_S: Final = 3_600.0
-"""A page is closed then, whatever its copies still do: some live for a day."""
+"""Time after which a window's reward is final, even if its prefetches are still cached."""
 CREDIT_START: Final = 50.0
-"""In waits of clients: two hundred fetches at the usual price, before anything is known."""
+"""Initial credit in client waits: 200 prefetches at the default origin cost."""
 LOSS_MAX: Final = 0.01
 CREDIT_WINDOWS: Final = 200
-"""For which what was earned remains a credit; it fades."""
+"""Time constant, in windows, with which earned credit decays."""
 
 
 @dataclass(slots=True, eq=False)
 class Page:
-    """One window."""
+    """Traffic counts and accumulated reward of one tuning window."""
 
     price: float
-    """Of a request to an origin, in waits of clients."""
+    """Cost of one origin request, in client waits."""
     requests: int = 0
     kept: float = 0.0
-    """Hits that needed no fetch of the node's own."""
+    """Hits that did not depend on prefetching."""
     ended_s: float = 0.0
     open: int = 0
-    """Copies whose end is not known."""
+    """Prefetches that are not yet settled."""
     earned: float = 0.0
-    """By the copies that were bought in this window."""
+    """Reward of the prefetches admitted in this window."""
     earned_stale: float = 0.0
-    """By its stale answers: waits spared, less what the outdated ones are worth."""
+    """Reward of stale responses: waits avoided, minus the cost of outdated responses."""
 
     def is_known(self, now_s: float) -> bool:
-        """Whether hardly anything will be added."""
+        """Whether the window's reward is final: its prefetches are settled or have timed out."""
         return bool(self.ended_s) and (not self.open or now_s - self.ended_s >= KNOWN_AFTER_S)
 
 
 def average_earnings(pages: Sequence[Page]) -> float:
-    """What whoever decided in these windows has earned, for each request."""
+    """Return the mean reward per request over these windows, in client waits."""
     earned = sum(page.earned + page.earned_stale for page in pages)
     return earned / max(1, sum(page.requests for page in pages))
 
 
 class Window(NamedTuple):
-    """What has happened in one, in waits of clients."""
+    """Reward and baseline cost of a window that has just ended, in client waits."""
 
     page: Page
     earned: float
-    """What has become known, whenever it was bought."""
+    """Reward settled during the window, regardless of when the prefetches were admitted."""
     borne: float
-    """What clients and origins would have borne without own fetches."""
+    """Cost to clients and origins without prefetching."""
 
 
 class OwnCopy(Protocol):
-    """What is asked of something that was fetched ahead (neuro.prefetch.predictors.prefetch_budget.Copy)."""
+    """The fields of a prefetch record that reward accounting needs."""
 
     page: Any
     saved: int
 
 
 class LiveAccount:
-    """Of one node."""
+    """Ledger of a node's prefetch rewards, which also limits the possible loss."""
 
     def __init__(self, price: float) -> None:
         self.page = Page(price)
@@ -96,17 +87,17 @@ class LiveAccount:
         self._latest: deque[float] = deque(maxlen=SHOWN)
 
     def may_buy(self) -> bool:
-        """Whether one more fetch may be in vain."""
+        """Whether the remaining credit covers one more wasted prefetch."""
         return self._credit >= self._at_risk + self.page.price
 
     def note_bought(self, copy: OwnCopy) -> None:
-        """A copy will be fetched."""
+        """Attribute an admitted prefetch to the current window, and reserve its cost."""
         copy.page = self.page
         self.page.open += 1
         self._at_risk += self.page.price
 
     def note_ended(self, copy: OwnCopy, *, was_fetched: bool) -> None:
-        """A copy has expired, has left or is renewed; or it never came."""
+        """Release a prefetch's reserved cost and, if it was fetched, record its reward."""
         page = copy.page
         page.open -= 1
         self._at_risk -= page.price
@@ -117,16 +108,16 @@ class LiveAccount:
             self._enter(page, copy.saved * (1 + page.price) - page.price)
 
     def note_lost(self, count: int) -> None:
-        """Clients missed what they would have found, had the node not fetched it earlier."""
+        """Charge the current window for misses caused by fetching an object early."""
         self._note_saved(-count)
         self._enter(self.page, -count * (1 + self.page.price))
 
     def end_window(self, requests: int, hits: int, price: float, now_s: float) -> Window:
-        """Turns the page.
+        """Close the current window, start the next, and return the closed window's result.
 
         Args:
-            requests: Of clients in the window, `hits` of which did not wait for an origin.
-            price: In the next window.
+            requests: Client requests in the window, of which `hits` did not wait for an origin.
+            origin_cost: Cost of one origin request in the next window.
         """
         page, self.page = self.page, Page(price)
         page.requests, page.ended_s = requests, now_s
@@ -140,10 +131,10 @@ class LiveAccount:
         return Window(page, earned, borne)
 
     def describe(self, wait_ms: float) -> dict[str, Any]:
-        """Since the start; plain JSON.
+        """Return the cumulative reward statistics as JSON data.
 
         Args:
-            wait_ms: What a client waits for an origin.
+            wait_ms: Duration of one client wait, used to convert the reward to time.
         """
         return {
             "windows": self.windows,
