@@ -7,22 +7,25 @@ from enum import IntEnum
 
 
 class Standing(IntEnum):
-    """The order. Among equals goes first who had least, then clients take turns."""
+    """Priority class of a request to an overloaded origin; lower values go first.
 
-    KNOWN = 0  # a regular who came back; or the operator names its network
-    SCRIPT = 1  # came back, and its browser had run the page's script
-    REGULAR = 2  # was here before the wave; or is a search engine
-    BACK = 3  # came back
-    HEAVY = 4  # one of these who has had much
-    SPARED = 5  # is new, and says something for which it gets no page
-    PROGRAM = 6  # is new, and cannot come back by a page, as the next can
+    Within a class, clients with the least recent usage go first, and then round-robin.
+    """
+
+    KNOWN = 0  # A returning client that retried, or an exempt network.
+    SCRIPT = 1  # Retried, and ran the waiting page's script.
+    REGULAR = 2  # Seen before the overload, or a verified bot.
+    BACK = 3  # Retried after a 503.
+    HEAVY = 4  # Any of the above with high recent usage.
+    SPARED = 5  # New, but exempt from the waiting page.
+    PROGRAM = 6  # New, and unable to use the waiting page.
     NEW = 7
-    AHEAD = 8  # nobody waits for it
+    AHEAD = 8  # No client is waiting.
 
 
 @dataclass(frozen=True, slots=True)
 class Rating:
-    """Of one request; the lower rank goes first."""
+    """Queue rank, timeout and classification of one request; the lower rank goes first."""
 
     standing: Standing
     rank: int
@@ -32,11 +35,11 @@ class Rating:
     is_in_front: bool = False
     is_of_client: bool = True
     is_regular: bool = False
-    has_come_back: bool = False  # just now
-    ticket: bytes = b""  # a good one that it has shown
-    is_dear: bool = False  # its client or its URL has held a place for long; the line says so
+    has_come_back: bool = False  # This request is the client's first retry.
+    ticket: bytes = b""  # The valid queue cookie that it presented, if any.
+    is_dear: bool = False  # Its client or URL recently held a slot for long.
 
     @property
     def is_stranger(self) -> bool:
-        """Whether it has shown nothing that a new address would not."""
+        """Whether the client has no history that distinguishes it from a new address."""
         return self.standing > Standing.HEAVY

@@ -25,7 +25,7 @@ CREDIT_START: Final = 50.0
 """Initial credit in client waits: 200 prefetches at the default origin cost."""
 LOSS_MAX: Final = 0.01
 CREDIT_WINDOWS: Final = 200
-"""Time constant, in windows, with which earned credit decays."""
+"""Time constant, in windows, with which accumulated credit decays."""
 
 
 @dataclass(slots=True, eq=False)
