@@ -1,31 +1,40 @@
-"""Raft without I/O: messages, time and proposals in; effects out.
+"""Raft consensus core without I/O, in the style of etcd-io/raft.
+
+Messages, time and proposals go in, and a `Ready` with the effects comes out:
 
     node.step(message, now)   node.tick(now)   node.propose(payloads, now)   ...
-    ready = node.ready()      # what to do, or None
-    node.advance(number, now) # everything up to that Ready is durable
+    ready = node.ready()      # The effects to perform, or None.
+    node.advance(number, now) # Everything up to that Ready is durable.
 
-The order in which a shell performs a Ready
--------------------------------------------
-1. `messages` go out at once. They are a leader's (or carry no claim about this node's
-   disk), so followers write while this node writes.
-2. `snapshot`, then `entries` (an entry replaces whatever was written at its index and
-   after it), then `hard_state`, are made durable: one write and one fsync, and one fsync may
-   cover many Readies. `must_sync` false means that only the commit hint changed: it may be
-   written without fsync. A failed write or fsync ends the member; it is never retried.
-3. Then, and never before, `messages_after_persist` go out and `advance(number)` is called,
-   both in the order of the numbers: never while an earlier Ready is not durable yet. The
-   leader's own log counts towards commitment from here on, not from step 2.
-4. `snapshot` replaces the state machine's state; then `committed` entries are applied, in
-   order. They are durable here already, so steps 2 and 4 may overlap, save for `snapshot`.
-5. `reads` are served when the applied index has reached their `index`; those whose code is
-   not OK are answered with it. `proposals` tell where a proposal stands in the log: it is
-   acknowledged when an entry of that term is applied at that index.
+`node` is the public API and `core` holds the state. The algorithm is in `election`, `replication`,
+`proposals`, `read_index`, `membership` and `leadership_transfer`.
 
-`ready()` may be taken again before the previous Ready is durable: that is how a leader keeps
-sending while its disk works, and how many proposals share one write.
+The caller must process each Ready in this order:
 
-Nothing here reads a clock, opens a file or draws an unseeded random number, so the simulator
-and the server run the same code.
+1. Send `messages` immediately. They are a leader's, or make no claim about this node's disk, so
+   followers can write in parallel with this node.
+
+2. Persist `snapshot`, then `entries`, then `hard_state`, with one write and one fsync. An entry
+   replaces everything at and after its index. One fsync may cover many Readies. If `must_sync` is
+   false, only the commit hint changed and the fsync can be skipped. A failed write or fsync is
+   fatal for the member and is never retried.
+
+3. Only then send `messages_after_persist` and call `advance(number)`, both in Ready order, and
+   never while an earlier Ready is not yet durable. The leader's own log counts toward commitment
+   from this step on.
+
+4. Restore the state machine from `snapshot`, then apply the `committed` entries in order. They are
+   already durable, so steps 2 and 4 may overlap, except for `snapshot`.
+
+5. Serve each of `reads` once the applied index reaches its `index`, or fail it if its code is not
+   OK. `proposals` give each proposal's log position: acknowledge it when an entry of that term is
+   applied at that index.
+
+`ready()` may be called again before the previous Ready is durable. A leader thus keeps sending
+while its disk is busy, and many proposals share one write.
+
+The core reads no clock, opens no file and uses only seeded randomness, so the simulator and the
+server run the same code.
 
 Source: Ongaro, "Consensus: Bridging Theory and Practice" (2014), cited as "dissertation".
 """

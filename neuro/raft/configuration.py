@@ -1,9 +1,8 @@
-"""Who is a member, and the algebra that turns one configuration into the next.
+"""Raft membership configuration, its encoding, and the rules for changing it.
 
-Owns the configuration value, its byte form and the change rules. Never decides when a
-change may be proposed (that is `membership`). A change that touches at most one voter is
-done in one step; anything else goes through a joint configuration, in which both voter
-sets must agree on elections and on commitment.
+A change of at most one voter takes one step. Any other change uses joint consensus, in which
+elections and commits need a majority of both voter sets. `membership` decides when a change may be
+proposed.
 
 Source: dissertation sections 4.1 to 4.3; learners 4.2.1.
 """
@@ -20,13 +19,15 @@ from neuro.raft.errors import InvalidChange
 
 IdSet = tuple[int, ...]
 MEMBER_COUNT_MAX = 64
-"""More members than this cost more than they bring: every one is sent every entry."""
+"""Largest number of members. The leader sends every entry to every member."""
 CACHE_COUNT = 8
-"""Few configurations are about, and each is written with every log segment and snapshot."""
+"""Size of the encode and decode caches. Few configurations exist at a time, and each is written
+with every log segment and snapshot.
+"""
 
 
 class ChangeKind(IntEnum):
-    """What happens to one node in a change."""
+    """Type of membership change for one node. `DEMOTE` turns a voter into a learner."""
 
     ADD_VOTER = 0
     ADD_LEARNER = 1
@@ -37,9 +38,9 @@ class ChangeKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One node's part of a configuration change.
+    """Membership change for one node, like `ConfChangeSingle` in etcd.
 
-    `promote` makes a learner a voter by itself once it has caught up.
+    With `promote`, a learner becomes a voter automatically once it has caught up.
     """
 
     kind: ChangeKind
@@ -50,15 +51,16 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The members of the cluster, each set sorted.
+    """Membership of a Raft cluster. Each set is a sorted tuple of node IDs.
 
-    `outgoing` is empty unless the configuration is joint. `witnesses` is a subset of the
-    voters, outgoing ones included, that keeps no data and never leads; every quorum has a voter
-    that is not one.
-    `promotable` is a subset of the learners.
-    `learners_next` are outgoing voters that become learners when the joint state ends.
-    `removed` are ids that never come back.
-    `group` tells this group from any other, also from one of the same name; drawn when it begins.
+    Attributes:
+        outgoing: Voters of the old configuration. Empty unless the configuration is joint.
+        learners_next: Outgoing voters that become learners when the joint configuration ends.
+        promotable: Learners that become voters once they have caught up.
+        witnesses: Voters, including outgoing ones, that store no data and never lead. Every quorum
+            contains a voter that is not a witness.
+        removed: IDs of former members, which cannot be reused.
+        group: Random cluster ID chosen at bootstrap. Distinguishes clusters with the same name.
     """
 
     voters: IdSet = ()
@@ -69,37 +71,37 @@ class Configuration:
     witnesses: IdSet = ()
     removed: IdSet = ()
     addresses: tuple[tuple[int, str], ...] = ()
-    group: str = ""
+    group: str = ""  # dialect: ok
 
     @property
     def is_joint(self) -> bool:
-        """True between the two steps of a joint change."""
+        """Whether this is a joint configuration, with both old and new voters."""
         return bool(self.outgoing)
 
     def is_voter(self, node: int) -> bool:
-        """True when the node's vote counts, in either half."""
+        """Whether the node is a voter in the incoming or the outgoing voter set."""
         return node in self.voters or node in self.outgoing
 
     def may_lead(self, node: int) -> bool:
-        """True when the node may be a candidate."""
+        """Whether the node can become leader: it is a voter and not a witness."""
         return self.is_voter(node) and node not in self.witnesses
 
     def members(self) -> IdSet:
-        """Every node that is sent entries, sorted."""
+        """Return the sorted IDs of all voters and learners."""
         if not self.outgoing and not self.learners:
             return self.voters
         return tuple(sorted({*self.voters, *self.outgoing, *self.learners}))
 
     def to_bytes(self) -> bytes:
-        """The entry data of this configuration; equal values give equal bytes."""
+        """Encode the configuration as log entry data. The encoding is deterministic."""
         return _encode(self)
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Configuration:
-        """The configuration in an entry's data.
+        """Decode a configuration from log entry data.
 
         Raises:
-            ValueError: the bytes are not a configuration.
+            ValueError: The data is not a valid encoding.
         """
         return _decode(data)
 
@@ -129,10 +131,11 @@ def _decode(data: bytes) -> Configuration:
 
 
 def change_configuration(base: Configuration, changes: Iterable[Change]) -> Configuration:
-    """The configuration after the changes; joint when more than one voter differs.
+    """Return the configuration after `changes`. It is joint if more than one voter differs.
 
     Raises:
-        InvalidChange: already joint, unknown or reused node, or no voter would be left.
+        InvalidChange: `base` is joint, a node is unknown or was removed, or no voter would remain.
+
     Source: dissertation section 4.3.
     """
     if base.is_joint:
@@ -144,7 +147,7 @@ def change_configuration(base: Configuration, changes: Iterable[Change]) -> Conf
 
 
 def leave_joint(base: Configuration) -> Configuration:
-    """The configuration that ends a joint one.
+    """Return the final configuration that follows the joint configuration `base`.
 
     Source: dissertation section 4.3.
     """
@@ -160,7 +163,7 @@ def leave_joint(base: Configuration) -> Configuration:
 
 
 class _Draft:
-    """Mutable sets of a change in the making."""
+    """Mutable builder of the next configuration."""
 
     def __init__(self, base: Configuration) -> None:
         self.base = base
@@ -172,6 +175,7 @@ class _Draft:
         self.addresses = dict(base.addresses)
 
     def apply(self, change: Change) -> None:
+        """Validate and apply the change for one node."""
         node = change.node
         if node <= 0:
             raise InvalidChange(f"invalid node ID {node}: expected a positive integer")
@@ -215,6 +219,7 @@ class _Draft:
                 self.promotable.add(node)
 
     def finish(self) -> Configuration:
+        """Validate the resulting membership and return it as a configuration."""
         if not self.voters - self.witnesses:
             raise InvalidChange("the change would leave no voter that can be the leader")
         if len(self.witnesses) > len(self.voters) // 2:
@@ -224,7 +229,7 @@ class _Draft:
         before = set(self.base.voters)
         simple = len(before ^ self.voters) <= 1
         demoted = set() if simple else self.learners & before
-        # A witness that leaves votes until the joint state ends, and has no data until then either.
+        # A removed witness still votes, and still has no data, until the joint state ends.
         witnesses = self.witnesses if simple else self.witnesses.union(self.base.witnesses)
         return Configuration(
             voters=_sorted(self.voters),

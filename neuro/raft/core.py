@@ -1,8 +1,7 @@
-"""The state of one member, and the few operations every part of the core shares.
+"""Mutable state of one Raft member: role, term, vote, peer progress and outboxes.
 
-Owns role, term, vote, the peers' progress and the outboxes. Never decides anything: the
-rules live in `election`, `replication`, `reading`, `transfer`, `proposals` and
-`membership`, as functions over this state.
+The algorithm is implemented as functions over this state, in `election`, `replication`,
+`read_index`, `leadership_transfer`, `proposals` and `membership`.
 """
 
 from __future__ import annotations
@@ -21,17 +20,17 @@ from neuro.raft.types import NOBODY, HardState, LogIndex, NodeId, RequestId, Sna
 
 
 class RandomSource(Protocol):
-    """A seeded generator, such as `random.Random(seed)`; the core's only source of chance."""
+    """Seeded generator such as `random.Random(seed)`; the core's only source of randomness."""
 
     def getrandbits(self, bit_count: int, /) -> int:
-        """An integer of that many random bits."""
+        """Return an integer with `bit_count` random bits."""
 
     def randrange(self, stop: int, /) -> int:
-        """An integer from 0 to `stop` - 1."""
+        """Return a random integer from 0 to `stop` - 1."""
 
 
 class Role(IntEnum):
-    """What a member is doing; learners and witnesses are followers that may not campaign."""
+    """Raft role of a member. Learners and witnesses are followers that cannot campaign."""
 
     FOLLOWER = 0
     PRE_CANDIDATE = 1
@@ -41,7 +40,7 @@ class Role(IntEnum):
 
 @dataclass(slots=True)
 class PendingRead:
-    """A batch of reads that waits for a quorum to acknowledge `round`."""
+    """Batch of linearizable reads that waits for a quorum to acknowledge a heartbeat round."""
 
     origin: NodeId
     requests: tuple[RequestId, ...]
@@ -51,7 +50,7 @@ class PendingRead:
 
 @dataclass(slots=True)
 class Write:
-    """A Ready whose writes are under way; one that has nothing to write is not kept."""
+    """Ready whose disk write is in progress. Readies without a write are not tracked."""
 
     number: int
     term: Term
@@ -60,7 +59,7 @@ class Write:
 
 
 class Core:
-    """One member's state; every rule is a function over it."""
+    """Complete in-memory Raft state of one member."""
 
     def __init__(
         self,
@@ -84,19 +83,19 @@ class Core:
         self.snapshot = snapshot
         self.is_removed = False
         self.is_campaign_blocked = False
-        # A restarted member behaves as if it had just heard a leader: it may have, and that
-        # leader may still count on its lease (dissertation section 6.4.1).
+        # A restarted member acts as if it had just heard from a leader, because that leader may
+        # still rely on its lease (dissertation section 6.4.1).
         self.leader_heard_ms = now
         self.acknowledged: tuple[Term, LogIndex, int] = (0, 0, 0)
-        """Term, match index and round of the last positive answer to an append."""
+        """Term, match index and round of the last successful append reply."""
         self.election_deadline_ms = 0
         self.election_timeout_ms = 0
         self.votes: dict[NodeId, bool] = {}
-        # Leader only, emptied on step-down.
+        # Leader state, cleared on step-down.
         self.progress: dict[NodeId, Progress] = {}
         self.heartbeat_due_ms = 0
         self.commit_due_ms: int | None = None
-        """When peers are told of a commit that no append has told them of; None: all know."""
+        """When to send peers a commit index that no append has carried yet; None if all have it."""
         self.became_leader_ms = 0
         self.round = 0
         self.round_started_ms: dict[int, int] = {}
@@ -108,7 +107,7 @@ class Core:
         self.reads_waiting: list[PendingRead] = []
         self.reads_pending: deque[PendingRead] = deque()
         self.read_count = 0
-        # Forwarded to the leader, waiting for its answer until the deadline.
+        # Requests forwarded to the leader, with the deadline for its reply.
         self.forwarded_reads: dict[RequestId, int] = {}
         self.forwarded_proposals: dict[RequestId, int] = {}
         self.reads_to_forward: list[RequestId] = []
@@ -125,7 +124,7 @@ class Core:
         self.reset_election_deadline()
 
     def reset_election_deadline(self) -> None:
-        """Draws a fresh randomised timeout, from now.
+        """Restart the election timer with a new randomized timeout.
 
         Source: dissertation section 3.4.
         """
@@ -134,12 +133,12 @@ class Core:
         self.election_deadline_ms = self.now + self.election_timeout_ms
 
     def note_leader_heard(self) -> None:
-        """Waits its timeout again, from now; a fresh one is drawn with every election."""
+        """Record contact with the leader, and restart the election timer with the same timeout."""
         self.leader_heard_ms = self.now
         self.election_deadline_ms = self.now + self.election_timeout_ms
 
     def has_fresh_leader(self) -> bool:
-        """True while this member leads, or heard a leader within the shortest timeout.
+        """Whether this member leads, or heard from a leader within the minimum election timeout.
 
         Source: dissertation section 4.2.3.
         """
@@ -148,10 +147,10 @@ class Core:
         return self.now - self.leader_heard_ms < self.options.election_timeout_ms_min
 
     def may_campaign(self) -> bool:
-        """True when this member could lead and its disk keeps up.
+        """Whether this member may start an election: it can lead and its disk is not stalled.
 
-        A member that an uncommitted configuration leaves out still campaigns: its log may
-        be the only one that others can not outvote.
+        A member that an uncommitted configuration removes still campaigns, because its log may be
+        the only one that can win.
 
         Source: dissertation section 4.2.2.
         """
@@ -169,52 +168,52 @@ class Core:
 
     @property
     def is_installing(self) -> bool:
-        """True while a snapshot from the leader is not durable here yet."""
+        """Whether a snapshot from the leader has been accepted but is not yet durable."""
         return self.log.stable_index < self.log.store.base_index
 
     def is_disk_stalled(self) -> bool:
-        """True when a write has been under way for too long."""
+        """Whether the oldest pending disk write has exceeded `disk_stall_ms_max`."""
         if not self.writes:
             return False
         return self.now - self.writes[0].started_ms > self.options.disk_stall_ms_max
 
     def send(self, message: Message) -> None:
-        """Sends as soon as possible: nothing this node must persist first."""
+        """Queue a message that may be sent without waiting for a disk write."""
         self.messages.append(message)
 
     def send_after_persist(self, message: Message) -> None:
-        """Sends once every write up to this Ready is durable."""
+        """Queue a message to be sent once all writes up to the next Ready are durable."""
         self.messages_after_persist.append(message)
 
     def new_request(self) -> RequestId:
-        """A request id that was never used, not even before a restart."""
+        """Allocate a request ID. A random prefix keeps IDs unique across restarts."""
         self.next_request += 1
         return self.next_request
 
     def note_waiting(self, peer: NodeId, index: LogIndex) -> None:
-        """A client of that peer waits until `index` is committed and applied there."""
+        """Record that a client of `peer` waits for `index`, so its commit is sent without delay."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.prompt_index = max(progress.prompt_index, index)
 
     def match_indexes(self, own: LogIndex) -> dict[NodeId, LogIndex]:
-        """How far each member holds the log; `own` is this one's."""
+        """Return the match index of each member, using `own` for this one."""
         matches = {peer: progress.match_index for peer, progress in self.progress.items()}
         matches[self.id] = own
         return matches
 
     def acked_rounds(self, own: int) -> dict[NodeId, int]:
-        """The last round that each member acknowledged; `own` is this one's."""
+        """Return the last heartbeat round that each member acknowledged; `own` for this one."""
         rounds = {peer: progress.acked_round for peer, progress in self.progress.items()}
         rounds[self.id] = own
         return rounds
 
     def heard_times(self) -> dict[NodeId, int]:
-        """When each member was heard last, this one now."""
+        """Return when each member was last heard from, in ms. This member counts as heard now."""
         times = {peer: progress.heard_ms for peer, progress in self.progress.items()}
         times[self.id] = self.now
         return times
 
     def hard_state(self) -> HardState:
-        """What has to be durable; the commit hint stays within what is written with it."""
+        """Return the term, vote and commit index to persist with the current entries."""
         return HardState(self.term, self.vote, self.log.commit_index)

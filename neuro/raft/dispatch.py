@@ -1,6 +1,4 @@
-"""From a message to the rule that handles it, past the checks on its term.
-
-Owns the term rules that hold for every message. Never handles one itself.
+"""Applies Raft's term rules to each incoming message, then calls its handler.
 
 Source: dissertation figure 3.1, "Rules for Servers, All Servers"; 4.2.3; 9.6.
 """
@@ -40,14 +38,14 @@ _RULES: Final[dict[type[m.Message], Callable[[Core, Any], None]]] = {
     m.ReadReply: read_index.on_read_reply,
 }
 _ANY_TERM: Final = (m.Propose, m.ProposeReply, m.ReadRequest, m.ReadReply)
-"""Clients' business: it proves nothing about terms, and an older one does not make it wrong."""
+"""Forwarded client requests and their replies. They are valid in any term and never change it."""
 
 
 def dispatch(core: Core, message: m.Message) -> None:
-    """Applies the term rules, then the message's own rule."""
+    """Process a message: check its sender and term, then call the handler for its type."""
     if not non_members.is_heeded(core, message):
         if message.term < core.term:
-            # It may lead those who have not heard of its end, either: to be told costs nothing.
+            # The sender may be a deposed leader that still has followers, so send it the term.
             _answer_lower_term(core, message)
         return
     if message.term != core.term and not isinstance(message, _ANY_TERM):
@@ -60,7 +58,7 @@ def dispatch(core: Core, message: m.Message) -> None:
 
 
 def _take_higher_term(core: Core, message: m.Message) -> bool:
-    """Adopts the term where the message proves it; False when the message is ignored."""
+    """Step down to a higher term if the message requires it. Return False to drop the message."""
     if isinstance(message, m.PreVote):
         return True
     if isinstance(message, m.PreVoteReply) and message.granted:
@@ -73,10 +71,10 @@ def _take_higher_term(core: Core, message: m.Message) -> bool:
 
 
 def _answer_lower_term(core: Core, message: m.Message) -> None:
-    """Tells a sender of an older term that it is behind; anything else is dropped.
+    """Send the current term to a stale candidate or leader, and drop other stale messages.
 
-    A candidate whose log is longer but whose term is lower would ask for ever otherwise,
-    and a deposed leader would not step down before its check of the quorum.
+    Otherwise a candidate with a longer log but a lower term would campaign forever, and a deposed
+    leader would not step down until its next quorum check.
     """
     if isinstance(message, m.PreVote):
         is_removed = membership.is_gone(core, message.sender)

@@ -1,12 +1,9 @@
-"""Elections: roles, votes, pre-vote, check-quorum and leader stickiness.
+"""Raft leader election, with PreVote, CheckQuorum and leader stickiness.
 
-Owns every change of role, term and vote. Never touches peers' entries: a new leader's
-first append is `replication`'s.
-
-A pre-candidate asks first whether it could win, without raising its term, so a member
-that was cut off does not depose anybody when it comes back. Members that heard a leader
-within the shortest election timeout ignore votes, unless the leader itself asked for the
-election. A leader that a quorum has not answered for that long steps down.
+All changes of role, term and vote happen here. A pre-candidate first checks whether it could win,
+without incrementing its term, so a member that returns from a partition does not depose the leader.
+A member that heard from a leader within the minimum election timeout ignores vote requests, except
+during a leadership transfer. A leader that has not heard from a quorum for that long steps down.
 
 Source: dissertation sections 3.4, 3.6.1, 4.2.3, 6.2, 9.6.
 """
@@ -23,7 +20,7 @@ from neuro.raft.types import NOBODY, EntryKind, NodeId, Term
 
 
 def become_follower(core: Core, term: Term, leader: NodeId) -> None:
-    """Follows `leader`, which may be unknown, in `term`; forgets the vote only in a new term."""
+    """Become a follower of `leader` (0 if unknown) in `term`. A new term clears the vote."""
     check(term >= core.term, "terms never go back")
     if term > core.term:
         core.term = term
@@ -39,7 +36,7 @@ def become_follower(core: Core, term: Term, leader: NodeId) -> None:
 
 
 def start_pre_vote(core: Core) -> None:
-    """Asks whether an election could be won; term and vote stay as they are.
+    """Become a pre-candidate and request pre-votes, without changing the term or vote.
 
     Source: dissertation section 9.6.
     """
@@ -53,7 +50,9 @@ def start_pre_vote(core: Core) -> None:
 
 
 def start_election(core: Core, is_transfer: bool) -> None:
-    """Campaigns in the next term; the own vote counts once it is durable.
+    """Become a candidate in the next term and request votes.
+
+    The member's own vote counts only once it is durable.
 
     Source: dissertation section 3.4; `is_transfer` 3.10.
     """
@@ -72,7 +71,7 @@ def start_election(core: Core, is_transfer: bool) -> None:
 
 
 def note_durable_vote(core: Core) -> None:
-    """Counts the candidate's own vote, now that no crash can take it back."""
+    """Count a candidate's vote for itself, if that vote has become durable."""
     if core.role is Role.CANDIDATE and (core.durable_term, core.durable_vote) == (
         core.term,
         core.id,
@@ -82,7 +81,7 @@ def note_durable_vote(core: Core) -> None:
 
 
 def on_pre_vote(core: Core, message: PreVote) -> None:
-    """Answers whether a vote would be granted.
+    """Reply to a pre-vote request with whether this member would grant its vote.
 
     Source: dissertation section 9.6.
     """
@@ -97,7 +96,7 @@ def on_pre_vote(core: Core, message: PreVote) -> None:
 
 
 def on_pre_vote_reply(core: Core, message: PreVoteReply) -> None:
-    """Counts a pre-vote of the round under way."""
+    """Count a pre-vote for the current campaign, and handle a removal notice."""
     # A removal notice takes the node out of service, so it is not accepted from a witness. A member
     # that has a leader has requested no pre-vote, so it ignores the notice too.
     is_credible = core.leader == NOBODY and message.sender not in core.log.configuration.witnesses
@@ -112,13 +111,13 @@ def on_pre_vote_reply(core: Core, message: PreVoteReply) -> None:
 
 
 def on_request_vote(core: Core, message: RequestVote) -> None:
-    """Grants at most one vote a term, and only to a log at least as up to date.
+    """Handle a vote request. Grant at most one vote per term, and only to an up-to-date log.
 
     Source: dissertation sections 3.4 and 3.6.1.
     """
     is_free = core.vote == message.sender or (core.vote == NOBODY and core.leader == NOBODY)
-    # Here too, not only where a newer term is adopted: this member may have learnt the term
-    # from somebody else meanwhile, and the leader it heard may count on its lease.
+    # Check stickiness here as well as in `dispatch`: this member may have learned the term from
+    # another node, while the leader it heard from still relies on its lease.
     may_vote = message.transfer or not core.has_fresh_leader()
     is_up_to_date = core.log.is_up_to_date(message.last_index, message.last_term)
     granted = is_free and may_vote and is_up_to_date
@@ -126,13 +125,13 @@ def on_request_vote(core: Core, message: RequestVote) -> None:
         core.vote = message.sender
         core.reset_election_deadline()
         if message.transfer:
-            # The old leader handed over just now: nobody else may slip in between.
+            # Keep other candidates from interrupting the leadership transfer.
             core.leader_heard_ms = core.now
     core.send_after_persist(VoteReply(core.id, message.sender, core.term, granted))
 
 
 def on_vote_reply(core: Core, message: VoteReply) -> None:
-    """Counts a vote of this term."""
+    """Count a vote reply, and become leader or follower if that decides the election."""
     if core.role is not Role.CANDIDATE:
         return
     core.votes.setdefault(message.sender, message.granted)
@@ -140,9 +139,10 @@ def on_vote_reply(core: Core, message: VoteReply) -> None:
 
 
 def on_tick(core: Core) -> None:
-    """Campaigns when no leader was heard for the randomised timeout.
+    """Start a campaign if the election timeout has elapsed.
 
-    Who may not asks all the same, and counts no answer: one may say that it was removed.
+    A member that cannot campaign still sends pre-votes, without counting the replies, because a
+    reply may report that it was removed.
     """
     if core.now < core.election_deadline_ms:
         return
@@ -159,7 +159,7 @@ def on_tick(core: Core) -> None:
 
 
 def check_quorum(core: Core) -> None:
-    """Steps down when a quorum has been silent for the shortest election timeout.
+    """Step down if a quorum has not been heard from within the minimum election timeout.
 
     Source: dissertation section 6.2.
     """
@@ -194,7 +194,7 @@ def _count_votes(core: Core) -> None:
 
 
 def _become_leader(core: Core) -> None:
-    """Takes office with an entry of its own term, which lets older ones commit.
+    """Become leader and append a no-op entry, which allows entries of earlier terms to commit.
 
     Source: dissertation sections 3.6.2 and 6.4 step 1.
     """
@@ -214,7 +214,7 @@ def _become_leader(core: Core) -> None:
 
 
 def sync_progress(core: Core) -> None:
-    """Brings the peers in line with the configuration in force, sorted by id."""
+    """Add and remove the leader's progress trackers to match the active configuration."""
     options = core.options
     known = core.progress
     core.progress = {}

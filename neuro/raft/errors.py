@@ -1,17 +1,6 @@
-"""Failures a caller of the core is expected to handle, each with a stable code.
+"""Errors that callers of the Raft core must handle, and their codes on the wire.
 
-Owns the error classes, and the numbers under which they travel in replies. Never signals
-a broken invariant: those stop the process through `neuro.invariants.check`.
-
-    NeuroCacheError
-    └── RaftError               raft_error
-        ├── NotLeader           not_leader              leader
-        ├── Busy                raft_busy               bound, limit
-        ├── Transferring        raft_transferring       target
-        ├── PayloadTooLarge     payload_too_large       size_bytes, bytes_max
-        ├── ChangePending       change_pending
-        ├── InvalidChange       change_invalid
-        └── InvalidTransfer     transfer_invalid        target
+Broken invariants do not use these classes: they stop the process through `neuro.invariants.check`.
 """
 
 from __future__ import annotations
@@ -22,9 +11,9 @@ from neuro.errors import NeuroCacheError
 
 
 class Code(IntEnum):
-    """Outcome of a forwarded request; numbers travel on the wire and never change.
+    """Result code of a forwarded request. The numbers are part of the wire format.
 
-    UNKNOWN_OUTCOME is not a failure: the request may have been, or may yet be, applied.
+    `UNKNOWN_OUTCOME` is not a failure: the request may have been, or may yet be, applied.
     """
 
     OK = 0
@@ -36,14 +25,14 @@ class Code(IntEnum):
 
 
 class RaftError(NeuroCacheError):
-    """Root of the core's expected failures; nothing was appended when one is raised."""
+    """Base class of expected Raft errors. Nothing was appended to the log when one is raised."""
 
     code = "raft_error"
     wire: Code = Code.NOT_LEADER
 
 
 class NotLeader(RaftError):
-    """This node may not do it; `leader` is the node to ask, 0 when unknown."""
+    """The operation requires the leader. `leader` is its ID, or 0 if unknown."""
 
     code = "not_leader"
     default_message = "this node is not the leader"
@@ -51,7 +40,7 @@ class NotLeader(RaftError):
 
 
 class Busy(RaftError):
-    """`bound` is at its limit; try again after some progress."""
+    """Backpressure: the option named by `bound` has reached its `limit`. Retry later."""
 
     code = "raft_busy"
     default_message = "too many pending Raft requests; try again shortly"
@@ -61,7 +50,7 @@ class Busy(RaftError):
 
 
 class Transferring(RaftError):
-    """Leadership is being handed to `target`."""
+    """The request was rejected because leadership is being transferred to `target`."""
 
     code = "raft_transferring"
     default_message = "a leadership transfer is in progress; try again shortly"
@@ -70,7 +59,7 @@ class Transferring(RaftError):
 
 
 class PayloadTooLarge(RaftError):
-    """One payload is larger than an entry may be."""
+    """A proposed payload exceeds the maximum size of a log entry."""
 
     code = "payload_too_large"
     default_message = "the write exceeds the maximum entry size"
@@ -80,19 +69,19 @@ class PayloadTooLarge(RaftError):
 
 
 class ChangePending(RaftError):
-    """A configuration change is unfinished, or nothing of this term is committed yet."""
+    """A membership change is in progress, or the leader has not committed in its term yet."""
 
     code = "change_pending"
 
 
 class InvalidChange(RaftError):
-    """The configuration change makes no sense; the message says why."""
+    """The requested membership change is invalid. The message gives the reason."""
 
     code = "change_invalid"
 
 
 class InvalidTransfer(RaftError):
-    """`target` can not lead: unknown, a learner, a witness, or the leader itself."""
+    """The transfer target is unknown, a learner, a witness, or already the leader."""
 
     code = "transfer_invalid"
     target: int = 0

@@ -1,6 +1,6 @@
-"""Leadership transfer: hand over to a peer that has everything, or give up in time.
+"""Raft leadership transfer: bring the target up to date, then send it `TimeoutNow`.
 
-Owns the transfer under way. Never makes the target leader: it only asks it to campaign.
+The target must still win an election. The transfer is aborted after an election timeout.
 
 Source: dissertation section 3.10.
 """
@@ -15,18 +15,19 @@ from neuro.raft.progress import Progress
 from neuro.raft.types import NOBODY, NodeId
 
 _OFFER_PAUSE_TIMEOUTS = 5
-"""Longest election timeouts between two elections for the sake of one lost log."""
+"""Pause between elections forced by the same lost log, in maximum election timeouts."""
 
 
 def start_transfer(core: Core, target: NodeId) -> None:
-    """Stops taking proposals and asks `target` to campaign as soon as it has the whole log.
+    """Begin transferring leadership to `target`, and reject proposals meanwhile.
 
-    Asked again for the same target, it offers again and still ends when it would have.
+    The target is sent `TimeoutNow` once it has the entire log. Repeating the call for the same
+    target resends that message but does not extend the deadline.
 
     Raises:
-        NotLeader: this member does not lead.
-        InvalidTransfer: the target is this member, or may not lead.
-        Transferring: another transfer is under way.
+        NotLeader: This member is not the leader.
+        InvalidTransfer: The target is this member, or cannot lead.
+        Transferring: A transfer to another target is in progress.
     """
     if core.role is not Role.LEADER:
         raise NotLeader(leader=core.leader)
@@ -44,41 +45,41 @@ def start_transfer(core: Core, target: NodeId) -> None:
     if core.transfer_target not in (NOBODY, target):
         raise Transferring(target=core.transfer_target)
     if core.transfer_target == NOBODY:
-        # Asking again repeats the offer but buys no time: proposals are refused meanwhile.
+        # Only the first call sets the deadline, because proposals are rejected until then.
         core.transfer_target = target
         core.transfer_deadline_ms = core.now + core.options.election_timeout_ms_min
     on_match(core, target, core.progress[target])
 
 
 def on_match(core: Core, peer: NodeId, progress: Progress) -> None:
-    """The target may have caught up."""
+    """Send `TimeoutNow` to `peer` if it is the transfer target and has caught up."""
     if peer == core.transfer_target and progress.match_index == core.log.last_index:
-        # The target may campaign late, even after this transfer is given up, and its vote
-        # requests break stickiness: the lease is over for the rest of this term.
+        # The target may campaign even after the transfer is aborted, and its vote requests bypass
+        # leader stickiness. The lease is therefore unsafe for the rest of this term.
         core.may_use_lease = False
         core.send(TimeoutNow(core.id, peer, core.term))
 
 
 def on_tick(core: Core) -> None:
-    """Takes proposals again when the target did not take over in time."""
+    """Abort a leadership transfer that has timed out, so that proposals are accepted again."""
     if core.transfer_target != NOBODY and core.now >= core.transfer_deadline_ms:
         core.transfer_target = NOBODY
 
 
 def resign_if_disk_stalled(core: Core) -> None:
-    """A leader whose own disk hangs can acknowledge nothing: somebody else should lead."""
+    """Give up leadership if this leader's disk is stalled, because it can acknowledge nothing."""
     if core.is_disk_stalled():
         resign(core)
 
 
 def on_timeout_now(core: Core, _message: TimeoutNow) -> None:
-    """The leader wants this member to campaign: no pre-vote, no waiting."""
+    """Start an election immediately, without pre-vote, as the target of a leadership transfer."""
     if core.role is not Role.LEADER and core.may_campaign():
         election.start_election(core, is_transfer=True)
 
 
 def resign(core: Core) -> None:
-    """Steps down, after asking the most caught-up voter to take over."""
+    """Step down as leader, after sending `TimeoutNow` to the most up-to-date voter."""
     heir = _find_heir(core)
     if heir != NOBODY:
         core.send(TimeoutNow(core.id, heir, core.term))
@@ -86,12 +87,12 @@ def resign(core: Core) -> None:
 
 
 def elect_without(core: Core, lost: NodeId) -> None:
-    """A member lost its log: has the others elect a leader, a third member where there is one.
+    """Force a new election because member `lost` has lost its log.
 
-    The member may have voted in a later term and forgotten it, so this leader can not know that
-    it still leads, and must not count what that member acknowledges anew. A leader that was
-    elected since, without its vote, may, be it this one again. Done seldom, as proposals wait
-    meanwhile.
+    That member may have voted in a later term and forgotten it. This leader therefore cannot know
+    that it still leads, and must not count the member's new acknowledgments. A leader elected
+    afterward without its vote can, even if it is the same node. A third member is preferred. Rate
+    limited, because proposals wait meanwhile.
     """
     progress = core.progress[lost]
     pause_ms = _OFFER_PAUSE_TIMEOUTS * core.options.election_timeout_ms_max
@@ -108,7 +109,7 @@ def elect_without(core: Core, lost: NodeId) -> None:
 
 
 def _find_heir(core: Core, lost: NodeId = NOBODY) -> NodeId:
-    """The most caught-up voter that was heard of late and may lead; 0 when there is none."""
+    """Return the most up-to-date, recently active voter that can lead, or 0 if there is none."""
     best = NOBODY
     best_match = -1
     configuration = core.log.configuration

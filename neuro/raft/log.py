@@ -1,16 +1,14 @@
-"""The replicated log of one node: what is held, durable, committed and applied.
+"""Raft log of one node, with its stable (durable), commit and applied indexes.
 
-Owns the four watermarks and the history of configurations in the log. Never sends and
-never decides what is committed.
+Invariants, except that a newly installed snapshot is committed before it is stable:
 
     base <= applied <= min(commit, stable)     stable <= last     commit <= last
-    (a freshly installed snapshot is committed before it is stable)
 
-A configuration takes effect when its entry is appended, and loses it when that entry is
-truncated (dissertation section 4.1), so the history is kept beside the entries.
+A configuration takes effect when its entry is appended, and is reverted if that entry is truncated
+(dissertation section 4.1), so the log also keeps the history of configurations.
 
-Writes are acknowledged by Ready number, never by index: an index may be truncated and
-written again, even with the same term, while the first write is still under way.
+Writes are acknowledged by Ready number, not by index: an index may be truncated and rewritten, even
+with the same term, while the first write is still in progress.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ from neuro.raft.types import Entry, EntryKind, LogIndex, SnapshotMeta, Term
 
 
 class RaftLog:
-    """Entries and their watermarks; all indices are absolute."""
+    """Log entries plus the stable, commit and applied indexes, like `raftLog` in etcd."""
 
     def __init__(
         self, store: LogStore, base: Configuration, commit: LogIndex, applied: LogIndex
@@ -47,54 +45,54 @@ class RaftLog:
 
     @property
     def last_index(self) -> LogIndex:
-        """The last index held, durable or not."""
+        """Index of the last entry, whether or not it is durable."""
         return self.store.last_index
 
     @property
     def first_index(self) -> LogIndex:
-        """The first index that can still be sent as an entry."""
+        """Index of the first entry that has not been compacted."""
         return self.store.base_index + 1
 
     @property
     def last_term(self) -> Term:
-        """The term of the last position."""
+        """Term of the entry at `last_index`."""
         return self.store.term_at(self.store.last_index) or 0
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force: the latest in the log, committed or not."""
+        """The active membership configuration: the latest in the log, committed or not."""
         return self._configurations[-1][1]
 
     @property
     def configuration_index(self) -> LogIndex:
-        """Where the configuration in force stands."""
+        """Log index of the active membership configuration."""
         return self._configurations[-1][0]
 
     def configuration_at(self, index: LogIndex) -> Configuration:
-        """The configuration as of that index, which is not compacted away."""
+        """Return the membership configuration as of `index`, which must not be compacted."""
         return next(held for at, held in reversed(self._configurations) if at <= index)
 
     def matches(self, index: LogIndex, term: Term) -> bool:
-        """True when that position is held with that term."""
+        """Whether the log has an entry at `index` with the given term."""
         return self.store.term_at(index) == term
 
     def is_up_to_date(self, index: LogIndex, term: Term) -> bool:
-        """True when a log ending there is at least as up to date as this one.
+        """Whether a candidate's log ending at (`index`, `term`) is at least as up to date as this.
 
         Source: dissertation section 3.6.1.
         """
         return (term, index) >= (self.last_term, self.last_index)
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Adds entries after the last."""
+        """Append entries to the log, activating any membership configuration among them."""
         self.store.append(entries)
         self._note_kinds(entries)
 
     def merge(self, entries: Sequence[Entry]) -> LogIndex:
-        """Takes over the leader's entries; returns the last index known to match.
+        """Merge the leader's entries into the log, and return the last one's index (0 if empty).
 
-        Entries already held stay, so a stale subset truncates nothing. A conflict cuts the
-        log, and is never below the commit index.
+        Matching entries are kept, so a stale append truncates nothing. A conflict truncates the
+        log, and never occurs among committed entries.
 
         Source: dissertation section 3.5, AppendEntries steps 3 and 4.
         """
@@ -113,7 +111,7 @@ class RaftLog:
         return entries[-1].index
 
     def truncate_from(self, index: LogIndex) -> None:
-        """Drops uncommitted entries, their configurations and claims of durability."""
+        """Remove the uncommitted entries from `index` on, and revert their configurations."""
         check(index > self.commit_index, "a committed entry is never truncated")
         self.store.truncate_from(index)
         while self._configurations[-1][0] >= index:
@@ -123,7 +121,7 @@ class RaftLog:
         self._writes = deque((number, min(last, index - 1)) for number, last in self._writes)
 
     def commit_to(self, index: LogIndex) -> bool:
-        """Raises the commit index; a lower one changes nothing. True when it moved."""
+        """Advance the commit index to `index`, and return whether it increased."""
         if index <= self.commit_index:
             return False
         check(index <= self.last_index, "what is committed is held")
@@ -131,7 +129,7 @@ class RaftLog:
         return True
 
     def install(self, snapshot: SnapshotMeta) -> None:
-        """Replaces the whole log, and the configuration, by a snapshot.
+        """Replace the entire log and the configuration with a snapshot from the leader.
 
         Source: dissertation section 5.1, InstallSnapshot steps 6 to 8.
         """
@@ -146,7 +144,7 @@ class RaftLog:
         self.snapshot = snapshot
 
     def compact(self, index: LogIndex) -> None:
-        """Drops entries up to `index`, which a durable snapshot covers."""
+        """Discard entries up to and including `index`, which a durable snapshot must cover."""
         if index <= self.store.base_index:
             return
         check(index <= min(self.applied_index, self.stable_index), "only applied entries go")
@@ -156,7 +154,7 @@ class RaftLog:
         self.store.compact(index)
 
     def take_unstable(self) -> tuple[Entry, ...]:
-        """Entries to persist that no Ready has carried yet."""
+        """Return the entries to persist that no Ready has carried yet, and mark them handed out."""
         last = self.store.last_index
         if self._taken_index >= last:
             return ()
@@ -165,7 +163,10 @@ class RaftLog:
         return self.store.entries(first, last, 1 << 62)
 
     def take_committed(self, bytes_max: int) -> tuple[Entry, ...]:
-        """Durable committed entries not handed out yet, within the byte budget."""
+        """Return the next durable, committed entries, and advance the applied index past them.
+
+        They total at most `bytes_max`, unless a single entry is larger.
+        """
         high = min(self.commit_index, self.stable_index)
         if high <= self.applied_index:
             return ()
@@ -174,7 +175,7 @@ class RaftLog:
         return entries
 
     def has_output(self) -> bool:
-        """True when a Ready would carry entries, a snapshot or committed entries."""
+        """Whether there are entries or a snapshot to persist, or committed entries to apply."""
         return (
             self._taken_index < self.store.last_index
             or self.snapshot is not None
@@ -182,17 +183,17 @@ class RaftLog:
         )
 
     def begin_write(self, number: int) -> None:
-        """Notes that Ready `number` carries everything up to the last index."""
+        """Record that Ready `number` persists all entries handed out so far."""
         self._writes.append((number, self._taken_index))
 
     def end_write(self, number: int) -> None:
-        """Everything up to Ready `number` is durable."""
+        """Advance the stable index, now that all Readies up to `number` are durable."""
         while self._writes and self._writes[0][0] <= number:
             _, last = self._writes.popleft()
             self.stable_index = max(self.stable_index, last)
 
     def size_after_commit(self) -> int:
-        """Bytes of the uncommitted tail."""
+        """Return the total size of the uncommitted entries, in bytes."""
         return self.store.size_bytes(self.commit_index + 1, self.last_index)
 
     def _note_kinds(self, entries: Sequence[Entry]) -> None:

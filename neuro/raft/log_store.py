@@ -1,7 +1,6 @@
-"""The entries in memory.
+"""In-memory storage of the Raft log entries after the last compacted position.
 
-Owns entries after a base (the last compacted position). Never knows what is committed,
-durable or sent: that is `log`.
+What is committed or durable is tracked by `neuro.raft.log`.
 
 Source: dissertation sections 3.5 and 5.1.
 """
@@ -16,9 +15,9 @@ from neuro.raft.types import ENTRY_OVERHEAD_BYTES, Entry, LogIndex, Term
 
 
 class LogStore:
-    """A gap-free run of entries after `base_index`, with running byte totals; slices share them.
+    """Contiguous log entries after `base_index`, with prefix sums of their sizes.
 
-    The last slice is kept: the disk and each peer ask for the same one in turn.
+    The last slice is cached, because the disk writer and each peer request the same one.
     """
 
     __slots__ = (
@@ -44,21 +43,21 @@ class LogStore:
         self.append(tuple(entries))
 
     def term_at(self, index: LogIndex) -> Term | None:
-        """The term of that position; None below the base or past the end."""
+        """Return the term at a log index, or None if it is before the base or past the end."""
         offset = index - self.base_index
         if 0 < offset <= len(self._entries):
             return self._entries[offset - 1].term
         return self._base_term if offset == 0 else None
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Adds entries right after the last index."""
+        """Append entries, which must continue the log without a gap or a decreasing term."""
         expected = self.last_index + 1
         term = self._entries[-1].term if self._entries else self._base_term
         total = self._totals[-1]
         held, totals = self._entries, self._totals
         for entry in entries:
             if entry.index != expected or entry.term < term:
-                # Asked for each entry of each member: a call of `check` apiece would be felt.
+                # This is a hot loop, so `check` is called only on failure.
                 check(entry.index == expected, "entries follow each other without a gap")
                 check(entry.term >= term, "terms never decrease along the log")
             expected += 1
@@ -69,7 +68,7 @@ class LogStore:
         self.last_index = expected - 1
 
     def truncate_from(self, index: LogIndex) -> None:
-        """Drops that index and everything after it."""
+        """Remove the entry at `index` and all later entries."""
         offset = index - self.base_index - 1
         check(0 <= offset <= len(self._entries), "truncation lies within the log")
         del self._entries[offset:]
@@ -78,7 +77,7 @@ class LogStore:
         self._forget_slice()
 
     def compact(self, index: LogIndex) -> None:
-        """Drops everything up to and including that index."""
+        """Discard all entries up to and including `index`, which becomes the new base."""
         term = self.term_at(index)
         check(term is not None, "compaction lies within the log")
         offset = index - self.base_index
@@ -89,7 +88,7 @@ class LogStore:
         self._forget_slice()
 
     def reset(self, index: LogIndex, term: Term) -> None:
-        """Empties the store and bases it on that position."""
+        """Discard all entries, and make (`index`, `term`) the new base of the log."""
         self._entries.clear()
         self._totals = [0]
         self.base_index = self.last_index = index
@@ -97,7 +96,7 @@ class LogStore:
         self._forget_slice()
 
     def entries(self, low: LogIndex, high: LogIndex, bytes_max: int) -> tuple[Entry, ...]:
-        """Entries low..high inclusive, cut to the byte budget, never fewer than one."""
+        """Return entries `low` to `high` inclusive, limited to `bytes_max` but at least one."""
         check(low > self.base_index and high <= self.last_index, "slice lies within the log")
         start = low - self.base_index - 1
         stop = high - self.base_index
@@ -115,7 +114,7 @@ class LogStore:
         self._slice, self._slice_range = (), (0, 0)
 
     def size_bytes(self, low: LogIndex, high: LogIndex) -> int:
-        """Bytes of entries low..high inclusive."""
+        """Return the total size in bytes of entries `low` to `high` inclusive."""
         check(low > self.base_index and high <= self.last_index, "range lies within the log")
         if low > high:
             return 0
@@ -123,7 +122,10 @@ class LogStore:
         return self._totals[high - base] - self._totals[low - base - 1]
 
     def last_with_term_at_most(self, index: LogIndex, term: Term) -> LogIndex:
-        """The largest held position <= index whose term is <= term, else the base."""
+        """Return the largest index <= `index` whose term is <= `term`, or else the base index.
+
+        Used to skip a whole conflicting term when an append is rejected.
+        """
         stop = max(0, min(index - self.base_index, len(self._entries)))
         offset = bisect_right(self._entries, term, 0, stop, key=lambda entry: entry.term)
         return self.base_index + offset

@@ -1,11 +1,10 @@
-"""Changing the members: when a change may begin, how it ends, promotion, step-down.
+"""Raft membership changes: proposing, leaving joint consensus, and promoting learners.
 
-Owns the order of configuration entries. Never computes quorums. A configuration is in
-force from the moment it is appended, on every member, and no longer when it is truncated.
+A configuration is active on a member from the moment it is appended until it is truncated.
 
-A change may begin only when the previous one is committed and an entry of the leader's
-own term is committed: without the second rule two leaders in turn can each change one
-server and end with majorities that do not meet (the 2015 erratum of the dissertation).
+A change may begin only when the previous one is committed and the leader has committed an entry of
+its own term. Without the second rule, two successive leaders could each change one server and end
+up with disjoint majorities (the 2015 erratum of the dissertation).
 
 Source: dissertation sections 4.1 to 4.3, 4.2.1 (catching up), 4.2.2 (removed leader).
 """
@@ -29,14 +28,15 @@ from neuro.raft.types import NOBODY, EntryKind, LogIndex, NodeId
 
 
 def propose_change(core: Core, changes: Sequence[Change]) -> LogIndex:
-    """Appends the configuration after `changes`; returns its index.
+    """Append a configuration entry that applies `changes`, and return its log index.
 
-    A joint configuration is left by itself once it is committed.
+    A joint configuration is left automatically once it is committed.
 
     Raises:
-        NotLeader, Transferring: this member can not do it now.
-        ChangePending: see the head of this module.
-        InvalidChange: the change makes no sense.
+        NotLeader: This member is not the leader.
+        Transferring: A leadership transfer is in progress.
+        ChangePending: Another change is in progress, or nothing was committed in this term yet.
+        InvalidChange: The change is invalid.
     """
     if core.role is not Role.LEADER:
         raise NotLeader(leader=core.leader)
@@ -51,7 +51,7 @@ def propose_change(core: Core, changes: Sequence[Change]) -> LogIndex:
 
 
 def is_change_pending(core: Core) -> bool:
-    """True when a leader may not begin a configuration change."""
+    """Whether an unfinished change, or no commit in this term, blocks a new membership change."""
     log = core.log
     return (
         log.configuration_index > log.commit_index
@@ -61,7 +61,7 @@ def is_change_pending(core: Core) -> bool:
 
 
 def on_commit(core: Core) -> None:
-    """Ends a joint configuration that is committed; steps down when this member is out."""
+    """After a commit, leave a joint configuration, or step down if no longer a voter."""
     log = core.log
     if core.role is not Role.LEADER or log.configuration_index > log.commit_index:
         return
@@ -74,9 +74,9 @@ def on_commit(core: Core) -> None:
 
 
 def promote_caught_up(core: Core) -> None:
-    """Makes a promotable learner a voter when it keeps up with the leader, and there is room.
+    """Promote one caught-up, promotable learner to voter, if the voter limit allows it.
 
-    Promotion needs no new write: a learner that caught up from a snapshot alone is promoted too.
+    This needs no new write, so a learner that caught up from a snapshot alone is also promoted.
     """
     configuration = core.log.configuration
     promotable = configuration.promotable
@@ -92,10 +92,10 @@ def promote_caught_up(core: Core) -> None:
 
 
 def _keeps_up(core: Core, progress: Progress) -> bool:
-    """True when the peer took what the leader held within an election timeout.
+    """Whether the peer replicated the leader's log within one election timeout.
 
-    A new voter then holds up commits, or an election, for no longer than that. How many entries
-    it is behind says nothing: they are many wherever much is written or the way is long.
+    As a voter, it then delays commits or elections by at most that long. Its lag in entries is no
+    measure, because that grows with write rate and latency.
 
     Source: dissertation section 4.2.1, the rounds of catching up.
     """
@@ -109,7 +109,7 @@ def _keeps_up(core: Core, progress: Progress) -> bool:
 
 
 def is_gone(core: Core, node: NodeId) -> bool:
-    """True when the node's removal is committed and finished."""
+    """Whether the node's removal from the cluster is committed and complete."""
     log = core.log
     configuration = log.configuration
     return (

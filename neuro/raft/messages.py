@@ -1,7 +1,7 @@
-"""The messages nodes exchange; values only, so any codec can carry them.
+"""Raft message types, as plain values that are independent of the wire codec.
 
-Owns the shapes. Never interprets them. Every message names its sender, its receiver and
-the sender's term (a pre-vote carries the term the sender would campaign in).
+Every message has a sender, a receiver and the sender's term. A pre-vote instead carries the term in
+which the sender would campaign.
 
 Source: dissertation figure 3.1; pre-vote 9.6; transfer 3.10; read index 6.4.
 """
@@ -17,7 +17,7 @@ from neuro.raft.value_decorator import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """What every message carries."""
+    """Base class of Raft messages: sender, receiver and term."""
 
     sender: NodeId
     to: NodeId
@@ -26,7 +26,10 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class PreVote(Message):
-    """Would you vote for me in `term`? Changes no state at the receiver."""
+    """Request to learn whether the receiver would vote for the sender in `term`.
+
+    It changes no state at the receiver.
+    """
 
     last_index: LogIndex
     last_term: Term
@@ -34,7 +37,11 @@ class PreVote(Message):
 
 @dataclass(frozen=True, slots=True)
 class PreVoteReply(Message):
-    """Granted: `term` is the pre-vote's; refused: the voter's own. `removed`: you are out."""
+    """Reply to `PreVote`.
+
+    `term` is the pre-vote's term if granted, and otherwise the voter's own. `removed` means that
+    the pre-candidate was removed from the cluster.
+    """
 
     granted: bool
     removed: bool = False
@@ -42,7 +49,7 @@ class PreVoteReply(Message):
 
 @dataclass(frozen=True, slots=True)
 class RequestVote(Message):
-    """Vote for me; `transfer` says that the leader asked for this election."""
+    """Candidate's request for a vote. `transfer` marks a leadership transfer."""
 
     last_index: LogIndex
     last_term: Term
@@ -51,16 +58,17 @@ class RequestVote(Message):
 
 @dataclass(frozen=True, slots=True)
 class VoteReply(Message):
-    """The answer to `RequestVote`; sent only when the vote is durable."""
+    """Reply to `RequestVote`, sent only after the vote is durable."""
 
     granted: bool
 
 
 @dataclass(frozen=True, slots=True)
 class Append(Message):
-    """Entries after `prev_index`; empty ones still check `prev`.
+    """AppendEntries request with the entries after `prev_index`.
 
-    `round` is echoed in the reply and proves that the follower knew this leader then.
+    The consistency check also runs if `entries` is empty. The reply echoes the heartbeat `round`,
+    which proves that the follower recognized this leader in that round.
     """
 
     prev_index: LogIndex
@@ -72,7 +80,11 @@ class Append(Message):
 
 @dataclass(frozen=True, slots=True)
 class AppendReply(Message):
-    """All up to `match_index` is durable here; or, when rejected, where to look next."""
+    """Reply to `Append` or `InstallSnapshot`.
+
+    On success, all entries up to `match_index` are durable on the sender. On rejection,
+    `hint_index` and `hint_term` give the last position where the logs may match.
+    """
 
     match_index: LogIndex
     round: int
@@ -84,7 +96,7 @@ class AppendReply(Message):
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat(Message):
-    """I lead; `commit` never exceeds what the receiver is known to hold."""
+    """Leader's heartbeat. `commit` never exceeds the receiver's match index."""
 
     commit: LogIndex
     round: int
@@ -92,16 +104,17 @@ class Heartbeat(Message):
 
 @dataclass(frozen=True, slots=True)
 class HeartbeatReply(Message):
-    """I follow you, as of `round`."""
+    """Follower's acknowledgment of the leader for one heartbeat round."""
 
     round: int
 
 
 @dataclass(frozen=True, slots=True)
 class InstallSnapshot(Message):
-    """Replace your state; the shell adds the bytes and steps this when all have arrived.
+    """Request to replace the receiver's state with the leader's snapshot.
 
-    `witness` says that the receiver needs the metadata only.
+    The transport carries the data, and steps this message once all of it has arrived. `witness`
+    means that the receiver needs only the metadata.
     """
 
     snapshot: SnapshotMeta
@@ -111,12 +124,12 @@ class InstallSnapshot(Message):
 
 @dataclass(frozen=True, slots=True)
 class TimeoutNow(Message):
-    """Campaign at once, without pre-vote."""
+    """Request that the leadership transfer target campaign immediately, without pre-vote."""
 
 
 @dataclass(frozen=True, slots=True)
 class Propose(Message):
-    """Payloads a follower forwards to the leader; never forwarded twice."""
+    """Proposal that a follower forwards to the leader. It is never forwarded again."""
 
     request: RequestId
     payloads: tuple[bytes, ...]
@@ -125,7 +138,7 @@ class Propose(Message):
 
 @dataclass(frozen=True, slots=True)
 class ProposeReply(Message):
-    """Where the payloads stand in the log, or why they do not."""
+    """Reply to `Propose`: the log position of the payloads, or an error code."""
 
     request: RequestId
     code: Code
@@ -136,14 +149,14 @@ class ProposeReply(Message):
 
 @dataclass(frozen=True, slots=True)
 class ReadRequest(Message):
-    """Asks the leader for a read index on behalf of a batch of reads."""
+    """Follower's ReadIndex request to the leader, for a batch of linearizable reads."""
 
     requests: tuple[RequestId, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class ReadReply(Message):
-    """The read index of a batch, or why there is none."""
+    """Reply to `ReadRequest`: the read index of the batch, or an error code."""
 
     requests: tuple[RequestId, ...]
     code: Code
@@ -151,4 +164,4 @@ class ReadReply(Message):
 
 
 LEADER_MESSAGES: Final = (Append, Heartbeat, InstallSnapshot, TimeoutNow)
-"""Only the leader of `term` sends these, so they tell who it is."""
+"""Message types that only the leader of a term sends, and that therefore identify it."""

@@ -1,7 +1,7 @@
-"""One member of a Raft group: the public face of the core.
+"""Public API of the Raft core, like `RawNode` in etcd-io/raft.
 
-Owns the cycle step/tick/propose -> ready -> advance. Never performs an effect: the shell
-does, in the order written at the head of `neuro.raft`.
+The caller repeats the cycle step/tick/propose -> ready -> advance, and performs all I/O in the
+order documented in `neuro.raft`.
 """
 
 from __future__ import annotations
@@ -39,24 +39,24 @@ _LEADER_RULES: Final = (
     replication.on_tick,
     membership.promote_caught_up,
 )
-"""What a leader does on a tick, as long as it still leads."""
+"""Steps that a leader runs on each tick, for as long as it remains leader."""
 EMPTY_BASE: Final = SnapshotMeta(0, 0, Configuration())
-"""Where a member starts that joins a running group."""
+"""Initial log base of a member that joins an existing cluster."""
 
 
 def found_group(configuration: Configuration) -> SnapshotMeta:
-    """Where every founder starts: a snapshot of the empty state machine at index 1.
+    """Return the log base for the initial members of a new cluster: an empty snapshot at index 1.
 
-    So the founders' configuration has a place in the log, and whoever joins learns it.
+    This gives the initial configuration a log position, so that later members receive it.
     """
     return SnapshotMeta(1, 1, configuration)
 
 
 class Node:
-    """A member; times are monotonic integer milliseconds and never go back.
+    """One Raft member, driven by its caller. Times are monotonic integer milliseconds.
 
-    `base` is the position the log starts after and the configuration in force there. The
-    founders of a group all start from `found_group`; a member that joins later starts from
+    `base` is the position after which the log starts, with the configuration at that position.
+    Initial members start from `bootstrap_snapshot`. A member that joins later starts from
     `EMPTY_BASE` and is sent a snapshot.
     """
 
@@ -73,21 +73,22 @@ class Node:
         snapshot: SnapshotMeta | None = None,
         has_withheld: bool = False,
     ) -> None:
-        """Starts, or restarts from what was durable.
+        """Create a member, or restore one from its durable state.
 
         Args:
-            random: seeded generator; the only source of chance.
-            store: the durable entries after `base`; owned by the node from now on.
-            hard_state: the last one persisted.
-            snapshot: the latest durable one; the state machine holds exactly that.
-            has_withheld: that snapshot was made without data: this member never leads.
+            random: Seeded generator; the only source of randomness.
+            store: Durable entries after `base`. The node takes ownership.
+            hard_state: Last persisted term, vote and commit index.
+            snapshot: Latest durable snapshot. The state machine must be in exactly that state.
+            has_withheld: Whether that snapshot is a witness's, without data. If so, this member
+                never leads.
         """
         check(node_id > 0, "node ids are positive")
         store = store or LogStore((), base.index, base.term)
         if snapshot is None and base.index:
             snapshot = base
         if snapshot is not None and store.term_at(snapshot.index) != snapshot.term:
-            # The crash came after the snapshot was installed, before the log was replaced.
+            # The node crashed after installing the snapshot but before replacing the log.
             check(store.base_index < snapshot.index, "the snapshot reaches the log")
             store.reset(snapshot.index, snapshot.term)
             base = snapshot
@@ -104,56 +105,56 @@ class Node:
 
     @property
     def id(self) -> NodeId:
-        """This member's id."""
+        """This member's node ID."""
         return self._core.id
 
     @property
     def term(self) -> Term:
-        """The current term, durable or not."""
+        """The current Raft term, which may not be durable yet."""
         return self._core.term
 
     @property
     def role(self) -> Role:
-        """What this member is doing."""
+        """The current role: follower, pre-candidate, candidate or leader."""
         return self._core.role
 
     @property
     def leader(self) -> NodeId:
-        """The leader of the current term, 0 when unknown."""
+        """ID of the current term's leader, or 0 if unknown."""
         return self._core.leader
 
     @property
     def commit_index(self) -> LogIndex:
-        """The last index known to be committed."""
+        """Highest log index known to be committed."""
         return self._core.log.commit_index
 
     @property
     def applied_index(self) -> LogIndex:
-        """The last index handed out for application."""
+        """Highest log index handed to the caller for applying."""
         return self._core.log.applied_index
 
     @property
     def first_index(self) -> LogIndex:
-        """The first index that is not compacted away."""
+        """Index of the first log entry that has not been compacted."""
         return self._core.log.first_index
 
     @property
     def last_index(self) -> LogIndex:
-        """The last index held."""
+        """Index of the last log entry, whether or not it is durable."""
         return self._core.log.last_index
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force here."""
+        """The active membership configuration, which may be uncommitted."""
         return self._core.log.configuration
 
     @property
     def is_change_pending(self) -> bool:
-        """True while a leader may not begin a change of members."""
+        """Whether an unfinished change, or no commit in this term, blocks a membership change."""
         return membership.is_change_pending(self._core)
 
     def peers(self) -> tuple[PeerPosition, ...]:
-        """Where a leader believes its peers to be, by id; empty on other members."""
+        """Return each peer's replication status, sorted by ID. Empty unless this is the leader."""
         core = self._core
         if core.role is not Role.LEADER:
             return ()
@@ -164,12 +165,12 @@ class Node:
 
     @property
     def is_removed(self) -> bool:
-        """True once a member said that this one is out of the group for good."""
+        """Whether a peer has reported that this member was removed from the cluster."""
         return self._core.is_removed
 
     @property
     def is_installing(self) -> bool:
-        """True while a snapshot from the leader is not durable here yet."""
+        """Whether a snapshot from the leader has been accepted but is not yet durable."""
         return self._core.is_installing
 
     def step(self, message: Message, now: int) -> str:
@@ -189,11 +190,11 @@ class Node:
         return validation.find_violation(self._core, message)
 
     def heeds(self, message: Message) -> bool:
-        """False when the message would have no effect: it is from nobody this member knows."""
+        """Whether the message passes the filter for non-members and implausible positions."""
         return non_members.is_heeded(self._core, message)
 
     def tick(self, now: int) -> None:
-        """Does what is due; call it at `next_deadline_ms`, or at any earlier time."""
+        """Run election, heartbeat and request timers. Call at or before `next_deadline_ms`."""
         self._at(now)
         core = self._core
         reading.expire_forwarded(core)
@@ -206,7 +207,7 @@ class Node:
                 rule(core)
 
     def next_deadline_ms(self) -> int:
-        """The time of the next `tick` that may do something."""
+        """Return the monotonic time at which `tick` must next be called."""
         core = self._core
         if core.role is Role.LEADER:
             if core.commit_due_ms is not None:
@@ -220,30 +221,37 @@ class Node:
         return due_ms
 
     def propose(self, payloads: Sequence[bytes], now: int) -> RequestId:
-        """Proposes commands as one batch; see `proposals.propose`."""
+        """Propose a batch of commands, and return the ID under which a Ready reports the result.
+
+        See `proposals.propose` for errors.
+        """
         self._at(now)
         return proposals.propose(self._core, payloads)
 
     def propose_change(self, changes: Sequence[Change], now: int) -> LogIndex:
-        """Proposes a change of members; see `membership.propose_change`."""
+        """Propose a membership change, and return the log index of its entry.
+
+        See `membership.propose_change` for errors.
+        """
         self._at(now)
         return membership.propose_change(self._core, changes)
 
     def read_index(self, now: int) -> RequestId:
-        """Begins a linearizable read; see `reading.request_read`.
+        """Start a linearizable read, and return the ID under which a Ready reports its read index.
 
-        `now` must be taken after the client's request arrived: a lease is judged by it.
+        `now` must be sampled after the client's request arrived, because the leader lease is
+        checked against it. See `read_index.request_read` for errors.
         """
         self._at(now)
         return reading.request_read(self._core)
 
     def transfer_leadership(self, target: NodeId, now: int) -> None:
-        """Hands leadership over; see `transfer.start_transfer`."""
+        """Begin transferring leadership to `target`. See `leadership_transfer.start_transfer`."""
         self._at(now)
         leadership_transfer.start_transfer(self._core, target)
 
     def campaign(self, now: int) -> None:
-        """Asks for an election without waiting for the timeout, as `tick` would."""
+        """Start an election now instead of waiting for the timeout. Does nothing on the leader."""
         self._at(now)
         if self._core.role is not Role.LEADER:
             self._core.election_deadline_ms = self._core.now
@@ -254,29 +262,30 @@ class Node:
         self._core.is_campaign_blocked = is_blocked
 
     def resign(self, now: int) -> None:
-        """Gives up leadership, e.g. because the latest snapshot can not be read."""
+        """Step down if this is the leader, for example because its snapshot is unreadable."""
         self._at(now)
         if self._core.role is Role.LEADER:
             leadership_transfer.resign(self._core)
 
     def report_unreachable(self, peer: NodeId, now: int) -> None:
-        """The transport lost what was under way to `peer`: stop pipelining, probe."""
+        """Report that messages to `peer` were lost, so replication falls back to probing."""
         self._at(now)
         progress = self._core.progress.get(peer)
         if progress is not None and progress.state is ProgressState.REPLICATE:
             progress.become_probe()
 
     def report_snapshots_sending(self, peers: Iterable[NodeId], now: int) -> None:
-        """The transport gets on with snapshots to these peers: none is overdue, however long."""
+        """Report that snapshot transfers to `peers` are progressing, resetting their timeouts."""
         for peer in peers:
             progress = self._core.progress.get(peer)
             if progress is not None:
                 progress.snapshot_sent_ms = now
 
     def report_snapshot_delivered(self, peer: NodeId, now: int) -> None:
-        """The transport delivered a snapshot: from now on ask `peer` whether it is durable.
+        """Report that a snapshot reached `peer`, so the leader starts polling for its durability.
 
-        Its acknowledgement may be lost, and so may the snapshot itself if `peer` crashes.
+        Polling is needed because the acknowledgment may be lost, as may the snapshot if `peer`
+        crashes.
         """
         self._at(now)
         progress = self._core.progress.get(peer)
@@ -284,7 +293,7 @@ class Node:
             progress.is_snapshot_delivered = True
 
     def report_snapshot_failed(self, peer: NodeId, now: int) -> None:
-        """The transport could not deliver a snapshot: look again at what `peer` needs."""
+        """Report that a snapshot could not be sent to `peer`, so replication returns to probing."""
         self._at(now)
         progress = self._core.progress.get(peer)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
@@ -293,9 +302,9 @@ class Node:
             progress.is_probe_out = True
 
     def note_snapshot(self, index: LogIndex) -> SnapshotMeta:
-        """Describes a snapshot of the state machine at `index`, applied or handed out.
+        """Return the metadata for a snapshot of the state machine at the applied `index`.
 
-        The shell makes it durable, then calls `keep_snapshot` and, when it likes, `compact`.
+        The caller persists the snapshot, then calls `set_snapshot`, and later `compact`.
         """
         log = self._core.log
         check(not self.is_installing, "a snapshot is being installed")
@@ -303,13 +312,13 @@ class Node:
         return SnapshotMeta(index, log.store.term_at(index) or 0, log.configuration_at(index))
 
     def keep_snapshot(self, snapshot: SnapshotMeta) -> None:
-        """From now on this durable snapshot is what slow peers are sent."""
+        """Register a durable snapshot as the one to send to lagging peers, if it is newer."""
         held = self._core.snapshot
         if held is None or held.index < snapshot.index:
             self._core.snapshot = snapshot
 
     def compact(self, index: LogIndex) -> SnapshotMeta:
-        """Drops entries up to `index`; returns the log's new base, for a restart."""
+        """Discard log entries up to `index`, and return the new log base to restart from."""
         snapshot = self._core.snapshot
         check(snapshot is not None and index <= snapshot.index, "a snapshot covers it")
         log = self._core.log
@@ -318,13 +327,16 @@ class Node:
         return SnapshotMeta(base, log.store.term_at(base) or 0, log.configuration_at(base))
 
     def suggest_compaction(self, entry_count_kept: int, catch_up_bytes_max: int) -> LogIndex:
-        """How far to compact; see `replication.find_compaction`."""
+        """Return the index up to which the log can be compacted without hurting lagging peers.
+
+        See `replication.choose_compaction_index` for the arguments.
+        """
         return replication.find_compaction(self._core, entry_count_kept, catch_up_bytes_max)
 
     def ready(self) -> Ready | None:
-        """The effects since the last Ready, None when there are none.
+        """Return the effects accumulated since the last Ready, or None if there are none.
 
-        May be taken again before the previous one is advanced.
+        May be called again before the previous Ready is advanced.
         """
         core = self._core
         if not self._is_dirty and not core.log.has_output():
@@ -337,12 +349,12 @@ class Node:
         return self._collect() if self._has_effects() else None
 
     def advance(self, number: int, now: int) -> None:
-        """Every write of Readies up to `number` is durable."""
+        """Report that the writes of all Readies up to `number` are durable."""
         check(self._advanced <= number <= self._number, "Readies are advanced in order")
         self._advanced = number
         core = self._core
         if not core.writes or core.writes[0].number > number:
-            # Nothing had to be written: nothing is durable that was not before.
+            # These Readies wrote nothing, so nothing new is durable.
             return
         self._at(now)
         core.log.end_write(number)
@@ -410,7 +422,7 @@ class Node:
 
 
 def _take(outbox: list[ItemT]) -> tuple[ItemT, ...]:
-    """What waits to leave; the outbox is empty afterwards."""
+    """Empty an outbox and return its items."""
     items = tuple(outbox)
     outbox.clear()
     return items

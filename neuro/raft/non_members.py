@@ -1,10 +1,10 @@
-"""Whom a member listens to: its group, and others only where it may have missed their joining.
+"""Filter for Raft messages from non-members, and for implausible terms and indexes.
 
-Owns that judgement. Never changes anything. A member that was away can be behind the group's
-membership, so a leader or candidate that it has never heard of may be right, and a group whose
-members were replaced could not go on without being heard (dissertation section 4.1). But nobody is
-made a member without a majority of those before, so whoever belongs to each majority has missed
-nothing, least of all a member that is alone; and who hears a leader learns of others from it.
+A member that was offline may have missed membership changes. It must therefore accept an unknown
+leader or candidate, or a cluster whose members were replaced could not make progress (dissertation
+section 4.1). There are two exceptions. A member that is part of every majority, such as a sole
+voter, cannot have missed a change. A member with a live leader learns of new members from that
+leader.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from neuro.raft.quorum import majority_count
 from neuro.raft.types import NOBODY, HardState, NodeId, Term
 
 TERM_JUMP_MAX: Final = 1 << 33
-"""More elections than a group has in its life: a message that is further ahead is a lie."""
+"""Largest accepted increase of the term. No cluster holds this many elections."""
 TERM_MAX: Final = 1 << 62
-"""No group gets there. Terms have 63 bits on the way to disks and peers."""
+"""Upper bound of valid terms, which have 63 bits on disk and on the wire."""
 TERM_EPOCH: Final = 1 << 32
 INDEX_JUMP_MAX: Final = 1 << 48
-"""More entries than a member can miss."""
+"""Largest accepted jump of the log index. No member can miss this many entries."""
 _FOR_MEMBERS: Final = (
     *(m.PreVoteReply, m.VoteReply, m.AppendReply, m.HeartbeatReply),
     *(m.Propose, m.ReadRequest),
@@ -31,7 +31,7 @@ _FOR_MEMBERS: Final = (
 
 
 def is_heeded(core: Core, message: m.Message) -> bool:
-    """False for what must not have any effect here."""
+    """Whether a message may be processed, given its sender's membership, term and index."""
     if message.term > core.term + TERM_JUMP_MAX:
         return False
     if isinstance(message, m.InstallSnapshot) and (
@@ -42,18 +42,18 @@ def is_heeded(core: Core, message: m.Message) -> bool:
     if sender in members or sender == core.leader or not members:
         return True
     if isinstance(message, m.PreVote):
-        # It changes nothing, and the answer tells a removed member that it is one.
+        # A pre-vote changes no state, and the reply informs a removed member of its removal.
         return True
     if isinstance(message, _FOR_MEMBERS):
         return False
     settled = core.log.configuration_at(core.log.commit_index)
     if sender in settled.removed and sender not in settled.members():
-        return False  # an id never comes back, so no joining of it was missed
+        return False  # IDs are never reused, so this node cannot have rejoined.
     return not core.has_fresh_leader() and not _has_missed_nothing(core)
 
 
 def _has_missed_nothing(core: Core) -> bool:
-    """True when no change of members can be committed without this one."""
+    """Whether no membership change can be committed without this member."""
     log = core.log
     return _is_needed(log.configuration, core.id) and _is_needed(
         log.configuration_at(log.commit_index), core.id
@@ -71,14 +71,14 @@ def _is_in_each_majority(voters: IdSet, node: NodeId) -> bool:
 
 
 def restore_term(hard_state: HardState, last_term: Term) -> HardState:
-    """The hard state to start with.
+    """Return the hard state to start with, repairing a stale or out-of-range term.
 
-    The log may be ahead of it: the crash came between the two, and nothing was said in that term.
-    A term that no election has led to is not gone on from, either.
+    After a crash between the two writes, the log's last term may exceed the stored term. No message
+    was sent in that term, so it is adopted without a vote.
 
-    Earlier versions believed any term that anybody sent, and then could neither go on nor start.
-    The votes of the false term were given to nobody. Those before it are kept by beginning an epoch
-    that is above all terms that were in use.
+    Earlier versions accepted any term from any sender, and could then neither progress nor restart.
+    No vote was cast in such a term. It is replaced by the next multiple of `TERM_EPOCH`, which is
+    above all terms really used and so preserves earlier votes.
     """
     if hard_state.term >= TERM_MAX:
         return HardState((last_term // TERM_EPOCH + 1) * TERM_EPOCH, NOBODY, hard_state.commit)

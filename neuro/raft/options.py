@@ -1,6 +1,4 @@
-"""The core's tunables: times in monotonic milliseconds, bounds in bytes or counts.
-
-Owns the numbers and the reasons for them. Never changes while a node runs.
+"""Timeouts and limits of the Raft core. They are fixed while a node runs.
 
 Source: dissertation section 9.3 (election timeouts), 10.2 (pipelining and batching).
 """
@@ -14,40 +12,44 @@ from neuro.invariants import check
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """How one node behaves; every member should run with the same times."""
+    """Timeouts and limits of one Raft member. All members should use the same timeouts."""
 
     heartbeat_ms: int = 100
-    """Ten heartbeats fit in the shortest election timeout: losing a few is harmless."""
+    """Heartbeat interval. Ten fit in the minimum election timeout, so losing a few is harmless."""
     election_timeout_ms_min: int = 1_000
     election_timeout_ms_max: int = 2_000
-    """The spread makes split votes rare (dissertation figure 9.1)."""
+    """Upper end of the randomized timeout. The range makes split votes rare (dissertation figure
+    9.1).
+    """
     pre_vote: bool = True
     lease_reads: bool = False
-    """Serve reads from the leader lease; relies on bounded clock drift."""
+    """Whether to serve reads under the leader lease, which relies on bounded clock drift."""
     lease_drift_percent: int = 20
-    """The lease is this much shorter than the shortest election timeout."""
+    """Margin for clock drift: how much shorter the lease is than the minimum election timeout."""
     commit_delay_ms: int = 0
-    """How long news of a commit waits for an append that takes it along. A peer whose client waits
-    for it is told at once."""
+    """How long a new commit index waits to be piggybacked on an append. It is sent immediately to a
+    peer whose client is waiting for it.
+    """
     append_bytes_max: int = 1 << 20
-    """One append; a single larger entry still travels alone."""
+    """Size limit of one append message. A larger entry is sent on its own."""
     inflight_count_max: int = 64
     inflight_bytes_max: int = 16 << 20
-    """Per follower, unacknowledged: covers a long fat pipe without flooding a slow peer."""
+    """Unacknowledged bytes per follower. Fills a long fat network without flooding a slow peer."""
     uncommitted_bytes_max: int = 64 << 20
-    """The leader's tail that no quorum has: past this, proposals are refused."""
+    """Limit on the leader's uncommitted entries, above which proposals are rejected."""
     apply_bytes_max: int = 4 << 20
-    """Committed entries handed out in one Ready; the rest follows in the next."""
+    """Limit on the committed entries in one Ready. The rest follow in the next."""
     entry_bytes_max: int = 8 << 20
     reads_pending_max: int = 100_000
     forwards_pending_max: int = 10_000
     voter_count_max: int = 7
-    """With so many voters a learner waits until one leaves. More of them make every write slower
-    and no group safer: seven survive the loss of three."""
+    """Number of voters at which learners are no longer promoted. More voters only slow down writes:
+    seven already tolerate three failures.
+    """
     snapshot_timeout_ms: int = 30_000
-    """A snapshot that is not being sent, nor was acknowledged by then, is offered again."""
+    """Time after which a snapshot that is neither in transfer nor acknowledged is retried."""
     disk_stall_ms_max: int = 4_000
-    """A leader whose own write takes longer gives up leadership."""
+    """Duration of a disk write after which a leader steps down."""
 
     def __post_init__(self) -> None:
         check(0 < self.heartbeat_ms < self.election_timeout_ms_min, "heartbeat below timeout")
@@ -57,10 +59,12 @@ class Options:
         check(self.append_bytes_max > 0, "appends carry something")
         check(self.inflight_count_max > 0, "something may be in flight")
         check(self.inflight_bytes_max > 0, "something may be in flight")
-        check(self.voter_count_max > 0, "somebody votes")
+        check(self.voter_count_max > 0, "voter limit is positive")
         check(self.entry_bytes_max <= self.uncommitted_bytes_max, "one entry fits the tail")
 
     @property
     def lease_ms(self) -> int:
-        """How long after the start of an acknowledged round the leader may answer alone."""
+        """Duration of the leader lease, from the start of a heartbeat round that a quorum
+        acknowledged.
+        """
         return self.election_timeout_ms_min * (100 - self.lease_drift_percent) // 100

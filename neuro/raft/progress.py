@@ -1,12 +1,11 @@
-"""What a leader knows of one peer: an explicit machine of probe, replicate and snapshot.
+"""The leader's replication progress for each peer, like the `tracker` package in etcd.
 
-Owns match and next index, the inflight window and the acknowledged round. Never sends.
+States:
+    PROBE: One append at a time, until the position where the logs match is found.
+    REPLICATE: Appends are pipelined, up to the inflight window.
+    SNAPSHOT: No entries are sent until the snapshot is acknowledged, fails or times out.
 
-    PROBE      one append at a time, until the logs are known to meet
-    REPLICATE  pipelined: next index runs ahead of acknowledgements, within the window
-    SNAPSHOT   nothing is sent until the snapshot is acknowledged, refused or overdue
-
-`next_index > match_index` always; the match index never goes back within a term.
+Invariants: `next_index > match_index`, and the match index never decreases within a term.
 
 Source: dissertation sections 3.5, 10.2.1 (pipelining).
 """
@@ -23,7 +22,7 @@ from neuro.raft.types import LogIndex, NodeId
 
 
 class ProgressState(IntEnum):
-    """How entries travel to a peer."""
+    """Replication mode for a peer: probing, pipelining, or sending a snapshot."""
 
     PROBE = 0
     REPLICATE = 1
@@ -32,7 +31,7 @@ class ProgressState(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class PeerPosition:
-    """One peer as its leader sees it; `silent_ms` is how long ago it was last heard."""
+    """Leader's view of one peer's replication. `silent_ms` is the time since last contact."""
 
     node: NodeId
     state: ProgressState
@@ -41,14 +40,14 @@ class PeerPosition:
 
 
 _WINDOW_COUNT_AT_FIRST: Final = 4
-"""Enough to keep a healthy peer busy; it takes four round trips to 64."""
+"""Initial inflight window. Keeps a healthy peer busy, and grows to 64 in four round trips."""
 
 
 class Inflight:
-    """Appends that were sent and not acknowledged, bounded in count and bytes.
+    """Sliding window of unacknowledged appends to one peer, limited in count and bytes.
 
-    The count grows with each acknowledgement and begins small again after a refusal: what is sent
-    behind a gap is refused as a whole, and appends that overtake each other make a gap each time.
+    The window grows with each acknowledgment and is reset by a rejection. Everything sent after a
+    gap is rejected, and every reordering of appends causes a gap.
     """
 
     __slots__ = ("_bytes", "_bytes_max", "_count_max", "_sent", "_window_count")
@@ -65,37 +64,37 @@ class Inflight:
 
     @property
     def size_bytes(self) -> int:
-        """Bytes under way."""
+        """Total size of the unacknowledged appends."""
         return self._bytes
 
     @property
     def is_full(self) -> bool:
-        """True when nothing more may be sent; one append may overshoot the byte bound."""
+        """Whether the window allows no further append. One append may exceed the byte limit."""
         return len(self._sent) >= self._window_count or self._bytes >= self._bytes_max
 
     def add(self, last: LogIndex, size_bytes: int) -> None:
-        """Notes an append that ends at `last`."""
-        check(not self.is_full, "the window has room")
+        """Record a sent append whose last entry has index `last`."""
+        check(not self.is_full, "the window is not full")
         check(not self._sent or last > self._sent[-1][0], "appends go out in order")
         self._sent.append((last, size_bytes))
         self._bytes += size_bytes
 
     def free_to(self, index: LogIndex) -> None:
-        """Forgets appends that end at or before `index`."""
+        """Release the appends acknowledged up to `index`, and grow the window."""
         while self._sent and self._sent[0][0] <= index:
             self._bytes -= self._sent.popleft()[1]
             if self._window_count < self._count_max:
                 self._window_count += 1
 
     def clear(self) -> None:
-        """Forgets all, and begins with a small window."""
+        """Drop all tracked appends, and reset the window to its initial size."""
         self._sent.clear()
         self._bytes = 0
         self._window_count = min(_WINDOW_COUNT_AT_FIRST, self._count_max)
 
 
 class Progress:
-    """One peer as the leader sees it."""
+    """Leader's replication state for one peer: match index, next index and flow control."""
 
     __slots__ = (
         "acked_round",
@@ -128,20 +127,21 @@ class Progress:
         self.must_poke = False
         self.sent_commit: LogIndex = 0
         self.prompt_index: LogIndex = 0
-        """A client of this peer waits for the commit of this index: the peer hears at once."""
+        """Index that a client of this peer waits for. Its commit is sent to the peer without delay.
+        """
         self.snapshot_index: LogIndex = 0
         self.snapshot_sent_ms = 0
         self.is_snapshot_delivered = False
         self.match_round = 0
-        """The heartbeat round in which the match index was learnt."""
+        """Heartbeat round in which the match index last advanced."""
         self.goal_index: LogIndex = next_index - 1
-        """What the leader held at `goal_set_ms`; a learner that has it in time becomes a voter."""
+        """Leader's last index at `goal_set_ms`. A learner that reaches it in time is promoted."""
         self.goal_set_ms = now
         self.lost_log_ms: int | None = None
-        """When an election was last asked for because this peer lost its log."""
+        """When an election was last forced because this peer lost its log."""
 
     def become_probe(self) -> None:
-        """Back to one append at a time; after a snapshot, from where that ended."""
+        """Switch to one append at a time, starting after the match index or the sent snapshot."""
         floor = self.match_index
         if self.state is ProgressState.SNAPSHOT:
             floor = max(floor, self.snapshot_index)
@@ -152,7 +152,7 @@ class Progress:
         self.inflight.clear()
 
     def become_replicate(self) -> None:
-        """Pipelining from the match index."""
+        """Switch to pipelined replication, starting after the match index."""
         self.state = ProgressState.REPLICATE
         self.next_index = self.match_index + 1
         self.snapshot_index = 0
@@ -160,7 +160,7 @@ class Progress:
         self.inflight.clear()
 
     def become_snapshot(self, index: LogIndex, now: int) -> None:
-        """A snapshot up to `index` is on its way."""
+        """Pause replication while a snapshot up to `index` is sent to the peer."""
         self.state = ProgressState.SNAPSHOT
         self.snapshot_index = index
         self.snapshot_sent_ms = now
@@ -169,24 +169,25 @@ class Progress:
         self.inflight.clear()
 
     def note_sent(self, last: LogIndex, size_bytes: int) -> None:
-        """Entries up to `last` were sent."""
+        """Record that entries up to `last` were sent, advancing the next index if pipelining."""
         if self.state is ProgressState.REPLICATE:
             self.inflight.add(last, size_bytes)
             self.next_index = last + 1
         check(self.next_index > self.match_index, "next index is above match index")
 
     def has_lost_log(self, round_: int, hint: LogIndex) -> bool:
-        """True when a refusal in `round_` proves that acknowledged entries are gone.
+        """Whether a rejection in heartbeat round `round_` proves that the peer lost acked entries.
 
-        The append of a later round left after the match index was learnt. A peer that still held
-        all of that could not say that the logs may only meet below it.
+        An append of a later round was sent after the match index was learned. A peer that still had
+        those entries could not return a `hint` below the match index.
         """
         return round_ > self.match_round and hint < self.match_index
 
     def acknowledge(self, match: LogIndex) -> bool:
-        """The peer holds everything up to `match` durably; True when that is news.
+        """Record that the peer has persisted entries up to `match`. Return whether that is
+        progress.
 
-        A late or duplicated acknowledgement never takes the match index back.
+        A late or duplicate acknowledgment never lowers the match index.
         """
         is_news = match > self.match_index
         if is_news:
@@ -196,20 +197,22 @@ class Progress:
         return is_news
 
     def reject(self, rejected: LogIndex, hint: LogIndex) -> bool:
-        """The peer refused an append after `rejected`; True unless that is stale news.
+        """Back off the next index after a rejected append. Return False if the rejection is stale.
 
-        `hint` is the last position where the logs may still meet.
+        Args:
+            rejected: The `prev_index` of the rejected append.
+            hint: Last index at which the logs may still match.
         """
         if self.state is ProgressState.REPLICATE:
             if rejected <= self.match_index or hint < self.match_index:
-                # The peer has moved on since it said so.
+                # The peer has acknowledged more since it sent this rejection.
                 return False
             self.become_probe()
             return True
         if self.state is ProgressState.SNAPSHOT:
             if not self.is_snapshot_delivered or rejected != self.snapshot_index:
                 return False
-            # It was there, and the peer lost it before it was durable: look again.
+            # The peer received the snapshot but lost it before it was durable.
             self.snapshot_index = 0
             self.become_probe()
             return True
@@ -221,12 +224,12 @@ class Progress:
 
     @property
     def is_streaming(self) -> bool:
-        """True while entries are pipelined."""
+        """Whether appends to the peer are pipelined (state `REPLICATE`)."""
         return self.state is ProgressState.REPLICATE
 
     @property
     def is_paused(self) -> bool:
-        """True when nothing may be sent now."""
+        """Whether flow control currently forbids sending entries to the peer."""
         if self.state is ProgressState.PROBE:
             return self.is_probe_out
         if self.state is ProgressState.REPLICATE:

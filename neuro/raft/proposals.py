@@ -1,7 +1,7 @@
-"""Proposals: into the leader's log, or forwarded to the leader exactly once.
+"""Raft proposals: appended by the leader, or forwarded to it at most once.
 
-Owns admission and forwarding. Never retries: a forwarded proposal whose answer does not
-come has an unknown outcome, and only the client's session can repeat it safely.
+Nothing is retried here. A forwarded proposal without a reply has an unknown outcome, and only the
+client's session can repeat it safely.
 
 Source: dissertation sections 6.2 (routing requests to the leader) and 6.3.
 """
@@ -19,11 +19,14 @@ from neuro.raft.types import ENTRY_OVERHEAD_BYTES, NOBODY, EntryKind, LogIndex, 
 
 
 def propose(core: Core, payloads: Sequence[bytes]) -> RequestId:
-    """Appends commands, or forwards them; where they stand comes in a Ready.
+    """Append commands to the log, or forward them to the leader.
+
+    Returns:
+        The request ID under which a later Ready reports their log position.
 
     Raises:
-        NotLeader: no leader is known.
-        Busy, Transferring, PayloadTooLarge: nothing was appended or forwarded.
+        NotLeader: No leader is known.
+        Busy, Transferring, PayloadTooLarge: Nothing was appended or forwarded.
     """
     if core.role is Role.LEADER:
         first = _append(core, payloads)
@@ -42,9 +45,9 @@ def propose(core: Core, payloads: Sequence[bytes]) -> RequestId:
 
 
 def on_propose(core: Core, message: Propose) -> None:
-    """A follower's proposal; it is answered here whatever happens, never passed on.
+    """Append a proposal forwarded by a follower, and reply with its position or an error.
 
-    Passing it on could send it round in circles while nodes disagree about the leader.
+    It is never forwarded again, which could loop while nodes disagree about the leader.
     """
     code, first = Code.OK, 0
     if core.role is not Role.LEADER:
@@ -64,7 +67,7 @@ def on_propose(core: Core, message: Propose) -> None:
 
 
 def on_propose_reply(core: Core, message: ProposeReply) -> None:
-    """The leader's answer; an unknown request was given up already."""
+    """Report the leader's reply to a forwarded proposal, unless the request has timed out."""
     if core.forwarded_proposals.pop(message.request, None) is None:
         return
     core.proposals.append(
@@ -75,7 +78,7 @@ def on_propose_reply(core: Core, message: ProposeReply) -> None:
 
 
 def expire_forwarded(core: Core) -> None:
-    """Gives up on overdue answers; ids are in order of their deadlines."""
+    """Report forwarded proposals that have timed out as `UNKNOWN_OUTCOME`, oldest first."""
     while core.forwarded_proposals:
         request, deadline_ms = next(iter(core.forwarded_proposals.items()))
         if deadline_ms > core.now:
@@ -96,7 +99,7 @@ def _append(core: Core, payloads: Sequence[bytes]) -> LogIndex:
 
 
 def _count_bytes(core: Core, payloads: Sequence[bytes]) -> int:
-    """All of them together; none may be larger than an entry."""
+    """Return the total payload size. Raise `PayloadTooLarge` if one exceeds the entry limit."""
     limit, total = core.options.entry_bytes_max, 0
     for payload in payloads:
         size_bytes = len(payload)

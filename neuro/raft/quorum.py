@@ -1,7 +1,6 @@
-"""Majorities: of one voter set, and of both halves of a joint configuration.
+"""Quorum arithmetic for simple and joint configurations.
 
-Owns the arithmetic of agreement. Never knows what is being agreed on: votes, match
-indices, heartbeat rounds and lease times all go through the same two functions.
+Used for votes, match indexes, heartbeat rounds and lease times.
 
 Source: dissertation sections 3.4, 3.6.2 and 4.3.
 """
@@ -15,7 +14,7 @@ from neuro.raft.configuration import Configuration, IdSet
 
 
 class Tally(IntEnum):
-    """How an election stands."""
+    """Result of counting the votes of an election."""
 
     PENDING = 0
     WON = 1
@@ -23,12 +22,12 @@ class Tally(IntEnum):
 
 
 def majority_count(voter_count: int) -> int:
-    """Votes needed out of `voter_count`; 1 or more."""
+    """Return the size of a majority of `voter_count` voters."""
     return voter_count // 2 + 1
 
 
 def agreed_value(voters: IdSet, values: dict[int, int]) -> int:
-    """The largest value that a majority has reached; a missing value counts as 0."""
+    """Return the largest value that a majority of `voters` has reached. Missing values are 0."""
     if not voters:
         return 0
     reached = [values.get(node, 0) for node in voters]
@@ -37,7 +36,10 @@ def agreed_value(voters: IdSet, values: dict[int, int]) -> int:
 
 
 def quorum_value(configuration: Configuration, values: dict[int, int]) -> int:
-    """The largest value that a quorum of the (joint) configuration has reached."""
+    """Return the largest value that a quorum has reached, in both halves if joint.
+
+    For example, if `values` maps node IDs to match indexes, this is the committable index.
+    """
     agreed = agreed_value(configuration.voters, values)
     if configuration.outgoing:
         agreed = min(agreed, agreed_value(configuration.outgoing, values))
@@ -45,7 +47,7 @@ def quorum_value(configuration: Configuration, values: dict[int, int]) -> int:
 
 
 def tally_votes(configuration: Configuration, votes: Mapping[int, bool]) -> Tally:
-    """WON when a quorum granted, LOST when no quorum can any more."""
+    """Return `WON` if a quorum granted its vote, `LOST` if that is impossible, else `PENDING`."""
     result = _tally_half(configuration.voters, votes)
     if configuration.outgoing:
         other = _tally_half(configuration.outgoing, votes)

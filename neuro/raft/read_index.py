@@ -1,13 +1,10 @@
-"""Linearizable reads without a log entry: read index, and the opt-in leader lease.
+"""Linearizable reads without a log entry: ReadIndex, and the optional leader lease.
 
-Owns reads from request to answer. Never reads the state machine: it says from which
-applied index on a read may be served.
-
-The leader notes its commit index, then proves that it still led afterwards: a quorum must
-acknowledge a heartbeat round that began after the read arrived. Reads that arrive between
-two Readies share one round. Nothing is answered before an entry of the leader's own term
-is committed, because until then its commit index may be behind. Followers and learners
-ask the leader and serve the read themselves.
+The leader records its commit index as the read index, then confirms that it still leads: a quorum
+must acknowledge a heartbeat round that began after the read arrived. Reads that arrive between two
+Readies share one round. Reads wait until the leader has committed an entry of its own term, because
+its commit index may lag until then. Followers and learners get the read index from the leader and
+serve the read locally.
 
 Source: dissertation section 6.4; lease 6.4.1.
 """
@@ -25,15 +22,15 @@ from neuro.raft.ready import ReadState
 from neuro.raft.types import NOBODY, NodeId, RequestId
 
 _ROUND_COUNT_KEPT: Final = 16
-"""Starts of rounds are looked through when there are so many, or a read waits for one."""
+"""Number of stored round start times at which they are pruned even without a pending read."""
 
 
 def request_read(core: Core) -> RequestId:
-    """Begins a read; its answer comes in a Ready under the returned id.
+    """Start a linearizable read, and return the ID under which a Ready reports its read index.
 
     Raises:
-        NotLeader: no leader is known.
-        Busy: too many reads are waiting.
+        NotLeader: No leader is known.
+        Busy: Too many reads are pending.
     """
     waiting = core.read_count + len(core.forwarded_reads)
     if waiting >= core.options.reads_pending_max:
@@ -51,7 +48,7 @@ def request_read(core: Core) -> RequestId:
 
 
 def flush(core: Core) -> None:
-    """Starts the round that the new reads wait for, or forwards them as one batch."""
+    """Start a heartbeat round for new reads, or forward them to the leader as one batch."""
     if core.is_round_due:
         core.is_round_due = False
         replication.start_round(core)
@@ -63,7 +60,7 @@ def flush(core: Core) -> None:
 
 
 def confirm(core: Core) -> None:
-    """Answers the reads whose round a quorum of the configuration has acknowledged."""
+    """Complete the pending reads whose heartbeat round a quorum has acknowledged."""
     if core.role is not Role.LEADER:
         return
     if not core.reads_pending and len(core.round_started_ms) < _ROUND_COUNT_KEPT:
@@ -76,7 +73,7 @@ def confirm(core: Core) -> None:
 
 
 def start_waiting(core: Core) -> None:
-    """The first commit of this term: reads that waited for it get their read index now."""
+    """Assign a read index to the reads that waited for the leader's first commit in this term."""
     if not core.reads_waiting or core.log.commit_index < core.term_start_index:
         return
     waiting, core.reads_waiting = core.reads_waiting, []
@@ -86,7 +83,7 @@ def start_waiting(core: Core) -> None:
 
 
 def has_lease(core: Core) -> bool:
-    """True while no other leader can exist, provided clocks drift within the bound.
+    """Whether the leader lease is valid, so no other leader exists if clock drift is bounded.
 
     Source: dissertation section 6.4.1.
     """
@@ -97,7 +94,7 @@ def has_lease(core: Core) -> bool:
 
 
 def on_read_request(core: Core, message: ReadRequest) -> None:
-    """A follower asks on behalf of its clients."""
+    """Handle a follower's ReadIndex request, or reject it if not the leader or too busy."""
     code = Code.OK
     if core.role is not Role.LEADER:
         code = Code.NOT_LEADER
@@ -110,23 +107,23 @@ def on_read_request(core: Core, message: ReadRequest) -> None:
 
 
 def on_read_reply(core: Core, message: ReadReply) -> None:
-    """The leader's answer to a batch; unknown ids were given up already."""
+    """Report the leader's read index for each forwarded read that has not timed out."""
     for request in message.requests:
         if core.forwarded_reads.pop(request, None) is not None:
             core.reads.append(ReadState(request, message.index, message.code))
 
 
 def fail_pending(core: Core) -> None:
-    """Leadership is lost: every waiting read fails, none stays silent."""
+    """Fail all of the leader's pending reads with `NOT_LEADER` after it loses leadership."""
     for read in (*core.reads_waiting, *core.reads_pending):
         _answer(core, read, Code.NOT_LEADER)
     core.reads_waiting.clear()
     core.reads_pending.clear()
-    check(core.read_count == 0, "every read is answered once")
+    check(core.read_count == 0, "every read completes once")
 
 
 def fail_forwarded(core: Core) -> None:
-    """The leader they were sent to is gone: the reads may be tried again elsewhere."""
+    """Fail all forwarded reads with `NOT_LEADER` after a leader change, so they can be retried."""
     for request in core.forwarded_reads:
         core.reads.append(ReadState(request, 0, Code.NOT_LEADER))
     core.forwarded_reads.clear()
@@ -134,7 +131,7 @@ def fail_forwarded(core: Core) -> None:
 
 
 def expire_forwarded(core: Core) -> None:
-    """Gives up on reads whose answer is overdue; ids are in order of their deadlines."""
+    """Fail forwarded reads that have timed out with `UNKNOWN_OUTCOME`, oldest first."""
     while core.forwarded_reads:
         request, deadline_ms = next(iter(core.forwarded_reads.items()))
         if deadline_ms > core.now:
@@ -148,8 +145,8 @@ def _admit(core: Core, origin: NodeId, requests: tuple[RequestId, ...]) -> None:
     if core.log.commit_index < core.term_start_index:
         core.reads_waiting.append(PendingRead(origin, requests, 0, 0))
         return
-    # The index first, the lease after it: the other order would let a pause in between
-    # make the answer stale.
+    # Read the index before checking the lease. In the other order, a pause in between could cause a
+    # stale read.
     read = PendingRead(origin, requests, core.log.commit_index, core.round + 1)
     if core.options.lease_reads and has_lease(core):
         _answer(core, read, Code.OK)

@@ -1,7 +1,6 @@
-"""What the core hands to its shell.
+"""`Ready`, the batch of effects that the Raft core returns to its caller.
 
-Owns the shape of one batch of effects. The order in which a shell performs them is
-written at the head of `neuro.raft`.
+The order in which to perform them is documented in `neuro.raft`.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from neuro.raft.value_decorator import dataclass
 
 @dataclass(frozen=True, slots=True)
 class ReadState:
-    """A read may be served once the applied index reaches `index`; unless `code` is not OK."""
+    """Result of a ReadIndex request. If `code` is OK, serve the read once `index` is applied."""
 
     request: RequestId
     index: LogIndex
@@ -31,9 +30,10 @@ class ReadState:
 
 @dataclass(frozen=True, slots=True)
 class ProposalState:
-    """Where a forwarded proposal stands in the log, or why it does not.
+    """Log position of a proposal, or the error code if it was not appended.
 
-    It is committed when an entry of `term` is applied at `first_index`, lost when another is.
+    The proposal is committed if an entry of `term` is applied at `first_index`, and lost if another
+    entry is.
     """
 
     request: RequestId
@@ -45,7 +45,10 @@ class ProposalState:
 
 @dataclass(frozen=True, slots=True)
 class Leadership:
-    """Who leads, as far as this member knows; waiters on a lost leadership must be told."""
+    """This member's view of the current leader, like `SoftState` in etcd.
+
+    When leadership is lost, the caller must notify the requests that wait on it.
+    """
 
     term: Term
     leader: NodeId
@@ -54,7 +57,7 @@ class Leadership:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """One batch of effects; numbers rise by one."""
+    """Batch of state to persist, messages to send and entries to apply. Numbered consecutively."""
 
     number: int
     leadership: Leadership | None

@@ -1,8 +1,7 @@
-"""Replication: appends, acknowledgements, commitment, heartbeats and snapshots to peers.
+"""Raft log replication: appends, acknowledgments, commits, heartbeats and snapshots.
 
-Owns what the leader sends to whom and when, and how a follower takes it. Never grants
-votes. Entries are not sent when they are proposed but when the next Ready is taken, so
-that any number of proposals share one append to each peer and one write.
+Covers both the leader's and the follower's side. Entries are sent when the next Ready is collected,
+not when they are proposed, so many proposals share one append per peer and one write.
 
 Source: dissertation sections 3.5, 3.6.2, 5.3, 10.2.
 """
@@ -26,7 +25,7 @@ from neuro.raft.types import NOBODY, Entry, EntryKind, LogIndex, NodeId
 
 
 def append_as_leader(core: Core, kind: EntryKind, payloads: Sequence[bytes]) -> LogIndex:
-    """Adds entries of the current term; returns the index of the first."""
+    """Append one entry per payload in the current term, and return the index of the first."""
     check(core.role is Role.LEADER, "only a leader appends on its own")
     first = core.log.last_index + 1
     term = core.term
@@ -35,11 +34,11 @@ def append_as_leader(core: Core, kind: EntryKind, payloads: Sequence[bytes]) -> 
 
 
 def flush(core: Core) -> None:
-    """Sends every peer what it may have now.
+    """Send each peer the entries and commit index that flow control currently allows.
 
-    A witness gets only what is durable on somebody who may lead. Otherwise a crash could leave a
-    witness with the longest log: it can not lead, nobody else could win its vote, and the
-    group would be stuck for ever.
+    A witness receives only entries that are durable on a member that can lead. Otherwise a crash
+    could leave the witness with the longest log. It cannot lead and no other member could win its
+    vote, so the cluster would be stuck.
     """
     log = core.log
     last = log.last_index
@@ -68,7 +67,7 @@ def flush(core: Core) -> None:
 
 
 def _last_held(core: Core) -> LogIndex:
-    """The last entry that a member which may lead holds durably: this one, unless it is leaving."""
+    """Return the last index durable on a member that can lead: this one, unless it is leaving."""
     configuration, stable = core.log.configuration, core.log.stable_index
     if configuration.may_lead(core.id):
         return stable
@@ -77,7 +76,7 @@ def _last_held(core: Core) -> LogIndex:
 
 
 def start_round(core: Core) -> None:
-    """Begins a heartbeat round: acknowledging it proves leadership after this moment.
+    """Send a new round of heartbeats. A quorum of replies confirms leadership as of now.
 
     Source: dissertation sections 6.4 step 3, and 3.4 for heartbeats.
     """
@@ -90,7 +89,7 @@ def start_round(core: Core) -> None:
 
 
 def on_tick(core: Core) -> None:
-    """Heartbeats that are due, and snapshots nobody acknowledged."""
+    """Send heartbeats if they are due, and retry snapshots that have timed out."""
     if core.now >= core.heartbeat_due_ms:
         start_round(core)
         timeout_ms = core.options.snapshot_timeout_ms
@@ -102,10 +101,14 @@ def on_tick(core: Core) -> None:
 
 
 def find_compaction(core: Core, entry_count_kept: int, catch_up_bytes_max: int) -> LogIndex:
-    """How far the log may be dropped: a tail is kept, the longer for peers that are catching up.
+    """Return the index up to which to compact the log, keeping entries for lagging peers.
 
-    It reaches back to what a peer holds, or is being sent as a snapshot, if that is within twice
-    the tail, or within so many bytes for a peer that takes what it is sent. Others get a snapshot.
+    A peer that is further behind than these limits allow will need a snapshot.
+
+    Args:
+        entry_count_kept: Applied entries to always keep. Up to twice as many are kept for a lagging
+            peer, counted from its match index or the snapshot it is being sent.
+        catch_up_bytes_max: Bytes to keep for a lagging peer that is not being probed.
     """
     log = core.log
     base = log.store.base_index
@@ -125,17 +128,17 @@ def find_compaction(core: Core, entry_count_kept: int, catch_up_bytes_max: int) 
 
 
 def on_append(core: Core, message: Append) -> None:
-    """Takes the leader's entries if the logs meet at `prev`, else says where they may.
+    """Handle AppendEntries on a follower: merge the entries, or reject them with a hint.
 
-    An empty append that only tells of a commit is not answered when the answer would repeat the
-    last one. Should that one be lost, the leader asks again in its next round.
+    An empty append that only carries the commit index gets no reply if that would repeat the last
+    one. If the last reply was lost, the leader retries in its next round.
 
     Source: dissertation figure 3.1, AppendEntries; back-off by term, section 3.5.
     """
     note_leader(core, message.sender)
     log = core.log
     if message.prev_index < log.commit_index:
-        # Old news: everything up to the commit index matches the leader by definition.
+        # A stale append: everything up to the commit index already matches the leader.
         _acknowledge(core, message.sender, log.commit_index, message.round)
         return
     if log.matches(message.prev_index, message.prev_term):
@@ -161,19 +164,19 @@ def on_append(core: Core, message: Append) -> None:
 
 
 def on_heartbeat(core: Core, message: Heartbeat) -> None:
-    """Learns that the leader lives and how far it committed."""
+    """Handle a heartbeat on a follower: reset the election timer, commit and reply."""
     note_leader(core, message.sender)
     core.log.commit_to(message.commit)
     reply = HeartbeatReply(core.id, message.sender, core.term, message.round)
     if core.durable_term == core.term:
-        # Entries still on their way to a slow disk do not make this follower look dead.
+        # Do not wait for pending writes, or a slow disk would make this follower look dead.
         core.send(reply)
     else:
         core.send_after_persist(reply)
 
 
 def on_install_snapshot(core: Core, message: InstallSnapshot) -> None:
-    """Replaces the log unless it already holds what the snapshot covers.
+    """Replace a follower's log with the leader's snapshot, unless the log already covers it.
 
     Source: dissertation figure 5.3.
     """
@@ -192,15 +195,15 @@ def on_install_snapshot(core: Core, message: InstallSnapshot) -> None:
 
 
 def on_append_reply(core: Core, message: AppendReply) -> None:
-    """Moves the peer's progress, and the commit index when a quorum allows it."""
+    """Update a peer's progress from its append reply, and advance the commit index if possible."""
     progress = core.progress.get(message.sender)
     if core.role is not Role.LEADER or progress is None:
         return
     if message.rejected and progress.has_lost_log(message.round, message.hint_index):
-        # Its disk was exchanged: whatever it says of this term, it may have promised another.
+        # The peer's disk was replaced, so it may have forgotten a vote in a later term.
         leadership_transfer.elect_without(core, message.sender)
         return
-    # A refusal shows that the peer lives, not whom it follows: it confirms no read.
+    # A rejection shows that the peer is alive, but not whom it follows, so it confirms no read.
     _note_alive(core, progress, 0 if message.rejected else message.round)
     if message.rejected:
         hint = core.log.store.last_with_term_at_most(message.hint_index, message.hint_term)
@@ -211,7 +214,7 @@ def on_append_reply(core: Core, message: AppendReply) -> None:
 
 
 def on_match(core: Core, peer: NodeId, progress: Progress, match: LogIndex) -> None:
-    """The peer holds everything up to `match` durably."""
+    """Record that `peer` has persisted entries up to `match`; commit and promote if possible."""
     check(match <= core.log.last_index, "a follower acknowledges only what it was sent")
     is_news = progress.acknowledge(match)
     if is_news:
@@ -222,7 +225,7 @@ def on_match(core: Core, peer: NodeId, progress: Progress, match: LogIndex) -> N
     ):
         progress.become_replicate()
     elif progress.state is ProgressState.SNAPSHOT and match >= progress.snapshot_index:
-        # It has that snapshot, and the log was compacted past it meanwhile: it needs the next one.
+        # The log was compacted past that snapshot meanwhile, so the peer needs a newer one.
         progress.become_probe()
     if is_news and match > core.log.commit_index:
         maybe_commit(core)
@@ -232,7 +235,7 @@ def on_match(core: Core, peer: NodeId, progress: Progress, match: LogIndex) -> N
 
 
 def on_heartbeat_reply(core: Core, message: HeartbeatReply) -> None:
-    """The peer is alive: probe again, and look for appends that were lost."""
+    """Mark the peer as active, resume probing it, and check for lost appends."""
     progress = core.progress.get(message.sender)
     if core.role is not Role.LEADER or progress is None:
         return
@@ -245,7 +248,7 @@ def on_heartbeat_reply(core: Core, message: HeartbeatReply) -> None:
 
 
 def note_leader(core: Core, leader: NodeId) -> None:
-    """The leader of this term was heard: follow it, and wait a full timeout again."""
+    """Follow the sender of a leader's message in this term, and restart the election timer."""
     check(core.role is not Role.LEADER, "one leader a term")
     if core.role is not Role.FOLLOWER or core.leader != leader:
         check(core.leader in (NOBODY, leader), "one leader a term")
@@ -254,9 +257,9 @@ def note_leader(core: Core, leader: NodeId) -> None:
 
 
 def maybe_commit(core: Core) -> None:
-    """Commits what a quorum holds, if it ends in an entry of this term.
+    """Advance the commit index to what a quorum has, if that entry is of the current term.
 
-    Counting copies of older terms' entries would not be safe (figure 3.7 of the source).
+    Committing entries of earlier terms by counting replicas is unsafe (figure 3.7).
 
     Source: dissertation section 3.6.2.
     """
@@ -271,7 +274,7 @@ def maybe_commit(core: Core) -> None:
 
 
 def _send_appends(core: Core, peer: NodeId, progress: Progress, last: LogIndex) -> None:
-    """Sends a peer entries up to `last`, as far as its state and window allow."""
+    """Send a peer entries up to `last`, as far as its state and inflight window allow."""
     if progress.state is ProgressState.PROBE:
         if not progress.is_probe_out:
             _send_append(core, peer, progress, last)
@@ -285,10 +288,10 @@ def _send_appends(core: Core, peer: NodeId, progress: Progress, last: LogIndex) 
 
 
 def _must_tell(core: Core, progress: Progress, is_commit_due: bool) -> bool:
-    """Whether the peer is sent an append without entries now.
+    """Whether to send the peer an empty append now. May schedule a delayed one instead.
 
-    News of a commit can wait for the next append, which under load is under way before anybody
-    asked: two frames and two turns of each follower for a batch would be four.
+    A new commit index can wait for the next append, which under load follows soon. Sending it
+    separately would double the frames and follower wakeups per batch, from two to four.
     """
     if not progress.is_streaming:
         return False
@@ -340,7 +343,7 @@ def _send_snapshot(core: Core, peer: NodeId, progress: Progress) -> None:
 
 
 def _ask_for_snapshot(core: Core, peer: NodeId, progress: Progress) -> None:
-    """An empty append behind a snapshot that was delivered: acknowledged when it is durable."""
+    """Send an empty append after a delivered snapshot. The peer acks it once that is durable."""
     progress.must_poke = False
     index = progress.snapshot_index
     term = core.log.store.term_at(index)
@@ -350,7 +353,7 @@ def _ask_for_snapshot(core: Core, peer: NodeId, progress: Progress) -> None:
 
 
 def _withhold(entry: Entry) -> Entry:
-    """A witness keeps positions and configurations, not data."""
+    """Strip a command's data for a witness, which stores only positions and configurations."""
     if entry.kind is not EntryKind.COMMAND:
         return entry
     return Entry(entry.index, entry.term, EntryKind.WITHHELD, b"")

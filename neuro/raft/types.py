@@ -1,8 +1,7 @@
-"""The nouns of Raft: terms, log indices, entries, hard state and snapshot metadata.
+"""Basic Raft types: terms, log indexes, entries, hard state and snapshot metadata.
 
-Owns the values that cross the border of the core. Never holds behaviour beyond their
-own sizes. `Term`, `LogIndex`, `NodeId` and `RequestId` are aliases rather than NewTypes:
-the core adds and compares them on every message, and a NewType costs a call each time.
+`Term`, `LogIndex`, `NodeId` and `RequestId` are aliases rather than NewTypes, because the core does
+arithmetic on them for every message and a NewType costs a call each time.
 """
 
 from __future__ import annotations
@@ -14,24 +13,24 @@ from neuro.raft.configuration import Configuration
 from neuro.raft.value_decorator import dataclass
 
 NodeId: TypeAlias = int
-"""Identity of a member; 1 or more, never used again after removal. 0 means nobody."""
+"""ID of a member. Positive, and never reused after removal. 0 means no node."""
 Term: TypeAlias = int
 """Election epoch; 0 before the first election."""
 LogIndex: TypeAlias = int
 """Position in the log; the first entry has index 1, 0 means "before the log"."""
 RequestId: TypeAlias = int
-"""Names one forwarded proposal or read; never repeats, not even after a restart."""
+"""ID of a proposal or read. Unique across restarts."""
 
 NOBODY: Final[NodeId] = 0
 ENTRY_OVERHEAD_BYTES: Final[int] = 16
-"""Counted for every entry on top of its data, so that empty entries are bounded too."""
+"""Size added to each entry's data in all limits, so that empty entries are bounded too."""
 
 
 class EntryKind(IntEnum):
-    """What an entry's data means; only COMMAND reaches the state machine.
+    """Type of a log entry. Only `COMMAND` entries reach the state machine.
 
-    WITHHELD is a command as a witness holds it: position without data. A member that holds
-    one can neither lead nor answer reads.
+    `WITHHELD` is a command stripped of its data, as stored by a witness. A member that has one can
+    neither lead nor serve reads.
     """
 
     COMMAND = 0
@@ -42,7 +41,7 @@ class EntryKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One slot of the replicated log.
+    """One entry of the Raft log.
 
     Source: dissertation section 3.5.
     """
@@ -54,17 +53,16 @@ class Entry:
 
     @property
     def size_bytes(self) -> int:
-        """Bytes this entry counts for in every limit."""
+        """Size of the entry as counted in limits: its data plus a fixed overhead."""
         return len(self.data) + ENTRY_OVERHEAD_BYTES
 
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """What must be durable before any message that depends on it leaves the node.
+    """Raft state that must be durable before any message that depends on it is sent.
 
-    `commit` is only a hint that shortens the replay after a restart; it never runs ahead
-    of the entries written with it or before it. A term below the last entry's is legal
-    after a crash between the two.
+    `commit` is only a hint that shortens replay after a restart. It never exceeds the entries
+    written with or before it. After a crash, `term` may be lower than the last entry's term.
 
     Source: dissertation figure 3.1, "Persistent state on all servers".
     """
@@ -76,7 +74,7 @@ class HardState:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotMeta:
-    """The last entry a snapshot covers, and the configuration as of that entry.
+    """Index and term of the last entry in a snapshot, and the configuration at that entry.
 
     Source: dissertation section 5.1.
     """

@@ -67,7 +67,7 @@ def _check_leader_message(core: Core, message: m.Message) -> str:
 
 
 def _check_append(core: Core, message: m.Append) -> str:
-    # A `prev_term` above the leader's term matches no entry, so the core refuses it as usual.
+    # A `prev_term` above the leader's term matches no entry, so the core rejects it as usual.
     index, term = message.prev_index, min(message.prev_term, message.term)
     for entry in message.entries:
         index += 1

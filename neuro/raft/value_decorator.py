@@ -1,9 +1,8 @@
-"""Frozen dataclasses that cost no more to make than plain ones.
+"""Dataclass decorator that is frozen for type checkers but not at run time.
 
-Owns one decorator. To a type checker it is `dataclasses.dataclass`, so a write to a field is an
-error there. At run time fields are not guarded: the guard sets each field of each new object
-through a call, four times the cost of the object, and entries and messages are what the core
-makes most of. Equality, hash, `replace` and `fields` are as ever.
+A real frozen dataclass sets each field through a call, which makes construction four times as
+expensive, and the core creates many entries and messages. Equality, hashing, `dataclasses.replace`
+and `dataclasses.fields` work as usual.
 """
 
 from __future__ import annotations
@@ -20,6 +19,6 @@ else:
     ClassT = TypeVar("ClassT")
 
     def dataclass(*, frozen: bool, slots: bool) -> Callable[[type[ClassT]], type[ClassT]]:
-        """As `dataclasses.dataclass(frozen=True, slots=True)`, unguarded."""
+        """Return a decorator for a hashable, slotted dataclass that does not enforce `frozen`."""
         check(frozen and slots, "values are frozen and have slots")
         return dataclasses.dataclass(slots=True, unsafe_hash=True)
