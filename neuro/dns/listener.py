@@ -1,8 +1,8 @@
-"""Questions by UDP and TCP, on the event loop.
+"""UDP and TCP listeners of the DNS server, running on the asyncio event loop.
 
-Owns the sockets and their bounds: a flood gets a share of each turn of the loop and no more, for
-the loop also keeps this node in its group; and who has most connections makes room for new ones.
-Never what is answered.
+Work per loop iteration is bounded, because the same loop keeps this node in its cluster and must
+survive a query flood. At the TCP connection limit, the network with the most connections loses one.
+Responses are built by `neuro.dns.zone.responder`.
 """
 
 from __future__ import annotations
@@ -23,38 +23,45 @@ if TYPE_CHECKING:
     from neuro.units import Address
 
 TURN_BYTES: Final = 2_048
-"""Of questions before the loop sees to others, at each socket for datagrams and at all connections
-together: a millisecond. What a question costs goes by its length, up to 45 times the usual."""
+"""Query bytes handled per event loop iteration, about 1 ms of work. Applies to each UDP socket, and
+to all TCP connections together. A query's cost grows with its length, up to 45 times the usual.
+"""
 QUERY_BYTES_MIN: Final = 32
-"""What a shorter one counts for."""
+"""Minimum number of bytes that one query is charged against the iteration's budget."""
 QUERY_BYTES_MAX: Final = 1_232
 STREAMS_MAX: Final = 128
 STREAM_S: Final = 10.0
 STREAM_QUERIES_MAX: Final = 256
-"""A connection ends after so long or so many, and a resolver makes another (RFC 7766)."""
+"""A TCP connection is closed after `STREAM_S` or this many queries. The resolver then reconnects
+(RFC 7766).
+"""
 _BACKLOG: Final = 128
 _ASKED_ADDRESS: Final = {
-    socket.AF_INET: (socket.IPPROTO_IP, 8),  # IP_PKTINFO, which Python names from 3.12 on
+    socket.AF_INET: (socket.IPPROTO_IP, 8),  # IP_PKTINFO, which Python defines only from 3.12 on.
     socket.AF_INET6: (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO),
 }
 _NOTE_BYTES: Final = socket.CMSG_SPACE(20)
 
 
 class NameServer:
-    """Answers at each address that it is told to `listen` on, until `close`."""
+    """DNS server that serves UDP and TCP on every address passed to `listen`."""
 
     def __init__(self, answers: Answers, answers_per_s: int) -> None:
         self.answers = answers
         self.counts = dict.fromkeys(("udp", "tcp", "limited"), 0)
-        self.streams: dict[_Stream, None] = {}  # the oldest first
+        self.streams: dict[_Stream, None] = {}  # Ordered oldest first.
         self.addresses: set[Address] = set()
-        self._waiting: dict[_Stream, None] = {}  # those with a whole question, in turn
+        self._waiting: dict[_Stream, None] = {}  # Round-robin queue of complete queries.
         self._limit = RateLimit(answers_per_s)
         self._loop = asyncio.get_running_loop()
         self._stack = contextlib.ExitStack()
 
     def listen(self, address: Address) -> None:
-        """Raises OSError where it cannot."""
+        """Start serving UDP and TCP queries on `address`.
+
+        Raises:
+            OSError: The address cannot be bound.
+        """
         with contextlib.ExitStack() as stack:
             listener = bind_listener(address.host, address.port)
             door = Door(listener, lambda: _Stream(self), backlog=_BACKLOG, tls=None)
@@ -73,20 +80,23 @@ class NameServer:
         self.addresses.add(address)
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close all listeners and TCP connections. Idempotent."""
         self._stack.close()
         for stream in list(self.streams):
             stream.end()
 
     def admit(self, stream: _Stream) -> None:
-        """Where there is no room, the oldest connection of the network that has most ends."""
+        """Register a new TCP connection.
+
+        At the connection limit, first abort the oldest connection of the network that has the most.
+        """
         if len(self.streams) >= share_files(STREAMS_MAX, 64):
             counts = Counter(each.network for each in self.streams)
             max(self.streams, key=lambda each: counts[each.network]).end()
         self.streams[stream] = None
 
     def line_up(self, stream: _Stream) -> None:
-        """It has a whole question."""
+        """Queue a TCP connection that has buffered a complete query."""
         if not self._waiting:
             self._loop.call_soon(self._answer_waiting)
         self._waiting[stream] = None
@@ -112,7 +122,7 @@ class NameServer:
                     query, notes, _, sender = datagrams.recvmsg(QUERY_BYTES_MAX, _NOTE_BYTES)
                 else:
                     query, sender = datagrams.recvfrom(QUERY_BYTES_MAX)
-            except OSError:  # nothing waits
+            except OSError:  # No datagram is waiting.
                 return
             left_bytes -= max(len(query), QUERY_BYTES_MIN)
             source = socket.inet_pton(family, sender[0].partition("%")[0])
@@ -127,18 +137,22 @@ class NameServer:
                     datagrams.sendmsg([answer], map(_name_sender, notes), 0, sender)
                 else:
                     datagrams.sendto(answer, sender)
-            except OSError:  # a forged sender; or no room to send, and it is asked again
+            except OSError:  # Spoofed sender, or a full send buffer (the client retries).
                 continue
 
 
 def _name_sender(note: tuple[int, int, bytes]) -> tuple[int, int, bytes]:
-    """The address that was asked, for no other is believed; the way back may be another cable."""
+    """Build the ancillary data that sends a response from the address that was queried.
+
+    Resolvers accept no other source address. The interface index is cleared, because the return
+    route may use another interface.
+    """
     level, kind, data = note
     return level, kind, bytes(4) + data[4:] if level == socket.IPPROTO_IP else data[:16] + bytes(4)
 
 
 class _Stream(asyncio.Protocol):
-    """One connection: each message stands behind its length. Reads no more while it waits."""
+    """One TCP connection with length-prefixed DNS messages. Pauses reading while queued."""
 
     def __init__(self, server: NameServer) -> None:
         self._server = server
@@ -165,14 +179,14 @@ class _Stream(asyncio.Protocol):
             self._server.line_up(self)
 
     def has_question(self) -> bool:
-        """Or the length of what is too long for one."""
+        """Whether the buffer holds a complete query, or the length prefix of an oversized one."""
         if len(self._buffer) < 2 or self._transport.is_closing():
             return False
         length = int.from_bytes(self._buffer[:2])
         return length > QUERY_BYTES_MAX or len(self._buffer) >= 2 + length
 
     def answer_next(self) -> int:
-        """Gives the bytes of the question."""
+        """Respond to the next buffered query, and return its length in bytes (0 if none)."""
         if not self.has_question():
             return 0
         length, answer = int.from_bytes(self._buffer[:2]), None
@@ -191,5 +205,6 @@ class _Stream(asyncio.Protocol):
         return length
 
     def end(self) -> None:
+        """Abort the connection and unregister it from the server."""
         self._server.streams.pop(self, None)
         self._transport.abort()

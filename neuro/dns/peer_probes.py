@@ -1,7 +1,7 @@
-"""Where this machine is, and whether its neighbours' ports are open to it.
+"""TCP health probes of peer nodes, and detection of this host's own addresses.
 
-Owns what is asked of the network. A lease runs on behind a firewall that has closed port 443, so
-only somebody who connects finds that out. Never what follows from it (neuro.dns.zone.node_health).
+A node keeps its lease even if a firewall blocks its port 443, so only a connection attempt reveals
+that clients cannot reach it. `neuro.dns.zone.node_health` evaluates the results.
 """
 
 from __future__ import annotations
@@ -22,26 +22,31 @@ if TYPE_CHECKING:
 PORT: Final = 53
 ANYWHERE: Final = ("0.0.0.0", "::")  # noqa: S104
 LOOK_S: Final = 2.0
-"""Between two looks, and for each: a lost SYN is sent again within it."""
+"""Interval and timeout of a probe. Long enough for a lost SYN to be retransmitted."""
 FAILURES_MIN: Final = 2
-"""In a row: a dead machine is known within 6 s, before its lease has ended."""
+"""Consecutive failures that mark a peer unreachable. Detects a dead host within 6 s, before its
+lease expires.
+"""
 _FAR_AWAY: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
 
 
 class Neighbours:
-    """What came of the last looks."""
+    """Reachability of peer nodes, from the most recent TCP probes."""
 
     def __init__(self) -> None:
         self._failures: dict[int, int] = {}
         self._reached: set[int] = set()
 
     def list_reached(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
-        """Those that are reached, and those that are not; one failure changes nothing."""
+        """Return the sorted IDs of reachable peers and of unreachable peers.
+
+        A single failed probe does not change a peer's state.
+        """
         unreached = (node for node, count in self._failures.items() if count >= FAILURES_MIN)
         return tuple(sorted(self._reached)), tuple(sorted(unreached))
 
     async def look(self, watched: Sequence[Report]) -> None:
-        """Connects to each, and forgets all others."""
+        """Probe the given peers concurrently, and discard the state of all other peers."""
         found = await asyncio.gather(*map(_is_open, watched))
         self._failures = {
             report.host.node: 0 if is_open else self._failures.get(report.host.node, 0) + 1
@@ -55,7 +60,10 @@ class Neighbours:
 
 
 async def _is_open(report: Report) -> bool:
-    """At its first address: of another family, it may be this machine that has no way there."""
+    """Whether the peer accepts a TCP connection on its first address.
+
+    Other addresses are not tried: this host may have no route for their address family.
+    """
     loop, host = asyncio.get_running_loop(), report.host.addresses[0]
     try:
         with socket.socket(_family_of(host)) as probe:
@@ -68,10 +76,10 @@ async def _is_open(report: Report) -> bool:
 
 
 async def find_public_hosts(config: Config) -> tuple[str, ...]:
-    """The addresses at which the world reaches this node.
+    """Return the IP addresses at which clients reach this node.
 
     Raises:
-        OSError: they cannot be found out.
+        OSError: `dns.addresses` is not set and detection failed.
     """
     if config.dns.addresses:
         return config.dns.addresses
@@ -81,18 +89,21 @@ async def find_public_hosts(config: Config) -> tuple[str, ...]:
     found = await loop.getaddrinfo(next(own, edge.host), None, family=family)
     host = min(str(each[4][0]) for each in found)
     if Address(host, PORT).is_loopback and not edge.is_loopback:
-        host = edge.host  # Debian's /etc/hosts has a machine's own name at 127.0.1.1
+        host = edge.host  # Debian's /etc/hosts maps the host's own name to 127.0.1.1.
     return (_find_way_out(family) if host in ANYWHERE else host,)
 
 
 def find_binds(config: Config, hosts: Sequence[str]) -> list[Address]:
-    """Where questions for these addresses arrive."""
+    """Return `dns.bind`, or else port 53 on the local address for each public IP in `hosts`."""
     own = dict.fromkeys(map(_find_inside, hosts))
     return list(config.dns.bind or (Address(host, PORT) for host in own))
 
 
 def _find_inside(host: str) -> str:
-    """Behind a router, the address that leads there. One of IPv6 is not translated, but late."""
+    """Return the local address for a public IP, which differs behind NAT.
+
+    IPv6 is not translated: an address that is not local yet may be assigned later.
+    """
     if ":" not in host and not is_own(host):
         with contextlib.suppress(OSError):
             return _find_way_out(socket.AF_INET)
@@ -100,7 +111,7 @@ def _find_inside(host: str) -> str:
 
 
 def is_own(host: str) -> bool:
-    """Whether this machine has that address itself."""
+    """Whether the IP address is assigned to this host."""
     try:
         with socket.socket(_family_of(host), socket.SOCK_DGRAM) as probe:
             probe.bind((host, 0))
@@ -110,7 +121,7 @@ def is_own(host: str) -> bool:
 
 
 def _find_way_out(family: socket.AddressFamily) -> str:
-    """The address from which this machine speaks to the world; no packet is sent for that."""
+    """Return the source address of this host's default route. Sends no packet."""
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         probe.connect((_FAR_AWAY[family], PORT))
         return str(probe.getsockname()[0])

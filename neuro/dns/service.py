@@ -1,8 +1,9 @@
-"""A node's part in the zone: it says how it is, watches its neighbours, and answers questions.
+"""GeoDNS service of one node: publishes its health, probes peers and serves the zone.
 
-Owns its report and its proofs among the group's secrets, and when it listens. It is
-level-triggered: each turn looks at configuration and replica, and does what is missing. Answers
-never wait for the group: without a majority they go on by what this node sees itself.
+Health reports and ACME DNS-01 challenge responses are shared through the cluster's secret store.
+The service is level-triggered: each iteration reads the configuration and the local replica, and
+reconciles the difference. Responses never wait for the cluster. Without a quorum, they are based on
+this node's own probes.
 """
 
 from __future__ import annotations
@@ -38,9 +39,11 @@ if TYPE_CHECKING:
 
 TURN_S: Final = 0.25
 SHOW_S: Final = 25.0
-"""For all nodes to have a proof: a dead one is waited for until its lease has ended."""
+"""Timeout for all nodes to serve a challenge response. Covers the lease expiry of a dead node."""
 TELL_S: Final = 10.0
-"""For the group to learn that a node leaves: some elections. Without a majority it never does."""
+"""Timeout for the cluster to learn that this node is leaving. Covers several elections. Without a
+quorum, the cluster never learns it.
+"""
 _PORT_MAX: Final = 65_535
 _REPORTS: Final = "dns/node/"
 _PROOFS: Final = "dns/proof/"
@@ -50,7 +53,7 @@ _log = logging.getLogger("neuro.server")
 def parse_report(data: bytes) -> Report | None:
     """Decode a node's report. Return None if it is malformed, so that it cannot stop the zone."""
     try:
-        host, *facts = msgpack.unpackb(data, use_list=False)[:6]  # later builds may say more
+        host, *facts = msgpack.unpackb(data, use_list=False)[:6]  # Newer builds may add fields.
         report = Report(Host(*host), *facts)
         for address in report.host.addresses:
             ipaddress.ip_address(str(address))
@@ -62,7 +65,10 @@ def parse_report(data: bytes) -> Report | None:
 
 
 class DnsService:
-    """`start`, at last `leave` and `close`. Does nothing while there is no zone."""
+    """Background service that serves the cluster's DNS zone from this node.
+
+    Call `start`, and at shutdown `leave` and then `close`. It is idle while no zone is configured.
+    """
 
     def __init__(
         self,
@@ -84,28 +90,31 @@ class DnsService:
         self._own_proof = b""
         self._server: NameServer | None = None
         self._near: tuple[tuple[ZoneConfig, float], Nearness] | None = None
-        self._failures: list[tuple[Address, int | None]] = []  # to listen, as they were told
+        self._failures: list[tuple[Address, int | None]] = []  # Bind failures last logged.
         self._faults = {"listen": "", "geo": ""}
         self._now_s = asyncio.get_running_loop().time
-        self._named_s: float | None = None  # when it was last in answers
+        self._named_s: float | None = None  # When this node was last in DNS rotation.
         self._has_zone = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Begins; a witness has no part in it."""
+        """Start the background tasks. Does nothing on a witness."""
         if not self._find_config().cluster.witness:
             self.note_config(self._find_config())
             work = (self._answer, self._report, self._watch)
             self._tasks = [keep_running(run, f"dns {run.__name__}") for run in work]
 
     def note_config(self, config: Config) -> None:
-        """Another configuration comes into force."""
+        """Wake the service if a newly activated configuration has a DNS zone."""
         if config.zone.name is not None:
             self._has_zone.set()
 
     async def leave(self) -> None:
-        """Of a node that is not ready any more: returns when resolvers have forgotten it, or
-        could send their clients to nobody else. An election only makes that later."""
+        """Wait until resolvers have dropped this node, which must already be unready.
+
+        Waits two TTLs after the node has left DNS rotation; an election only delays that. Returns
+        early if no other node could take its clients.
+        """
         has_said = False
         is_named = self._node in node_health.choose_named(self._verdicts)
         told_s = self._now_s() + TELL_S
@@ -122,14 +131,14 @@ class DnsService:
             await asyncio.sleep(TURN_S)
 
     async def close(self) -> None:
-        """Ends. Idempotent."""
+        """Stop the background tasks and close the listeners. Idempotent."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._stop_listening()
 
     def describe(self) -> dict[str, Any] | None:
-        """For the status document; None without a zone."""
+        """Return the DNS section of the status document, or None if no zone is configured."""
         zone = self._find_config().zone
         if zone.name is None:
             return None
@@ -152,13 +161,13 @@ class DnsService:
             "queries": {} if self._server is None else dict(self._server.counts),
         }
 
-    # ------------------------------------------------------------- proofs for an ACME server
+    # ------------------------------------------------------------- ACME DNS-01 challenges
 
     async def show(self, text: bytes) -> None:
-        """Returns when the name server of every node that lives gives it.
+        """Publish a DNS-01 challenge response, and wait until every live node serves it.
 
         Raises:
-            OSError, NeuroCacheError: some do not.
+            OSError, NeuroCacheError: Some node does not serve it in time, or the write failed.
         """
         self._own_proof, revision = text, 0
         if self._plane is not None:
@@ -175,7 +184,7 @@ class DnsService:
             await asyncio.sleep(TURN_S / 5)
 
     async def clear(self) -> None:
-        """Nobody looks any more, also for that of a node which has died meanwhile."""
+        """Remove this node's DNS-01 challenge response, and any left behind by dead nodes."""
         self._own_proof = b""
         if self._plane is not None:
             kept = {f"{_PROOFS}{node}" for node in self._find_leased() - {self._node}}
@@ -189,7 +198,7 @@ class DnsService:
         there = self._find_leased() - {self._node}
         return [n for n, r in self._reports.items() if n in there and r.proofs_revision < revision]
 
-    # ------------------------------------------------------------- answering
+    # ------------------------------------------------------------- serving the zone
 
     async def _answer(self) -> None:
         while True:
@@ -199,7 +208,7 @@ class DnsService:
                 self._reports, self._verdicts = {}, {}
                 self._has_zone.clear()
                 await self._has_zone.wait()
-            # Before, it would name itself alone, and resolvers do better with another server.
+            # Any earlier, this node would list only itself, so let resolvers use another server.
             elif self._server is not None or self._hears_group() or self._is_ready():
                 try:
                     await self._turn(config, config.zone.name)
@@ -214,7 +223,7 @@ class DnsService:
         nearness = await self._find_nearness(config)
         proofs_revision, proofs = self._read(_PROOFS)
         serial, reports = self._read_reports()
-        # A failed member misses purges until a restart: name it only if no other node is live.
+        # A failed member misses purges until it restarts: list it only if no other node is live.
         has_failed = self._control is not None and self._control.ended.done()
         is_ready = self._is_ready() and not has_failed
         own = Report(self._host, self._port, is_ready, *self._neighbours.list_reached())
@@ -256,7 +265,7 @@ class DnsService:
             self._listen(server, find_binds(config, zone.own.addresses))
 
     def _listen(self, server: NameServer, addresses: list[Address]) -> None:
-        """Wherever it can by now."""
+        """Try to bind each address that is not bound yet, and log the failures."""
         failed: dict[Address, OSError] = {}
         for address in (each for each in addresses if each not in server.addresses):
             try:
@@ -267,7 +276,7 @@ class DnsService:
                 told = {"zone": server.answers.zone.name, "address": str(address)}
                 _log.info("dns server listening", extra=told)
         failures = [(address, error.errno) for address, error in failed.items()]
-        if failures != self._failures or not failed:  # who has a port takes long to find
+        if failures != self._failures or not failed:  # Finding a port's owner is slow.
             self._failures = failures
             self._note_fault("listen", "; ".join(starmap(_describe_failure, failed.items())))
 
@@ -278,8 +287,8 @@ class DnsService:
 
     async def _find_nearness(self, config: Config) -> Nearness:
         file, zone, changed_s = config.dns.geo_file, config.zone, 0.0
-        with contextlib.suppress(OSError):  # told below
-            changed_s = file.stat().st_ctime if file is not None else 0.0  # of its rights too
+        with contextlib.suppress(OSError):  # Reported below.
+            changed_s = file.stat().st_ctime if file is not None else 0.0  # Also covers chmod.
         if self._near is None or self._near[0] != (zone, changed_s):
             geography, fault = None, ""
             try:
@@ -307,34 +316,37 @@ class DnsService:
             _log.error("dns server error", extra={"reason": text})
         self._faults[kind] = text
 
-    # ------------------------------------------------------------- the group
+    # ------------------------------------------------------------- cluster state
 
     def _hears_group(self) -> bool:
         control = self._control
         return control is None or not (control.find_faults() or control.ended.done())
 
     def _is_out_of_group(self) -> bool:
-        """For good: what it knows of the others will never be true again."""
+        """Whether this node has left the cluster permanently, so its view of peers is outdated."""
         control = self._control
         return control is None or control.ended.done() or "store_removed" in control.find_faults()
 
     def _is_believed_ready(self) -> bool:
-        """By the others, who go by its last report that the group has taken."""
+        """Whether this node's last committed report, which its peers rely on, says it is ready."""
         report = self._read_reports()[1].get(self._node)
         return report is not None and report.is_ready
 
     def _find_leased(self) -> set[int]:
-        """A node alone has no lease, and needs none."""
+        """Return the IDs of nodes with a lease, and this node's: a standalone node has no lease."""
         return {self._node, *(node.id for node in (self._plane.nodes() if self._plane else ()))}
 
     def _read(self, prefix: str) -> tuple[int, dict[str, bytes]]:
-        """The values under a prefix, behind the revision of the newest."""
+        """Return the newest revision under a key prefix, and the values by key."""
         found = {} if self._plane is None else self._plane.secrets.find_all(prefix)
         newest = max((revision for revision, _ in found.values()), default=0)
         return newest, {name: value for name, (_, value) in found.items()}
 
     def _read_reports(self) -> tuple[int, dict[int, Report]]:
-        """Of members; the log index of the newest is the same on all nodes, and so the serial."""
+        """Return the zone serial and the health reports of current members.
+
+        The serial is the log index of the newest report, which is the same on all nodes.
+        """
         serial, values = self._read(_REPORTS)
         members = () if self._control is None else self._control.list_members()
         reports = {}
@@ -351,15 +363,15 @@ class DnsService:
                 value = msgpack.packb(astuple(own))
                 removed = self._find_removed()
                 if removed or self._plane.secrets.find(name)[1] != value:
-                    with contextlib.suppress(NeuroCacheError):  # the next turn tries again
-                        # Its own first: the newest report is the serial, which must not go back.
+                    with contextlib.suppress(NeuroCacheError):  # Retried in the next iteration.
+                        # Write this node's report first, so that the serial never decreases.
                         await self._plane.secrets.put(name, value)
                         for other in removed:
                             await self._plane.secrets.put(other, None)
             await asyncio.sleep(TURN_S)
 
     def _find_removed(self) -> set[str]:
-        """Reports of nodes that are no members any more, for the first node that lives."""
+        """Return the report keys of removed members, if this is the lowest live node ID."""
         members = () if self._control is None else self._control.list_members()
         if self._node not in members or self._node != min(self._find_leased() & {*self._reports}):
             return set()
@@ -379,6 +391,6 @@ class DnsService:
 
 def _describe_failure(address: Address, error: OSError) -> str:
     told = describe_bind_error(error, address, "--dns-bind")
-    if error.errno == errno.EADDRINUSE:  # resolvers ask at no other port
+    if error.errno == errno.EADDRINUSE:  # Resolvers use only port 53, so do not suggest another.
         return f"{told.message}; stop the other program, or bind it to loopback only"
     return f"{told.message}; {told.hint}"

@@ -1,5 +1,8 @@
-"""The one zone that a group answers for: its messages, who is named in them, and who is near.
+"""Protocol and routing logic for the cluster's authoritative DNS zone, without I/O.
 
-No input or output: datagrams and tables come in as arguments (neuro.dns has the sockets).
-Never a resolver, and no DNSSEC, transfers or records of an operator's own.
+`messages` has the wire format, `responder` builds responses, `node_health` decides which nodes are
+in DNS rotation, `geo_routing` maps clients to regions, and `glue` checks the delegation in the
+parent zone. The sockets are in `neuro.dns`.
+
+Recursion, DNSSEC, zone transfers and custom records are not supported.
 """

@@ -1,6 +1,7 @@
-"""Which region an address is near: by the operator's table, else by a MaxMind file of his.
+"""Geo routing: maps a client address to a region.
 
-The file is read with the `maxminddb` package. An address that is in neither has no region.
+The configured networks are checked first, then an optional MaxMind DB file, which is read with the
+`maxminddb` package. An address that is in neither has no region.
 
 Source: https://maxmind.github.io/MaxMind-DB/
 """
@@ -22,7 +23,7 @@ _CACHED_PREFIX_BYTES: Final = {4: 3, 16: 6}
 
 
 class Nearness:
-    """Of one configuration and one file."""
+    """Map from client address to region, for one zone configuration and GeoIP database."""
 
     def __init__(
         self,
@@ -32,7 +33,7 @@ class Nearness:
         geography: Geography | None,
     ) -> None:
         self._countries, self._continents, self._geography = countries, continents, geography
-        # By the bytes of an address, then by the length of a prefix, the longest first.
+        # Keyed by address length in bytes, then by prefix length, longest first.
         self._tables: dict[int, dict[int, dict[int, str]]] = {4: {}, 16: {}}
         for network, region in sorted(networks, key=lambda entry: -entry[0].prefixlen):
             table = self._tables[network.max_prefixlen // 8].setdefault(network.prefixlen, {})
@@ -41,10 +42,10 @@ class Nearness:
             )
 
     def find_region(self, address: bytes) -> tuple[str, int]:
-        """The region or none, and the bits within which all addresses have the same.
+        """Return the region of a packed IP address (empty if unknown) and its scope prefix length.
 
-        These are never fewer than the table's longest prefix: a resolver gives the answer to
-        everybody in the scope, also to those of whom the table says something else.
+        All addresses within the scope have the same region. The scope is never shorter than the
+        longest configured prefix, because a resolver reuses the response for every client in it.
         """
         tables, value, width = self._tables[len(address)], int.from_bytes(address), 8 * len(address)
         scope = next(iter(tables), 0)
@@ -58,10 +59,10 @@ class Nearness:
 
 
 class Geography:
-    """A MaxMind DB, such as GeoLite2 Country or DB-IP's.
+    """GeoIP database in MaxMind DB format, such as GeoLite2 Country or DB-IP.
 
     Raises:
-        ValueError: the bytes are none, or one without countries.
+        ValueError: The data is not a MaxMind DB, or has no country data.
     """
 
     def __init__(self, data: bytes) -> None:

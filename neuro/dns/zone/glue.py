@@ -1,7 +1,8 @@
-"""What is to be changed where the zone above does not lead to the group.
+"""Check of the zone's delegation (NS and glue records) in the parent zone.
 
-Owns the advice. Addresses decide, not names: an operator may call his name servers as he likes.
-Never advises to send the world to a private address. Asks nobody (neuro.cli.local.dns_delegation).
+Addresses are compared rather than names, because operators may name their name servers freely. The
+advice never points a public zone to a private address. The DNS queries are made by
+`neuro.cli.local.dns_delegation`.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _DANGER: Final = (
 
 
 class Change(NamedTuple):
-    """What is wrong, and the remedy."""
+    """Problem with the delegation, and its fix. `is_danger` means the zone could be hijacked."""
 
     is_danger: bool
     text: str
@@ -32,11 +33,12 @@ def compare_glue(
     members: Collection[str],
     found: Mapping[str, Sequence[str]],
 ) -> list[Change]:
-    """By the names of the servers.
+    """Compare the parent zone's delegation with the expected one, and return the problems.
 
     Args:
-        wanted, found: addresses by name server, as the group and as the parent has them.
-        members: the addresses of all nodes.
+        wanted: Addresses by name server, as the cluster expects them.
+        members: Addresses of all nodes.
+        found: Addresses by name server, as the parent zone has them.
     """
     outside = {name for name in found if not f".{name}".endswith(f".{zone}")}
     by_other_names = {address for name in outside for address in found[name]}
@@ -69,7 +71,7 @@ def compare_glue(
 
 
 def _advise_adding(name: str, ours: Sequence[str], *, is_public: bool) -> Change:
-    """`is_public`: the zone is known to be one for the world."""
+    """Report a name server missing from the parent zone. `is_public` refers to the zone."""
     fix = f"{_THERE} add the name server {name} with the address {', '.join(ours)}"
     if not _has_public(ours):
         first = "first set that node's public address in `dns.addresses`"
@@ -80,7 +82,7 @@ def _advise_adding(name: str, ours: Sequence[str], *, is_public: bool) -> Change
 
 
 def _advise_naming(name: str, strangers: Sequence[str]) -> Change:
-    """Most likely a router leads them to a node that does not know it."""
+    """Report an unknown public address, most likely that of a node behind NAT."""
     public = ",".join(strangers)
     return Change(
         True,

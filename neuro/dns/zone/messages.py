@@ -1,6 +1,6 @@
-"""Messages of the DNS, as far as one zone needs them: numbers, names, EDNS, and a parent's answer.
+"""DNS wire format: constants, names, EDNS, and parsing of a parent zone's response.
 
-Owns the bytes. Packed by hand, because a library takes 25 to 70 times as long for an answer.
+Messages are packed by hand, because a library takes 25 to 70 times as long per response.
 
 Source: RFC 1035; RFC 6891 (EDNS); RFC 7871 (client subnet).
 """
@@ -19,7 +19,7 @@ CLIENT_SUBNET: Final = 8
 HEAD: Final = struct.Struct("!6H")
 TYPE_AND_CLASS: Final = struct.Struct("!HH")
 RECORD: Final = struct.Struct("!HHIH")
-"""Behind its name: type, class, TTL, length of the data."""
+"""Fixed fields that follow a record's name: type, class, TTL and data length."""
 PLAIN_BYTES_MAX: Final = 512
 NAME_BYTES_MAX: Final = 255
 LABEL_BYTES_MAX: Final = 63
@@ -30,7 +30,7 @@ _ADDRESS_BYTES: Final = {1: 4, 2: 16}
 
 
 class Edns(NamedTuple):
-    """What a query's OPT record says; `subnet` is that option as it came, empty without one."""
+    """Parsed OPT record of a query. `subnet` is the raw client subnet option, or empty."""
 
     room_bytes: int
     status: int
@@ -40,7 +40,10 @@ class Edns(NamedTuple):
 
 
 class Record(NamedTuple):
-    """Of another server's answer; `value` is a name, an address, or empty for other types."""
+    """Resource record from another server's response.
+
+    `value` is a name for NS, an address for A and AAAA, and empty for other types.
+    """
 
     name: str
     kind: int
@@ -48,16 +51,20 @@ class Record(NamedTuple):
 
 
 def pack_name(name: str) -> bytes:
-    """Without compression."""
+    """Encode a domain name in DNS wire format, without compression."""
     labels = (label.encode("ascii") for label in name.split(".") if label)
     return b"".join(bytes((len(label),)) + label for label in labels) + b"\0"
 
 
 def read_edns(extras: bytes, count: int) -> Edns | None:
-    """Of so many additional records.
+    """Parse the OPT record in a query's additional section. Return None if there is none.
+
+    Args:
+        additional: Raw additional section.
+        count: Number of records in it.
 
     Raises:
-        ValueError, IndexError, struct.error: they are malformed.
+        ValueError, IndexError, struct.error: The section is malformed.
     """
     found, at = None, 0
     for _ in range(count):
@@ -98,24 +105,24 @@ def _find_subnet(options: bytes) -> bytes:
 
 
 def fill_subnet(subnet: bytes) -> bytes:
-    """The first address of a client subnet, packed."""
+    """Return the packed network address of an EDNS Client Subnet option, padded with zeros."""
     return subnet[4:].ljust(_ADDRESS_BYTES[subnet[1]], b"\0")
 
 
-# -- Asking, for `doctor`: what the parent zone says of ours.
+# -- Client side, used by `doctor` to query the parent zone for the delegation.
 
 
 def pack_question(number: int, name: str, kind: int, *, recurses: bool) -> bytes:
-    """A query without EDNS."""
+    """Encode a DNS query without EDNS. `kind` is the record type."""
     head = HEAD.pack(number, RECURSE if recurses else 0, 1, 0, 0, 0)
     return head + pack_name(name) + TYPE_AND_CLASS.pack(kind, INTERNET)
 
 
 def read_records(answer: bytes) -> list[Record]:
-    """Those of all three sections.
+    """Parse the answer, authority and additional records of a DNS response.
 
     Raises:
-        ValueError: it is malformed.
+        ValueError: The response is malformed.
     """
     try:
         _, _, questions, *counts = HEAD.unpack_from(answer)
@@ -137,7 +144,7 @@ def read_records(answer: bytes) -> list[Record]:
 
 
 def _read_name(message: bytes, at: int) -> tuple[str, int]:
-    """In lower case and printable, and where it ends."""
+    """Decode a possibly compressed name. Return it escaped and in lowercase, and its end offset."""
     labels, end = list[str](), 0
     for _ in range(NAME_BYTES_MAX):
         length = message[at]

@@ -1,7 +1,7 @@
-"""Who is named in the DNS: what each node says of itself and of its neighbours, and what follows.
+"""Node health for GeoDNS: decides which nodes are in DNS rotation.
 
-Owns the rules. A node is live while its lease runs, it says that it is ready, and most of those
-who watch it reach its port. Every node draws the same conclusion from its own replica.
+A node is live if it has a lease, reports itself ready, and is not unreachable for most of the peers
+that probe it. Every node computes the same result from the reports in its own replica.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
 WATCHED_COUNT: Final = 3
-"""Neighbours of each node: one with a bad line of its own is outvoted."""
+"""Peers that each node probes. With three, a prober with a bad link of its own is outvoted."""
 LIVE, SILENT, UNREADY, UNREACHED = "live", "silent", "unready", "unreached"
 
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """A node as the world finds it."""
+    """Public identity of a node in DNS: its ID, region and IP addresses."""
 
     node: int
     region: str
@@ -27,13 +27,13 @@ class Host:
 
     @property
     def label(self) -> str:
-        """Its name in the zone."""
+        """The node's DNS label within the zone, such as `ns3`."""
         return f"ns{self.node}"
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What a node tells the others."""
+    """Health report that a node publishes: its readiness and its probe results."""
 
     host: Host
     port: int
@@ -41,17 +41,21 @@ class Report:
     reached: tuple[int, ...] = ()
     unreached: tuple[int, ...] = ()
     proofs_revision: int = 0
-    """Of the newest proof that its name server gives."""
+    """Revision of the newest DNS-01 challenge response that the node serves."""
 
 
 def choose_watched(own: int, others: Collection[int]) -> list[int]:
-    """Those that follow a node in the ring of ids."""
+    """Return the peers that node `own` probes: its successors in the ring of node IDs."""
     ring = sorted(set(others) - {own}, key=lambda node: (node < own, node))
     return ring[:WATCHED_COUNT]
 
 
 def judge(reports: Mapping[int, Report], leased: Collection[int]) -> dict[int, str]:
-    """`LIVE` for each node, or why it is not."""
+    """Return each node's health state: `LIVE`, `SILENT` (no lease), `UNREADY` or `UNREACHED`.
+
+    Args:
+        leased: IDs of the nodes that hold a lease. Only their probe results count.
+    """
     watchers = [report for node, report in reports.items() if node in leased]
     verdicts = {}
     for node, report in reports.items():
@@ -68,10 +72,11 @@ def judge(reports: Mapping[int, Report], leased: Collection[int]) -> dict[int, s
 def judge_alone(
     reports: Mapping[int, Report], own: int, before: Mapping[int, str]
 ) -> dict[int, str]:
-    """For a node that does not hear its group: what others said may be long over.
+    """Return each node's health state from this node's own probes, when the cluster is unreachable.
 
-    The last word of a dead node is that it is ready. So who was gone `before` stays so, also
-    through an election, until this node reaches it.
+    Other nodes' reports may be outdated, and a dead node's last report says that it is ready. A
+    node that was down in `before` therefore stays down, even through an election, until this node
+    reaches it.
     """
     there = {node for node, verdict in before.items() if verdict in (LIVE, UNREADY)}
     there = {own, *there, *reports[own].reached} - {*reports[own].unreached}
@@ -82,7 +87,11 @@ def judge_alone(
 
 
 def choose_named(verdicts: Mapping[int, str]) -> list[int]:
-    """Never nobody. Where nobody reaches anybody, it is the check that is wrong."""
+    """Return the sorted IDs of the nodes to put in DNS rotation.
+
+    Fails open: without a live node, falls back to unreachable nodes, then unready ones, then all.
+    If no node reaches any other, the probes are probably at fault.
+    """
     for wanted in (LIVE, UNREACHED, UNREADY):
         if nodes := [node for node, verdict in verdicts.items() if verdict == wanted]:
             return sorted(nodes)

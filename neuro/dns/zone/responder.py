@@ -1,8 +1,8 @@
-"""Authoritative answers of the zone: a datagram and who sent it in, a datagram or silence out.
+"""Builds the zone's authoritative DNS responses, and rate limits them. No I/O.
 
-Owns what each name has. Every name of the zone leads to nodes, as under a `*` record, so a new
-site needs nothing here; `nsID` leads to that node. What depends on nodes is packed once for each
-change of them. A query's name goes back byte for byte, which is all that 0x20 needs.
+Every name in the zone resolves to nodes, like a wildcard record, so a new site needs no DNS change.
+`nsID` resolves to the node with that ID. Address records are packed once per change of the zone.
+The query name is echoed byte for byte, which is all that 0x20 encoding needs.
 
 Source: RFC 1035; RFC 2308 (negative answers); RFC 8482 (ANY); RFC 8906; RFC 9619 (one question).
 """
@@ -25,53 +25,57 @@ if TYPE_CHECKING:
     from neuro.dns.zone.node_health import Host
 
     FindRegion = Callable[[bytes], tuple[str, int]]
-    """Of a packed address: its region or none, and how many of its bits have decided that."""
+    """Maps a packed address to its region (empty if unknown) and scope prefix length."""
 
 EDNS_BYTES_MAX: Final = 1_232
-"""Fits every path without fragments (DNS flag day 2020)."""
+"""Largest UDP payload. Avoids fragmentation on any path (DNS flag day 2020)."""
 GAIN_MAX: Final = 2.4
-"""No packet by UDP is more than so many times that of its question; what is, is sent by TCP."""
+"""Largest ratio of UDP response packet size to query packet size. Larger responses need TCP."""
 HEADERS_BYTES: Final = 28
-"""Of IPv4 and UDP, in both packets."""
+"""Size of the IPv4 and UDP headers, counted in both packets."""
 SERVERS_TTL_S: Final = 3_600
 SERVERS_ENOUGH: Final = 3
-"""Fewer are a group that grows: a resolver that kept their list would know of no other server
-for an hour, and fail with the first machine."""
+"""With fewer name servers, the cluster is still growing and NS records get a short TTL. Otherwise a
+resolver would know of no other server for an hour, and fail with the first host.
+"""
 KEPT_COUNT: Final = 4_096
-"""Names, and EDNS records, that are not read again: both repeat, and are most of the work."""
+"""Size of the LRU caches of parsed names and EDNS records. Both repeat, and parsing dominates."""
 _ECHOED: Final = m.OPCODE | m.RECURSE
 _TRANSFERS: Final = (m.AXFR, m.IXFR)
 _PROOF_LABEL: Final = b"\x0f_acme-challenge"
 _AT_QUESTION: Final = (m.POINTER | HEAD.size).to_bytes(2)
 _OPT: Final = struct.Struct("!BHHBBHH")
-_SOA_TIMES: Final = (14_400, 3_600, 1_209_600)  # nobody transfers the zone; checkers like these
+# Unused without transfers, but zone checkers expect them.
+_SOA_TIMES: Final = (14_400, 3_600, 1_209_600)
 _Records = tuple[int, bytes]
 _Extras = tuple[int, int, str | None, bytes, bytes]
-"""Status, room, the region of a client subnet, our OPT, and that of an answer by region."""
+"""Response code, UDP size limit, client subnet's region, plain OPT record, and the OPT record for a
+geo-routed response.
+"""
 _NONE: Final[_Records] = (0, b"")
 
 
 @dataclass(frozen=True, slots=True)
 class Zone:
-    """All that answers depend on."""
+    """Immutable snapshot of all the state that DNS responses depend on."""
 
     name: str
     ttl_s: int
     address_count: int
     serial: int
     servers: tuple[Host, ...]
-    """Never empty; the first `server_count` are the zone's name servers."""
+    """All nodes; never empty. The first `server_count` are the zone's name servers."""
     server_count: int
     named: tuple[Host, ...]
-    """Where clients are sent."""
+    """The nodes in DNS rotation, to which clients are sent."""
     own: Host
     proofs: tuple[bytes, ...] = ()
     is_current: bool = True
-    """False: this node does not hear its group, and may lack what that has decided."""
+    """False if this node has lost contact with the cluster, so its data may be outdated."""
 
 
 class Answers:
-    """Of one state of the zone."""
+    """Builder of authoritative DNS responses for one snapshot of the zone."""
 
     def __init__(self, zone: Zone, find_region: FindRegion) -> None:
         self.zone = zone
@@ -83,19 +87,26 @@ class Answers:
             kind: {region: cycle(_pack_choices(zone, kind, region)) for region in regions}
             for kind in (m.A, m.AAAA)
         }
-        # Nothing here refers to `self`: what strangers have filled these with goes when it does.
+        # The caches do not refer to `self`, so their untrusted contents are freed with it.
         self._find_apex = lru_cache(KEPT_COUNT)(partial(_find_apex, self._apex))
         self._read_extras = lru_cache(KEPT_COUNT)(partial(_read_extras, find_region))
 
     def answer(
         self, query: bytes, source: bytes, *, is_stream: bool = False, is_limited: bool = False
     ) -> bytes | None:
-        """The answer to a query from a packed address; `is_limited`: it is to ask by TCP."""
+        """Build the response to a DNS query. Return None if the query must be dropped.
+
+        Args:
+            source: Packed IP address of the sender.
+            is_stream: Whether the query came over TCP, where size limits do not apply.
+            is_limited: Whether the sender is rate limited. The response is then truncated, to force
+                a retry over TCP.
+        """
         if len(query) < HEAD.size:
             return None
         number, flags, questions, answers, authorities, extras = HEAD.unpack_from(query)
         if flags & m.RESPONSE:
-            return None  # two servers must never talk to each other
+            return None  # Responding to a response could cause a loop between servers.
         flags = m.RESPONSE | flags & _ECHOED
         try:
             if questions != 1 or answers or authorities:
@@ -113,18 +124,18 @@ class Answers:
             return HEAD.pack(number, flags | status, 0, 0, 0, 0)
         count, body, is_empty = 0, b"", False
         if status:
-            flags |= status & 15  # `opt` has the other bits
+            flags |= status & 15  # The upper bits are in `opt`.
         elif flags & m.OPCODE:
             flags |= m.NOTIMP
         elif not apex_at or klass != m.INTERNET or kind in _TRANSFERS:
             flags |= m.REFUSED
         elif kind == m.TXT and not self.zone.is_current:
-            flags |= m.SERVFAIL  # "there is no proof" would be believed; now another one is asked
+            flags |= m.SERVFAIL  # An empty answer would be trusted; this tries another server.
         else:
             flags |= m.AUTHORITATIVE
             if (near := self._near.get(kind)) and name not in self._servers:
                 region = self.find_region(source)[0] if region is None else region
-                # Resolvers ask the quickest name server most, so its own region is a fair guess.
+                # Resolvers prefer the fastest name server, so its region is a good default.
                 count, body = next((region and near.get(region)) or near[self.zone.own.region])
                 opt = opt_near
             else:
@@ -164,11 +175,11 @@ class Answers:
 
 
 def _find_apex(apex: bytes, name: bytes) -> int:
-    """Where the zone's name begins in a query for this one; 0: it is not ours."""
+    """Return the offset of the zone apex in a query for `name`, or 0 if it is outside the zone."""
     at = found = 0
     while length := name[at]:
         if length > m.LABEL_BYTES_MAX or len(name) > m.NAME_BYTES_MAX:
-            raise ValueError("invalid query name")  # and a pointer has nothing to point to here
+            raise ValueError("invalid query name")  # Includes compression pointers.
         if name[at:] == apex:
             found = HEAD.size + at
         at += length + 1
@@ -181,7 +192,7 @@ def _read_extras(find_region: FindRegion, extras: bytes, count: int) -> _Extras:
     room_bytes, status, flags, subnet = edns
     opt = _OPT.pack(0, m.OPT, EDNS_BYTES_MAX, status >> 4, 0, flags, len(subnet) + 4 * bool(subnet))
     region, near = None, opt
-    if subnet:  # as it came, with how much of it has mattered
+    if subnet:  # Echo the option, with the scope prefix length filled in.
         near = opt = opt + TYPE_AND_CLASS.pack(m.CLIENT_SUBNET, len(subnet)) + subnet
         if bits := subnet[2]:
             region, scope = find_region(m.fill_subnet(subnet))
@@ -190,11 +201,11 @@ def _read_extras(find_region: FindRegion, extras: bytes, count: int) -> _Extras:
 
 
 def _pack_choices(zone: Zone, kind: int, region: str) -> Iterator[_Records]:
-    """Those of the region take turns, and the others at filling up."""
+    """Yield the round-robin address sets for a region, filled up with nodes of other regions."""
     near = _list_addresses([host for host in zone.named if host.region == region], kind)
     far = _list_addresses([host for host in zone.named if host.region != region], kind)
     if not zone.is_current and region == zone.own.region and zone.own in zone.named:
-        own = _list_addresses([zone.own], kind)  # of the others it only believes it
+        own = _list_addresses([zone.own], kind)  # The health of other nodes is uncertain.
         near, far = own, [address for address in near + far if address not in own]
     for turn in range(max(len(near), 1) * max(len(far), 1)):
         chosen = _rotate(near, turn) + _rotate(far, turn // max(len(near), 1))
@@ -220,26 +231,29 @@ def _pack_all(kind: int, ttl_s: int, values: Sequence[bytes]) -> _Records:
     return len(values), b"".join(records)
 
 
-# -- How much one network is answered. Whoever forges a victim's address brings less to it than he
-# could send by himself; a real resolver comes back by TCP, where nobody is forged.
+# -- Response rate limiting per network. An attacker who spoofs a victim's address gets no
+# amplification, and a real resolver retries over TCP, which cannot be spoofed.
 
 
 def find_network(source: bytes) -> bytes:
-    """The /24 or /56 of a packed address."""
+    """Return the /24 (IPv4) or /56 (IPv6) prefix of a packed address."""
     return source[:3] if len(source) == 4 else source[:7]
 
 
 class RateLimit:
-    """Keeps a count for each network that has asked in this second."""
+    """DNS response rate limiter: counts queries per source network in one-second windows."""
 
     def __init__(self, answers_per_s: int) -> None:
-        """0: no limit."""
+        """Allow `responses_per_s` for each network; 0 means unlimited."""
         self._answers_per_s = answers_per_s
         self._second = 0
         self._counts: dict[bytes, int] = {}
 
     def count_excess(self, source: bytes, now_s: int) -> int:
-        """Counts a query; the how manieth too many it is of its /24 or /56, or 0."""
+        """Count a query, and return by how many its network exceeds the limit in this second.
+
+        Returns 0 within the limit. `source` is a packed address, grouped by /24 or /56.
+        """
         if now_s != self._second:
             self._second, self._counts = now_s, {}
         network = find_network(source)
