@@ -1,8 +1,7 @@
-"""Proofs that a name is ours, while an ACME server looks for them.
+"""Publishing of ACME challenge responses during validation.
 
-Owns their places in the vault, whence every node of a group can give them, and the answer to two
-ways of asking: a path by http, a handshake by https. The third is the zone's. Never talks to the
-server.
+HTTP-01 and TLS-ALPN-01 responses are kept in the secret store, so every node of a cluster can serve
+them. DNS-01 is delegated to the DNS service.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ _KEY_MARK: Final = b"-----BEGIN PRIVATE KEY-----"
 
 
 class Proofs:
-    """What is looked for now; belongs to the event loop."""
+    """The ACME challenge responses that this node currently serves. Event loop only."""
 
     def __init__(self, vault: Vault, engine: TlsEngine, dns: DnsService | None = None) -> None:
         self._dns = dns
@@ -37,10 +36,10 @@ class Proofs:
         self._note()
 
     async def show(self, proof: Proof) -> None:
-        """Returns when every node that is up to date gives it.
+        """Publish a challenge response, and return once every caught-up node serves it.
 
         Raises:
-            OSError: it cannot be kept.
+            OSError: The response cannot be stored.
         """
         if proof.is_in_dns and self._dns is not None:
             await self._dns.show(proof.text)
@@ -51,19 +50,19 @@ class Proofs:
             name = _TLS + proof.name
             value = proof.certificate.chain_pem + proof.certificate.key_pem
         await self._vault.put(name, value)
-        # Members of a group have it now, and hear with the next entry that it is in force. The
-        # server may ask one of them before there is another.
+        # Followers have the entry now, but learn of its commit only with the next one. Write again,
+        # because the ACME server may contact one of them first.
         await self._vault.put(name, value)
 
     async def clear(self) -> None:
-        """Nobody looks any more."""
+        """Remove all published challenge responses."""
         if self._dns is not None:
             await self._dns.clear()
         for name in self._vault.items(PREFIX):
             await self._vault.put(name, None)
 
     def find(self, token: bytes) -> bytes | None:
-        """The text for a path's last part, if it is one of ours."""
+        """Return the HTTP-01 key authorization for a token, or None if the token is unknown."""
         if _TOKEN.fullmatch(token) is None:
             return None
         name = _HTTP + token.decode("ascii")

@@ -1,10 +1,10 @@
-"""Certificates from an ACME server: asked for when there is none, renewed in time, kept.
+"""Automatic issuance and renewal of certificates through ACME.
 
-Owns when which name is asked for, and one certificate for each, so that a name that has left the
-DNS does not take the others along. Never speaks the protocol (`acme_server`), and serves nothing:
-whoever wants the certificates is handed them.
+Each name has its own certificate, so a name that no longer resolves does not block the others.
+`acme_client` implements the protocol, and certificates are passed to a callback for serving.
 
-In a group the vault is common: one node at a time asks, and all serve what it got.
+In a cluster, the secret store is shared: one node at a time holds a lock and orders, and all nodes
+serve the result.
 """
 
 from __future__ import annotations
@@ -42,10 +42,12 @@ if TYPE_CHECKING:
     from neuro.tls.pem import ServerCertificate
 
 TURN_S: Final = 600
-"""Longer than any order takes; it ends with the order, or with the lease of a node that died."""
+"""TTL of the issuance lock, longer than any order. It is released when the order ends, or when the
+holder's lease expires.
+"""
 _TURN_WAIT_S: Final = 5.0
 _LOOK_EVERY: Final = timedelta(hours=6)
-"""How often the server is asked when it wants a renewal (RFC 9773 section 4.3.3)."""
+"""Polling interval for ACME renewal information (RFC 9773 section 4.3.3)."""
 _KEEP_AGAIN_S: Final = 5.0
 _AGREE_AGAIN_S: Final = 1.0
 _SHOW_S: Final = 30.0
@@ -53,32 +55,35 @@ _REASON_LENGTH_MAX: Final = 1_000
 _log = logging.getLogger("neuro.server")
 T = TypeVar("T")
 JITTER: Final = 0.02
-"""Of the lifetime: 1.8 days of 90. Many nodes made by one script do not renew in one minute."""
+"""Random delay of a renewal as a share of the validity, 1.8 of 90 days. Keeps nodes that were set
+up together from renewing at once.
+"""
 _WAITS: Final = (
     timedelta(seconds=5),
     *(timedelta(minutes=minutes) for minutes in (15, 30, 60, 120, 240, 480, 720)),
 )
-"""After one failure, two, ...: at most 4 within any hour. The second try comes soon, because it
-proves the name in the other way."""
+"""Backoff after each consecutive failure, for at most 4 attempts per hour. The first retry is quick
+because it uses another challenge type.
+"""
 _LIMITED_WAIT: Final = timedelta(hours=3)
-"""The window of the limits on new orders."""
+"""Minimum backoff after a rate limit error: the window of the limit on new orders."""
 
 
 @dataclass(slots=True)
 class _Name:
-    """What is known of one name. Times are UTC."""
+    """Certificate and retry state of one host name. Times are UTC."""
 
     served: ServerCertificate | None = None
-    pem: bytes = field(default=b"", repr=False)  # what that was read from
+    pem: bytes = field(default=b"", repr=False)  # The source of `served`.
     renew_at: datetime | None = None
     failure_count: int = 0
-    not_before: datetime | None = None  # the next try after a failure
+    not_before: datetime | None = None  # Earliest retry after a failure.
     reason: str = ""
-    told: bytes = b""  # the latest failure that the nodes of a group told each other
+    told: bytes = b""  # Latest failure record shared through the cluster.
 
 
 class AcmeKeeper:
-    """One certificate for each name; `start`, then `close`."""
+    """Background service that obtains and renews one ACME certificate per host name."""
 
     def __init__(
         self,
@@ -90,8 +95,13 @@ class AcmeKeeper:
         former: asyncio.Task[None] | None = None,
         zone: str | None = None,
     ) -> None:
-        """`deliver` is given all certificates whenever one of them is another; `former` is the
-        order that the keeper before this one left under way; the nodes answer for `zone`."""
+        """Create an issuer for `names`.
+
+        Args:
+            deliver: Called with all certificates whenever one of them changes.
+            former: Order that the previous issuer left in progress.
+            zone: DNS zone that the cluster serves, whose names can use DNS-01.
+        """
         self._zone = zone
         self._config = config
         self._vault = vault
@@ -111,12 +121,18 @@ class AcmeKeeper:
         self._is_undelivered = False
 
     async def read_ahead(self) -> None:
-        """Before `start`, which then holds up the event loop no more: thousands take seconds."""
+        """Parse the stored certificates in a thread, so that `start` does not block the loop.
+
+        Thousands of certificates take seconds.
+        """
         await asyncio.to_thread(self._take_certificates, self._find_certificates())
 
     def start(self) -> None:
-        """Hands over what is there already, and begins to ask: also where it was refused before,
-        for whoever starts a node anew has changed something."""
+        """Deliver the stored certificates, and start ordering missing ones.
+
+        Earlier failures are retried immediately, because a restart suggests that something was
+        fixed.
+        """
         failures = self._find_failures()
         for name, state in self._names.items():
             state.told = failures.get(_name_file(name), b"")
@@ -125,8 +141,11 @@ class AcmeKeeper:
         self._task = keep_running(self._run, "ACME issuer")
 
     async def retire(self) -> asyncio.Task[None] | None:
-        """Asks no more, and gives the order under way: certificates are rationed, and the vault
-        takes this one whoever looks after its name by then."""
+        """Stop placing orders, and return the task of the latest order, if any, without cancelling
+        it.
+
+        Issuance is rate limited, so a running order is allowed to finish and store its certificate.
+        """
         if self._leave is not None:
             self._leave()
         if self._task is not None:
@@ -135,14 +154,14 @@ class AcmeKeeper:
         return self._order
 
     async def close(self) -> None:
-        """Asks no more; an order under way is given up."""
+        """Stop placing orders, and cancel any order in progress."""
         order = await self.retire()
         if order is not None:
             order.cancel()
             await asyncio.gather(order, return_exceptions=True)
 
     def describe(self) -> list[dict[str, Any]]:
-        """Each name that waits for something, for the status document."""
+        """Return each name's certificate state, failures and next attempt, for status reports."""
         return [
             {
                 "name": name,
@@ -154,10 +173,10 @@ class AcmeKeeper:
             for name, state in self._names.items()
         ]
 
-    # ------------------------------------------------------------------ what there is
+    # ------------------------------------------------------------------ stored state
 
     def _note(self) -> None:
-        """Takes what the vault holds now, whoever got it."""
+        """Load certificates and failures from the secret store, including those of other nodes."""
         failures = self._find_failures()
         for name, state in self._names.items():
             self._take_failure(failures.get(_name_file(name), b""), state)
@@ -178,7 +197,7 @@ class AcmeKeeper:
                 continue
             try:
                 served = _load(pem, name, self._config.acme_directory)
-            except ValueError as error:  # the disk, or somebody's hand: another one is asked for
+            except ValueError as error:  # Corrupt or edited: a new one will be ordered.
                 reason = str(error).partition("\n")[0]
                 _log.warning("stored certificate corrupt", extra={"host": name, "reason": reason})
                 continue
@@ -195,7 +214,7 @@ class AcmeKeeper:
         return {name.removeprefix(prefix): told for name, told in self._vault.items(prefix).items()}
 
     def _take_failure(self, told: bytes, state: _Name) -> None:
-        """What another node was refused would be refused here, and the server counts it."""
+        """Adopt another node's backoff: the order would fail here too, and count toward limits."""
         if told in (b"", state.told):
             return
         state.told = told
@@ -208,21 +227,21 @@ class AcmeKeeper:
         until_s = 0 if state.not_before is None else int(state.not_before.timestamp())
         reason = state.reason[:_REASON_LENGTH_MAX]
         state.told = f"{state.failure_count} {until_s} {reason}".encode()
-        with contextlib.suppress(OSError, NeuroCacheError):  # then each finds out by itself
+        with contextlib.suppress(OSError, NeuroCacheError):  # Sharing is best effort.
             await self._vault.put(f"failure/{self._place}/{_name_file(name)}", state.told)
 
     def _due_at(self, state: _Name) -> datetime:
         due = datetime.min.replace(tzinfo=UTC) if state.renew_at is None else state.renew_at
         return due if state.not_before is None else max(due, state.not_before)
 
-    # ------------------------------------------------------------------ asking
+    # ------------------------------------------------------------------ ordering
 
     async def _run(self) -> None:
         if self._order is not None:
             await asyncio.wait([self._order])
         if self._is_new:
-            # A machine that joins hears of earlier failures only now, and may be their cause: its
-            # address was in the DNS before it served.
+            # A joining node learns of earlier failures only now, and may have caused them by being
+            # in DNS before it served. Reset the backoff.
             await self._vault.wait_current()
             self._is_new = False
             for state in self._names.values():
@@ -236,7 +255,7 @@ class AcmeKeeper:
                 await self._sleep(min(wait, _LOOK_EVERY).total_seconds())
                 await self._look_for_wishes()
             elif await self._take_turn():
-                # Whatever was put there before the turn is known now: another node may have asked.
+                # Writes made before the lock are visible now, and another node may have ordered.
                 self._note()
                 if self._due_at(state) <= now:
                     self._order = asyncio.create_task(self._ask(name, state))
@@ -247,7 +266,7 @@ class AcmeKeeper:
                 await self._sleep(_TURN_WAIT_S)
 
     async def _take_turn(self) -> bool:
-        """Whether this node may ask now; a group that begins has to have a leader first."""
+        """Try to take the issuance lock; False if it is held. Retries while there is no leader."""
         while True:
             try:
                 return await self._vault.take_turn(TURN_S)
@@ -256,11 +275,11 @@ class AcmeKeeper:
                 await asyncio.sleep(_AGREE_AGAIN_S)
 
     async def _end_turn(self) -> None:
-        with contextlib.suppress(OSError, NeuroCacheError):  # then it ends by itself
+        with contextlib.suppress(OSError, NeuroCacheError):  # The lock expires anyway.
             await self._vault.end_turn()
 
     async def _sleep(self, seconds: float) -> None:
-        """Until then, or until the vault holds something new."""
+        """Sleep for `seconds`, or until a new certificate arrives."""
         try:
             async with asyncio.timeout(seconds):
                 await self._news.wait()
@@ -288,12 +307,12 @@ class AcmeKeeper:
         else:
             _log.info("certificate issued", extra={"host": name})
         finally:
-            with contextlib.suppress(OSError, NeuroCacheError):  # the next order clears, too
+            with contextlib.suppress(OSError, NeuroCacheError):  # The next order also clears.
                 await self._proofs.clear()
             await self._end_turn()
 
     async def _keep(self, place: str, value: bytes) -> None:
-        """Certificates are rationed: one that was issued is not lost for want of a quorum."""
+        """Store a certificate, retrying until it succeeds, because issuance is rate limited."""
         while True:
             try:
                 await self._vault.put(place, value)
@@ -317,7 +336,7 @@ class AcmeKeeper:
         )
 
     async def _find_server(self) -> AcmeServer:
-        """The server with our account; the account's key is made once and kept."""
+        """Return the ACME client, creating it and the persistent account key on first use."""
         if self._server is not None:
             return self._server
         place = f"account/{self._place}"
@@ -347,7 +366,7 @@ class AcmeKeeper:
         return self._server
 
     async def _look_for_wishes(self) -> None:
-        """Asks when the server wants its certificates renewed: it may have to revoke them."""
+        """Update renewal times from the server's renewal information, as before a revocation."""
         now = datetime.now(UTC)
         if now - self._looked_at < _LOOK_EVERY:
             return
@@ -369,7 +388,7 @@ class AcmeKeeper:
 
 
 def _name_file(name: str) -> str:
-    """In the vault; no authority signs a name with `_`."""
+    """Return the store key for a host name. `_` replaces `*`, since no CA signs names with it."""
     return name.replace("*", "_")
 
 
@@ -385,7 +404,7 @@ def _format(time: datetime) -> str | None:
 
 
 async def _run_aside(work: Callable[[], T]) -> T:
-    """Runs what blocks for minutes in a thread that a stopping node need not wait for."""
+    """Run a long blocking call in a daemon thread, so that shutdown does not wait for it."""
     loop = asyncio.get_running_loop()
     done: asyncio.Future[T] = loop.create_future()
 
@@ -402,7 +421,7 @@ async def _run_aside(work: Callable[[], T]) -> T:
         failure: BaseException | None = None
         try:
             result = work()
-        except BaseException as error:  # noqa: BLE001  (it belongs to whoever waits)
+        except BaseException as error:  # noqa: BLE001  (re-raised in the caller)
             failure = error
         if not loop.is_closed():
             loop.call_soon_threadsafe(settle, result, failure)
@@ -411,17 +430,17 @@ async def _run_aside(work: Callable[[], T]) -> T:
     return await done
 
 
-# -- When to ask an ACME server, and when to leave it alone. Source:
-# https://letsencrypt.org/docs/integration-guide/ (renew with a third of the lifetime left, spread
-# over the day); https://letsencrypt.org/docs/rate-limits/ (5 failed proofs a name and hour).
+# -- Renewal and retry schedule. Source: https://letsencrypt.org/docs/integration-guide/ (renew with
+# a third of the validity left, spread over the day); https://letsencrypt.org/docs/rate-limits/ (5
+# failed validations per name and hour).
 
 
 def choose_renewal(
     not_before: datetime, not_after: datetime, wished: datetime | None, random: Random
 ) -> datetime:
-    """The time to renew a certificate: the server's wish, else at two thirds of its lifetime.
+    """Return when to renew a certificate: at `suggested`, or else at 2/3 of its validity.
 
-    A wish for later than a tenth before the end is not heard: there must be time for failures.
+    A suggested time is capped at 90% of the validity, to leave time for retries.
     """
     lifetime = not_after - not_before
     latest = not_after - lifetime / 10
@@ -431,7 +450,10 @@ def choose_renewal(
 
 
 def choose_wait(failure_count: int, random: Random, *, is_limited: bool = False) -> timedelta:
-    """How long to leave the server alone after so many failures in a row, from 1 on."""
+    """Return the jittered backoff after `failure_count` (1 or more) consecutive failed orders.
+
+    `is_limited` means that the last failure was a rate limit error.
+    """
     wait = _WAITS[min(failure_count, len(_WAITS)) - 1]
     if is_limited:
         wait = max(wait, _LIMITED_WAIT)

@@ -1,9 +1,8 @@
-"""The certificates that clients get: where they come from, when they change, how long they last.
+"""The certificates that the edge serves: loading, installation, reloading and expiry warnings.
 
-Owns what the engine serves with, and looks after it while the node runs: files that change are read
-again, the node's own certificate is renewed. What cannot be used changes nothing: the old
-certificate serves on, and the log says why. Never asks an ACME server: `acme` does, and hands over
-what it got.
+Changed files are reloaded, and the internal CA's certificate is renewed. If new files are unusable,
+the old certificates stay in use and the reason is logged. ACME certificates are supplied by
+`acme_issuer`.
 """
 
 from __future__ import annotations
@@ -40,16 +39,16 @@ if TYPE_CHECKING:
 
 POLL_S: Final = 10.0
 LOCAL_DAYS_MIN: Final = internal_ca.DAYS / 3
-"""With less left, the node's own certificate is renewed."""
+"""Remaining validity, in days, at which the internal CA's certificate is renewed."""
 _log = logging.getLogger("neuro.server")
 _Stamp = tuple[tuple[str, int, int, int], ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """Certificates that were read and found good, before anybody is served with them."""
+    """Certificates that have been loaded and validated, ready to be installed."""
 
-    config: HttpsConfig | None  # None: before the first
+    config: HttpsConfig | None  # None before the first configuration.
     names: tuple[str, ...]
     certificates: tuple[ServerCertificate, ...]
     clients: ClientCheck | None = None
@@ -57,7 +56,7 @@ class Prepared:
 
     @property
     def source(self) -> Source:
-        """Where the certificates come from."""
+        """The configured certificate source: a mode such as ACME, or a tuple of paths."""
         return OFF if self.config is None else self.config.certificates
 
 
@@ -65,7 +64,7 @@ def create_ca_early(config: Config) -> None:
     """Create the node's own CA if the configuration uses it. Call this before binding the edge.
 
     A script can then wait for the port and read the CA certificate at once. A failure is left to
-    `CertificateKeeper.prepare`, which reports it.
+    `CertificateStore.prepare`, which reports it.
     """
     source = config.https.certificates
     if source != OFF and not isinstance(source, tuple):
@@ -74,7 +73,7 @@ def create_ca_early(config: Config) -> None:
 
 
 class CertificateKeeper:
-    """The certificates of one node; `prepare` and `install`, then `start`, at the end `close`."""
+    """Manager of a node's server certificates. Call `prepare`, `install`, `start`, then `close`."""
 
     def __init__(self, engine: TlsEngine, data_dir: Path, *, poll_s: float = POLL_S) -> None:
         self._engine = engine
@@ -82,7 +81,7 @@ class CertificateKeeper:
         self._poll_s = poll_s
         self._current = self._checked = Prepared(None, (), ())
         self._acme: tuple[ServerCertificate, ...] = ()
-        self._fault = ""  # why the newest files are not used
+        self._fault = ""  # Why the latest files were rejected.
         self._refused: _Stamp = ()
         self._warning = EndWarning()
         self._staples = Staples()
@@ -90,29 +89,29 @@ class CertificateKeeper:
 
     @property
     def served(self) -> tuple[ServerCertificate, ...]:
-        """All that clients may get; the first one where no name fits."""
+        """All server certificates. The first is the default if no name matches."""
         acme = self._acme if self._current.source == ACME else ()
         return (*acme, *self._current.certificates)
 
     @property
     def has_acme(self) -> bool:
-        """Whether an ACME server's certificates are among them, and all of these are valid."""
+        """Whether there is at least one ACME certificate, and none has expired."""
         now = datetime.now(UTC)
         return bool(self._acme) and all(each.days_left(now) > 0 for each in self._acme)
 
     async def prepare(self, config: Config) -> Prepared:
-        """Reads and checks what a configuration names; nothing is served with it yet.
+        """Load and validate the configured certificates, without serving them yet.
 
         Raises:
-            ConfigError: it cannot be used, with the way out for each fault.
+            ConfigError: They are unusable. The error lists each problem with its fix.
         """
         return await asyncio.to_thread(self._prepare, config)
 
     def install(self, prepared: Prepared) -> None:
-        """Serves with it from the next handshake on.
+        """Serve the prepared certificates, starting with the next handshake.
 
         Raises:
-            ConfigError: the engine refuses a certificate; the old ones are in force.
+            ConfigError: The engine rejected a certificate. The old ones stay in use.
         """
         before = self._current
         self._current = prepared
@@ -129,7 +128,7 @@ class CertificateKeeper:
                 _log.warning("clients may reject certificate", extra={"reason": remark})
 
     def take_acme(self, certificates: Sequence[ServerCertificate]) -> None:
-        """Serves with what the ACME server gave, before everything else."""
+        """Replace the ACME certificates, which take precedence over all others."""
         before, self._acme = self._acme, tuple(certificates)
         try:
             self._serve()
@@ -138,20 +137,20 @@ class CertificateKeeper:
             raise
 
     def start(self) -> None:
-        """Begins to look after them."""
+        """Start the background tasks for certificate reloading and OCSP stapling."""
         self._tasks = [
             keep_running(self._run, "certificate reload"),
             keep_running(self._ask_authorities, "OCSP stapling"),
         ]
 
     async def close(self) -> None:
-        """Looks no more."""
+        """Stop the background tasks."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def describe(self) -> Mapping[str, Any]:
-        """For the status document."""
+        """Return the certificates' source, names, validity and errors, for the status document."""
         now = datetime.now(UTC)
         source = self._current.source
         return {
@@ -181,7 +180,7 @@ class CertificateKeeper:
         return replace(certificate, staple=staple) if staple else certificate
 
     def _prepare(self, config: Config) -> Prepared:
-        """Thousands of files take seconds: they are not read again while they are the same."""
+        """Load the certificates, reusing unchanged files because thousands take seconds to read."""
         https, names = config.https, find_names(config.https.names, config.sites)
         if isinstance(https.certificates, tuple):
             stamp = _stamp(https)
@@ -200,7 +199,7 @@ class CertificateKeeper:
         if isinstance(source, tuple):
             return Prepared(config, names, tuple(read_certificates(source)), clients, stamp)
         try:
-            # Until the first one comes from an ACME server, and for this machine also afterwards.
+            # With ACME, this serves until the first issuance, and for local names afterward.
             own = internal_ca.issue_local(self._data_dir, names)
         except CertificateError as error:
             raise ConfigError(error.message, faults=(error.message,)) from error
@@ -218,7 +217,7 @@ class CertificateKeeper:
             await asyncio.sleep(self._poll_s)
 
     async def _look(self) -> None:
-        """Once: whether something has to be read or issued again."""
+        """Reload changed files or renew the internal certificate, if either is due."""
         current, now = self._current, datetime.now(UTC)
         if current.config is None:
             return
@@ -233,10 +232,10 @@ class CertificateKeeper:
             prepared = await asyncio.to_thread(self._read, current.config, current.names)
             _refuse_older(current, prepared, now)
             if self._current is not current:
-                return  # a reload came in between
+                return  # A configuration reload happened meanwhile.
             self.install(prepared)
         except ConfigError as error:
-            # Key and certificate are two files: between their renewals they do not fit.
+            # This may be transient: key and certificate mismatch until both files are replaced.
             self._refused = stamp
             if error.message != self._fault:
                 _log.warning(
@@ -248,7 +247,7 @@ class CertificateKeeper:
         _log.info("certificates reloaded", extra={"names": [each.title for each in self.served]})
 
     def _describe_ends(self) -> Iterator[Mapping[str, Any]]:
-        """Of what clients are shown, and of the authorities that they are checked by."""
+        """Yield the validity of the server certificates and of the client CA certificates."""
         yield from self.describe()["certificates"]
         authorities = self._current.config and self._current.config.client_ca_file
         for file, (begin, end) in find_lives([authorities] if authorities else []).items():
@@ -256,8 +255,10 @@ class CertificateKeeper:
 
 
 def _without_superseded(certificates: Sequence[ServerCertificate]) -> list[ServerCertificate]:
-    """Without those that have expired and are not needed: of two kinds of key for a name a client
-    gets the one that it likes, whatever the dates are."""
+    """Drop expired certificates whose names are covered by valid ones.
+
+    With two key types for a name, a client would get its preferred type even if that has expired.
+    """
     now = datetime.now(UTC)
     if all(each.not_after > now for each in certificates):
         return list(certificates)
@@ -270,11 +271,10 @@ def _without_superseded(certificates: Sequence[ServerCertificate]) -> list[Serve
 
 
 def _refuse_older(old: Prepared, new: Prepared, now: datetime) -> None:
-    """A name that had a valid certificate does not lose it to an expired one: a wrong file was
-    copied.
+    """Reject replacing a name's valid certificate with an expired one, likely a wrong file.
 
     Raises:
-        ConfigError: some name would.
+        ConfigError: Some name would be left with only an expired certificate.
     """
     lost = _find_valid_names(old, now) - _find_valid_names(new, now)
     for each in new.certificates:
@@ -291,7 +291,7 @@ def _find_valid_names(prepared: Prepared, now: datetime) -> set[str]:
 
 
 def _stamp(config: HttpsConfig) -> _Stamp:
-    """Tells one content of the files from another."""
+    """Return a fingerprint of the certificate files' metadata, to detect changes."""
     source, authorities = config.certificates, config.client_ca_file
     files = list_files(source) if isinstance(source, tuple) else []
     stamps = []
@@ -300,24 +300,24 @@ def _stamp(config: HttpsConfig) -> _Stamp:
             stat = file.stat()
         except OSError:
             continue
-        # The time of the last change of mode counts, too: it may have become readable.
+        # Use ctime, because a change of mode may have made the file readable.
         stamps.append((str(file), stat.st_ctime_ns, stat.st_ino, stat.st_size))
     return tuple(stamps)
 
 
-# -- Whose certificates clients have to show, from the operator's file.
+# -- Client certificate authentication (mutual TLS).
 
 
 def read_client_check(config: HttpsConfig) -> ClientCheck | None:
-    """What the engine asks of clients; None: nothing.
+    """Load the settings for verifying client certificates, or return None if that is disabled.
 
     Raises:
-        ConfigError: the authorities cannot be used, with the way out.
+        ConfigError: The client CA file is unusable.
     """
     if config.client_certificates == OFF or config.client_ca_file is None:
         return None
     authorities = _read_authorities(config.client_ca_file)
-    # Written anew, so that nodes with the same ones take each other's session tickets.
+    # Re-encode the CAs, so that nodes with the same ones accept each other's session tickets.
     text = b"".join(each.public_bytes(Encoding.PEM) for each in authorities)
     return ClientCheck(text, is_required=config.client_certificates == REQUIRED)
 

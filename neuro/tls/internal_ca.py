@@ -1,8 +1,7 @@
-"""Certificates of an authority that belongs to this node alone: https without asking anybody.
+"""Node-local certificate authority, for HTTPS without an external CA.
 
-Owns the authority's files below the data directory, made once, and the certificates that it issues.
-A server's key never leaves the process: each start has its own. Whoever trusts the authority trusts
-nobody but who can read its key.
+The CA is created once in the data directory. Server keys stay in memory, and each start generates a
+new one. Trusting the CA means trusting only those who can read its key.
 """
 
 from __future__ import annotations
@@ -24,18 +23,22 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 DIRECTORY_NAME: Final = "https/authority"
-"""Below the data directory."""
+"""Location of the CA files, relative to the data directory."""
 CERTIFICATE_NAME: Final = "ca.pem"
 DAYS: Final = 90
-"""Renewed long before; Apple's clients refuse what is valid for more than 825."""
+"""Validity of a server certificate, which is renewed well before. Apple clients reject more than
+825 days.
+"""
 NAMES_MAX: Final = 1_000
-"""Clients refuse a handshake of more than 100 KB; further sites need certificates of their own."""
-_HOST_LENGTH_MAX: Final = 24  # a common name has room for 64 characters
+"""Names per certificate. Clients reject handshakes over 100 KB, so further sites need their own
+certificates.
+"""
+_HOST_LENGTH_MAX: Final = 24  # A common name is limited to 64 characters.
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
 
 def find_authority(data_dir: Path) -> Path:
-    """Where the authority's certificate is, which clients have to be told to trust."""
+    """Return the path of the local CA's certificate, which clients must trust."""
     return data_dir / DIRECTORY_NAME / CERTIFICATE_NAME
 
 
@@ -47,7 +50,7 @@ def ensure_local_ca(data_dir: Path) -> Path:
     """
     authority = find_authority(data_dir)
     if not authority.exists() or not authority.stat().st_size:
-        # What a start left behind that was cut, or found the disk full, serves nobody.
+        # Remove leftovers of a start that was interrupted or ran out of disk space.
         authority.unlink(missing_ok=True)
         authority.with_suffix(".key").unlink(missing_ok=True)
         host = socket.gethostname()[:_HOST_LENGTH_MAX]
@@ -56,10 +59,10 @@ def ensure_local_ca(data_dir: Path) -> Path:
 
 
 def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
-    """A certificate for this machine and the names; makes the authority where there is none.
+    """Issue a server certificate for this host and `names`, creating the local CA if needed.
 
     Raises:
-        CertificateError: the authority can not be read or written.
+        CertificateError: The CA cannot be read or written.
     """
     authority = ensure_local_ca(data_dir)
     issuer, issuer_key = ca.read_authority(authority.parent)
@@ -80,7 +83,7 @@ def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
 
 
 def _find_machine_names() -> list[str]:
-    """Without asking a name server, which may take its time."""
+    """Return this host's names, without a DNS lookup, which could be slow."""
     host = socket.gethostname().lower().rstrip(".")
     names = [host] if "." in host else [host, f"{host}.local"]
     return [name for name in names if name and name.isascii() and not _is_address(name)]

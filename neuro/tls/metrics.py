@@ -1,6 +1,6 @@
-"""Metrics of the certificates that clients get, and of those among nodes.
+"""Prometheus metrics for the expiry of server and cluster certificates.
 
-Owns names and help texts. Labels are names that the operator has set.
+Label values are host and file names from the operator's configuration.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ if TYPE_CHECKING:
 
 
 class Control(Protocol):
-    """What is needed of a control plane."""
+    """The part of a control plane that reports its certificate files."""
 
     def describe_certificates(self) -> Iterable[Mapping[str, Any]]:
-        """`certificates` of the status document."""
+        """Return the `certificates` section of the status document."""
         ...
 
 
 class CertificateCollector(Collector):
-    """Reads the figures at a scrape.
+    """Prometheus collector of certificate expiry, evaluated at scrape time.
 
     Args:
-        describe: Gives `https` of the status document; None while the node starts.
-        find_control: Gives what knows the group's certificates, if there is any.
+        describe: Returns `https` of the status document, or None during startup.
+        find_control: Returns the control plane, or None if there is none.
     """
 
     def __init__(
@@ -43,11 +43,11 @@ class CertificateCollector(Collector):
         self._find_control = find_control
 
     def describe(self) -> Iterable[Metric]:
-        """Nothing: the names of certificates are known at a scrape only."""
+        """Return no metrics in advance, because certificate names are known only at scrape time."""
         return ()
 
     def collect(self) -> Iterator[Metric]:
-        """One series for each certificate."""
+        """Yield the expiry gauges for each certificate, and whether a reload was rejected."""
         control = self._find_control()
         files = [] if control is None else control.describe_certificates()
         yield from _make_gauges(
@@ -75,7 +75,7 @@ class CertificateCollector(Collector):
 def _make_gauges(
     name: str, whose: str, label: str, rows: Iterable[tuple[str, Mapping[str, Any]]]
 ) -> Iterator[Metric]:
-    """When certificates end, and whether that is soon; of several with one label, the first."""
+    """Yield the time-to-expiry and expiring-soon gauges. The earliest expiry wins per label."""
     left: dict[str, float] = {}
     is_soon: dict[str, bool] = {}
     for owner, row in rows:

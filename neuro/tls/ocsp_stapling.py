@@ -1,10 +1,10 @@
-"""What authorities say of the certificates that are served, so that clients need not ask them.
+"""OCSP stapling: fetches, validates and caches OCSP responses for the served certificates.
 
-Owns the questions to OCSP responders, their pace, and which answers are good enough to be shown: a
-wrong one would make clients refuse a certificate that is good. Never a reason to serve without a
-certificate. Authorities that have given OCSP up, as Let's Encrypt has, name no responder.
+Only validated responses are stapled, because a bad one makes clients reject a good certificate. A
+failure never stops a certificate from being served. Certificates of CAs that have dropped OCSP,
+such as Let's Encrypt, name no responder and are skipped.
 
-Source: RFC 6960; RFC 6066 section 8 (what is shown in a handshake).
+Source: RFC 6960; RFC 6066 section 8 (status request extension).
 """
 
 from __future__ import annotations
@@ -33,16 +33,17 @@ _log = logging.getLogger("neuro.server")
 
 TIMEOUT_S: Final = 10.0
 RESPONSE_BYTES_MAX: Final = 65_536
-"""One of a certificate has some 500 bytes, and a few thousand with the responder's own."""
+"""Size limit of a response. About 500 bytes is usual, or a few KB with the responder's certificate.
+"""
 AGAIN: Final = timedelta(minutes=10)
-"""After a failure; an answer is asked for anew when half of its time has passed."""
+"""Retry delay after a failure. A good response is refreshed halfway through its validity."""
 LIFETIME: Final = timedelta(days=1)
-"""Of an answer that does not say when the next one comes."""
+"""Assumed validity of a response without `nextUpdate`."""
 CLOCKS_DIFFER: Final = timedelta(minutes=5)
 
 
 class StapleRefused(Exception):
-    """There is no answer that can be shown; the text says why."""
+    """An OCSP response cannot be stapled. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,18 +54,18 @@ class _Known:
 
 
 class Staples:
-    """The answers for all certificates of one node, by their chains."""
+    """Cache of OCSP responses for a node's certificates, keyed by certificate chain."""
 
     def __init__(self) -> None:
         self._known: dict[bytes, _Known] = {}
 
     def find(self, certificate: Certificate) -> bytes:
-        """The response to be shown; empty: none."""
+        """Return the DER OCSP response to staple, or empty bytes if there is no valid one."""
         known = self._known.get(certificate.chain_pem)
         return known.response if known is not None and known.ends > datetime.now(UTC) else b""
 
     async def follow(self, certificates: Iterable[Certificate]) -> bool:
-        """Asks where it is time to; whether anything is to be shown that was not, or no more."""
+        """Fetch the OCSP responses that are due, and return whether any staple changed."""
         now = datetime.now(UTC)
         before, self._known = self._known, {}
         for each in certificates:
@@ -91,12 +92,12 @@ def _ask(certificate: Certificate, known: _Known | None, now: datetime) -> _Know
         response = fetch(url, chain[0], chain[1])
         begins, ends = check(response, chain[0], chain[1], now)
     except (OSError, HTTPException, ValueError, StapleRefused) as error:
-        if known is None or known.response:  # told once
+        if known is None or known.response:  # Log only the first failure.
             _log.warning(
                 "ocsp stapling failed",
                 extra={"names": list(certificate.names), "responder": url, "reason": str(error)},
             )
-        # A refusal ends what was said before; silence does not.
+        # A bad response invalidates the cached one, but an unreachable responder does not.
         if known is None or known.ends <= now or isinstance(error, StapleRefused):
             return _Known(b"", now, now + AGAIN)
         return replace(known, ask_again=now + AGAIN)
@@ -104,7 +105,7 @@ def _ask(certificate: Certificate, known: _Known | None, now: datetime) -> _Know
 
 
 def find_responder(certificate: x509.Certificate) -> str | None:
-    """The URL that a certificate names for questions about it."""
+    """Return the certificate's OCSP responder URL, or None if it has no HTTP(S) one."""
     try:
         access = certificate.extensions.get_extension_for_class(x509.AuthorityInformationAccess)
     except (x509.ExtensionNotFound, ValueError):
@@ -118,14 +119,14 @@ def find_responder(certificate: x509.Certificate) -> str | None:
 
 
 def fetch(url: str, certificate: x509.Certificate, issuer: x509.Certificate) -> bytes:
-    """What the responder says, unchecked.
+    """Request a certificate's OCSP status from `url`, and return the unvalidated DER response.
 
     Raises:
-        OSError: it is not reached, or says nothing in time.
-        HTTPException: it speaks no HTTP.
-        StapleRefused: it says too much.
+        OSError: The responder is unreachable or timed out.
+        HTTPException: The response is not valid HTTP.
+        StapleRejected: The response is too large.
     """
-    # SHA-1 only names the issuer here, and some responders know nothing else.
+    # SHA-1 only identifies the issuer here, and some responders support nothing else.
     question = ocsp.OCSPRequestBuilder().add_certificate(certificate, issuer, hashes.SHA1())  # noqa: S303
     body = question.build().public_bytes(serialization.Encoding.DER)
     fields = {"Content-Type": "application/ocsp-request"}
@@ -140,11 +141,11 @@ def fetch(url: str, certificate: x509.Certificate, issuer: x509.Certificate) -> 
 def check(
     response: bytes, certificate: x509.Certificate, issuer: x509.Certificate, now: datetime
 ) -> tuple[datetime, datetime]:
-    """From when until when clients believe this response.
+    """Validate an OCSP response, and return the start and end of its validity.
 
     Raises:
-        StapleRefused: they would not, or it says that the certificate is revoked.
-        ValueError: it is no OCSP response.
+        StapleRejected: Clients would reject it, or the certificate is revoked.
+        ValueError: The data is not an OCSP response.
     """
     said = ocsp.load_der_ocsp_response(response)
     if said.response_status != ocsp.OCSPResponseStatus.SUCCESSFUL:
@@ -168,7 +169,7 @@ def check(
 
 
 def _find_delegates(said: ocsp.OCSPResponse, issuer: x509.Certificate) -> list[x509.Certificate]:
-    """Whom the authority lets sign such answers (RFC 6960 section 4.2.2.2)."""
+    """Return the response's delegated OCSP signers that `issuer` authorized (RFC 6960 4.2.2.2)."""
     found = []
     for each in said.certificates:
         try:

@@ -1,8 +1,8 @@
-"""Certificates and keys from files: read, brought together, and judged before anybody serves them.
+"""Loading and validation of server certificates and private keys from PEM files.
 
-Owns what an operator is told about a file that cannot be used. Which key belongs to which
-certificate is seen in them, not in their names or order, so that `CERT,KEY`, a folder of Let's
-Encrypt and one file with both all work. Never writes.
+Keys are matched to certificates by public key, not by file name or order. `CERT,KEY`, a Let's
+Encrypt directory and a combined file therefore all work. Errors name the file and line, and suggest
+a fix.
 
 Source: RFC 7468 (PEM), RFC 5280 section 4.2, RFC 6125 section 6.4.
 """
@@ -34,10 +34,10 @@ if TYPE_CHECKING:
     )
 
 FILE_BYTES_MAX: Final = 1 << 20
-"""Some hundred certificates; a bundle of all public authorities is a quarter of that."""
+"""Size limit of a PEM file: several hundred certificates, or four bundles of all public CAs."""
 FILE_COUNT_MAX: Final = 10_000
 CHAIN_LENGTH_MAX: Final = 10
-RSA_BITS_MIN: Final = 2_048  # what OpenSSL takes at its usual security level
+RSA_BITS_MIN: Final = 2_048  # The minimum at OpenSSL's usual security level.
 _ENDINGS: Final = (".pem", ".crt", ".cer", ".cert", ".key")
 ServerKey = rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey
 _BEGIN = re.compile(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----")
@@ -45,22 +45,22 @@ _BEGIN = re.compile(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----")
 
 @dataclass(frozen=True, slots=True)
 class ServerCertificate:
-    """A certificate that can be served, and what an operator wants to know of it."""
+    """Server certificate with its chain and key, plus metadata for status reports."""
 
     served: Certificate
-    place: str  # file and line, or whoever issued it
+    place: str  # File and line, or the issuer.
     not_before: datetime
     not_after: datetime
     remarks: tuple[str, ...] = ()
-    """Why clients may refuse it."""
+    """Warnings about why clients may reject the certificate."""
 
     @property
     def title(self) -> str:
-        """Its first name."""
+        """The certificate's first host name, for display."""
         return self.served.names[0] if self.served.names else "(no host name)"
 
     def days_left(self, now: datetime) -> float:
-        """Until it expires; below 0 afterwards."""
+        """Return the number of days until the certificate expires; negative once it has."""
         return (self.not_after - now).total_seconds() / 86_400
 
 
@@ -69,7 +69,7 @@ class _Block:
     place: str
     label: str
     pem: bytes
-    is_public: bool  # its file can be read by everybody
+    is_public: bool  # Whether its file is world-readable.
 
     @property
     def file(self) -> str:
@@ -79,7 +79,7 @@ class _Block:
 @dataclass(slots=True)
 class _Found:
     leaves: list[tuple[_Block, x509.Certificate]] = field(default_factory=list)
-    issuers: dict[x509.Name, list[x509.Certificate]] = field(default_factory=dict)  # by subject
+    issuers: dict[x509.Name, list[x509.Certificate]] = field(default_factory=dict)  # By subject.
     issuers_by_file: dict[str, list[x509.Certificate]] = field(default_factory=dict)
     seen: dict[bytes, x509.Certificate | None] = field(default_factory=dict)
     """Parsed certificates by PEM text, because each chain repeats its issuers; None for a leaf."""
@@ -88,10 +88,10 @@ class _Found:
 
 
 def read_certificates(paths: Sequence[Path]) -> list[ServerCertificate]:
-    """What the files, and the files in the folders, hold; in the order of the paths.
+    """Load the server certificates from PEM files and directories, in the order of `paths`.
 
     Raises:
-        ConfigError: something cannot be used; all of it is in `faults`, each with its way out.
+        ConfigError: Some input is unusable. The error lists every problem with its fix.
     """
     found = _Found()
     for path in paths:
@@ -109,12 +109,15 @@ def read_certificates(paths: Sequence[Path]) -> list[ServerCertificate]:
 
 
 def list_files(paths: Sequence[Path]) -> list[Path]:
-    """The files that are read; what cannot be looked at is left out."""
+    """Return the files that `read_certificates` would read, skipping unreadable directories."""
     return [file for path in paths for file in _list_files(path, [])]
 
 
 def make_served(chain: Sequence[x509.Certificate], key: ServerKey, place: str) -> ServerCertificate:
-    """A certificate with its issuers, in order, as it is served."""
+    """Build a servable certificate from a chain (leaf first) and its private key.
+
+    `location` says where it came from, for messages.
+    """
     leaf = chain[0]
     names = find_names(leaf)
     pem = serialization.Encoding.PEM
@@ -134,7 +137,7 @@ def make_served(chain: Sequence[x509.Certificate], key: ServerKey, place: str) -
 
 
 def find_names(certificate: x509.Certificate) -> tuple[str, ...]:
-    """Hosts that a certificate is for; its subject's common name counts no more."""
+    """Return the DNS names and IP addresses in subjectAltName. The common name is ignored."""
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (x509.ExtensionNotFound, ValueError):
@@ -147,7 +150,7 @@ def find_names(certificate: x509.Certificate) -> tuple[str, ...]:
 
 
 def _list_files(path: Path, faults: list[str]) -> list[Path]:
-    """The file itself, or those of a folder and of the folders in it."""
+    """Return `path` if it is a file, or else the PEM files in it and its direct subdirectories."""
     try:
         if not path.is_dir():
             return [path]
@@ -242,8 +245,10 @@ def _read_certificate(block: _Block, found: _Found) -> None:
 
 
 def _load_key(pem: bytes) -> PrivateKeyTypes:
-    """The whole check of an RSA key tests its primes, for 70 ms. Damage shows without that: its
-    numbers no longer fit each other."""
+    """Parse a private key, skipping the 70 ms RSA primality test if its numbers are consistent.
+
+    Corruption is still detected, because it makes the numbers inconsistent.
+    """
     key = serialization.load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)
     if isinstance(key, rsa.RSAPrivateKey) and not _do_numbers_fit(key.private_numbers()):
         return serialization.load_pem_private_key(pem, None)
@@ -251,7 +256,7 @@ def _load_key(pem: bytes) -> PrivateKeyTypes:
 
 
 def _do_numbers_fit(key: rsa.RSAPrivateNumbers) -> bool:
-    """Source: RFC 8017 section 3.2."""
+    """Whether the components of an RSA private key are consistent (RFC 8017 section 3.2)."""
     public = key.public_numbers
     return (
         key.p * key.q == public.n
@@ -264,20 +269,20 @@ def _do_numbers_fit(key: rsa.RSAPrivateNumbers) -> bool:
 
 
 def _is_authority(certificate: x509.Certificate) -> bool:
-    """Whether it is there to vouch for others; one that vouches for itself alone is not."""
+    """Whether this is a CA certificate, as opposed to a possibly self-signed server certificate."""
     try:
         basic = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
     except x509.ExtensionNotFound:
         return False
-    # `openssl req -x509` makes an authority of every certificate for a server.
+    # `openssl req -x509` sets the CA flag even on server certificates.
     return basic.value.ca and not find_names(certificate)
 
 
-# ----------------------------------------------------------------------- bringing together
+# ----------------------------------------------------------------------- matching
 
 
 def _join(found: _Found) -> list[ServerCertificate]:
-    """Each certificate with its key and issuers; of several for one key and host the newest."""
+    """Match each leaf with its key and chain, keeping only the newest for a key and host."""
     served: dict[bytes, list[ServerCertificate]] = {}
     hosts: dict[bytes, set[str]] = {}
     keys = {_name_key(key.public_key()): (block, key) for block, key in found.keys}
@@ -301,9 +306,9 @@ def _join(found: _Found) -> list[ServerCertificate]:
 
 
 def _add_newer(known: list[ServerCertificate], hosts: set[str], one: ServerCertificate) -> None:
-    """Adds a certificate for the same key, in the place of an older one for a host of its own.
+    """Add a certificate to those with the same key, replacing an older one for the same host.
 
-    `hosts` are those that the key has been seen with: thousands of sites may share one.
+    `hosts` are all names seen with this key. They avoid a scan, as thousands of sites may share it.
     """
     names = set(one.served.names)
     is_new = bool(names) and hosts.isdisjoint(names)
@@ -330,11 +335,13 @@ def _explain_missing_key(block: _Block, leaf: x509.Certificate, found: _Found) -
 
 
 def _find_kind(leaf: x509.Certificate, key: ServerKey, issuers_pem: bytes) -> bytes:
-    """All by which OpenSSL judges strength, at whichever level the machine has set; empty where
-    it has to see the certificate itself."""
+    """Return a digest of everything that OpenSSL's security level check depends on.
+
+    Returns empty bytes if OpenSSL must check this certificate individually.
+    """
     signature = leaf.signature_algorithm_oid
     try:
-        # The hash of such a signature is not in its name.
+        # The OID of an RSASSA-PSS signature does not identify its hash.
         if signature == SignatureAlgorithmOID.RSASSA_PSS or leaf.public_key() != key.public_key():
             return b""
         signs_itself = leaf.subject == leaf.issuer
@@ -387,7 +394,7 @@ def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
 def _find_remarks(
     chain: Sequence[x509.Certificate], names: Sequence[str], place: str
 ) -> Iterator[str]:
-    """What makes browsers refuse a certificate that can be served nevertheless."""
+    """Yield warnings about why browsers may reject a certificate that can still be served."""
     leaf, last, now = chain[0], chain[-1], datetime.now(UTC)
     if leaf.not_valid_after_utc <= now:
         yield (
@@ -401,7 +408,7 @@ def _find_remarks(
             f"the certificate in `{place}` has no host name in subjectAltName, which browsers "
             "require"
         )
-    # Public authorities issue from intermediates, and say where those can be had.
+    # Public CAs issue from intermediates, and link to them in the AIA extension.
     if len(chain) == 1 and _says_where_issuer_is(last):
         yield (
             f"the certificate in `{place}` lacks its intermediate chain, which some clients need: "

@@ -1,6 +1,6 @@
-"""https of one node: its certificates, its tickets, and the ACME server where one is asked.
+"""HTTPS service of a node: coordinates certificates, session ticket keys and the ACME issuer.
 
-Owns which of these run under the configuration in force. A reload changes all of it or nothing.
+The active configuration decides which of them run. A reload is applied completely or not at all.
 """
 
 from __future__ import annotations
@@ -30,7 +30,9 @@ if TYPE_CHECKING:
     from neuro.tls.acme_issuer import AcmeKeeper
 
 GROUP_WAIT_S: Final = 5.0
-"""A node that joins has heard the others by then; a group that is being founded may take longer."""
+"""Startup wait for the cluster's certificates. Enough for a joining node; bootstrapping a cluster
+may take longer.
+"""
 _log = logging.getLogger("neuro.server")
 
 
@@ -47,7 +49,7 @@ class TlsEdge(Protocol):
 
 
 class Control(Protocol):
-    """What is needed of a control plane."""
+    """The parts of a control plane needed to share TLS secrets within the cluster."""
 
     @property
     def plane(self) -> GroupPlane | None: ...
@@ -57,10 +59,10 @@ class Control(Protocol):
 
 
 class HttpsService:
-    """`prepare` and `install` a configuration, then `start`; at the end `close`.
+    """Manager of a node's TLS state. Call `prepare`, `install`, `start`, and finally `close`.
 
     Raises:
-        StartError: the node's own secrets cannot be read.
+        StartError: The node's local secrets cannot be read.
     """
 
     def __init__(self, edge: TlsEdge, config: Config) -> None:
@@ -68,29 +70,29 @@ class HttpsService:
         self._config = config
         self._keeper = CertificateKeeper(edge.tls, config.node.data_dir)
         self._vault: Vault | None = None
-        self._common: CommonVault | None = None  # the same, where there is a way to a group
+        self._common: CommonVault | None = None  # The same store, if in a cluster.
         self._notice: asyncio.Task[None] | None = None
         self._proofs: Proofs | None = None
         self._own = _open_own_vault(config)
         self._tickets = TicketKeys(self._own, edge.tls, edge.lines.visitors.tickets.set_keys)
         self._tickets.give_first()
         self._acme: AcmeKeeper | None = None
-        self._order: asyncio.Task[None] | None = None  # of a keeper that a reload has replaced
-        self._acme_turn = asyncio.Lock()  # the start and a revision may come at once
+        self._order: asyncio.Task[None] | None = None  # Left by an issuer that a reload replaced.
+        self._acme_turn = asyncio.Lock()  # Startup and a revision may race.
 
     async def prepare(self, config: Config) -> Prepared:
-        """Reads what a configuration names; nothing is served with it yet.
+        """Load and validate the configured certificates, without serving them yet.
 
         Raises:
-            ConfigError: it cannot be used, with the way out for each fault.
+            ConfigError: They are unusable. The error lists each problem with its fix.
         """
         return await self._keeper.prepare(config)
 
     async def install(self, config: Config, prepared: Prepared) -> None:
-        """Serves with it from the next handshake on.
+        """Serve the prepared certificates, and restart the ACME issuer if its settings changed.
 
         Raises:
-            ConfigError: the engine refuses a certificate; the old ones are in force.
+            ConfigError: The engine rejected a certificate. The old ones stay in use.
         """
         self._keeper.install(prepared)
         before, self._config = self._config, config
@@ -99,11 +101,11 @@ class HttpsService:
             await self._run_acme()
 
     async def start(self, control: Control | None, dns: DnsService | None = None) -> None:
-        """Looks after certificates from now on.
+        """Start certificate reloading, ticket key rotation and, if configured, ACME issuance.
 
         Args:
-            control: the node's way to its group, if there is any.
-            dns: shows proofs in the zone.
+            control: The node's control plane, or None if it is standalone.
+            dns: The DNS service that publishes DNS-01 challenge responses.
         """
         self._vault = self._open_vault(control)
         self._proofs = Proofs(self._vault, self._edge.tls, dns)
@@ -113,8 +115,10 @@ class HttpsService:
         await self._run_acme()
 
     async def wait_for_group(self) -> None:
-        """Returns when clients can get what those of the other nodes get: at once where it is
-        known from before, and after some seconds also where nobody has a quorum."""
+        """Wait up to `CLUSTER_WAIT_S` for the cluster's ACME certificates to be replicated here.
+
+        Returns immediately if ACME is off, or if this node already has valid ones.
+        """
         is_missing = self._config.https.certificates == ACME and not self._keeper.has_acme
         if is_missing and self._vault is not None:
             with contextlib.suppress(TimeoutError):
@@ -127,13 +131,13 @@ class HttpsService:
         company = control.company
         if not is_way_private(self._config):
             self._notice = asyncio.create_task(_tell_of_clear_ways(company))
-            company = asyncio.Event()  # never set: each keeps its secrets as if it were alone
+            company = asyncio.Event()  # Never set, so each node keeps its secrets locally.
         self._common = CommonVault(self._own, control.plane.secrets, company)
         self._common.start()
         return self._common
 
     async def close(self) -> None:
-        """Ends all of it."""
+        """Stop all background tasks, and cancel any ACME order in progress."""
         async with self._acme_turn:
             for part in (self._acme, self._tickets, self._common, self._keeper):
                 if part is not None:
@@ -145,14 +149,14 @@ class HttpsService:
             self._proofs.close()
 
     def describe(self) -> Mapping[str, Any]:
-        """For the status document."""
+        """Return the `https` section of the status document."""
         return {
             **self._keeper.describe(),
             "acme": None if self._acme is None else self._acme.describe(),
         }
 
     async def _run_acme(self) -> None:
-        """Asks an ACME server by the configuration in force, or no more."""
+        """Restart or stop the ACME issuer to match the active configuration."""
         async with self._acme_turn:
             await self._replace_acme()
 
@@ -163,7 +167,7 @@ class HttpsService:
         https, vault, proofs = self._config.https, self._vault, self._proofs
         if https.certificates != ACME or vault is None or proofs is None:
             return
-        # Imported here: nobody else needs the packages behind it.
+        # Imported lazily, because only ACME needs these packages.
         from neuro.tls.acme_issuer import AcmeKeeper  # noqa: PLC0415
 
         names, deliver = _names_of(self._config), self._keeper.take_acme
@@ -185,7 +189,7 @@ def _open_own_vault(config: Config) -> FileVault:
 
 
 async def _tell_of_clear_ways(company: asyncio.Event | None) -> None:
-    """As soon as there are other nodes."""
+    """Warn that secrets are not shared over plaintext, once the cluster has other nodes."""
     if company is not None:
         await company.wait()
     _log.warning(
@@ -198,12 +202,12 @@ async def _tell_of_clear_ways(company: asyncio.Event | None) -> None:
 
 
 def is_way_private(config: Config) -> bool:
-    """Whether what the group keeps together is read by nobody on its way."""
+    """Whether control plane traffic uses TLS or only loopback, so that it can carry secrets."""
     cluster = config.cluster
     if cluster.control_plane:
         is_near = all(endpoint.is_loopback for endpoint in cluster.control_plane)
         return is_near or config.etcd.tls_ca_file is not None
-    # Whoever speaks to the store without a certificate may copy its state.
+    # Without TLS, any client that reaches the KV store can copy its state.
     is_near = cluster.raft_bind.is_loopback and cluster.client_bind.is_loopback
     return is_near or cluster.tls_certificate_file is not None
 

@@ -1,8 +1,8 @@
-"""Keys of TLS session tickets: a client that was here today needs no full handshake.
+"""Rotation of TLS session ticket keys, which let returning clients skip the full handshake.
 
-Owns their age: whoever gets hold of one can read what was said under TLS 1.2 in its time, so
-they are replaced twice a day and forgotten a day later. All threads have the same, all nodes of a
-group too, and a restart keeps them: its first minute is busy enough.
+A leaked key exposes the TLS 1.2 sessions of its period, so keys are rotated every 12 hours and
+discarded a day later. All threads and all nodes of a cluster share them. They survive a restart, to
+avoid a burst of full handshakes.
 
 Source: RFC 5077 section 5.5; RFC 8446 section 4.6.1.
 """
@@ -29,14 +29,16 @@ KEY_BYTES: Final = 48
 ROTATE_S: Final = 12 * 3_600
 AGAIN_S: Final = 5.0
 KEY_COUNT: Final = 3
-"""The newest encrypts; a ticket is good for a day at least."""
+"""Keys retained. The newest encrypts and all decrypt, so a ticket is valid for at least a day."""
 _NAME: Final = "tickets"
-_RECORD: Final = struct.Struct(f"<Q{KEY_BYTES}s")  # made at, in seconds; the key
+_RECORD: Final = struct.Struct(f"<Q{KEY_BYTES}s")  # Creation time in seconds, and the key.
 _log = logging.getLogger("neuro.server")
 
 
 class TicketKeys:
-    """Gives the engine its keys, and `share` those that are kept; `start`, then `close`."""
+    """Rotator of session ticket keys. Installs them in the engine, and passes stored keys to
+    `share`.
+    """
 
     def __init__(
         self,
@@ -47,28 +49,31 @@ class TicketKeys:
         self._share = share
         self._vault = vault
         self._engine = engine
-        self._records: list[tuple[int, bytes]] = []  # as the vault has them
-        self._spare: tuple[int, bytes] | None = None  # made, and not kept yet
-        self._given: list[bytes] = []  # as the engine has them
+        self._records: list[tuple[int, bytes]] = []  # As in the secret store.
+        self._spare: tuple[int, bytes] | None = None  # Generated but not yet stored.
+        self._given: list[bytes] = []  # As installed in the engine.
         self._leave: Callable[[], None] | None = None
         self._task: asyncio.Task[None] | None = None
 
     def give_first(self) -> None:
-        """Best before it has certificates: with other keys the engine loads them all again."""
+        """Install the stored ticket keys in the engine, or a new one if there are none.
+
+        Call this before installing certificates, because a key change makes the engine reload them.
+        """
         self._note()
         if not self._records:
-            # Until the group is there, this node can at least take up its own sessions.
+            # Until the cluster is reachable, this node can at least resume its own sessions.
             self._give([self._find_spare(_now_s())[1]])
 
     def start(self, vault: Vault | None = None) -> None:
-        """Uses the keys that there are, and replaces them in time; in `vault` from now on."""
+        """Start following and rotating the stored keys, switching to `secret_store` if given."""
         self._vault = vault or self._vault
         self._leave = self._vault.watch(self._note)
         self._note()
         self._task = keep_running(self._run, "rotate ticket keys")
 
     async def close(self) -> None:
-        """Replaces them no more."""
+        """Stop following and rotating the keys."""
         if self._leave is not None:
             self._leave()
         if self._task is not None:
@@ -90,11 +95,11 @@ class TicketKeys:
 
     async def _run(self) -> None:
         self.give_first()
-        # What the group has is not replaced by a node that has not heard of it yet.
+        # Catch up first, so that this node does not overwrite the cluster's keys.
         await self._vault.wait_current()
         while True:
             now_s = _now_s()
-            # A clock that was set back makes a key from the future: it is old enough, too.
+            # After a backward clock step, a key from the future also counts as old.
             age_s = abs(now_s - self._records[0][0]) if self._records else ROTATE_S
             if age_s < ROTATE_S:
                 await asyncio.sleep(ROTATE_S - age_s)
@@ -102,12 +107,15 @@ class TicketKeys:
                 await asyncio.sleep(AGAIN_S)
 
     async def _rotate(self, now_s: int) -> bool:
-        """Two nodes that do so at once lose one key, and its clients a short cut."""
+        """Store a new key, and return whether that succeeded.
+
+        If two nodes rotate at once, one key is lost, and its clients need a full handshake.
+        """
         records = [self._find_spare(now_s), *self._records][:KEY_COUNT]
         try:
             await self._vault.put(_NAME, b"".join(_RECORD.pack(*each) for each in records))
         except (OSError, NeuroCacheError) as error:
-            # A group that has no leader now. Its nodes agree as soon as it has one.
+            # The cluster has no leader. The nodes converge once it has one.
             _log.debug("ticket keys not stored yet", extra={"reason": str(error)})
             return False
         self._spare = None
