@@ -1,9 +1,9 @@
-"""What a node's cache goes through when it tastes a revision, or takes one back.
+"""Cache isolation and cleanup for a canary revision or a rollback.
 
-Owns which sites a change concerns, and the note on the disk that names their hosts until it is
-known that what they have stored is right. Nodes share what they store, so a wrong rule would reach
-the others and outlive its revision: what is tasted has rules of its own name, which no other node
-takes, and is purged when it is given up, after a crash too.
+Nodes share cached objects, so a response stored under a bad rule could spread and outlive its
+revision. A canary's objects are therefore tagged so that no other node accepts them, and are purged
+if the revision is aborted. The affected hosts are kept in a file, so that the purge also happens
+after a crash.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ ACTOR: Final = "revision rollback"
 
 
 def pair_changed(old: EdgeSettings, new: EdgeSettings) -> dict[str, Pair]:
-    """Each host whose site is another one, with both."""
+    """Return the old and new site settings for each host whose site differs between the two."""
     before = {host: site for site in old.sites for host in site.hosts}
     after = {host: site for site in new.sites for host in site.hosts}
     pairs = ((host, before.get(host), after.get(host)) for host in before | after)
@@ -38,7 +38,7 @@ def pair_changed(old: EdgeSettings, new: EdgeSettings) -> dict[str, Pair]:
 
 
 def asks_otherwise(old: SiteSettings | None, new: SiteSettings | None) -> bool:
-    """Whether a miss may get another answer, or none."""
+    """Whether a site change affects origin requests, so a miss could get another response."""
     if old is None or new is None or old.rules is None or new.rules is None:
         return old is not None
     one, other = old.rules, new.rules
@@ -50,7 +50,7 @@ def asks_otherwise(old: SiteSettings | None, new: SiteSettings | None) -> bool:
 
 
 def stores_otherwise(old: SiteSettings | None, new: SiteSettings | None) -> bool:
-    """Whether what the old one has stored may be wrong under the new one."""
+    """Whether objects cached under the old site settings may be wrong under the new ones."""
     if old is None or new is None or old.rules is None or new.rules is None:
         return True
     if asks_otherwise(old, new) or old.rules.bypass != new.rules.bypass:
@@ -59,8 +59,10 @@ def stores_otherwise(old: SiteSettings | None, new: SiteSettings | None) -> bool
 
 
 def mark_tasted(changed: dict[str, Pair], name: bytes) -> Callable[[EdgeSettings], EdgeSettings]:
-    """What gives the changed sites that name, and those which take over a host that has lost its
-    own."""
+    """Return a function that tags the changed sites in edge settings with the canary `name`.
+
+    If a host was removed, wildcard sites are also tagged, because they take over its requests.
+    """
     has_lost = any(new is None for _, new in changed.values())
 
     def is_tasted(site: SiteSettings) -> bool:
@@ -74,17 +76,17 @@ def mark_tasted(changed: dict[str, Pair], name: bytes) -> Callable[[EdgeSettings
 
 
 def select_hosts(hosts: Collection[str]) -> list[Selector]:
-    """For a purge, which knows no patterns and no long lists: then everything."""
+    """Return purge selectors for `hosts`, or purge-all if there are wildcards or too many."""
     if len(hosts) > SELECTORS_MAX or any(host.startswith("*") for host in hosts):
         return [Selector(Kind.ALL, b"")]
     return [Selector(Kind.HOST, host.encode("ascii")) for host in sorted(hosts)]
 
 
 class Doubts:
-    """The hosts of which this node may have stored something wrong."""
+    """Persistent list of hosts whose cached objects must be purged if a revision is aborted."""
 
     def __init__(self, directory: Path, purger: Purger) -> None:
-        """What an earlier process has left in doubt is not served from now on."""
+        """Load the list, and stop serving the objects of any hosts left by a previous process."""
         self._file = directory / NOTE_NAME
         self._purger = purger
         self._hosts: list[str] = []
@@ -94,29 +96,29 @@ class Doubts:
             self.condemn()
 
     async def note(self, hosts: Collection[str]) -> None:
-        """Before anything is stored by rules in doubt.
+        """Durably add hosts to the list. Call before caching anything under unproven rules.
 
         Raises:
-            OSError: the disk refuses.
+            OSError: The file cannot be written.
         """
         named = sorted({*self._hosts, *hosts})
         await asyncio.to_thread(replace_file, self._file, "\n".join(named).encode("ascii"))
         self._hosts = named
 
     def hide(self, hosts: Collection[str]) -> None:
-        """Old pages would answer for the new rules, and prove nothing."""
+        """Stop serving the existing objects of `hosts`, so that requests exercise the new rules."""
         self._purger.veil(select_hosts(hosts))
 
     def condemn(self) -> None:
-        """Nothing that they have stored is served any more; `purge` has to follow."""
+        """Stop serving the objects of all listed hosts, and mark them for the next `purge`."""
         self._is_due = True
         self.hide(self._hosts)
 
     async def purge(self) -> None:
-        """Of what is condemned, if anything is.
+        """Purge the listed hosts on this node and clear the list, if `schedule_purge` was called.
 
         Raises:
-            OSError: the disk refuses; it stays hidden.
+            OSError: The purge cannot be written to disk. The objects stay hidden.
         """
         if self._is_due:
             if self._hosts:
@@ -124,7 +126,7 @@ class Doubts:
             self.clear()
 
     def clear(self) -> None:
-        """All that is stored is right."""
+        """Empty the list, delete its file, and serve the hidden objects again."""
         self._hosts, self._is_due = [], False
         self._purger.veil(())
         self._file.unlink(missing_ok=True)

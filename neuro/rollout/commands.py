@@ -1,7 +1,7 @@
-"""What an operator asks of the configuration for all: push, go back, compare, look.
+"""Operator commands for the cluster configuration: push, roll back, diff and show.
 
-Owns who is refused, and why; and the first revision of a group. Any node takes an order. It returns
-when the revision is in the log: how it goes on stands in the history.
+Also creates a cluster's initial revision. Any node accepts a command. A command returns once the
+revision is in the log; the revision history shows the rollout's progress.
 """
 
 from __future__ import annotations
@@ -36,7 +36,9 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Mapping
 
 START_WAIT_S: Final = 3.0
-"""A node whose group is there has heard it by then, and serves nothing that is out of date."""
+"""How long startup waits for the current revision. Enough for a reachable cluster, so that the node
+does not serve an outdated configuration.
+"""
 CURRENT_WAIT_S: Final = 5.0
 AGAIN_S: Final = 1.0
 _log = logging.getLogger("neuro.server")
@@ -44,7 +46,10 @@ _log = logging.getLogger("neuro.server")
 
 @contextlib.asynccontextmanager
 async def following(parts: Parts) -> AsyncIterator[Orders]:
-    """A node at work for its group's configuration."""
+    """Run the revision reconciler for the duration of the context, and yield its commands.
+
+    On entry, waits up to `START_WAIT_S` for the node to apply the cluster's active revision.
+    """
     orders = Orders(parts)
     tasks = [
         keep_running(orders.follower.run, "revision reconciler"),
@@ -62,7 +67,10 @@ async def following(parts: Parts) -> AsyncIterator[Orders]:
 
 
 class Orders:
-    """See `neuro.admin.config_revisions.RevisionsView`."""
+    """Admin commands on configuration revisions.
+
+    Implements `neuro.admin.config_revisions.RevisionsView`, which documents the arguments.
+    """
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
@@ -71,8 +79,10 @@ class Orders:
         self._node = parts.reloader.loaded.config.node.id
 
     async def found(self) -> None:
-        """Gives a group without any revision what this node has started with: its first one, or
-        the last one of a log that is lost."""
+        """Create the cluster's initial revision from this node's configuration, if it has none.
+
+        If the Raft log was lost, restores the last revision saved on this node's disk instead.
+        """
         loaded = self._parts.reloader.loaded
         if (shared := loaded.shared) is None:
             return
@@ -99,7 +109,7 @@ class Orders:
             await asyncio.sleep(AGAIN_S)
 
     def describe(self) -> dict[str, Any]:
-        """See `RevisionsView`."""
+        """Return the rollout state, the revision history and each node's active revision."""
         state, live = self._ledger.read()[1], self.follower.find_live()
         last = state.entries[-1].number if state.entries else 0
         heard = {node: report for node, report in live.items() if report.about == last}
@@ -122,14 +132,14 @@ class Orders:
         }
 
     async def show(self, number: int) -> dict[str, Any]:
-        """See `RevisionsView`."""
+        """Return the text and file names of a revision. 0 selects the active revision."""
         state = self._ledger.read()[1]
         revision = await self._read(state, number or state.stable)
         files = sorted(revision.files)
         return {"number": number or state.stable, "text": revision.text, "files": files}
 
     async def compare(self, old: int, new: int) -> dict[str, Any]:
-        """See `RevisionsView`."""
+        """Diff two revisions. `new` 0 means the active one; `old` 0 means its predecessor."""
         state = self._ledger.read()[1]
         new = new or state.stable
         old = old or self._find(state, new).before
@@ -138,7 +148,7 @@ class Orders:
         return {"old": old, "new": new, "lines": lines}
 
     async def push(self, order: Mapping[str, Any], *, by: str) -> dict[str, Any]:
-        """See `RevisionsView`."""
+        """Validate a new revision and start its rollout, unless it is a dry run or unchanged."""
         version, state = await self._read_current()
         base = order.get("base", state.stable)
         if state.next or base != state.stable:
@@ -158,7 +168,7 @@ class Orders:
         return answer | {"number": number}
 
     async def stop(self, number: int, *, by: str) -> dict[str, Any]:
-        """See `RevisionsView`."""
+        """Abort the rollout of revision `number`, which must still be in progress."""
         version, state = await self._read_current()
         while number and state.next == number:
             if await self._swap(version, rollout.end(state, "stopped by an operator")):
@@ -169,7 +179,9 @@ class Orders:
         raise RevisionRefused(text)
 
     async def go_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
-        """See `RevisionsView`."""
+        """Roll back to revision `number` (0: the previous one) by pushing it without a canary
+        phase.
+        """
         version, state = await self._read_current()
         if state.next:
             raise await self._explain_conflict(state, state.stable)
@@ -240,7 +252,7 @@ class Orders:
             raise _doubt(error) from error
 
     async def _read_current(self) -> tuple[int, State]:
-        """As new as any order that was answered."""
+        """Return the version and rollout state, including every acknowledged command."""
         try:
             async with asyncio.timeout(CURRENT_WAIT_S):
                 await self._parts.plane.secrets.wait_current()
@@ -271,7 +283,7 @@ class Orders:
         return entry
 
     async def _read(self, state: State, number: int) -> Revision:
-        """0 is the empty one, before the first."""
+        """Load a revision. Number 0 is the empty revision that precedes the first."""
         if not number:
             return Revision("")
         packed = await self._ledger.wait_for_packed(self._find(state, number), CURRENT_WAIT_S)
@@ -302,7 +314,7 @@ def _describe_entry(entry: Entry, state: State) -> dict[str, Any]:
 
 
 def tell_replay(rows: Iterable[tuple[str, str, int, int, str]]) -> list[str]:
-    """Sentences about the requests of several nodes together; see `replay.Change`."""
+    """Merge the nodes' dry-run results into one sentence per change. Rows are `dry_run.Change`."""
     totals, counts = Counter[str](), Counter[tuple[str, str]]()
     examples = {}
     for kind, text, count, total, example in rows:

@@ -1,9 +1,9 @@
-"""A node's last requests, played through the rules in force and through the next ones.
+"""Dry run of a revision: replays recent requests through the old and new site rules.
 
-Owns what is kept of them, in memory alone: of a hit its URL, which the cache has anyway, and
-whether a cookie meant a person. Of other requests the names of fields and cookies without values,
-a hash for each value of the query, and the client's network. Never asks an origin: whether a page
-is there is seen by tasting.
+Requests are kept in memory only, with little personal data. For a hit, that is the URL, which the
+cache has anyway, and whether it had a session cookie. For other requests, it is header and cookie
+names without values, a hash of each query value, and the client's network. No origin is contacted;
+that is left to the canary phase.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ if TYPE_CHECKING:
 REQUESTS_MAX: Final = 1_000
 CHANGES_MAX: Final = 12
 _EXAMPLE_LENGTH_MAX: Final = 120
-_RECORD: Final = struct.Struct("=40xQ6xBB8x")  # object, outcome and flags of nc_access
+_RECORD: Final = struct.Struct("=40xQ6xBB8x")  # Object, outcome and flags of nc_access.
 _HAS_OWN_COOKIE: Final = 16  # NC_ACCESS_COOKIE
 _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
 _KINDS: Final[dict[int, str]] = {Outcome.BYPASS: "bypasses", Outcome.ERROR: "errors"}
 
 
 class Seen(NamedTuple):
-    """One request."""
+    """Anonymized summary of one recent request. `names` are its header names."""
 
     kind: str
     method: bytes
@@ -53,8 +53,10 @@ class Seen(NamedTuple):
 
 
 class Change(NamedTuple):
-    """What `changed` of `total` requests of a `kind` do now; only that of a hit is an example,
-    and a row that says nothing has the total of a kind."""
+    """Dry-run result: `changed` of `total` requests of one `kind` would behave as in `text`.
+
+    Only hits have an `example` URL. A row with empty `text` carries the total for its kind.
+    """
 
     kind: str
     text: str
@@ -64,7 +66,7 @@ class Change(NamedTuple):
 
 
 class RecentRequests:
-    """Fed by the event loop; a hit costs nothing but a copy of its record."""
+    """Buffer of a node's recent requests, filled on the event loop. A hit costs one record copy."""
 
     def __init__(self, find_key: Callable[[int], bytes | None]) -> None:
         self._find_key = find_key
@@ -72,13 +74,13 @@ class RecentRequests:
         self._others: deque[Seen] = deque(maxlen=REQUESTS_MAX)
 
     def pick(self, block: bytes) -> bytes:
-        """Takes the end of some access records; leaves none for a queue."""
+        """Keep the newest access records of `block`. Return empty bytes, so none are queued."""
         size = REQUESTS_MAX * _RECORD.size
         self._records = (self._records + block[-size:])[-size:]
         return b""
 
     def note(self, exchange: ClientExchange) -> None:
-        """A request that Python has answered."""
+        """Record an anonymized summary of a slow-path request, unless it was a hit."""
         (status, outcome), asked, fields = exchange.answered, exchange.request, exchange.fields
         if not status or outcome in _HITS:
             return
@@ -101,7 +103,7 @@ class RecentRequests:
         )
 
     def gather(self) -> list[Seen]:
-        """The last ones, of each kind as many as there were."""
+        """Return the recent hits and other requests, in their actual proportions."""
         hits, other_count = [], 0
         for handle, outcome, flags in _RECORD.iter_unpack(self._records):
             if outcome not in _HITS:
@@ -117,14 +119,17 @@ class RecentRequests:
 
 
 def _name_network(address: str) -> str:
-    """The first address of its /24 or /48."""
+    """Return the network address of the client's /24 or /48."""
     if "." in address:
         return address.rpartition(".")[0] + ".0"
     return ":".join(address.partition("::")[0].split(":")[:3]) + "::"
 
 
 def replay(seen: Iterable[Seen], old: EdgeSettings, new: EdgeSettings) -> list[Change]:
-    """What would be otherwise, most often first; any thread may ask."""
+    """Return how `new` settings would handle the requests differently, most frequent first.
+
+    May be called from any thread.
+    """
     tables = [HostTable((h, s) for s in each.sites for h in s.hosts) for each in (old, new)]
     made: dict[int, SiteRules] = {}
 
@@ -164,12 +169,12 @@ class _Way(NamedTuple):
 
 
 def _find_way(site: SiteSettings, rules: SiteRules, request: Seen) -> _Way:
-    """In the order of neuro.proxy.router."""
+    """Predict how a site handles a request, in the same order as `neuro.proxy.router`."""
     lines = [(name, b"1") for name in request.names if name.lower() != b"cookie"]
     if request.cookies:
         lines.append((b"Cookie", b"; ".join(name + b"=1" for name in request.cookies)))
     fields = Fields(lines)
-    # Where both schemes have one key, that of a hit does not say by which it came.
+    # If both schemes share a cache key, a hit's key does not show which was used.
     scheme = (
         b"https" if request.kind == "hits" and not rules.query.counts_scheme else request.scheme
     )

@@ -1,8 +1,9 @@
-"""One node's part in the configuration for all: it runs what the group says, checks, and tastes.
+"""Reconciler that keeps one node on the cluster's active configuration revision.
 
-Owns what this node runs, its copy on the disk, and its report. It is level-triggered: each turn
-looks at where the group is and does what is missing, so nothing depends on having seen a step.
-Without a majority it goes on with what it has.
+It also validates new revisions, runs the canary phase if this node is chosen, saves the active
+revision to disk and publishes the node's report. It is level-triggered: each iteration compares the
+node with the cluster's state, so a missed step is harmless. Without a quorum, the node keeps its
+current revision.
 """
 
 from __future__ import annotations
@@ -41,16 +42,16 @@ if TYPE_CHECKING:
 TURN_S: Final = 1.0
 BEFORE_TURNS: Final = 60
 AGAIN_S: Final = 10.0
-"""Before a revision that is for all is tried again where it could not be put in force."""
+"""Delay before retrying an active revision that this node failed to apply."""
 SILENCE_S: Final = 15.0
-"""For so long a node tastes without being heard: nobody could tell it to stop."""
+"""How long a canary node may be cut off from the cluster before it rolls back by itself."""
 FAULT_LENGTH_MAX: Final = 1_000
 _log = logging.getLogger("neuro.server")
 
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """What is needed of a node."""
+    """The components of a node that the reconciler depends on."""
 
     plane: GroupPlane
     reloader: ConfigReloader
@@ -79,7 +80,7 @@ class _Taste:
 
 
 class Follower:
-    """`run` for as long as the node lives."""
+    """Control loop that validates, canaries and applies configuration revisions on one node."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
@@ -97,26 +98,26 @@ class Follower:
         self._counted_s = self._heard_s = self._now_s()
         self._report = Report()
         self._taste: _Taste | None = None
-        self._watched: tuple[int, float, Counts] | None = None  # a taste, here or elsewhere
-        self._step: tuple[int, float] = (0, 0.0)  # the version of the state, and since when
+        self._watched: tuple[int, float, Counts] | None = None  # Any node's canary phase.
+        self._step: tuple[int, float] = (0, 0.0)  # State version, and when it was first seen.
         self._failed: tuple[int, float] = (0, 0.0)
         self._dropped: tuple[int, float, list[str]] | None = None
-        self._is_expected = True  # the group has a revision, for all that is known
+        self._is_expected = True  # Assume that the cluster has a revision until known otherwise.
         self.is_current = asyncio.Event()
-        """Set once the node has run what its group says, or found that it cannot."""
+        """Set once the node has applied the cluster's active revision, or has failed to."""
 
     @property
     def behind(self) -> str:
-        """Why this node does not run what all should; empty where it does."""
+        """Error that keeps this node from running the active revision; empty if it runs it."""
         return self._report.behind
 
     @property
     def is_missing(self) -> bool:
-        """Whether there are sites, or may be, and this node knows none of them."""
+        """Whether the cluster has, or may have, a configuration that this node has not loaded."""
         return self._shared is None and self._is_expected
 
     def describe(self) -> dict[str, object]:
-        """For the status document."""
+        """Return this node's revision, canary flag and error, for the status document."""
         runs = self._shared.number if self._shared else 0
         return {
             "revision": runs,
@@ -129,7 +130,7 @@ class Follower:
         return self._reloader.loaded.shared
 
     def find_live(self) -> dict[int, Report]:
-        """The nodes that take part and are there."""
+        """Return the rollout reports of the live nodes, by node ID."""
         there = {self._node, *(node.id for node in self._parts.plane.nodes())}
         return {node: each for node, each in self.ledger.read_reports().items() if node in there}
 
@@ -159,7 +160,7 @@ class Follower:
             raise revisions.refuse(str(error)) from error
 
     async def run(self) -> None:
-        """Follows the group."""
+        """Reconcile on every change of the cluster's state, and once a second, until cancelled."""
         edge, secrets, has_news = self._parts.edge, self._parts.plane.secrets, asyncio.Event()
         edge.watch_answers(self._recent.note)
         subscription = edge.access.subscribe(pick=self._recent.pick)
@@ -205,7 +206,7 @@ class Follower:
                     self._report, fault="lost contact with the cluster during the canary phase"
                 )
 
-    # ------------------------------------------------------------- what is for all
+    # ------------------------------------------------------------- active revision
 
     async def _take_stable(self, state: State) -> None:
         entry, shared = state.find(state.stable), self._shared
@@ -235,7 +236,9 @@ class Follower:
         await self._keep(new, packed)
 
     async def _note_wrong(self, new: SharedText) -> list[str]:
-        """The hosts whose pages a revision that goes back does not want."""
+        """Add the hosts whose objects a rollback invalidates to the pending purge list; return
+        them.
+        """
         changed = await self._pair(new)
         hosts = await asyncio.to_thread(
             lambda: [host for host, pair in changed.items() if canary.stores_otherwise(*pair)]
@@ -245,7 +248,10 @@ class Follower:
         return hosts
 
     async def _purge_everywhere(self) -> None:
-        """Once more when all have gone back: the first may have been given pages by the last."""
+        """Purge cluster-wide once all nodes have rolled back.
+
+        Nodes that rolled back early may have fetched bad objects from peers that had not yet.
+        """
         if self._dropped is None:
             return
         number, since_s, hosts = self._dropped
@@ -256,7 +262,7 @@ class Follower:
             self._dropped = None
 
     async def _keep(self, shared: SharedText, packed: bytes) -> None:
-        """For the next start."""
+        """Save the applied revision to disk for the next start."""
         self._report = replace(self._report, behind="")
         _log.info("revision applied", extra={"revision": shared.number})
         file, data = (
@@ -276,7 +282,7 @@ class Follower:
             return
         revisions.remove_other_files(self._data_dir, shared)
 
-    # ------------------------------------------------------------- the next one
+    # ------------------------------------------------------------- revision being rolled out
 
     async def _check_next(self, state: State) -> None:
         entry = state.find(state.next)
@@ -351,7 +357,7 @@ class Follower:
         _log.warning("revision rolled back", extra={"revision": taste.number, "reason": reason})
 
     def _count(self, state: State) -> None:
-        """Once a second, or each report would make another one."""
+        """Update the response counts once a second at most, or each report would cause another."""
         now_s = self._now_s()
         self._sampler.tick(now_s)
         is_watching = state.step == rollout.TASTE and self._report.about == state.next
@@ -372,7 +378,7 @@ class Follower:
         if not state.next:
             return
         age_s = self._now_s() - self._step[1]
-        # Who has no lease yet does not know who else is there.
+        # A node without a lease does not yet know which other nodes are live.
         knows_all = self._parts.plane.own is not None or len(self.ledger.read_reports()) == 1
         if knows_all or age_s > rollout.CHECK_S:
             after = rollout.advance(state, self.find_live(), age_s)
@@ -400,7 +406,7 @@ class Follower:
         return replace(shared, number=entry.number, digest=entry.digest), packed
 
     def _place(self, revision: Revision, name: str) -> SharedText:
-        """Writes the files that it has brought along."""
+        """Write a revision's bundled files to the data directory, and return its text."""
         shared = revision.place(self._data_dir, name)
         for named, place in (shared.places or {}).items():
             for rest, data in revision.find_inside(named).items():

@@ -1,8 +1,8 @@
-"""Revisions, the state of their roll-out, and the nodes' reports, as the group's log keeps them.
+"""Replicated storage of configuration revisions, the rollout state and node reports.
 
-Owns names and bytes. They lie among the group's secrets, where no client of the store can ask for
-them, and which etcd keeps as well as our Raft. A revision is named in the state first and written
-afterwards, so that whatever the state does not name is rubbish.
+They are kept in the cluster's secret store, which KV clients cannot read and which works on both
+etcd and the built-in Raft. A revision is added to the state before its data is written, so data
+that the state does not refer to is garbage.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ _PARTS: Final = "config/part/"
 
 
 class Ledger:
-    """Reads this node's replica; every call that writes may raise a ReplicaError."""
+    """Store of revisions and rollout state. Reads are local; writes may raise `ReplicaError`."""
 
     def __init__(self, secrets: GroupSecrets) -> None:
         self._secrets = secrets
 
     def read(self) -> tuple[int, State]:
-        """The state, behind the version that `swap` wants."""
+        """Return the version to pass to `swap`, and the rollout state from the local replica."""
         version, data = self._secrets.find(_STATE)
         if not data:
             return version, State()
@@ -42,17 +42,17 @@ class Ledger:
         return version, State(entries=entries, **known)
 
     async def swap(self, version: int, state: State) -> bool:
-        """Whether this is the state now; else somebody was quicker."""
+        """Compare-and-swap the rollout state. Return False if it has changed since `version`."""
         return await self._secrets.swap(_STATE, msgpack.packb(asdict(state)), version)
 
     def read_packed(self, entry: Entry) -> bytes | None:
-        """The bytes of a revision; None until all of them are here."""
+        """Return a revision's packed data, or None until all of it has been replicated here."""
         parts = self._secrets.items(f"{_PARTS}{entry.number}/")
         data = b"".join(part for _, part in sorted(parts.items()))
         return data if name_bytes(data) == entry.digest else None
 
     async def write_packed(self, number: int, packed: bytes) -> None:
-        """Of a revision that the state names; those that it names no more go first."""
+        """Write the data of a revision listed in the state, after deleting unlisted revisions."""
         kept = tuple(f"{_PARTS}{entry.number}/" for entry in self.read()[1].entries)
         old = [name for name in self._secrets.items(_PARTS) if not name.startswith(kept)]
         for name in old:
@@ -62,7 +62,7 @@ class Ledger:
             await self._secrets.put(f"{_PARTS}{number}/{index:03}", part)
 
     def read_reports(self) -> dict[int, Report]:
-        """Of each node that has ever taken part. Malformed reports are ignored."""
+        """Return the last report of each node that has published one, unless it is malformed."""
         reports = {}
         for name, data in self._secrets.items(_NODES).items():
             # A malformed report stays in the state, so an error here would block every rollout.
@@ -71,13 +71,13 @@ class Ledger:
         return reports
 
     async def report(self, node: int, report: Report) -> None:
-        """Tells the others, if they do not know it."""
+        """Publish a node's rollout report to the cluster, if it has changed."""
         name, data = f"{_NODES}{node}", msgpack.packb(asdict(report))
         if self._secrets.find(name)[1] != data:
             await self._secrets.put(name, data)
 
     async def wait_for_packed(self, entry: Entry, timeout_s: float) -> bytes | None:
-        """As `read_packed`, of a revision that is on its way."""
+        """Wait until a revision's packed data is replicated here. Return it, or None on timeout."""
         has_news = asyncio.Event()
         leave = self._secrets.watch(has_news.set)
         try:
@@ -119,5 +119,5 @@ def _parse_report(data: bytes) -> Report:
 
 
 def _keep_known(kind: type[Any], found: dict[str, Any]) -> dict[str, Any]:
-    """A later build may say more."""
+    """Drop the keys that are not fields of dataclass `kind`, which a newer build may have added."""
     return {item.name: found[item.name] for item in fields(kind) if item.name in found}

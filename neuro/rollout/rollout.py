@@ -1,8 +1,8 @@
-"""How a revision comes into force: every node checks it, one tastes it, then all take it.
+"""Rollout state machine: all nodes validate a revision, one canaries it, all activate it.
 
-Owns the one small record that says where a group is, what nodes report, and the next step. Never
-waits or reads a clock. Any node may take a step: the record changes only where it is still as that
-node saw it, so nobody leads, and nobody is missed. At most two configurations are ever in force.
+These are pure functions without a clock. Any node may take the next step, because the state is
+updated by compare-and-swap, so no coordinator is needed. At most two configurations run at the same
+time. The field names of `Entry`, `State` and `Report` are persisted in the Raft log.
 """
 
 from __future__ import annotations
@@ -15,39 +15,48 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 CHECK: Final = "check"
-TASTE: Final = "taste"
+TASTE: Final = "taste"  # dialect: ok
 CHECK_S: Final = 30.0
-"""For a node that lives and says nothing; thousands of new sites take seconds."""
+"""Timeout for a live node's validation report. Thousands of new sites take seconds."""
 TASTE_S: Final = 30
-"""At 5 requests a second a tenth that fail are seen in 18 s, at 50 a fiftieth."""
+"""Default canary duration. 18 s detects a 10% failure rate at 5 requests/s, or 2% at 50."""
 REQUESTS_MIN: Final = 30
 FAILURES_MIN: Final = 3
 P_VALUE_MAX: Final = 3e-5
-"""Four standard deviations. The test is repeated every second, so chance gets many tries."""
+"""Significance level: four standard deviations, because the test is repeated every second."""
 FINAL_P_VALUE_MAX: Final = 0.02
-"""For a quiet site on which most requests have failed. This test is made once, at the end."""
+"""Significance level of the single final test, for a quiet site where most requests failed."""
 ALL_CHANGED: Final = ""
 """Title of the sample that sums all changed sites."""
 KEPT_COUNT_MAX: Final = 20
 KEPT_BYTES_MAX: Final = 6 << 20
 PACKED_BYTES_MAX: Final = KEPT_BYTES_MAX // 3
-"""What is in force, what was before, and the next one always fit; certificates have the rest."""
+"""Size limit of one packed revision, so that the active, previous and next ones always fit. The
+rest of the secret store is for certificates.
+"""
 
 
 class Counts(NamedTuple):
-    """Answers of a node, and those with a status from 400 on."""
+    """Number of responses of a node, and how many had a status of 400 or higher."""
 
     requests: int = 0
     failures: int = 0
 
     @classmethod
     def from_stats(cls, edge: Mapping[str, Any]) -> Counts:
-        """Who is told to come back says nothing about a revision, which may be the remedy."""
+        """Extract the counts from the edge service's statistics.
+
+        Excludes 503s from overload protection: they do not indicate a bad revision, and this
+        revision may be the fix for the overload.
+        """
         classes, told = edge["status_class"], edge["turned_away"]
         return cls(max(0, sum(classes[2:]) - told), max(0, sum(classes[4:]) - told))
 
     def since(self, earlier: Counts) -> Counts:
-        """What came in between; who is told is counted a moment before his answer."""
+        """Return the increase since `earlier`, clamped to 0.
+
+        It could be negative because a shed request is counted just before its response.
+        """
         return Counts(*(max(0, now - then) for now, then in zip(self, earlier, strict=True)))
 
 
@@ -74,7 +83,7 @@ class Sample(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
-    """One revision in the history."""
+    """Metadata of one configuration revision in the history."""
 
     number: int = 0
     digest: str
@@ -82,54 +91,55 @@ class Entry:
     at_s: int = 0
     node: int = 0
     note: str = ""
-    taste_s: int = 0
+    taste_s: int = 0  # dialect: ok
     before: int = 0
-    """What going back from this one leads to."""
+    """Revision that a rollback from this one returns to."""
     drops: bool = False
-    """It goes back, and what the sites that it changes have stored is wrong."""
-    was_in_force: bool = False
-    verdict: str = ""
-    """Why it was given up, or what tasting has shown."""
+    """Whether this is a rollback that purges the objects of the sites it changes."""
+    was_in_force: bool = False  # dialect: ok
+    verdict: str = ""  # dialect: ok
+    """Why the revision was aborted, or the result of its canary phase."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class State:
-    """Where the group is."""
+    """Cluster-wide rollout state: the history, the active revision and any rollout in progress."""
 
     entries: tuple[Entry, ...] = ()
     stable: int = 0
-    """What all run, and return to; 0: there is none yet."""
+    """Number of the active revision, to which an aborted rollout returns; 0 if there is none yet.
+    """
     next: int = 0
     step: str = ""
-    taster: int = 0
+    taster: int = 0  # dialect: ok
 
     def find(self, number: int) -> Entry | None:
-        """A revision that is still kept."""
+        """Return the history entry of a revision, or None if it is unknown or was pruned."""
         return next((entry for entry in self.entries if entry.number == number), None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """What a node says of itself."""
+    """Rollout status that one node publishes: its revision, validation result and counts."""
 
     runs: int = 0
     behind: str = ""
-    """Why that is not the stable one."""
+    """Why the node does not run the active revision; empty if it does."""
     about: int = 0
-    """The revision that it has checked, and that all the rest is about."""
+    """Revision that the node has validated, to which the remaining fields refer."""
     fault: str = ""
     replay: tuple[tuple[str, str, int, int, str], ...] = ()
-    """See `replay.Change`."""
+    """Dry-run results, as rows of `dry_run.Change`."""
     before: Counts = Counts()  # noqa: RUF009  (a tuple)
-    """Of the minute before."""
+    """Response counts in the minute before validation."""
     during: Counts = Counts()  # noqa: RUF009
-    tasted_s: int = 0
+    tasted_s: int = 0  # dialect: ok
     samples: tuple[Sample, ...] | None = None
     """By changed site. None from an older build, which counts only the whole node."""
 
 
 def begin(state: State, entry: Entry) -> State:
-    """With one more revision, which nodes check now; the oldest ones make room."""
+    """Return the state with `entry` as the revision to validate, pruning the oldest history."""
     last = state.entries[-1].number if state.entries else 0
     entry = replace(entry, number=max(entry.number, last + 1))
     stable = state.find(state.stable)
@@ -142,7 +152,7 @@ def begin(state: State, entry: Entry) -> State:
 
 
 def end(state: State, verdict: str, *, is_taken: bool = False) -> State:
-    """The next revision is the stable one, or is given up."""
+    """Return the state after the rollout ends: activated if `is_accepted`, otherwise aborted."""
     entries = tuple(
         replace(each, verdict=verdict, was_in_force=is_taken) if each.number == state.next else each
         for each in state.entries
@@ -151,11 +161,11 @@ def end(state: State, verdict: str, *, is_taken: bool = False) -> State:
 
 
 def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:
-    """The next state, or the same.
+    """Return the next rollout state, or the same state if the current step is not finished.
 
     Args:
-        live: the last word of each node that is there.
-        age_s: for how long the caller has seen this step.
+        live: Latest report of each live node.
+        age_s: How long the caller has observed the current step.
     """
     entry = state.find(state.next)
     if entry is None:
@@ -170,7 +180,7 @@ def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:
         return state
     if not heard:
         return end(state, "no node validated the revision: it was not fully replicated")
-    taster = max(heard, key=lambda node: heard[node].before.requests)  # the busiest tells soonest
+    taster = max(heard, key=lambda node: heard[node].before.requests)  # Busiest node.
     if not entry.taste_s or not state.stable:
         return end(state, "", is_taken=True)
     if len(heard) == 1 or not heard[taster].before.requests:
@@ -205,14 +215,14 @@ class _Comparison(NamedTuple):
 
     canary: Counts
     others: Counts
-    """The other nodes at the same time: an origin outage affects them too."""
+    """The other nodes during the same period, which an origin outage affects too."""
     before: Counts
-    """The canary node before the revision: a scanner was there already."""
+    """The canary node before the revision, which accounts for an existing scanner."""
     scope: str = ""
     has_server_errors_only: bool = False
 
     def is_regression(self, *, is_final: bool) -> bool:
-        """Whether the canary node fails more often than both baselines, beyond chance."""
+        """Whether the canary's failure rate is significantly higher than both baselines."""
         canary = self.canary
         if canary.failures < FAILURES_MIN:
             return False
