@@ -1,5 +1,7 @@
-"""One node as a running process: the only place where the parts are put together.
+"""The node process: the composition root that wires all components together.
 
-Owns order of start and stop, signals, and what the parts are given. Never decides about HTTP or
-storage.
+`node` starts and stops the components in order, `edge` assembles the caching proxy from
+`edge_settings`, `lifecycle` handles process-level concerns such as signals, and `reload` applies
+configuration changes. `startup_resources` acquires what a node needs at startup, and `reports`
+produces status, alerts and analytics. HTTP and storage logic live in other packages.
 """

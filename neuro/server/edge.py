@@ -1,7 +1,7 @@
-"""The edge of one node: makes its parts, starts and stops them.
+"""Assembly and lifecycle of a node's edge: the client-facing caching proxy.
 
-Owns: the engine, the pools, the background work. Never: configuration files, the slab's lifetime,
-which belongs to whoever passes the store in.
+`EdgeService` owns the edge engine, the origin pools and the background tasks. It does not read
+configuration files, and the caller owns the object store.
 """
 
 from __future__ import annotations
@@ -81,17 +81,17 @@ if TYPE_CHECKING:
 
 _SETTLE_POLL_S: Final = 0.001
 PEERS_DRAIN_S: Final = 5.0
-"""For answers to other nodes under way at the end; their clients wait for them."""
-# More than the ring holds.
+"""Time at shutdown to finish in-flight responses to peers, whose clients are waiting."""
+# Larger than the capacity of the access log ring.
 _LOG_RECORDS_MAX: Final = 262_144
 _LOG_TEXT_POLLS_MAX: Final = 32
 
 
 class EdgeService:
-    """The edge: listening from its construction, serving from `start` to `stop`.
+    """A node's caching proxy. It binds on construction, and serves from `start` until `stop`.
 
     Raises:
-        OSError: the address cannot be bound.
+        OSError: The address cannot be bound.
     """
 
     def __init__(
@@ -160,33 +160,33 @@ class EdgeService:
 
     @property
     def port(self) -> int:
-        """The TCP port, also where the kernel chose it."""
+        """The bound TCP port, which the kernel chooses if port 0 is configured."""
         return self._engine.port
 
     @property
     def sites(self) -> SiteTable:
-        """Those in force."""
+        """The table of active sites."""
         return self._handler.sites
 
     @property
     def tls(self) -> TlsEngine:
-        """Where certificates for clients go."""
+        """The engine's TLS interface, for installing certificates and ticket keys."""
         return self._engine
 
     def answer_authorities(self, find_proof: Callable[[bytes], bytes | None]) -> None:
-        """From now on ACME servers find the proofs that a name is ours."""
+        """Serve ACME HTTP-01 challenges, using a callback that maps a token to its response."""
         self._handler.find_proof = find_proof
 
     def tell_readiness(self, find_unready_reasons: Callable[[], Sequence[str]]) -> None:
-        """From now on anybody may ask whether clients should come."""
+        """Serve readiness checks on the edge port, using a callback that lists unready reasons."""
         self._handler.find_unready_reasons = find_unready_reasons
 
     def watch_answers(self, listener: Callable[[ClientExchange], None]) -> None:
-        """From now on it is told of each request of a site that Python has answered."""
+        """Register the callback for each site request that the slow path has served."""
         self._handler.note_answered = listener
 
     def share_content(self, parts: PeerContentParts) -> None:
-        """From `start` on other nodes are asked for what is missed, and answered."""
+        """Enable fetching misses from peers and serving objects to them. Call before `start`."""
         self.peers = PeerContent(
             parts,
             store=self._store,
@@ -205,15 +205,15 @@ class EdgeService:
             )
 
     def make_own_fetcher(self, excluded: tuple[str, ...]) -> AheadFetcher:
-        """For requests that no client has made; `excluded` are patterns of private URLs."""
+        """Create a fetcher for background requests. `excluded` are patterns of private URLs."""
         return AheadFetcher(lambda: self._handler.sites, self._store.slab, self._clock, excluded)
 
     async def start(self) -> None:
-        """Begins to serve."""
+        """Install the sites and start serving requests."""
         error_fields = text_fields(self._clock.wall_s(), CacheStatus(detail=b"failure"))
         self._install(self._settings, self._make_table(self._settings))
         if self.purger is not None:
-            self.purger.start()  # before the first hit
+            self.purger.start()  # Must run before the first hit is served.
         if self.peers is not None:
             await self.peers.start()
         self._bridge = EngineBridge(
@@ -230,26 +230,28 @@ class EdgeService:
             self.prediction.start()
 
     async def reload(self, settings: EdgeSettings) -> None:
-        """Puts other sites in force for requests that begin from now on; all of them, or none.
+        """Atomically replace the sites, for requests that begin from now on.
 
-        Listeners, limits of the node and the object API stay as they were started. Returns when
-        every thread of the engine works by the new rules, so that a rule that forbids something is
-        obeyed by then.
+        Listeners, node limits and the object API keep their startup settings. Returns once every
+        engine thread uses the new rules, so a new deny rule is enforced by then.
 
         Raises:
-            ConfigError: a key file cannot be used any more.
-            OSError: an error page cannot be read any more.
+            ConfigError: A key file is no longer usable.
+            OSError: An error page is no longer readable.
         """
         table = await asyncio.to_thread(self._make_table, settings)
         if self._bridge is None:
-            self._settings = settings  # `start` goes by them
+            self._settings = settings  # Applied by `start`.
             return
         self._install(settings, table)
         while not self._engine.are_sites_settled():
             await asyncio.sleep(_SETTLE_POLL_S)
 
     async def check(self, settings: EdgeSettings) -> None:
-        """Raises what `reload` would, and changes nothing; that takes less time afterwards."""
+        """Validate settings without applying them, raising the same errors as `reload`.
+
+        The compiled rules are cached, which speeds up the following reload.
+        """
         await asyncio.to_thread(self._make_table, settings)
 
     async def probe_origin(self, settings: OriginSettings) -> str:
@@ -262,13 +264,16 @@ class EdgeService:
             del self._exchanges.pools[pool.origin.number]
 
     async def drain(self, deadline_s: float) -> bool:
-        """Takes no new connections; whether all requests in flight ended within the deadline."""
+        """Stop accepting connections, and wait up to `deadline_s` for in-flight requests.
+
+        Returns whether all of them finished.
+        """
         if self._bridge is None:
             return True
         return await self._bridge.drain(deadline_s)
 
     async def stop(self) -> None:
-        """Ends everything now, fills included; every pin is given back. Idempotent."""
+        """Stop immediately, aborting requests and fills and releasing all pins. Idempotent."""
         if self._bridge is None:
             self._buffer_monitor.stop()
             self._engine.stop()
@@ -280,7 +285,7 @@ class EdgeService:
         if self.prediction is not None:
             await self.prediction.stop()
         if self.peers is not None:
-            # The group has been told by now that this node leaves, so nothing new is asked.
+            # The cluster already knows that this node is leaving, so peers send no new requests.
             await self.peers.server.drain(PEERS_DRAIN_S)
         self._errands.stop()
         await self._bridge.stop()
@@ -293,10 +298,10 @@ class EdgeService:
             pool.close()
         await self.lines.stop()
 
-    # ------------------------------------------------------------- figures
+    # ------------------------------------------------------------- statistics
 
     def stats(self) -> dict[str, Any]:
-        """The engine's counters, and what Python counts beside them."""
+        """Return the engine's counters, merged with those kept in Python."""
         figures: dict[str, Any] = dict(self._engine.stats())
         figures["buffer_bytes_max"] = self._buffer_monitor.budget_bytes
         figures["handler_failures"] = 0 if self._bridge is None else self._bridge.failures
@@ -313,20 +318,20 @@ class EdgeService:
         return figures
 
     def read_site_counts(self) -> SiteCounts:
-        """What was answered for each site since the start."""
+        """Return the response counters of each site since startup."""
         sites = self._handler.sites
         return SiteCounts(sites.rows, sites.titles, self._engine.read_site_counts(len(sites.rows)))
 
     def upstream_stats(self) -> dict[str, dict[str, Any]]:
-        """The counters of each origin and its state, by its URL."""
+        """Return the counters and state of each origin, by URL."""
         return collect_figures(self._pools.values(), self._origins.values())
 
     def describe_prediction(self) -> dict[str, Any] | None:
-        """What is fetched ahead; None: nothing."""
+        """Return the prediction and prefetch status, or None if prediction is disabled."""
         return None if self.prediction is None else self.prediction.describe()
 
     def note_requests(self, every: int) -> None:
-        """From now on one request of so many has its text in `drain_access_log`; 0: none."""
+        """Capture the text of one in `every` requests for `drain_access_log`; 0 disables it."""
         self._text_every = every
         self._engine.set_sites(self._handler.sites.encode(every))
         self._notes.clear()
@@ -334,14 +339,17 @@ class EdgeService:
             self._bridge.notes = self._notes if every else None
         if self._own_access is not None:
             self.access.unsubscribe(self._own_access)
-        # At once, so that the next request is in it.
+        # Subscribe now, so that the next request is included.
         self._own_access = self.access.subscribe() if every else None
 
     def drain_access_log(self) -> tuple[bytes, bytes, dict[int, str]]:
-        """Records, texts and reasons since the last call; see neuro.telemetry.access_log."""
+        """Return the access records, request texts and reasons collected since the last call.
+
+        See `neuro.telemetry.access_log` for the formats.
+        """
         records = self.poll_access(_LOG_RECORDS_MAX)
         texts = b"".join(islice(iter(self._engine.poll_access_text, b""), _LOG_TEXT_POLLS_MAX))
-        # The reason for what the engine has fetched by itself was told before its record.
+        # The reason for a fast-path miss is queued as an event before its record, so drain those.
         for _ in range(_LOG_TEXT_POLLS_MAX):
             if self._bridge is None or self._bridge.take_events() < POLL_COUNT_MAX:
                 break
@@ -350,9 +358,9 @@ class EdgeService:
         return records, texts, notes
 
     def poll_access(self, count: int = 4_096) -> bytes:
-        """Whole nc_access records of finished responses, oldest first; for one reader.
+        """Return up to `count` packed `nc_access` records of finished responses, oldest first.
 
-        Further readers use `access.subscribe()`.
+        Supports only one reader. Others must use `access.subscribe()`.
         """
         if self._own_access is None:
             self._own_access = self.access.subscribe()
@@ -375,7 +383,7 @@ class EdgeService:
         )
 
     def _normalise(self, selector: Selector) -> Selector:
-        """A URL by the key rules of its site; an object's key is no URL."""
+        """Normalize a purge selector by its site's key rules. Object API keys are unchanged."""
         if selector.kind is Kind.PREFIX and selector.text.startswith(SITE_PREFIX):
             return Selector(Kind.PREFIX, normalize_prefix(selector.text))
         if selector.kind is not Kind.URL or not selector.text.startswith(SITE_PREFIX):
@@ -388,14 +396,14 @@ class EdgeService:
         return Selector(Kind.URL, site_key(authority, target, site.rules.query))
 
     def _make_table(self, settings: EdgeSettings) -> SiteTable:
-        """All that can fail; any thread may do it."""
+        """Compile the site table. This is the only step of a reload that can fail. Thread-safe."""
         table = SiteTable(self._open_site, settings, self._handler.sites, self._checked)
         self._checked = table
         return table
 
     def _install(self, settings: EdgeSettings, table: SiteTable) -> None:
-        """Puts it in force without a step that can fail."""
-        # The engine first: what it does not answer yet, Python answers by either set of rules.
+        """Activate a compiled site table. Cannot fail."""
+        # Update the engine first: Python can serve slow-path requests under either set of rules.
         self._engine.set_sites(table.encode(self._text_every))
         self._handler.sites, self._settings, self._checked = table, settings, table
         self._errands.begin_era()

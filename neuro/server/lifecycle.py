@@ -1,9 +1,9 @@
-"""The life of the process: event loop, signals, last words.
+"""Process lifecycle of a node: event loop, signals, startup banner and systemd notification.
 
-Owns signals. The first SIGINT or SIGTERM stops gracefully, the second ends at once with 128 +
-signal. SIGHUP reads the configuration file again; without one it means that the terminal went away,
-and stops. SIGUSR1 opens the access log anew. Never forks, because the engine's threads would not
-survive it.
+The first SIGINT or SIGTERM starts a graceful shutdown, and the second exits immediately with status
+128 + signal. SIGHUP reloads the configuration file; without a file it means that the terminal
+closed, and stops the node. SIGUSR1 reopens the access log. The process never forks, because the
+engine's threads would not survive it.
 """
 
 from __future__ import annotations
@@ -41,20 +41,21 @@ _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _EXIT_SIGNAL_BASE = 128
 _SITES_NAMED_MAX = 20
 GC_THRESHOLDS = (50_000, 20, 20)
-"""Net allocations before a young collection, and young and middle ones before the next older. With
-Python's own (700, 10, 10) the requests under way are walked again and again: a third of a busy
-member's time. Little of ours is in cycles, so that garbage waits longer and is still collected."""
+"""Arguments of `gc.set_threshold`. With Python's defaults (700, 10, 10), repeatedly scanning
+in-flight requests takes a third of a busy member's time. The node creates few reference cycles, so
+collecting them later is harmless.
+"""
 _log = logging.getLogger("neuro.server")
 
 
 def run_node(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -> int:
-    """Runs a node until a signal ends it; the process's exit code.
+    """Run a node until a signal stops it, and return the process exit code.
 
     Args:
-        load: reads the configuration again, for a reload.
+        load: Reads the configuration again, for a reload.
 
     Raises:
-        NeuroCacheError: it could not start.
+        NeuroCacheError: The node failed to start.
     """
     config = loaded.config
     pipe = start_logs(
@@ -71,7 +72,7 @@ def run_node(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -> int:
 
 
 class _Signals:
-    """Remembers the first signal, obeys the second."""
+    """Signal handlers. The first stop signal resolves `first`; the second exits the process."""
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
@@ -84,13 +85,13 @@ class _Signals:
             loop.add_signal_handler(number, self._on_signal, number)
 
     def reload_with(self, node: Node) -> None:
-        """From now on SIGHUP reloads, if there is a file to read."""
+        """Make SIGHUP reload the configuration, if the node has a configuration file."""
         if node.reloader.has_file:
             loop = asyncio.get_running_loop()
             loop.add_signal_handler(signal.SIGHUP, self._reload, node)
 
     def reopen_with(self, node: Node) -> None:
-        """From now on SIGUSR1 opens the access log anew."""
+        """Make SIGUSR1 reopen the access log."""
         loop = asyncio.get_running_loop()
         if node.access_log is not None:
             loop.add_signal_handler(signal.SIGUSR1, node.access_log.reopen)
@@ -112,14 +113,14 @@ class _Signals:
         if not self.first.done():
             self.first.set_result(number)
             return
-        # The writing thread may be stuck and the loop may be busy: say it directly, and leave.
+        # The log thread may be stuck and the loop busy, so write to stderr directly and exit.
         os.write(2, f"second signal ({number.name}): exiting immediately\n".encode("ascii"))
         os._exit(_EXIT_SIGNAL_BASE + number)
 
 
 @contextlib.contextmanager
 def _tracing(config: Config) -> Iterator[None]:
-    """Traces requests, where there is a collector for it."""
+    """Export request traces within the context, if a collector endpoint is configured."""
     traces = config.traces
     if traces.endpoint is None:
         yield
@@ -141,7 +142,7 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
     await node.start()
     signals.reload_with(node)
     signals.reopen_with(node)
-    # What was loaded stays until the end: no collection need walk it.
+    # Objects created at startup live until exit, so exclude them from garbage collection.
     gc.collect()
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
@@ -195,17 +196,17 @@ def _name_sites(config: Config) -> list[str]:
 
 
 def _greet(text: str) -> None:
-    """Shows the text to a person, if there is one: files and supervisors have the log."""
+    """Print the banner if stdout or stderr is a terminal. Otherwise the log is enough."""
     for stream in (sys.stdout, sys.stderr):
         if stream.isatty():
-            # In one write, so that a log on the same terminal begins on a line of its own.
+            # Use one write, so that log output on the same terminal starts on its own line.
             stream.write(text + "\n")
             stream.flush()
             return
 
 
 def make_banner(config: Config, node: Node) -> str:
-    """What to try, with this node's addresses."""
+    """Return the startup banner, with this node's addresses and example commands."""
     edge = f"http://{node.edge_address}"
     admin = f"http://{node.admin_address}"
     lines = [f"NeuroCache node {config.node.id} is ready"]
@@ -242,38 +243,37 @@ def make_banner(config: Config, node: Node) -> str:
     return "\n".join(lines)
 
 
-# -- What systemd hears of a node: ready, reloading, stopping, and that its event loop still turns.
-# Without `NOTIFY_SOCKET` everything here does nothing.
+# -- systemd notifications: ready, reloading, stopping, and watchdog pings from the event loop.
 #
 # Source: sd_notify(3), sd_watchdog_enabled(3).
 
 
 class Supervisor:
-    """The supervisor that the environment names, if there is one."""
+    """Client of systemd's notification protocol. Does nothing without `NOTIFY_SOCKET`."""
 
     def __init__(self, environment: MutableMapping[str, str]) -> None:
-        """Takes its variables out of the environment: they are not for our children."""
+        """Read systemd's variables and remove them, so that child processes do not inherit them."""
         self._path = environment.pop("NOTIFY_SOCKET", "")
         interval_us = environment.pop("WATCHDOG_USEC", "0")
         pid = environment.pop("WATCHDOG_PID", str(os.getpid()))
         is_watched = interval_us.isdigit() and pid == str(os.getpid())
-        # Half of it, as the manual says: one late sign does not end the node.
+        # Ping at half the interval, as the manual advises, so that one late ping is not fatal.
         self._sign_s = int(interval_us) / _US_PER_S / 2 if is_watched else 0.0
         self._timer: asyncio.TimerHandle | None = None
-        self._is_reached = True  # until told otherwise, once
+        self._is_reached = True  # Used to log only the first of consecutive failures.
 
     def tell_ready(self, status: str) -> None:
-        """The node serves; from now on the loop gives signs of life."""
+        """Notify systemd that the node is ready, and start the watchdog pings."""
         self._tell("READY=1", f"STATUS={status}")
         if self._sign_s > 0 and self._timer is None:
             self._give_sign()
 
     def tell_reloading(self) -> None:
-        """Until the next `tell_ready`."""
+        """Notify systemd that a reload has begun. `notify_ready` reports its end."""
         self._tell("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1_000}")
 
     def tell_stopping(self) -> None:
-        """The node ends; a loop that hangs meanwhile is ended by the stop's own deadline."""
+        """Notify systemd that shutdown has begun. Its stop timeout then covers a hung loop."""
         self._tell("STOPPING=1")
 
     def _give_sign(self) -> None:
@@ -283,7 +283,7 @@ class Supervisor:
     def _tell(self, *lines: str) -> None:
         if not self._path:
             return
-        # A name that begins with @ is in the abstract namespace.
+        # A leading @ denotes the abstract socket namespace.
         address = "\0" + self._path[1:] if self._path.startswith("@") else self._path
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as end:

@@ -1,7 +1,7 @@
-"""One node: makes the parts, starts them in order, stops them in reverse.
+"""Composition root of a node: creates its components, starts them, and stops them in reverse.
 
-Owns the order. Whatever fails, everything started before it is stopped again, so a failed start
-leaves no lock, port or thread behind.
+If a step fails, everything started before it is stopped, so a failed start leaves no lock, port or
+thread behind.
 """
 
 from __future__ import annotations
@@ -77,12 +77,12 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.server")
 
 SCRUB_BYTES_PER_S = 4 << 20
-"""Compared with their checksums: 256 MiB in a minute, for less than a thousandth of a CPU."""
+"""Rate of background checksum verification: 256 MiB per minute, for under 0.1% of a CPU."""
 CONNECTIONS_POLL_S = 0.02
 
 
 class Node:
-    """A node of one process. `start` once, then `stop` once."""
+    """One NeuroCache node with all its components. Call `start` once, then `stop` once."""
 
     def __init__(
         self,
@@ -115,12 +115,12 @@ class Node:
         self.admin_address = config.admin.bind
 
     async def start(self) -> None:
-        """Brings everything up; readiness comes last.
+        """Start all components. The node reports ready only after the last one.
 
         Raises:
-            StartError: with the reason, and what to do.
-            ConfigError: the token file holds no usable token.
-            NativeError: the native library is missing or of another version.
+            StartError: A component failed to start. The error includes a fix.
+            ConfigError: The token file contains no usable token.
+            NativeError: The native library is missing or has another version.
         """
         async with contextlib.AsyncExitStack() as stack:
             self._failures.start()
@@ -199,7 +199,7 @@ class Node:
     def _join_cdn(
         self, stack: contextlib.AsyncExitStack, edge: EdgeService, status: NodeStatus
     ) -> DnsService:
-        """This node in the zone, and in the numbers of all."""
+        """Start the readiness endpoint, the DNS service and the cluster-wide analytics."""
         edge.tell_readiness(status.find_unready_reasons)
         self._dns = dns = DnsService(
             lambda: self._config, self.control, edge.port, lambda: not status.find_unready_reasons()
@@ -213,7 +213,7 @@ class Node:
         return dns
 
     async def _start_store(self, stack: contextlib.AsyncExitStack) -> ObjectStore:
-        """The cache, and those who tell how it is."""
+        """Open the object store, and start its restore logger and capacity monitor."""
         self._store = store = self._open_store()
         stack.callback(close_store, store)
         report = RestoreReport(store)
@@ -227,7 +227,10 @@ class Node:
     async def _follow_revisions(
         self, stack: contextlib.AsyncExitStack, edge: EdgeService, store: ObjectStore
     ) -> Orders | None:
-        """The configuration for all is in force on return, if the group answers in time."""
+        """Start the revision reconciler; return None if cluster configuration is disabled.
+
+        The active revision is applied on return, provided that the cluster responds in time.
+        """
         plane = None if self.control is None else self.control.plane
         purger, https = edge.purger, self.https
         if not (self._config.cluster.shared_config and plane and purger and https):
@@ -238,7 +241,7 @@ class Node:
         return await stack.enter_async_context(commands.following(parts))
 
     def _open_content_door(self, stack: contextlib.AsyncExitStack) -> ContentDoor | None:
-        """The listener for other nodes; None where nothing is shared."""
+        """Open the listener for peer requests. Return None on a witness or if sharing is off."""
         from neuro.peers.listener import ContentDoor  # noqa: PLC0415  (as the control plane)
 
         if not self._config.sharing.enabled or self._config.cluster.witness:
@@ -254,7 +257,7 @@ class Node:
         store: ObjectStore,
         door: ContentDoor | None,
     ) -> None:
-        """Purges go through the group's log, others are told what this node holds, and get it."""
+        """Enable cluster-wide purges, object announcements and fetching from peers."""
         from neuro.peers.warmup_gate import Warmth  # noqa: PLC0415
         from neuro.server.shared_cache import SharedCache  # noqa: PLC0415  (as the control plane)
 
@@ -287,8 +290,7 @@ class Node:
         return VisitWatch(settings, edge.access, store, patterns, self._clock)
 
     async def _apply(self, config: Config) -> None:
-        """Puts sites, certificates, eviction policy and access log of another configuration in
-        force."""
+        """Apply a new configuration's sites, certificates, policy and access log settings."""
         certificates = await self.https.prepare(config) if self.https is not None else None
         if self.access_log is not None:
             self.access_log.apply(config.log)
@@ -307,11 +309,11 @@ class Node:
             self._dns.note_config(config)
 
     async def _take_back(self) -> None:
-        """What a configuration has changed before it failed is as it was."""
+        """Undo the partial changes of a configuration that failed to apply."""
         if self.access_log is not None:
             self.access_log.apply(self._config.log)
         if self._edge is not None:
-            # A file that is gone since the start has kept the new sites out, too.
+            # This can fail on a deleted file, but then the new sites were not installed either.
             with contextlib.suppress(ConfigError, OSError):
                 await self._reload_edge(self._edge, self._config)
 
@@ -320,8 +322,11 @@ class Node:
         await edge.reload(await asyncio.to_thread(lambda: maker.mark(maker.make(config))))
 
     async def stop(self, timeout_ms: int, *, delay_ms: int = 0) -> bool:
-        """Says so on `/readyz`, leaves the zone, goes on for `delay_ms`, finishes requests in
-        flight, stops; whether all were finished."""
+        """Shut down gracefully, and return whether all in-flight requests finished.
+
+        Fails `/readyz`, leaves DNS rotation, keeps serving for `delay_ms`, and then drains requests
+        for up to `timeout_ms`.
+        """
         is_complete = True
         if self.status is not None:
             self.status.is_draining = True
@@ -335,7 +340,7 @@ class Node:
         return is_complete
 
     async def _drain(self, edge: EdgeService, timeout_ms: int) -> bool:
-        """Waits for what Python answers, then for what the engine still sends."""
+        """Wait for slow-path requests, then for open connections. Return False on timeout."""
         deadline_ms = self._clock.monotonic_ms() + timeout_ms
         is_complete = await edge.drain(timeout_ms / 1_000)
         while is_complete and edge.stats()["connections_open"]:
@@ -346,7 +351,7 @@ class Node:
 
     def _start_access_log(self, edge: EdgeService) -> AccessSwitch:
         log = self._config.log
-        # Somebody always reads the ring, so that a full one means that something was lost.
+        # Always consume the ring, so that an overflow really means lost records.
         edge.access.subscribe(pick=lambda _: b"")
         switch = AccessSwitch(edge)
         try:
@@ -460,7 +465,7 @@ class Node:
         return stats if "revision" in stats else None
 
     def _summarize(self) -> Mapping[str, Any]:
-        """Figures for the last log line."""
+        """Return summary statistics for the shutdown log event."""
         if self.status is None:
             return {}
         status = self.status.describe()
@@ -473,7 +478,7 @@ class Node:
 
 
 def _probe_addresses(config: Config) -> None:
-    """A port that is taken is told before anything is opened."""
+    """Fail early if a configured port is in use, before anything else is opened."""
     probe_address(config.edge.bind, "--edge")
     probe_address(config.admin.bind, "--admin")
     for address in config.edge.extra_binds:
@@ -481,7 +486,7 @@ def _probe_addresses(config: Config) -> None:
 
 
 def _make_control(config: Config, content_address: str) -> Control:
-    """Imported here: a node needs neither the code nor the packages of what it does not run."""
+    """Create the etcd or Raft control plane. Imports are lazy, so only one of them is loaded."""
     if config.cluster.control_plane:
         from neuro.cluster.service.etcd_control_plane import EtcdControl  # noqa: PLC0415
 
@@ -491,24 +496,26 @@ def _make_control(config: Config, content_address: str) -> Control:
     return ControlPlane(config, content_address)
 
 
-# -- The host names by which the admin port may be asked.
+# -- Host names allowed on the admin port.
 
 
 def find_admin_names(config: Config) -> frozenset[str]:
-    """This machine's, those by which its group and its certificate name it, and those that the
-    operator adds; lower case."""
+    """Return the lowercase host names that the admin port accepts.
+
+    These are the host's own name, its names in the cluster and the certificate, and `admin.names`.
+    """
     certified = find_names(config.https.names, config.sites)
     peers = config.cluster.peers or ()
     own = [peer.raft.host.lower() for peer in peers if peer.node == config.node.id]
     return frozenset((socket.gethostname().lower(), *own, *certified, *config.admin.names))
 
 
-# -- The access log of a node, on and off while it runs. A hit costs nothing more while neither is
-# the case.
+# -- Runtime control of the access log. While it is neither written nor streamed, it adds no cost to
+# a hit.
 
 
 class AccessSwitch:
-    """Starts and stops the log; `tap` stays the same through all of it."""
+    """Controller that starts and stops the access log at run time. `tap` outlives restarts."""
 
     def __init__(self, edge: EdgeService) -> None:
         self._edge = edge
@@ -517,10 +524,10 @@ class AccessSwitch:
         self.tap = AccessTap(on_change=self._on_listeners)
 
     def apply(self, config: LogConfig) -> None:
-        """Logs as this configuration says from now on.
+        """Reconfigure the access log.
 
         Raises:
-            OSError: the file cannot be opened; the log goes on as it was.
+            OSError: The file cannot be opened. The previous settings stay in effect.
         """
         old, self._config = self._config, config
         if old is not None and old == config:
@@ -532,12 +539,12 @@ class AccessSwitch:
             raise
 
     def reopen(self) -> None:
-        """Opens the file anew: the old one was moved away."""
+        """Reopen the access log file after log rotation."""
         if self._log is not None:
             self._log.reopen()
 
     def stop(self) -> None:
-        """Writes what waits, and starts no more. Idempotent."""
+        """Flush the access log and stop it permanently. Idempotent."""
         self._config = None
         self._end()
 

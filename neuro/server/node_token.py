@@ -1,7 +1,7 @@
-"""The tokens of a node. Its own is made at the first start and kept where only its user reads it.
+"""Loading of a node's admin and write tokens.
 
-Owns that file. It exists so that whoever runs a node can purge and write without setting anything
-up, and nobody else on the machine can.
+Unless a token file is configured, the node generates one at first start, readable only by its user.
+The operator can then purge and write without any setup, while other local users cannot.
 """
 
 from __future__ import annotations
@@ -26,7 +26,12 @@ _TOKEN_BYTES: Final = 24
 
 @dataclass(frozen=True, slots=True)
 class NodeTokens:
-    """`write` is `--token-file`, and then every write needs a token; `own` is the node's else."""
+    """Bearer tokens that a node accepts.
+
+    Attributes:
+        write: Token from `--token-file`. If it is set, every write requires a token.
+        own: The generated token, used if there is no `--token-file`.
+    """
 
     write: str | None = None
     own: str | None = None
@@ -34,11 +39,11 @@ class NodeTokens:
 
 
 def open_tokens(config: Config) -> NodeTokens:
-    """Reads the files that are configured, and the node's own where `--token-file` names none.
+    """Read the configured token files, generating the node's token if `--token-file` is unset.
 
     Raises:
-        ConfigError: a file holds no usable token.
-        StartError: the node's own cannot be written.
+        ConfigError: A file contains no usable token.
+        StartError: The generated token cannot be written.
     """
     file, own, write = config.objects.token_file, None, None
     if file is None:
@@ -55,7 +60,7 @@ def open_tokens(config: Config) -> NodeTokens:
 
 
 def _make_token(file: Path) -> None:
-    """Whole or not at all: an end in between must not leave an empty file."""
+    """Create the token file unless it exists. Atomic, so that a crash leaves no empty file."""
     try:
         if not file.exists():
             partial = file.with_suffix(".partial")

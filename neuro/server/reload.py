@@ -1,7 +1,8 @@
-"""Another configuration for a running node: read, compared, put in force, or left alone.
+"""Configuration reload of a running node.
 
-Owns the comparison, the rule of what can change without a restart, and the audit line. Never half a
-reload: everything new is made before anything of it is used, and what fails leaves the old one.
+Compares the new configuration with the active one, applies the options that can change without a
+restart, and logs an audit event. A reload is atomic: everything is prepared before it is used, and
+a failure keeps the old configuration.
 """
 
 from __future__ import annotations
@@ -27,12 +28,15 @@ _LIVE_PREFIXES: Final = (
     *("site.", "https.", "origin.", "cache.", "policy.", "edge.trusted_proxies", "log.access"),
     *("admin.purge_from", "zone.", "edge.trust_forwarded_host"),
 )
-_FIXED_OPTION: Final = "cache.object_bytes_max"  # the slab was opened with it
+_FIXED_OPTION: Final = "cache.object_bytes_max"  # Fixed when the slab is opened.
 
 
 @dataclass(frozen=True, slots=True)
 class ReloadReport:
-    """What a reload did, or would do. `changes` are path, old and new text; "" is "not there"."""
+    """Result of a configuration reload or its dry run.
+
+    Each of `changes` is (option path, old value, new value), where an empty string means unset.
+    """
 
     is_applied: bool
     changes: tuple[tuple[str, str, str], ...] = ()
@@ -41,7 +45,7 @@ class ReloadReport:
     warnings: tuple[str, ...] = ()
 
     def to_document(self) -> dict[str, Any]:
-        """For the admin port."""
+        """Return the report as a JSON document for the admin API."""
         return {
             "applied": self.is_applied,
             "changes": [{"path": path, "old": old, "new": new} for path, old, new in self.changes],
@@ -52,7 +56,7 @@ class ReloadReport:
 
 
 class Reloader:
-    """Reloads one node, one reload at a time."""
+    """Holder of a node's active configuration, which applies reloads one at a time."""
 
     def __init__(
         self,
@@ -68,28 +72,28 @@ class Reloader:
 
     @property
     def has_file(self) -> bool:
-        """Whether there is anything to read again."""
+        """Whether the node was started with a configuration file that can be reloaded."""
         return self._loaded.file is not None
 
     @property
     def loaded(self) -> LoadedConfig:
-        """What is in force."""
+        """The active configuration."""
         return self._loaded
 
     async def try_shared(self, shared: SharedText) -> Config:
-        """What the node would run with under a revision.
+        """Return the configuration that a cluster revision would give, without applying it.
 
         Raises:
-            ConfigError: that has faults.
+            ConfigError: The revision is invalid.
         """
         loaded = await asyncio.to_thread(self._loaded.with_shared, shared)
         return _merge(self._loaded.config, loaded.config)
 
     async def put_shared(self, shared: SharedText) -> None:
-        """Puts a revision in force. The node's own file is not read: somebody may be writing it.
+        """Apply a cluster revision. The local file is not reread, because it may be half edited.
 
         Raises:
-            ConfigError, OSError: all is as it was.
+            ConfigError, OSError: The revision was not applied, and nothing has changed.
         """
         async with self._turn:
             logged = self._loaded.warnings
@@ -97,12 +101,12 @@ class Reloader:
             warn_of_settings([each for each in self._loaded.warnings if each not in logged])
 
     def describe(self) -> dict[str, str]:
-        """What is in force, by path, without what origins are sent as credentials."""
+        """Return the active option values by path, with origin credentials redacted."""
         found = self._loaded.describe()
         return {path: hide_credentials(path, value) for path, value in found.items()}
 
     def describe_settings(self) -> list[dict[str, Any]]:
-        """Each value with its source, and whether a reload changes it."""
+        """Return each option's value and source, and whether it can change without a restart."""
         return [
             {
                 **row,
@@ -113,10 +117,10 @@ class Reloader:
         ]
 
     async def run(self, *, by: str, is_dry_run: bool = False) -> ReloadReport:
-        """Reads file and environment again; in a dry run nothing but that happens.
+        """Reread the configuration file and environment, and apply them unless `is_dry_run`.
 
         Args:
-            by: who asked, for the audit line.
+            by: The requester, for the audit log.
         """
         async with self._turn:
             report = await self._run(is_dry_run=is_dry_run)
@@ -155,7 +159,7 @@ class Reloader:
                 "cluster.shared_config: cannot be changed by a reload, because it selects the "
                 "source of all sites: restart the node"
             )
-        if new.shared != old.shared:  # only the group changes that
+        if new.shared != old.shared:  # Only a rollout changes the cluster configuration.
             new = new.with_shared(old.shared)
         changes = _compare(_describe_beside(old, new), _describe_beside(new, old))
         return new, (*changes, *find_replaced_files(self._files, digest_named_files(new)))
@@ -164,7 +168,7 @@ class Reloader:
         merged = _merge(self._loaded.config, loaded.config)
         files = await asyncio.to_thread(digest_named_files, loaded)
         await self._apply(merged)
-        # What needs a restart stays in the comparison until it has happened.
+        # Keep the old value of options that need a restart, so later reloads still report them.
         values = tuple(
             new if _is_live(new.option.path) else old
             for old, new in zip(self._loaded.values, loaded.values, strict=True)
@@ -175,7 +179,7 @@ class Reloader:
 
 
 def warn_of_settings(warnings: Sequence[str]) -> None:
-    """Says what was set for nothing, if anything was."""
+    """Log a warning that lists the deprecated settings, if there are any."""
     if warnings:
         _log.warning("deprecated settings in configuration", extra={"settings": list(warnings)})
 
@@ -185,7 +189,7 @@ def _is_live(path: str) -> bool:
 
 
 def _merge(old: Config, new: Config) -> Config:
-    """The old configuration with what may change while it runs."""
+    """Return `old` with the options that can change at run time taken from `new`."""
     cache = replace(new.cache, object_bytes_max=old.cache.object_bytes_max)
     edge = replace(
         old.edge,
@@ -208,7 +212,7 @@ def _merge(old: Config, new: Config) -> Config:
 
 
 def _describe_beside(loaded: LoadedConfig, other: LoadedConfig) -> dict[str, str]:
-    """Without the sites that both have: of thousands few change."""
+    """Describe `loaded` without the sites that it shares with `other`, which may be thousands."""
     same = set(map(id, other.config.sites))
     sites = tuple(site for site in loaded.config.sites if id(site) not in same)
     return replace(loaded, config=replace(loaded.config, sites=sites)).describe()

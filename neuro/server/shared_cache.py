@@ -1,7 +1,8 @@
-"""What this node shares with others: announcements of what it holds, and their figures.
+"""A node's participation in the cluster's shared cache.
 
-Owns when the announcer runs, and the part of status and metrics that speaks of the shared cache.
-Never: how words travel (neuro.cluster), or what is announced (neuro.peers.announcer).
+Runs object announcements, cache warming and access pattern recording, and reports their status and
+effect on readiness. The transport is in `neuro.cluster`, and `neuro.peers.announcer` chooses what
+to announce.
 """
 
 from __future__ import annotations
@@ -31,14 +32,16 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.server")
 
 PATIENCE_S: Final = 15.0
-"""Without a word of the group. Some elections, and longer than others take to start beside it."""
+"""How long startup waits for an unreachable cluster. Covers several elections, and the startup of
+nodes that start at the same time.
+"""
 POLL_S: Final = 0.25
 UNHEARD: Final = frozenset(("store_no_leader", "store_ended", "etcd_unreachable"))
-"""Reasons for which nobody can say when waiting ends."""
+"""Reason codes that mean the cluster is unreachable, so the wait could be unbounded."""
 
 
 class SharedCache:
-    """The shared cache as one node takes part in it; `start` once, then `stop`."""
+    """A node's cluster-facing cache services: announcements, warming and purge catch-up status."""
 
     def __init__(
         self,
@@ -58,7 +61,7 @@ class SharedCache:
         self._announcer = Announcer(store, plane.metadata, plane.membership)
 
     def start(self) -> None:
-        """Begins to announce; a node alone has no epoch, so nothing is read for it."""
+        """Start the background tasks. A standalone node has no epoch, so it announces nothing."""
         self._wait.start()
         self._announcer.start()
         if self._warmth is not None:
@@ -67,7 +70,7 @@ class SharedCache:
             self._visits.start()
 
     async def stop(self) -> None:
-        """Ends; every pin is given back."""
+        """Stop the background tasks and release all pins."""
         if self._visits is not None:
             await self._visits.stop()
         if self._warmth is not None:
@@ -76,32 +79,35 @@ class SharedCache:
         await self._wait.stop()
 
     def _find_faults(self) -> Sequence[str]:
-        """Why this node may not know what its group decides, the cause alone. `purges_replaying`:
-        it hears, and older objects are hidden until it has heard all."""
+        """Return the root-cause codes for why this node may be behind the cluster.
+
+        `purges_replaying` means that it is connected, but hides older objects until it has caught
+        up.
+        """
         replaying = ["purges_replaying"] if self._purges.is_hiding else []
         return self._control.find_faults() or replaying
 
     def find_unready_reasons(self) -> Sequence[str]:
-        """Why the group keeps clients away: at the start, or since this node has left it."""
+        """Return the cluster-related reasons for being unready: still starting, or removed."""
         faults = self._find_faults()
         if not faults and self._warmth is not None and self._warmth.is_due:
             return ["warming"]
         return [fault for fault in faults if self._is_forbidding(fault)]
 
     def find_warnings(self) -> Sequence[str]:
-        """What of the group is missing although clients may come."""
+        """Return the codes of cluster problems that do not make the node unready."""
         return [fault for fault in self._find_faults() if not self._is_forbidding(fault)]
 
     def _is_forbidding(self, fault: str) -> bool:
         return fault == "store_removed" or not self._wait.is_over
 
     def purge_stats(self) -> dict[str, int]:
-        """How far this node is in the purges of the group."""
+        """Return whether purge catch-up is active, and how many purges this node lags behind."""
         behind = self._plane.purges.last_sequence - self._purges.position
         return {"catchup_active": int(self._purges.is_hiding), "lag": max(0, behind)}
 
     def pattern_stats(self) -> dict[str, Any]:
-        """What is kept of access patterns here, whoever told it, and what this node adds."""
+        """Return statistics on the access patterns stored here, and on those this node records."""
         patterns = self._plane.patterns
         return {
             "batches": patterns.batch_count,
@@ -111,12 +117,15 @@ class SharedCache:
         }
 
     async def describe_patterns(self, count: int, skip: int) -> dict[str, Any]:
-        """The newest ones but for `skip`, the newest last; read in a thread: there may be many."""
+        """Return `count` access patterns, oldest first, skipping the newest `skip`.
+
+        They are decoded in a thread, because there may be many.
+        """
         batches = self._plane.patterns.recent()
         return {"sessions": await asyncio.to_thread(_read_newest, batches, count, skip)}
 
     def describe(self) -> dict[str, Any]:
-        """The `shared` part of the status document."""
+        """Return the `shared` section of the status document."""
         plane, member = self._plane, self._plane.member
         own = plane.membership.own
         return {
@@ -166,28 +175,28 @@ def _read_newest(
     ]
 
 
-# -- How long a node that starts waits for its group before it serves without it. A group that
-# nobody leads may not come back for hours, and its last machine has to serve meanwhile: nothing
-# that was purged, because what it held before the start stays hidden (neuro.purge.cluster_purge). A
-# group that is there is waited for, however long catching up takes.
+# -- Startup wait for the cluster. A cluster without a leader may be down for hours, and its last
+# node must serve meanwhile. That node serves nothing purged, because objects from before the
+# restart stay hidden (neuro.purge.cluster_purge). If the cluster is reachable, the node waits
+# however long catching up takes.
 
 
 class StartWait:
-    """One node's; `start`, then `stop`."""
+    """Gate that keeps a starting node unready until it has caught up or the cluster times out."""
 
     def __init__(self, find_faults: Callable[[], Sequence[str]]) -> None:
-        """`find_faults` says what of the group is missing; empty once the node has caught up."""
+        """`get_problems` returns cluster problem codes: none once the node has caught up."""
         self._find_faults = find_faults
         self._task: asyncio.Task[None] | None = None
         self.is_over = False
-        """Whether clients may come, whatever becomes of the group."""
+        """Whether the wait has ended. Later cluster outages do not reset this."""
 
     def start(self) -> None:
-        """Begins to count."""
+        """Start polling the cluster's state in the background."""
         self._task = keep_running(self._run, "wait for the cluster")
 
     async def stop(self) -> None:
-        """Ends. Idempotent."""
+        """Cancel the wait. Idempotent."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

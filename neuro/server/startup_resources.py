@@ -1,7 +1,6 @@
-"""What a node takes from the machine at its start: its directory, what is in it, addresses.
+"""Host resources that a node acquires at startup: data directory, file limit and ports.
 
-Owns the lock on the data directory, the node's name in it, the line that says what the last run has
-left, and the errors that name who is in the way.
+Also logs the progress of restoring the cache from the previous run.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ if TYPE_CHECKING:
 RESTORE_POLL_S = 0.05
 RESTORE_FIRST_US = 1_000_000
 RESTORE_AGAIN_US = 5_000_000
-"""A scan that takes longer than the first says how far it is, and again so often."""
+"""Interval of restore progress logs. The first is logged after `RESTORE_FIRST_US`."""
 _LOCK_NAME = "lock"
 _NAME_NAME = "name"
 _log = logging.getLogger("neuro.server")
 
 
 def warn_of_old_place(loaded: LoadedConfig) -> None:
-    """Says so where data lies in the former default place, below the working directory."""
+    """Warn if data exists in the former default location, under the working directory."""
     used = next(item for item in loaded.values if item.option.path == "node.data_dir")
     old = Path.cwd() / ".neurocache" / f"node-{loaded.config.node.id}"
     if used.source == "default" and old.is_dir():
@@ -51,17 +50,17 @@ def warn_of_old_place(loaded: LoadedConfig) -> None:
 
 
 class DataDirectory:
-    """The node's directory, made with mode 0700 and held by one process at a time."""
+    """The node's data directory, created with mode 0700 and locked by one process at a time."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self._lock_fd = -1
 
     def open(self) -> None:
-        """Creates what is missing and takes the lock.
+        """Create the directory if necessary, and lock it exclusively.
 
         Raises:
-            StartError: it cannot be created or written, or another node holds it.
+            StartError: It cannot be created or written, or another node holds the lock.
         """
         try:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -81,13 +80,13 @@ class DataDirectory:
             ) from error
 
     def read_name(self) -> str:
-        """What the node calls itself to other servers on a request's way, drawn once and kept.
+        """Return the node's persistent random name for `CDN-Loop`, creating it on first use.
 
-        A request that finds the name of this node has been here before; an id is no name, because
-        every installation has a node 1 (RFC 8586 section 2).
+        A request that already carries this name is looping. The node ID would not be unique,
+        because every installation has a node 1 (RFC 8586 section 2).
 
         Raises:
-            StartError: it cannot be written.
+            StartError: The name cannot be written.
         """
         file = self.path / _NAME_NAME
         try:
@@ -105,14 +104,14 @@ class DataDirectory:
         return name
 
     def close(self) -> None:
-        """Gives the lock back. Idempotent."""
+        """Release the directory lock. Idempotent."""
         if self._lock_fd >= 0:
             os.close(self._lock_fd)
             self._lock_fd = -1
 
 
 def warn_about_limits(config: Config) -> None:
-    """Raises the limit of open files, and says what is less than asked for, or open to others."""
+    """Raise the open file limit. Warn if it is too low, or if a public listener lacks TLS."""
     edge = config.edge
     wanted = edge.connections_max + edge.tunnels_max + BESIDE_CLIENTS
     limit = raise_limit(max(wanted, ORIGIN_PART * config.origin.connections_max))
@@ -128,7 +127,7 @@ def warn_about_limits(config: Config) -> None:
             },
         )
     has_tls = config.https.certificates not in (AUTO, OFF)
-    has_tls |= config.cluster.shared_config and not config.sites  # they come together
+    has_tls |= config.cluster.shared_config and not config.sites  # TLS arrives with the sites.
     for path, address in (("edge.bind", edge.bind), ("admin.bind", config.admin.bind)):
         if not address.is_loopback and not (has_tls and path == "edge.bind"):
             _log.warning(
@@ -138,14 +137,14 @@ def warn_about_limits(config: Config) -> None:
 
 
 def probe_address(address: Address, option: str) -> None:
-    """Refuses an address that somebody listens on.
+    """Check that `address` can be bound exclusively. `option` names its flag in the error.
 
-    The engine's listeners share their port (SO_REUSEPORT), so a second node of the same user would
-    bind without an error and take half of the connections. A plain socket sees the conflict.
+    The engine's listeners use SO_REUSEPORT, so a second node of the same user would bind without an
+    error and take half of the connections. A plain socket detects the conflict.
 
     Raises:
-        AddressInUse: it is taken.
-        StartError: it is not an address of this machine, or not allowed.
+        AddressInUse: Another socket is listening on it.
+        StartError: The address is not local, or binding is not permitted.
     """
     if address.port == 0:
         return
@@ -160,7 +159,7 @@ def probe_address(address: Address, option: str) -> None:
 
 
 def close_store(store: ObjectStore) -> None:
-    """Closes the slab; one still in use at this point is a bug, but must not hide the exit."""
+    """Close the object store. If it is still in use, log that bug without failing the shutdown."""
     try:
         store.close()
     except SlabError:
@@ -168,17 +167,17 @@ def close_store(store: ObjectStore) -> None:
 
 
 def name_arena(config: Config) -> bytes:
-    """Whose responses the arena holds: with another origin the same URL is another resource."""
+    """Return the identity stored in the cache arena, so that a change of origin discards it."""
     origin = config.origin
     return f"format 1\norigin {origin.url or ''}\nhost {origin.host or ''}\n".encode()
 
 
-# -- Says in the log what became of the objects of the last run. The scan runs in threads of the
-# slab while the node serves; this looks now and then how far it is.
+# -- Logging of the cache restore. The recovery scan runs in the slab's threads while the node
+# serves, and its progress is polled here.
 
 
 class RestoreReport:
-    """Watches one store from `start` until its scan has ended, or until `stop`."""
+    """Logger of the progress and result of an object store's recovery scan."""
 
     def __init__(self, store: ObjectStore) -> None:
         self._store = store
@@ -186,7 +185,7 @@ class RestoreReport:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Logs at once what was dropped, and later what came back."""
+        """Log why the previous cache was discarded, or else start polling the recovery scan."""
         attachment = self._store.attachment()
         reason = attachment.drop_reason
         if not self._store.is_claimed:
@@ -197,7 +196,7 @@ class RestoreReport:
             self._look()
 
     def stop(self) -> None:
-        """Looks no more. Idempotent."""
+        """Stop polling the scan. Idempotent."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

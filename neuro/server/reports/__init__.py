@@ -1,1 +1,6 @@
-"""What a node says about itself, to people and to machines. Nothing here changes anything."""
+"""A node's status, alerts and analytics, as served by the admin API.
+
+`status` builds the documents and `alerts` derives alerts from them. `stats_sampler`,
+`capacity_monitor` and `site_analytics` collect data in the background. `object_search` finds cached
+objects by URL.
+"""

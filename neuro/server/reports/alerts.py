@@ -1,7 +1,7 @@
-"""What an operator should look at now, each with the command that shows more or mends it.
+"""Alert rules for the dashboard and CLI, each with a command to investigate or fix the problem.
 
-Owns the rules, over the status document and the newest minutes. Never asks anybody. One fact a
-rule, most urgent first.
+The rules are pure functions of the status document and the recent history. Each checks one
+condition.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
 ERRORS_SHARE_MAX: Final = 0.01
-"""Of all answers in the last minutes; below, single failures of an origin are everyday life."""
+"""Share of recent responses that may be 5xx. Occasional origin errors below this are normal."""
 REQUESTS_MIN: Final = 20
-"""Before a share means something."""
+"""Minimum number of requests for the error rate to be meaningful."""
 SILENT_S_MAX: Final = 10.0
 LAG_MAX: Final = 10_000
-"""Entries of the log: some seconds of writes at full speed."""
+"""Raft entries that a member may lag behind: a few seconds of writes at full speed."""
 SYNC_S_MAX: Final = 0.1
-"""A disk on which writes wait so long makes leaders change."""
+"""Limit for the p99 of WAL fsync. A slower disk causes leader changes."""
 FAILURE_S: Final = 3_600.0
-"""For which a failure of the node's own work is shown: who looks after lunch still sees it."""
+"""How long an unhandled exception stays visible as an alert, so that it is not missed."""
 _DAYS_MIN: Final = 2.0
-"""Below, hours say it better: some certificates live for a day."""
+"""Shorter remaining validity is shown in hours, because some certificates last only a day."""
 
 _REASONS: Final = {
     "slab_closed": ("the cache is not open yet", "neurocache ctl health"),
@@ -69,12 +69,15 @@ def find_attention(
     minutes: Sequence[Mapping[str, float]],
     lines: Sequence[Mapping[str, Any]] = (),
 ) -> list[dict[str, str]]:
-    """Rows of `level` (`error` or `warning`), `text` and `command`.
+    """Return the node's current alerts, errors first.
 
     Args:
         status: The document of `/api/v1/status`.
-        minutes: Points of the history by column, the newest minutes.
-        lines: `origins` of `/api/v1/overload`.
+        minutes: History points of the last few minutes.
+        overloads: `origins` of `/api/v1/overload`.
+
+    Returns:
+        Rows with `level` (`error` or `warning`), `text` and `command`.
     """
     rows = [*_judge_node(status), *_judge_answers(minutes)]
     rows += [_judge_line(line) for line in lines if line["overloaded_for_s"] is not None]
@@ -136,7 +139,7 @@ def _judge_end(whose: str, days_left: float, command: str) -> Row:
 def _judge_node(status: Mapping[str, Any]) -> Iterator[Row]:
     for reason in status["reasons"]:
         if reason in _STORE_REASONS or reason == "etcd_unreachable":
-            continue  # told below, in all cases
+            continue  # Reported separately, even if the node is ready.
         text, command = _REASONS.get(reason, (reason.replace("_", " "), "neurocache ctl health"))
         yield "error", text, command
     if (failures := status.get("failures")) and failures["last_ago_s"] < FAILURE_S:

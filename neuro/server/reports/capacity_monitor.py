@@ -1,7 +1,7 @@
-"""Whether the cache has the memory and the disk that it needs, and how far its scan is.
+"""Monitor of the cache's memory and disk, and of the recovery scan's progress.
 
-Owns the judgement of the slab's counters of the last minute, and the log's lines when a warning
-begins and ends. Never tries the disk: its figures are those of the node's own reads.
+Evaluates the slab's counters over the last minute, and logs when a warning is raised or cleared. It
+does not probe the disk: latencies come from the node's own reads.
 """
 
 from __future__ import annotations
@@ -28,22 +28,25 @@ if TYPE_CHECKING:
 
 STEP_S: Final = 5.0
 STEPS: Final = 12
-"""A minute: so long after its cause a warning has ended."""
+"""Samples in the one-minute window. A warning clears this long after its cause ends."""
 READS_MIN: Final = 50
-"""Before their mean says something about the disk."""
+"""Minimum number of disk reads for their mean latency to be meaningful."""
 READ_S_MAX: Final = 0.1
-"""A read is of 1 MiB at most: a turning disk takes 20 ms for it, unless reads stand in line."""
+"""Limit for the mean read latency. A read is at most 1 MiB, which takes a spinning disk 20 ms
+unless reads are queued.
+"""
 RECLAIMED_STEPS_MIN: Final = 9
 RECLAIMED_SHARE_MIN: Final = 0.1
-"""Of the cache's memory, taken and read again in a minute, and in most of its steps. A machine that
-pages out idle memory takes much at once, or little, or what nobody asks for."""
+"""Share of cache memory that must be reclaimed and reread within a minute, in most of its samples,
+to raise a warning. Paging out idle memory is bursty, small, or not reread.
+"""
 _US_PER_S: Final = 1_000_000
 
 _log = logging.getLogger("neuro.server")
 
 
 class RoomWatch:
-    """Of one store: `start`, then `stop`. `troubles` are those of the last look."""
+    """Background check of the cache's memory and disk. `warnings` holds the latest results."""
 
     def __init__(self, node: NodeConfig, store: ObjectStore) -> None:
         self._folder, self._store = node.data_dir, store
@@ -55,22 +58,22 @@ class RoomWatch:
         self.troubles: list[Trouble] = []
 
     async def start(self) -> None:
-        """Looks at once, so that the start says what is wrong, and goes on."""
+        """Run a first check now, so that startup logs any problems, then check periodically."""
         await self.look()
-        self._task = keep_running(self._run, "room")
+        self._task = keep_running(self._run, "capacity monitor")
 
     async def stop(self) -> None:
-        """Looks no more. Idempotent."""
+        """Stop the periodic checks. Idempotent."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
             await asyncio.wait([task])
 
     async def look(self) -> None:
-        """One step; logs what has begun or ended since the one before."""
+        """Sample the counters, update `warnings`, and log those that were raised or cleared."""
         self._samples.append(self._store.slab.stats())
         found = [*self._lasting, *judge_counters(self._samples)]
-        with contextlib.suppress(OSError):  # a disk that is gone shows in the counters
+        with contextlib.suppress(OSError):  # A failed disk shows up in the counters.
             found += judge_room((await asyncio.to_thread(shutil.disk_usage, self._folder)).free)
         before = {trouble.word for trouble in self.troubles}
         self.troubles = found
@@ -82,7 +85,7 @@ class RoomWatch:
             _log.info("cache warning cleared", extra={"warning": word})
 
     def describe(self) -> dict[str, Any]:
-        """For `slab` of the status document."""
+        """Return disk latency, restore progress and warnings for the status document's `slab`."""
         found = self._store.attachment()
         restoring = {"objects": found.objects, "bytes": found.bytes}
         return {
@@ -100,7 +103,11 @@ class RoomWatch:
 
 
 def judge_counters(samples: Samples) -> Iterator[Trouble]:
-    """What the slab's figures say, taken a step apart, the oldest first."""
+    """Yield warnings about disk errors, slow reads and reclaimed memory.
+
+    Args:
+        samples: Slab statistics taken `STEP_S` apart, oldest first.
+    """
     if refused := _rise(samples, "disk_errors") + _rise(samples, "sync_failures"):
         yield Trouble(
             "disk_failing",
@@ -128,7 +135,7 @@ def judge_counters(samples: Samples) -> Iterator[Trouble]:
 
 
 def find_read_mean_s(samples: Samples) -> float | None:
-    """How long a read from the disk took between the first and the last; None where few were."""
+    """Return the mean disk read latency across the samples, or None if there were too few reads."""
     reads = _rise(samples, "disk_reads")
     return _rise(samples, "disk_read_us") / reads / _US_PER_S if reads >= READS_MIN else None
 

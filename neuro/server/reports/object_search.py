@@ -1,7 +1,7 @@
-"""Objects in the slab, found by a part of their URL.
+"""Search of cached objects by URL substring.
 
-Owns the walk and its bounds. Never holds the event loop for long, nor an object for longer than it
-takes to read its head.
+The scan is bounded, yields to the event loop regularly, and pins each object only while reading its
+head.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ if TYPE_CHECKING:
     from neuro.storage import ObjectStore
 
 SCANNED_MAX: Final = 500_000
-"""In one search: about a second. What lies beyond is said to have been left out."""
+"""Objects scanned per search, about one second of work. Beyond that, the result is incomplete."""
 STEP: Final = 1_000
-"""Objects between two looks at other work: some milliseconds."""
+"""Objects scanned between yields to the event loop: a few milliseconds of work."""
 ROWS_MAX: Final = 100
 TEXT_LENGTH_MAX: Final = 2_048
 SIZES: Final = tuple(4_096 << shift for shift in range(0, 14, 2))
 AGES_S: Final = (60, 600, 3_600, 6 * 3_600, 86_400)
-"""Upper ends of the map by size and age; one row and one column more are for the rest."""
+"""Upper bounds of the size-by-age histogram. An extra row and column hold the rest."""
 
 
 class Row(NamedTuple):
-    """An object; ordered by size, and for equal ones by URL."""
+    """One cached object in the search results. Rows sort by size, then by URL."""
 
     size: int
     url: str
@@ -46,7 +46,7 @@ class Row(NamedTuple):
 
 
 class _Sum:
-    """What a search has found so far."""
+    """Accumulator of search results: totals, a histogram and the largest objects."""
 
     def __init__(self, now_s: int) -> None:
         self._now_s = now_s
@@ -85,9 +85,10 @@ class _Sum:
 async def search_objects(
     store: ObjectStore, text: str, now_s: int, is_wanted: Callable[[str], bool] | None = None
 ) -> dict[str, Any]:
-    """The largest objects whose URL contains a text, and is wanted, for JSON.
+    """Return totals and the largest cached objects whose URL contains `text`, as a JSON document.
 
-    A file in slices is one object: as fresh as its manifest, as large as the slices that are here.
+    A sliced file counts as one object, with its manifest's freshness and the size of its cached
+    slices. `is_wanted` optionally filters by URL.
     """
     wanted = text.encode("latin-1", "replace")
     found, scanned = _Sum(now_s), 0
@@ -101,7 +102,7 @@ async def search_objects(
             pass
         elif (nonce := nonce_of_slice(pinned.key)) is not None:
             sizes[nonce] += row.size
-            # Slices that have outlived their manifest take memory, and serve nobody.
+            # Slices without a manifest use memory but cannot be served, so show them as expired.
             files.setdefault(nonce, row._replace(expires_s=now_s, is_variant=False))
         elif not row.size and (nonce := _nonce_of_manifest(pinned.meta)) is not None:
             files[nonce] = row
@@ -121,13 +122,13 @@ async def search_objects(
 def _nonce_of_manifest(data: bytes) -> int | None:
     try:
         meta = EntryMeta.from_bytes(data)
-    except EntryMalformed:  # what was written through the object API has none
+    except EntryMalformed:  # Objects stored through the object API have no such metadata.
         return None
     return meta.slice_nonce if meta.slice_bytes else None
 
 
 def _read(pinned: Any, wanted: bytes) -> Row | None:
-    """None where the object is not meant, or only says which variants there are."""
+    """Return the object's row, or None if it does not match or is only a variant index."""
     if pinned.flags & VARIANTS:
         return None
     key: bytes = pinned.key

@@ -1,8 +1,9 @@
-"""Numbers of the whole CDN: this node writes its minutes into the group's log, and reads all.
+"""Cluster-wide traffic analytics: each node replicates its per-minute counts and reads all.
 
-Owns when the engine's counters are read, and how much room the books may take beside certificates
-and configuration. Never what a book is (neuro.telemetry.site_rollups). Without a majority the
-engine counts on, and all of it belongs to the minute in which the group is back.
+This module schedules the writes and limits the space that rollups use in the secret store, which
+also holds certificates and configuration. `neuro.telemetry.site_rollups` defines the format.
+Without a quorum the engine keeps counting, and the backlog is attributed to the minute in which the
+cluster recovers.
 """
 
 from __future__ import annotations
@@ -31,33 +32,40 @@ if TYPE_CHECKING:
 
 PREFIX: Final = "count/"
 NAMES_MAX: Final = 2_048
-"""Half of the group's: all minutes of 32 nodes. More nodes have fewer and longer ones."""
+"""Key limit: half of the secret store's, enough for all minutes of 32 nodes. With more nodes, there
+are fewer and longer periods.
+"""
 VALUES_BYTES: Final = 1 << 20
-"""Shared out among the books. A book is five such values at most, so all are 5 MiB."""
+"""Size budget per value, divided among all rollups. Each has at most five values, so the total is 5
+MiB.
+"""
 SITES_SHOWN_MAX: Final = 1_000
 _VOLUMES: Final = ("", "b/", "c/")
-"""A node's books. One only goes forward, so a clock that goes far back begins the next: nobody
-knows which of the two times is wrong, and the first book is taken up again when its time comes."""
+"""Key prefixes of a node's rollups. A rollup only moves forward in time, so a large backward clock
+step starts the next one. Either time may be the wrong one, so the first rollup is resumed when the
+clock reaches it again.
+"""
 _BACK_S_MAX: Final = 10 * MINUTE_S
 _LAST_WORD_S: Final = 3.0
 _log = logging.getLogger("neuro.server")
 
 
 class _Place(NamedTuple):
-    """Of a book."""
+    """Location of one rollup in the store: the node ID and a volume prefix."""
 
     node: int
     volume: str = ""
 
     def name(self, value: str) -> str:
+        """Return the store key of one of this rollup's values."""
         return f"{PREFIX}{self.node}/{self.volume}{value}"
 
 
 class SiteNumbers:
-    """`start`, then `stop`.
+    """Service that records this node's per-site traffic and queries that of all nodes.
 
     Raises:
-        StartError: the numbers of a node without a group cannot be read.
+        StartError: A standalone node cannot read its analytics files.
     """
 
     def __init__(
@@ -74,17 +82,17 @@ class SiteNumbers:
             raise StartError(
                 text, hint="give the node's user read access, or move the files away"
             ) from error
-        self._told = b""  # the engine's counters, as far as the book has them
-        self._telling: tuple[str, bytes, bytes] | None = None  # name, value, and those counters
+        self._told = b""  # Engine counters already included in the rollup.
+        self._telling: tuple[str, bytes, bytes] | None = None  # Key, value, counters.
         self._turn = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Writes at the end of each minute in which something was answered."""
+        """Start writing a rollup at the end of each minute that had traffic."""
         self._task = keep_running(self._run, "analytics rollup")
 
     async def stop(self) -> None:
-        """Writes the running minute, if the group listens."""
+        """Stop the background task, and write the current minute if the cluster is reachable."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -93,8 +101,11 @@ class SiteNumbers:
                 await self._write(self._clock.wall_s())
 
     async def describe(self, span: str, site: str, node: int) -> dict[str, Any]:
-        """The document of `/api/v1/analytics`; this node's are of now, the others' a minute old."""
-        async with self._turn:  # however many look, one thread works for them
+        """Return the `/api/v1/analytics` document. Other nodes' data is up to a minute old.
+
+        An empty `site` selects all sites, and `node` 0 selects all nodes.
+        """
+        async with self._turn:  # Concurrent queries use at most one worker thread.
             counts, books = self._edge.read_site_counts(), self._open_books()
             idle = dict.fromkeys(map(_Place, self._find_there()), Book({}, 0))
             books = dict(sorted((idle | books).items()))
@@ -117,7 +128,7 @@ class SiteNumbers:
 
     async def _write(self, time_s: int) -> None:
         if self._control is not None and self._control.find_faults():
-            return  # its own book may have more than this replica knows
+            return  # The replica may lack this node's latest writes.
         await self._finish_telling()
         counts = self._edge.read_site_counts()
         if not (sites := counts.since(self._told)):
@@ -131,7 +142,7 @@ class SiteNumbers:
             await self._finish_telling()
 
     async def _choose_book(self, time_s: int) -> _Place:
-        """The first that is not far beyond this moment, or else the last."""
+        """Return the first rollup that is not far ahead of `time_s`, or else the last one."""
         for volume in _VOLUMES[:-1]:
             place = _Place(self._node, volume)
             if await asyncio.to_thread(self._open(place).find_open_minute) <= time_s + _BACK_S_MAX:
@@ -139,7 +150,7 @@ class SiteNumbers:
         return _Place(self._node, _VOLUMES[-1])
 
     async def _finish_telling(self) -> None:
-        """The same value until it is known to be there: so nothing counts twice."""
+        """Retry the pending write with the same value, so that nothing is counted twice."""
         if self._telling is not None:
             name, value, counters = self._telling
             await self._values.put(name, value)
@@ -151,7 +162,7 @@ class SiteNumbers:
             await self._values.put(place.name(name), value)
 
     async def _tidy(self, now_s: int) -> None:
-        """Once an hour the first node gives back the room of books whose nodes are gone."""
+        """Compact and expire the rollups of departed nodes. Runs hourly on the lowest node ID."""
         there = self._find_there()
         is_heard = self._control is None or not self._control.find_faults()
         if now_s // MINUTE_S % 60 == 1 and is_heard and self._node == min(there):
@@ -180,7 +191,10 @@ class SiteNumbers:
 
 
 class _View:
-    """Sums of one span. Sites are narrowed by the node, nodes by the site, the rest by both."""
+    """Aggregation of the rollups over one time span.
+
+    Per-site rows are filtered by node, per-node rows by site, and totals and points by both.
+    """
 
     def __init__(
         self, span: str, now_s: int, titles: Collection[str], site: str, node: int
@@ -208,7 +222,7 @@ class _View:
                 rows = [row for site, row in sites.items() if self._site in (None, site)]
                 by_node[node] += rows
                 if self._node in (0, node):
-                    by_time[min(start_s, self._starts[-1])] += rows  # a clock may be ahead
+                    by_time[min(start_s, self._starts[-1])] += rows  # Clock skew.
                     numbers.add_sites(by_site, sites)
         points = {start_s: add_counts(rows) for start_s, rows in by_time.items()}
         return {
@@ -220,7 +234,7 @@ class _View:
         }
 
     def _name_sites(self, counts: Sites) -> list[dict[str, Any]]:
-        """The busiest first; at last all that is of no site in force."""
+        """Return per-site rows, busiest first, and a last unnamed row for all remaining traffic."""
         numbered = {numbers.number_site(title): title for title in self._titles}
         ranked = sorted(numbered, key=lambda site: -counts.get(site, numbers.NOTHING)[0])
         rows = [

@@ -1,7 +1,7 @@
-"""What a node notes about itself once a second, for whoever looks later.
+"""Once-per-second sampling of a node's statistics for the dashboard.
 
-Owns the pace, the judgement of origins, the history of rates and its file. Never on a request's
-path: it reads counters that are kept anyway.
+Maintains the history of rates and its file, passive origin health, and the top URLs and hosts. It
+only reads existing counters and access records, so it adds nothing to the request path.
 """
 
 from __future__ import annotations
@@ -27,28 +27,30 @@ if TYPE_CHECKING:
     from neuro.server.edge import EdgeService
 
 SAMPLE_INTERVAL_S = 5.0
-WINDOW_SAMPLES = 6  # half a minute: long enough to smooth one lost packet, short enough to act on
+WINDOW_SAMPLES = 6  # 30 s: smooths over one lost packet, and is short enough to act on.
 FILE_NAME: Final = "history"
 TURN_S: Final = 1.0
 SAVE_TURNS: Final = 60
-"""What a crash costs at most: a minute of the picture, nothing else."""
+"""Samples between saves of the history. A crash loses at most a minute of it."""
 _HEALTH_TURNS: Final = round(SAMPLE_INTERVAL_S / TURN_S)
 _MS_PER_S: Final = 1_000
 
 _log = logging.getLogger("neuro.server")
 BLOCK_RECORDS_MAX: Final = 100
-"""Looked at of what is drained ten times a second: 2 ms of the event loop a second at most."""
+"""Access records sampled per block. At ten blocks per second, this costs the event loop at most 2
+ms per second.
+"""
 KEPT: Final = 200
-"""Names of a window that is over."""
+"""Number of URLs, and of hosts, retained for a finished window."""
 URL_LENGTH_MAX: Final = 2_048
 OBJECTS_HOST: Final = "object API"
-"""Stands among the hosts for what has none."""
-_RECORD: Final = struct.Struct("=QQQQQQIHBBQ")  # nc_access of zig/include/neurocache.h
+"""Host label for objects of the object API, which have no host."""
+_RECORD: Final = struct.Struct("=QQQQQQIHBBQ")  # nc_access in zig/include/neurocache.h.
 _HITS: Final = frozenset(OUTCOMES.index(name) for name in HIT_OUTCOMES)
 
 
 class NodeWatch:
-    """`start` once the edge serves, then `stop`."""
+    """Background sampler of rate history, origin health and top URLs for one node."""
 
     def __init__(
         self, directory: Path, find_key: Callable[[int], bytes | None], clock: Clock
@@ -61,7 +63,7 @@ class NodeWatch:
         self.traffic = Traffic(find_key)
 
     def start(self, edge: EdgeService) -> None:
-        """Takes over what the last process noted, and goes on."""
+        """Restore the history saved by the previous process, and start sampling `edge`."""
         try:
             data = self._file.read_bytes()
         except OSError:
@@ -73,7 +75,7 @@ class NodeWatch:
         self._task = keep_running(lambda: self._run(edge), "watch")
 
     async def stop(self) -> None:
-        """Ends, and keeps the history for the next process. Idempotent."""
+        """Stop sampling, and save the history for the next process. Idempotent."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
@@ -100,7 +102,7 @@ class NodeWatch:
             edge.access.unsubscribe(subscription)
 
     def _save(self, data: bytes) -> None:
-        """Whole or not at all. It is a picture, not a promise: nothing waits for the disk."""
+        """Replace the history file atomically. No fsync, because the data is expendable."""
         draft = self._file.with_suffix(".new")
         try:
             draft.write_bytes(data)
@@ -109,24 +111,24 @@ class NodeWatch:
             _log.warning("dashboard history write failed", extra={"reason": error.strerror})
 
 
-# -- Whether an origin works, judged from real exchanges. Sends nothing by itself: an idle origin is
-# `idle`, not healthy.
+# -- Passive origin health, derived from real traffic. No probes are sent, so an origin without
+# traffic is `idle`, not healthy.
 
 
 class OriginHealth:
-    """`ok`, `failing` (errors only), `degraded` (both) or `idle`, over half a minute."""
+    """Passive health of each origin, from its responses and errors in the last 30 s."""
 
     def __init__(self) -> None:
         self._samples: dict[str, deque[tuple[int, int]]] = {}
 
     def sample(self, origins: Mapping[str, Mapping[str, Any]]) -> None:
-        """Notes the counters; called every SAMPLE_INTERVAL_S."""
+        """Record each origin's counters. Call every `SAMPLE_INTERVAL_S`."""
         for origin, stats in origins.items():
             window = self._samples.setdefault(origin, deque(maxlen=WINDOW_SAMPLES))
             window.append(_count(stats))
 
     def judge(self, origin: str, stats: Mapping[str, Any]) -> str:
-        """The word for what happened since the oldest sample."""
+        """Return the origin's health: `ok`, `failing` (only errors), `degraded` or `idle`."""
         answers, errors = _count(stats)
         window = self._samples.get(origin)
         if window:
@@ -138,43 +140,43 @@ class OriginHealth:
 
 
 def _count(stats: Mapping[str, Any]) -> tuple[int, int]:
-    """Answers, and exchanges that failed or answered 5xx."""
+    """Return the number of non-5xx responses, and of failed fetches plus 5xx responses."""
     server_errors = stats["status_class"][5]
     return sum(stats["status_class"]) - server_errors, sum(stats["errors"].values()) + server_errors
 
 
-# -- What a node is asked for most, as a sample of its access events tells it. A page is named by
-# the object that answered; answers that came from none are counted, not named.
+# -- Top URLs and hosts, estimated from sampled access records. The URL comes from the cached
+# object, so responses without one count only in the totals.
 
 
 class _Window:
-    """Figures by name for one minute."""
+    """Traffic counts by URL and by host for one minute."""
 
     def __init__(self, begun_s: float) -> None:
         self.begun_s = begun_s
         self.urls: dict[str, Figures] = {}
         self.hosts: dict[str, Figures] = {}
         self.total: Figures = [0, 0, 0]
-        """Requests, hits, bytes of bodies, as of each name."""
+        """Requests, hits and body bytes, in the same layout as the per-name counts."""
         self.unnamed = 0
 
     def close(self) -> None:
-        """Keeps what came most."""
+        """Discard all but the most requested URLs and hosts."""
         self.urls, self.hosts = find_largest(self.urls, KEPT), find_largest(self.hosts, KEPT)
 
 
 class Traffic:
-    """Top URLs and hosts of the last minutes."""
+    """Sampled estimate of the most requested URLs and hosts in the last few minutes."""
 
     def __init__(self, find_key: Callable[[int], bytes | None]) -> None:
-        """`find_key` gives the key of an object by its handle, while it is there."""
+        """`find_key` maps an object handle to its cache key, or to None if the object is gone."""
         self._find_key = find_key
         self._windows: deque[_Window] = deque([_Window(0.0)], maxlen=WINDOWS)
         self._now_s = 0.0
         self._names: dict[tuple[int, int], tuple[str, str]] = {}
 
     def turn(self, now_s: float) -> None:
-        """Called once a second: begins another window when one is over."""
+        """Start a new window if the current one has ended. Call once per second."""
         self._now_s = now_s
         window = self._windows[-1]
         if not window.begun_s:
@@ -185,7 +187,7 @@ class Traffic:
             self._names.clear()
 
     def pick(self, block: bytes) -> bytes:
-        """Looks at some of a block of records; leaves none for a queue."""
+        """Count a sample of `block`'s access records. Return empty bytes, so none are queued."""
         count = len(block) // _RECORD.size
         step = -(-count // BLOCK_RECORDS_MAX)
         window = self._windows[-1]
@@ -200,7 +202,10 @@ class Traffic:
     def describe(
         self, count: int, is_wanted: Callable[[str], bool] | None = None
     ) -> dict[str, Any]:
-        """For JSON: estimates for the last minutes, most requests first; `is_wanted` of URLs."""
+        """Return estimated totals and the top `count` URLs and hosts, as a JSON document.
+
+        `is_wanted` optionally filters the lists by URL.
+        """
         is_host_wanted = None if is_wanted is None else lambda host: is_wanted(f"http://{host}")
         begun_s = self._windows[0].begun_s
         requests, hits, size = (sum(w.total[i] for w in self._windows) for i in range(3))
@@ -227,7 +232,7 @@ class Traffic:
         _add(window.hosts.setdefault(host, [0, 0, 0]), is_hit, size, weight)
 
     def _find_name(self, key_hash: tuple[int, int], handle: int) -> tuple[str, str] | None:
-        """URL and host of the object that answered; None where there was none, or it is gone."""
+        """Return the URL and host of the served object, or None if there was none or it is gone."""
         name = self._names.get(key_hash)
         if name is not None or not handle:
             return name
@@ -251,7 +256,7 @@ def _add(figures: Figures, is_hit: bool, size: int, weight: int) -> None:
 def _rank(
     windows: list[dict[str, Figures]], count: int, is_wanted: Callable[[str], bool] | None
 ) -> list[dict[str, Any]]:
-    """Rows of what came most in all windows together."""
+    """Return the `count` most requested names across all windows, as JSON rows."""
     return [
         {"name": name, "requests": requests, "hits": hits, "bytes": size}
         for name, (requests, hits, size) in find_largest(add_up(windows, is_wanted), count).items()

@@ -1,7 +1,7 @@
-"""What a node says about itself: readiness, the status document, metrics.
+"""The node's side of the admin API: readiness, status documents, metrics and commands.
 
-Owns the shape of `/api/v1/status` and the definition of the hit ratio. Reads counters, changes
-none.
+Defines the shape of `/api/v1/status` and the hit ratio. Commands are delegated to the responsible
+components.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ if TYPE_CHECKING:
 
 SCHEMA_VERSION = 2
 ATTENTION_MINUTES = 3
-"""What is judged as of late."""
+"""Minutes of history that alert rules evaluate."""
 _US_PER_S = 1_000_000
 
 
 class NodeStatus:
-    """The node as the admin port sees it (`neuro.admin.app.NodeView`)."""
+    """Facade through which the admin API reads and controls a node (`neuro.admin.app.NodeView`)."""
 
     def __init__(
         self,
@@ -112,7 +112,10 @@ class NodeStatus:
         self.is_draining = False
 
     def find_unready_reasons(self) -> Sequence[str]:
-        """Stable words; docs/reference/admin-api.md says what each means."""
+        """Return the codes of the reasons why the node is not ready; empty if it is ready.
+
+        The codes are stable, and documented in docs/reference/admin-api.md.
+        """
         reasons = []
         if not self.is_slab_open:
             reasons.append("slab_closed")
@@ -120,7 +123,7 @@ class NodeStatus:
             reasons.append("edge_not_listening")
         if (shared := self._find_shared()) is not None:
             reasons += shared.find_unready_reasons()
-        elif (store := self._find_store()) is not None:  # a witness, which has nothing but its vote
+        elif (store := self._find_store()) is not None:  # A witness has only a KV store.
             reasons += store.find_faults()
         if self.revisions is not None and self.revisions.follower.is_missing:
             reasons.append("config_missing")
@@ -133,7 +136,7 @@ class NodeStatus:
         return reasons
 
     def find_warnings(self) -> Sequence[str]:
-        """What is missing although traffic may come; words as those of `find_unready_reasons`."""
+        """Return the codes of problems that do not make the node unready."""
         shared = self._find_shared()
         own = [] if self._room is None else [trouble.word for trouble in self._room.troubles]
         if self.revisions is not None and self.revisions.follower.behind:
@@ -141,12 +144,12 @@ class NodeStatus:
         return own if shared is None else [*shared.find_warnings(), *own]
 
     async def purge(self, document: Any, *, by: str) -> dict[str, Any]:
-        """Purges what the document names.
+        """Run the purge request in a JSON document, and return its report. `by` is the requester.
 
         Raises:
-            PurgeInvalid: it cannot be read, or too many purges are on their way.
-            PurgeRefused, PurgeUncertain: the cluster has no quorum.
-            OSError: the disk refused.
+            PurgeInvalid: The request is malformed, or too many purges are pending.
+            PurgeRefused, PurgeUncertain: The cluster has no quorum.
+            OSError: The purge log cannot be written.
         """
         asked = parse_document(document)
         if self._purger is None:
@@ -160,77 +163,80 @@ class NodeStatus:
         return report.to_document()
 
     def find_access_tap(self) -> AccessTap | None:
-        """Where the access log goes by; None where it is off."""
+        """Return the live stream of the access log, or None if it is unavailable."""
         return self.access_tap
 
     def explain(self, document: Any) -> dict[str, Any]:
-        """What is known about a URL, and what a request for it would get.
+        """Return the cache state of the URL in an explain request, and how it would be served.
 
         Raises:
-            ExplainInvalid: the question cannot be read.
+            ExplainInvalid: The request is malformed.
         """
         return {"node": str(self._node_id), **self._edge_explain(parse_question(document))}
 
     async def describe_patterns(self, count: int, skip: int) -> dict[str, Any] | None:
-        """The newest access patterns that are kept, whichever node saw them; None without any."""
+        """Return the cluster's newest `count` access patterns after skipping `skip`.
+
+        Returns None if the node has no shared cache.
+        """
         shared = self._find_shared()
         return None if shared is None else await shared.describe_patterns(count, skip)
 
     def describe_prediction(self) -> dict[str, Any]:
-        """What is fetched ahead, what came of it and what it may cost now."""
+        """Return the prefetch status: its activity, outcomes and current budgets."""
         found = None if self.prediction is None else self.prediction.describe()
         return {"enabled": found is not None, **(found or {})}
 
     async def foresee(self, document: Any) -> dict[str, Any] | None:
-        """Where visitors of a URL go next; None where nothing is learned.
+        """Predict the URLs that clients request after the given one. None if prediction is off.
 
         Raises:
-            ExplainInvalid: the question cannot be read.
+            ExplainInvalid: The request is malformed.
         """
         if self.prediction is None:
             return None
         return await self.prediction.foresee(parse_question(document))
 
     async def forget_urls(self, prefix: str) -> dict[str, Any] | None:
-        """Forgets what was learned about URLs that begin so; None where nothing is."""
+        """Delete the learned data about URLs with `prefix`. Return None if prediction is off."""
         if self.models is not None and self.models.forgetting is not None:
             return await self.models.forgetting.forget_urls(prefix)
         return None if self.prediction is None else await self.prediction.forget_urls(prefix)
 
     async def forget_client(self, address: str) -> dict[str, Any] | None:
-        """Forgets what a client has asked this node for; None where nothing is learned.
+        """Delete one client's request history on this node. Return None if prediction is off.
 
         Raises:
-            ExplainInvalid: this is no address.
+            ExplainInvalid: `address` is not an IP address.
         """
         return None if self.prediction is None else await self.prediction.forget_client(address)
 
     def describe_policy(self) -> dict[str, Any]:
-        """What matters to the operator, how things stand, and who has set what."""
+        """Return the tuning policy's goal, its state, and each knob's value and source."""
         return {} if self._policy is None else self._policy.describe()
 
     def change_policy(self, document: Any, *, by: str) -> dict[str, Any]:
-        """An operator turns knobs; the new state.
+        """Apply an operator's changes to the tuning knobs, and return the new policy state.
 
         Raises:
-            KnobInvalid: nothing was changed.
+            KnobInvalid: A change is invalid, and none was applied.
         """
         return {} if self._policy is None else self._policy.change(document, by=by)
 
     def show_adviser(self) -> dict[str, Any]:
-        """The file that training goes on from; errors as those of the policy."""
+        """Export the learned policy's weights, from which training can continue."""
         return {} if self._policy is None else self._policy.show_adviser()
 
     async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """A trained adviser is tried from now on; errors as those of the policy."""
+        """Load uploaded weights of a learned policy, and start evaluating them."""
         return {} if self._policy is None else await self._policy.take_adviser(data, by=by)
 
     def describe_config(self) -> dict[str, str]:
-        """What is in force, by path."""
+        """Return the active option values by path, with origin credentials redacted."""
         return self._reloader.describe()
 
     async def reload(self, *, by: str, is_dry_run: bool) -> dict[str, Any]:
-        """Reads the configuration again; what came of it."""
+        """Reload the configuration, and return the report as a JSON document."""
         return (await self._reloader.run(by=by, is_dry_run=is_dry_run)).to_document()
 
     def _find_store(self) -> StoreStatus | None:
@@ -238,7 +244,7 @@ class NodeStatus:
         return None if control is None else control.status
 
     def find_store_reasons(self) -> Sequence[str] | None:
-        """Why clients of the store should ask another member; None where no store runs."""
+        """Return why this member cannot serve KV clients, or None if it runs no KV store."""
         store = self._find_store()
         if store is None:
             return None
@@ -248,27 +254,27 @@ class NodeStatus:
         return [*reasons, "draining"] if self.is_draining else reasons
 
     async def transfer_leadership(self, node: int, *, by: str) -> dict[str, Any]:
-        """Another member leads the store."""
+        """Transfer Raft leadership to member `node`. `by` is the requester, for the audit log."""
         return await self.group.transfer(node, by=by)
 
     async def remove_member(self, node: int, *, by: str) -> dict[str, Any]:
-        """A member leaves the store for good."""
+        """Permanently remove member `node` from the cluster."""
         return await self.group.remove(node, by=by)
 
     async def drain(self, *, is_drained: bool, by: str) -> dict[str, Any]:
-        """Takes the node out of rotation, or puts it back."""
+        """Take the node out of rotation or put it back, and return its resulting readiness."""
         await self.group.drain(is_drained=is_drained, by=by)
         reasons = self.find_unready_reasons()
         return {"ready": not reasons, "reasons": list(reasons)}
 
     def render_metrics(self) -> bytes:
-        """The text exposition format."""
+        """Return all metrics in the Prometheus text exposition format."""
         return self._metrics.render()
 
     def describe_slab_pages(self, first: int, count: int) -> dict[str, Any]:
-        """The slab's map: what each page holds, read without a lock."""
+        """Return the size class and occupancy of `count` slab pages from `first`. Takes no lock."""
         stats = self._slab_stats()
-        total = stats["pages_total"] + 1  # page 0 holds the superblock
+        total = stats["pages_total"] + 1  # Page 0 holds the superblock.
         page_bytes = stats["arena_bytes"] // total
         pages = self._slab_pages(first, min(count, max(total - first, 0)))
         following = first + len(pages)
@@ -285,7 +291,7 @@ class NodeStatus:
         }
 
     def describe_live(self) -> dict[str, Any]:
-        """What the dashboard is told every second."""
+        """Return the once-per-second dashboard update: rates, alerts and status."""
         status, lines = self.describe(), self.describe_lines()
         minutes = self._watch.history.minutes(ATTENTION_MINUTES)
         return {
@@ -299,11 +305,11 @@ class NodeStatus:
         }
 
     def describe_history(self) -> dict[str, Any]:
-        """Rates of the last minutes, hour and day."""
+        """Return the time series of rates for the last minutes, hour and day."""
         return {"schema_version": SCHEMA_VERSION, **self._watch.history.describe()}
 
     def describe_top(self, count: int, site: str) -> dict[str, Any]:
-        """URLs and hosts that are asked for most, of all sites or one."""
+        """Return the most requested, expensive and missed URLs. Empty `site` means all sites."""
         is_wanted = self._narrow(site)
         found = self._watch.traffic.describe(count, is_wanted)
         costly = [] if self._costs is None else self._costs.describe(count, is_wanted)
@@ -311,18 +317,18 @@ class NodeStatus:
         return {"schema_version": SCHEMA_VERSION, **found, "costly": costly, "missed": missed}
 
     def describe_site(self, name: str) -> dict[str, Any] | None:
-        """Its hosts and origins; None where no site is called so."""
+        """Return a site's hosts and origins, or None if there is no site with that name."""
         sites = self._find_sites()
         found = None if sites is None else sites.describe(name)
         return None if found is None else {"schema_version": SCHEMA_VERSION, **found}
 
     def is_host_of(self, site: str, authority: str) -> bool:
-        """Whether that site answers for it; any thread may ask."""
+        """Whether requests for the host `authority` are routed to `site`. Thread-safe."""
         sites = self._find_sites()
         return sites is not None and sites.is_host_of(site, authority)
 
     def _narrow(self, site: str) -> Callable[[str], bool] | None:
-        """Whether a URL is of that site; what the object API keeps is of none."""
+        """Return a filter for the URLs of `site` (never object API keys); None for all sites."""
 
         def is_wanted(url: str) -> bool:
             scheme, _, rest = url.partition("://")
@@ -333,21 +339,24 @@ class NodeStatus:
         return is_wanted if site else None
 
     async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
-        """What all nodes have answered, or one, for all sites or one."""
+        """Return traffic analytics for a time span. Empty `site` and `node` 0 select all."""
         assert self.numbers is not None
         return {"schema_version": SCHEMA_VERSION, **await self.numbers.describe(span, site, node)}
 
     def describe_settings(self) -> dict[str, Any]:
-        """What is in force, and where each value comes from."""
+        """Return each active option with its value and source."""
         return {"schema_version": SCHEMA_VERSION, "settings": self._reloader.describe_settings()}
 
     async def search_objects(self, text: str, site: str) -> dict[str, Any]:
-        """The largest stored objects whose URL contains a text, of all sites or one."""
+        """Return the largest cached objects whose URL contains `text`. Empty `site` means all."""
         found = await self._search(text, self._clock.wall_s(), self._narrow(site))
         return {"schema_version": SCHEMA_VERSION, **found}
 
     def describe(self) -> dict[str, Any]:
-        """The status document; ids are text, times RFC 3339, durations seconds."""
+        """Return the `/api/v1/status` document.
+
+        IDs are strings, times are in RFC 3339 format, and durations are in seconds.
+        """
         engine = self._engine_stats()
         slab = self._slab_stats()
         control, store, shared = self._find_control(), self._find_store(), self._find_shared()
@@ -407,11 +416,10 @@ class NodeStatus:
 
 
 def describe_cache(engine: Mapping[str, Any], slab: Mapping[str, Any]) -> dict[str, Any]:
-    """Objects, bytes and the hit ratio.
+    """Return the `cache` section of the status document: objects, bytes and hit ratio.
 
-    A lookup is a response to a request that the cache could have answered; it is a hit when its
-    body came from the slab without waiting for an origin. Bypassed requests, errors and writes do
-    not count.
+    A lookup is a request that the cache could have served. It is a hit if its body came from the
+    slab without waiting for an origin. Bypasses, errors and writes are not counted.
     """
     outcomes = {name: engine["outcomes"][name] for name in OUTCOMES}
     hits = sum(outcomes[name] for name in HIT_OUTCOMES)
