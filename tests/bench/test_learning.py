@@ -36,9 +36,9 @@ def test_budgets_and_advisers_are_compared(
     monkeypatch.setattr(freshness, "WINDOWS", 4)
     assert freshness.main(["--count", "3"]) == 0
     page = capsys.readouterr().out
-    assert "| PPO, against the rule |" in page
-    assert re.search(r"\| the most of a budget that was spent \| <= 1 \| [0-9.]+ \| met", page)
-    assert "learned from:\n6 of 6. Copies that it kept of a compressed page: 1." in page
+    assert "| learned vs. baseline policy |" in page
+    assert re.search(r"\| largest fraction of a budget used \| <= 1 \| [0-9.]+ \| met", page)
+    assert "learned from\n6 of 6 client types. Stored copies of one compressed page: 1." in page
 
 
 def test_real_nodes_are_played_a_changing_site(

@@ -59,7 +59,7 @@ def test_tiny_run_prints_every_table() -> None:
         command, cwd=ROOT, capture_output=True, text=True, timeout=250, check=False
     )
     assert done.returncode == 0, done.stderr
-    for heading in ("Allocate/free pairs", "Lookups among 20,000", "Metadata", "Small fills"):
+    for heading in ("allocate/free pair", "Lookups in a cache of 20,000", "Metadata", "Small cache fills"):
         assert heading in done.stdout
 
 

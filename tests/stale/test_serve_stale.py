@@ -211,7 +211,7 @@ async def test_what_the_node_has_found_gone_by_itself_is_not_lent(origin: Origin
 
 
 def test_a_rule_without_paths_is_refused() -> None:
-    assert [key for key, _ in StaleRule(path=(), outdated_max=ONE_IN).find_faults()] == ["path"]
+    assert [key for key, _ in StaleRule(path=(), outdated_max=ONE_IN).find_errors()] == ["path"]
 
 
 @pytest.mark.parametrize("how", ["post", "purge"])
