@@ -205,7 +205,7 @@ class Prediction:
         try:
             packed = ipaddress.ip_address(address).packed
         except ValueError as error:
-            raise ExplainInvalid(f"invalid URL `{address[:64]}`") from error
+            raise ExplainInvalid(f"invalid IP address `{address[:64]}`") from error
         return {"forgotten": int(await self.forecast.forget_client(packed))}
 
     # ------------------------------------------------------------ the loops
