@@ -92,7 +92,7 @@ if TYPE_CHECKING:
     )
     from neuro._core.sync_thread import SyncThread
 
-ABI_VERSION = 10
+ABI_VERSION = 11
 """The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
 
 _LINKED_MODULE = "neuro._core.slab"
