@@ -1,7 +1,7 @@
-"""Certificates as operators have them: a root, an intermediate, and servers below it, as files.
+"""Test certificate chains as files: a root, an intermediate and server certificates.
 
-Owns the making of test certificates, also of those with something wrong. Never a product's code:
-what is tested must not be what made the input.
+Invalid certificates can be created too. No product code is used, so that the code under test does
+not generate its own input.
 """
 
 from __future__ import annotations
@@ -49,9 +49,9 @@ def issue(
     purposes: tuple[x509.ObjectIdentifier, ...] = (),
     responder: str = "",
 ) -> Issued:
-    """A certificate; without `issuer` it signs itself. `days` below 0: expired so long ago.
+    """Issue a certificate, self-signed if there is no `issuer`.
 
-    `responder`: the URL that answers by OCSP.
+    A negative `days` means that it expired that many days ago. `responder` is the OCSP URL.
     """
     key = key or ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, title)])
@@ -89,7 +89,7 @@ def _general_name(name: str) -> x509.GeneralName:
 
 
 def write(path: Path, *parts: bytes, mode: int = 0o600) -> Path:
-    """The parts as one file."""
+    """Write the concatenated parts to a file."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_bytes(b"".join(parts))
     path.chmod(mode)

@@ -1,6 +1,6 @@
-"""Certificates for tests: made on the spot, signed by themselves.
+"""Self-signed test certificates.
 
-Owns: one key for all, because making one costs more than the rest of a test. Never: authorities.
+All share one key, because generating a key takes longer than the rest of a test.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from cryptography.x509.oid import NameOID
 
 @dataclass(frozen=True)
 class Certificate:
-    """What `Engine.set_certificates` takes."""
+    """A certificate in the form that `Engine.set_certificates` accepts."""
 
     names: tuple[str, ...]
     chain_pem: bytes
@@ -32,7 +32,7 @@ def _key() -> ec.EllipticCurvePrivateKey:
 
 
 def make_certificate(*names: str) -> Certificate:
-    """A certificate for these host names that is its own authority."""
+    """Return a self-signed certificate for these host names."""
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0])])
     now = datetime.datetime.now(datetime.UTC)
     certificate = (

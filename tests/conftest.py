@@ -1,7 +1,7 @@
-"""What the whole suite shares: markers, real nodes as fixtures, and that random tests repeat.
+"""Suite-wide pytest setup: markers, real-node fixtures and reproducible random tests.
 
-Owns: `@pytest.mark.needs("nginx")`, and the markers that say how a test proves. Never: fixtures of
-one room, those lie beside its tests.
+Defines `@pytest.mark.needs("nginx")` and the markers for test techniques. Fixtures for one package
+live next to its tests.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ settings.load_profile("free" if seeds.IS_FREE else "repeating")
 pytest_plugins = ("tests.nodes.edge", "tests.nodes.attack_target")
 STARTS_PROCESSES = re.compile(r"tests\.(nodes|soak)|import subprocess")
 TECHNIQUES = ("rfc", "paper", "differential", "fuzz", "attacks")
-"""Markers that are words of a file's name."""
+"""Markers that are applied if the file name contains them."""
 
 
 def pytest_configure() -> None:
@@ -38,7 +38,7 @@ def pytest_configure() -> None:
 
 @pytest.fixture(autouse=True)
 def _log_level() -> Iterator[None]:
-    """What a test makes of the level ends with it: others expect only warnings in their log."""
+    """Restore the log level after each test, because other tests expect only warnings."""
     log = logging.getLogger("neuro")
     level = log.level
     yield
@@ -46,7 +46,7 @@ def _log_level() -> Iterator[None]:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Skips a test whose program is missing; the gate forbids such skips."""
+    """Skip a test whose required program is missing. The CI gate forbids such skips."""
     for marker in item.iter_markers("needs"):
         for program in marker.args:
             if find_program(program) is not None:
@@ -58,7 +58,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Marks how a test proves, so that `-m` finds it in whatever room it lies."""
+    """Mark each test by technique, so that `-m` selects it in any directory."""
     for technique in TECHNIQUES:
         if f"_{technique}" in item.path.stem:
             item.add_marker(technique)
@@ -69,7 +69,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 def pytest_asyncio_loop_factories(
     item: pytest.Item,
 ) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
-    """An edge runs on uvloop, whose sockets differ from those of asyncio's own loop."""
+    """Run edge tests on uvloop, as in production. Its sockets differ from asyncio's."""
     if has_edge(item):
         return {"uvloop": uvloop.new_event_loop}
     return {"asyncio": asyncio.SelectorEventLoop}

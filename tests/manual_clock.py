@@ -1,10 +1,10 @@
-"""A clock that tests move."""
+"""A manually advanced clock for tests."""
 
 from __future__ import annotations
 
 
 class ManualClock:
-    """A `neuro.clock.Clock` that moves when told to."""
+    """A `neuro.clock.Clock` that changes only when the test advances it."""
 
     __slots__ = ("_monotonic_ms", "_wall_ms")
 
@@ -25,10 +25,10 @@ class ManualClock:
         return self._wall_ms
 
     def advance_ms(self, duration_ms: int) -> None:
-        """Moves both clocks on.
+        """Advance the monotonic and wall clocks.
 
         Raises:
-            ValueError: the duration is negative; time does not go back.
+            ValueError: The duration is negative.
         """
         if duration_ms < 0:
             raise ValueError("a clock does not go back")
@@ -36,5 +36,5 @@ class ManualClock:
         self._wall_ms += duration_ms
 
     def jump_wall_ms(self, wall_ms: int) -> None:
-        """Sets the wall clock alone, as an operator or NTP does."""
+        """Set only the wall clock, as an operator or NTP would."""
         self._wall_ms = wall_ms

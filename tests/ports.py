@@ -1,4 +1,4 @@
-"""Ports for servers under test: those of `neurocache test`, by the name that tests have for them."""
+"""Re-exports the port allocator of `neurocache test` for test servers."""
 
 from neuro.testbed.free_ports import reserve_port, reserve_ports
 

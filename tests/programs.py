@@ -1,7 +1,6 @@
-"""Where the programs are that tests drive.
+"""Locates the external programs that tests run.
 
-Owns: the search path. Never: starting them. Debian puts servers below /usr/sbin, which is not in every
-user's PATH.
+Debian installs servers in /usr/sbin, which is not in every user's PATH.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One range, as the origins of tests read it."""
+"""Single-range parser for test origins."""
 
 from __future__ import annotations
 
@@ -6,6 +6,6 @@ from neuro.http.content.ranges import Span, Unsatisfiable, parse_ranges
 
 
 def parse_range(value: bytes, total: int) -> Span | Unsatisfiable | None:
-    """The one span that a Range value asks of `total` bytes; None for several, or none."""
+    """Return the span that a Range value selects from `total` bytes, or None unless there is one."""
     spans = None if b"," in value else parse_ranges(value, total)
     return spans[0] if isinstance(spans, tuple) else spans

@@ -1,4 +1,4 @@
-"""How a test waits: for a condition, with a deadline, never for a fixed time."""
+"""Helpers that wait for a condition with a deadline instead of sleeping."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from collections.abc import Callable
 from typing import TypeVar
 
 DEADLINE_S = 60.0
-"""Reached only where something is broken, however busy the machine is."""
+"""Long enough to expire only on a real failure, even on a busy host."""
 FoundT = TypeVar("FoundT")
 
 
 async def wait_for(find: Callable[[], FoundT | None], deadline_s: float = DEADLINE_S) -> FoundT:
-    """What `find` returns as soon as it is true."""
+    """Poll `find` until its result is truthy, and return that result."""
     async with asyncio.timeout(deadline_s):
         while not (found := find()):
             await asyncio.sleep(0.005)

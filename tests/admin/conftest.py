@@ -1,4 +1,4 @@
-"""An admin port over a node that says what it is told to."""
+"""Fixtures that run an admin server in front of a fake node."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LAST_NODE = 1
 
 
 class FakeView:
-    """A node with a switch."""
+    """Fake node whose state the test controls."""
 
     def __init__(self) -> None:
         self.reasons: list[str] = []
@@ -133,8 +133,8 @@ class FakeView:
 
     async def remove_member(self, node: int, *, by: str) -> dict[str, Any]:
         if node == LAST_NODE:
-            raise GroupRefused("the group would stop", reason="invalid_change")
-        raise GroupRefused("not in force in time", reason="outcome_unknown", is_certain=False)
+            raise GroupRefused("the cluster would stop", reason="invalid_change")
+        raise GroupRefused("not applied in time", reason="outcome_unknown", is_certain=False)
 
     async def drain(self, *, is_drained: bool, by: str) -> dict[str, Any]:
         self.reasons = ["drained"] if is_drained else []
@@ -146,7 +146,7 @@ class FakeView:
 
 
 class Admin:
-    """A running admin port and its node."""
+    """A running admin server and its fake node."""
 
     def __init__(self, tokens: Tokens = TOKENS, names: tuple[str, ...] = ()) -> None:
         self.view = FakeView()
@@ -160,7 +160,10 @@ class Admin:
 
 @pytest_asyncio.fixture
 async def admin(request: pytest.FixtureRequest) -> AsyncIterator[Admin]:
-    """One with other tokens for `@pytest.mark.parametrize("admin", [Tokens(...)], indirect=True)`."""
+    """Run an admin server.
+
+    For other tokens, use `@pytest.mark.parametrize("admin", [Tokens(...)], indirect=True)`.
+    """
     admin = Admin(getattr(request, "param", TOKENS))
     address = admin.server.bind(Address("127.0.0.1", 0))
     admin.url = f"http://{address}"

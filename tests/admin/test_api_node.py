@@ -1,4 +1,4 @@
-"""The admin API against its own description: whatever is asked, a node answers as it says."""
+"""Fuzz test: every admin API response of a real node conforms to the OpenAPI schema."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ CHECKS: Final = [
     response_schema_conformance,
 ]
 EXAMPLES: Final = 5
-"""Requests for each operation as it is described, and as many that break the description."""
+"""Number of valid requests per operation. As many invalid requests are sent too."""
 MODES: Final = (schemathesis.GenerationMode.POSITIVE, schemathesis.GenerationMode.NEGATIVE)
 
 
@@ -48,13 +48,13 @@ def test_a_node_answers_as_it_says(tmp_path: Path) -> None:
 
 
 def is_stream(operation: Any) -> bool:
-    """One whose answer has no end."""
+    """Whether the operation returns an endless event stream."""
     answers = operation.definition.raw["responses"].values()
     return any(EVENTS in answer.get("content", {}) for answer in answers)
 
 
 def ask(operation: Any, fields: dict[str, str]) -> None:
-    """Requests of both kinds; a failure prints the request as a command of curl."""
+    """Send valid and invalid requests. A failure prints the request as a curl command."""
     takes_something = bool(operation.query) or bool(operation.body)
     for mode in MODES if takes_something else MODES[:1]:
 

@@ -1,4 +1,4 @@
-"""The admin port's routes, through a real socket."""
+"""Routes of the admin server, tested over a real socket."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ async def test_a_url_is_explained_to_whoever_asks_from_here(admin: Admin) -> Non
     question = {"url": "http://site.test/a?b"}
     async with httpx.AsyncClient(trust_env=False) as client:
         url = admin.url + "/api/v1/explain"
-        # A page in a browser cannot send this field without asking first.
+        # A web page cannot send this header without a CORS preflight.
         assert (await client.post(url, json=question)).status_code == 403
         headers = {"X-NeuroCache-Action": "1"}
         answer = await client.post(url, json=question, headers=headers)
@@ -65,7 +65,7 @@ async def test_a_url_is_explained_to_whoever_asks_from_here(admin: Admin) -> Non
 
 
 async def test_who_is_refused_while_he_sends_much_hears_why(admin: Admin) -> None:
-    """A server that closes before it has read all makes the kernel drop its own answer."""
+    """If a server closes with unread input, the kernel discards its response."""
     host, _, port = admin.url.removeprefix("http://").partition(":")
     address = Address(host, int(port))
     for path, status in (("/api/v1/models", 403), ("/api/v1/explain", 413)):
@@ -118,7 +118,7 @@ DIRECT = ("localhost:9001", "127.0.0.1", "[::1]:9001", "10.0.0.1")
 async def test_a_page_that_points_its_own_name_here_reads_nothing(
     bound: str, refused: tuple[str, ...], answered: tuple[str, ...]
 ) -> None:
-    """DNS rebinding, from a browser on this machine or on the network."""
+    """DNS rebinding from a browser on this host or on the network."""
     admin = Admin(names=("node-1.example",))
     admin.url = f"http://127.0.0.1:{admin.server.bind(Address(bound, 0)).port}"
     await admin.server.start()
@@ -149,14 +149,14 @@ async def test_a_reload_needs_a_field_that_no_page_can_send(admin: Admin) -> Non
         assert (await client.post(url + "?dry_run=1", headers=field)).status_code == 200
         admin.view.faults = ["a"]
         assert (await client.post(url, headers=field)).status_code == 422
-        # A browser asks first, and is not answered with a permission.
+        # The browser sends a CORS preflight, which is not granted.
         asked = await client.options(url, headers={"Origin": "http://evil.example"})
         assert "access-control-allow-origin" not in asked.headers
     assert admin.view.reloads == [("admin 127.0.0.1", True), ("admin 127.0.0.1", False)]
 
 
 async def test_a_page_whose_name_leads_here_is_not_from_here() -> None:
-    """DNS rebinding, where the operator has given that very name to the node."""
+    """DNS rebinding with a host name that the operator has configured for the node."""
     admin = Admin(names=("evil.example",))
     port = admin.server.bind(Address("0.0.0.0", 0)).port
     await admin.server.start()
@@ -202,14 +202,14 @@ async def test_slab_pages_are_asked_for_by_place_and_number(admin: Admin) -> Non
 async def test_whose_word_on_addresses_counts_is_not_up_to_the_environment(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Images for Python set it to `*`; then anybody could say that he is on this machine."""
+    """Some Python images set it to `*`, which would let any client claim to be local."""
     monkeypatch.setenv("FORWARDED_ALLOW_IPS", "*")
     admin = Admin()
     url = f"http://{admin.server.bind(Address('127.0.0.1', 0))}/api/v1/session"
     await admin.server.start()
     fields = {"X-NeuroCache-Action": "1", "X-Forwarded-For": "192.0.2.1"}
     found = {}
-    for peer in ("127.0.0.1", "127.0.0.2"):  # a proxy on this machine, and whoever else
+    for peer in ("127.0.0.1", "127.0.0.2"):  # A local proxy, then any other peer.
         transport = httpx.AsyncHTTPTransport(local_address=peer)
         async with httpx.AsyncClient(transport=transport) as client:
             found[peer] = (await client.get(url, headers=fields)).json()["is_local"]
@@ -230,7 +230,7 @@ async def test_a_head_that_never_ends_is_cut_and_a_whole_one_is_not(
         writer.close()
         with contextlib.suppress(ConnectionResetError):
             await writer.wait_closed()
-    async with httpx.AsyncClient(trust_env=False) as client:  # on one connection
+    async with httpx.AsyncClient(trust_env=False) as client:  # The client reuses one connection.
         for _ in range(3):
             assert (await client.get(f"{admin.url}/healthz")).status_code == 200
             await asyncio.sleep(0.3)

@@ -1,4 +1,4 @@
-"""The dashboard's stream: one document a second, made once, whoever follows."""
+"""The dashboard's event stream: one document per second, shared by all subscribers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.admin.conftest import Admin
 
 
 class View:
-    """Counts how often it is asked."""
+    """Fake node that counts calls."""
 
     def __init__(self) -> None:
         self.asked = 0

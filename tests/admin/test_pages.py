@@ -1,4 +1,4 @@
-"""The built dashboard and the description of the API, as the admin port serves them."""
+"""The admin server serves the built dashboard and the OpenAPI schema."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ async def test_scripts_come_compressed_to_whoever_takes_that(admin: Admin) -> No
     assert 0 < sum(sizes) < SCRIPT_BYTES_MAX
 
 
-# -- What is made from the description of the admin API is as the code says now.
+# -- Files generated from the OpenAPI schema are up to date.
 
 
 class Leaf(TypedDict):

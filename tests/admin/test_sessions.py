@@ -1,4 +1,4 @@
-"""Who may change what at the admin port: sessions of browsers, and tokens."""
+"""Authorization on the admin server: browser sessions and tokens."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def test_a_link_opens_one_session_that_may_purge(browser: httpx.AsyncClien
     cookie = opened.headers["set-cookie"]
     assert "HttpOnly" in cookie
     assert "SameSite=strict" in cookie
-    assert "Path" not in cookie  # that of the API: RFC 6265 section 5.1.4
+    assert "Path" not in cookie  # The path defaults to that of the API (RFC 6265 section 5.1.4).
     proof = {"X-NeuroCache-Action": opened.json()["proof"]}
     assert (await browser.get("/api/v1/session", headers=proof)).json()["can_purge"]
     assert (await browser.post("/api/v1/purge", json=PURGE, headers=proof)).status_code == 200
@@ -56,15 +56,17 @@ async def test_a_link_opens_one_session_that_may_purge(browser: httpx.AsyncClien
 
 
 async def open_session(browser: httpx.AsyncClient, **asked: Any) -> dict[str, str]:
-    """The field that a page sends with the cookie."""
+    """Log in and return the header that the dashboard sends with the cookie."""
     code = await make_code(browser, **asked)
     opened = await browser.post("/api/v1/session", json={"code": code}, headers=ACTION)
     return {"X-NeuroCache-Action": opened.json()["proof"]}
 
 
 async def test_the_cookie_alone_changes_nothing(browser: httpx.AsyncClient) -> None:
-    """A form of another site makes a browser send its cookies, but neither field nor origin; and an
-    application at another port of this host is sent the cookie, and can say what it likes."""
+    """A cross-site form sends the cookie, but not the header or the right `Origin`.
+
+    An application on another port of this host receives the cookie and can forge any header.
+    """
     proof = await open_session(browser)
     for fields in ({}, ACTION, proof | {"Origin": "http://evil.example"}):
         assert (await browser.post("/api/v1/purge", json=PURGE, headers=fields)).status_code == 403
@@ -111,7 +113,7 @@ def test_codes_and_sessions_end_and_are_bounded() -> None:
     assert sessions.find("", "", 0.0) is None
 
 
-# -- Who may change the group, and what he is told.
+# -- Authorization and errors of cluster changes.
 
 
 async def ask(admin: Admin, path: str, body: Any, token: str = TOKEN) -> httpx.Response:
@@ -168,7 +170,7 @@ async def test_a_drained_node_asks_for_no_traffic(admin: Admin) -> None:
     assert (await ask(admin, "drain", {})).status_code == 400
 
 
-# -- Anybody who reaches the port may read the policy; to change it takes the token.
+# -- Any client that reaches the port may read the policy. Changes require the token.
 
 
 async def test_a_knob_is_set_with_the_token_alone(admin: Admin) -> None:
@@ -188,7 +190,8 @@ async def test_a_knob_is_set_with_the_token_alone(admin: Admin) -> None:
 async def test_a_trained_adviser_is_taken_with_the_token_alone(admin: Admin) -> None:
     path = f"{PATH}/weights"
     async with httpx.AsyncClient(base_url=admin.url, trust_env=False) as client:
-        assert (await client.get(path)).status_code == 403  # before the training, not after it
+        # Rejected before the training, not after it.
+        assert (await client.get(path)).status_code == 403
         assert (await client.post(path, content=b"taught")).status_code == 403
         client.headers["authorization"] = f"Bearer {TOKEN}"
         assert (await client.get(path)).json() == {"made": "shipped"}

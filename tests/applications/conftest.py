@@ -1,4 +1,7 @@
-"""A node with an application's recipe, and a browser. The suite runs the two quickest tests."""
+"""Fixtures for a node with an application's recipe, and a browser.
+
+The default suite runs only the two fastest tests.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +17,14 @@ if TYPE_CHECKING:
 
     from playwright.async_api import Browser
 
-# They run when they are named, as `make test-applications` does, which fetches what they need.
+# These run only when named explicitly. `make test-applications` does so and installs their
+# dependencies.
 collect_ignore = [f"test_{name}.py" for name in ("nextjs", "php", "video", "webdav", "wordpress")]
 
 
 @pytest.fixture
 def site(request: pytest.FixtureRequest) -> Iterator[Site]:
-    """With the recipe that the test's file is named after."""
+    """Start a node with the recipe that the test file is named after."""
     with open_site(request.path.stem.removeprefix("test_")) as opened:
         yield opened
 

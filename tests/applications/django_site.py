@@ -1,6 +1,6 @@
-"""A site of Django's flat pages with its admin. Arguments: a port, and the users' password.
+"""Django site with flat pages and the admin. Arguments: the port and the users' password.
 
-The current folder has what the recipe says: `pasted_settings.py` and `pasted_purge.py`.
+The working directory holds the recipe's snippets, `pasted_settings.py` and `pasted_purge.py`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from django.core.management import call_command
 
 PAGE = (
     """<title>{{ flatpage.title }}</title>{% load i18n %}{% translate "Yes" %}, hello
-{{ user.username|default:"stranger" }}: {{ flatpage.content }}<!--"""
+{{ user.username|default:"anonymous" }}: {{ flatpage.content }}<!--"""
     + "long " * 300
     + "-->"
 )
@@ -32,7 +32,7 @@ PROCESSORS = (
 
 
 def configure() -> None:
-    """As `startproject` has it, with a session's cookie that no list of names knows."""
+    """Apply the `startproject` defaults, with a session cookie name that is on no known list."""
     options = {
         "context_processors": [f"django.{name}" for name in PROCESSORS.split()],
         "loaders": [

@@ -1,7 +1,7 @@
-"""A real application behind a real node that `config init --for` has set up, and its visitors.
+"""Harness that runs a real application behind a node set up by `config init --for`.
 
-Owns: starting and ending them, and pasting from the recipe's page. Never: a line of configuration
-for the node beside ports and memory.
+It starts and stops both, and applies the snippets of the recipe's page. It adds no node
+configuration except ports and memory.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ DEBIAN = FETCHED / "debian"
 ENCODINGS = ("gzip, deflate, br, zstd", "gzip, deflate, br", "gzip, deflate", "identity")
 PASSWORD = "wonderland"
 LONG_S = 280
-"""For a build or an installation on a busy machine."""
+"""Timeout for a build or an installation on a busy host."""
 
 _NGINX = """
 daemon off; master_process off; pid nginx.pid; error_log stderr; events {{}}
@@ -75,7 +75,7 @@ _EXTENSIONS = "ctype dom iconv mysqlnd mysqli simplexml tokenizer xml"
 
 
 class Site:
-    """The node is ready; the test starts the application at `port`, with its files in `www`."""
+    """A ready node. The test starts the application on `port`, with its files in `www`."""
 
     def __init__(
         self, name: str, folder: Path, node: ServedNode, port: int, stack: contextlib.ExitStack
@@ -87,35 +87,36 @@ class Site:
         self._page = (ROOT / f"docs/recipes/{name}.md").read_text()
         self._visitor_count = 0
         self._client = stack.enter_context(
-            httpx.HTTPTransport(verify=False)  # below the client, which would keep cookies
+            # A bare transport, because a client would store cookies.
+            httpx.HTTPTransport(verify=False)
         )
 
     def paste(self, language: str) -> list[str]:
-        """The page's blocks in a language, with the names of this site and node."""
+        """Return the recipe's code blocks in `language`, adapted to this site and node."""
         page = self._page.replace("example.org", self.host)
         page = page.replace("127.0.0.1:8080", str(self.node.edge))
         return re.findall(rf"```{language}\n(.*?)```", page, re.DOTALL)
 
     def purge_by_hand(self) -> None:
-        """The page's last command."""
+        """Run the last command of the recipe, which purges."""
         _, *words = shlex.split(self.paste("sh")[-1])
         self.run(*SOURCES, *words, "--admin", str(self.node.admin))
 
     def write(self, name: str, text: str) -> Path:
-        """A file below the folder."""
+        """Write a file in the site's directory."""
         file = self.folder / name
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(text)
         return file
 
     def run(self, *command: str | Path, **variables: str) -> str:
-        """What a program has printed that ended well."""
+        """Run a command that must succeed, and return its output."""
         return _run(self.folder, *command, **variables)
 
     def start(
         self, *command: str | Path, port: int = 0, **variables: str
     ) -> subprocess.Popen[bytes]:
-        """A server that listens; what it says is shown when the test fails."""
+        """Start a server and wait until it listens. Its output is shown if the test fails."""
         process = subprocess.Popen(
             command, cwd=self.folder, env=_environment(command) | variables, start_new_session=True
         )
@@ -130,19 +131,19 @@ class Site:
         return process
 
     def start_nginx(self) -> subprocess.Popen[bytes]:
-        """For the files."""
+        """Start nginx to serve the static files."""
         file = self.write("nginx.conf", _NGINX.format(port=self.port))
         return self.start("nginx", "-e", "stderr", "-p", self.folder, "-c", file)
 
     def sent(self) -> list[tuple[int, int, str]]:
-        """Status, bytes and path of what nginx has answered since the last call."""
+        """Return status, size and path of each nginx response since the last call."""
         file = self.folder / "access.log"
         rows = [line.split() for line in read_nginx_log(file, self.port)]
         file.write_text("")
         return [(int(status), int(size), path) for status, size, path in rows]
 
     def start_apache(self, lines: str = "", modules: str = "") -> subprocess.Popen[bytes]:
-        """With PHP, and with the compression that Debian turns on."""
+        """Start Apache with PHP and with Debian's default compression."""
         found = DEBIAN / "usr/lib/apache2/modules"
         loads = [
             f"LoadModule {name}_module {found}/mod_{name}.so"
@@ -160,14 +161,14 @@ class Site:
         settings += [f"zend_extension={file}" for file in DEBIAN.glob("usr/lib/php/*/opcache.so")]
         settings += [f"session.save_path={self.folder}", "display_errors=0", "log_errors=1"]
         self.write("php.ini", "\n".join([*settings, "max_execution_time=0"]))
-        if os.geteuid() == 0:  # then Apache works as nobody
+        if os.geteuid() == 0:  # Apache then runs as an unprivileged user.
             self.run("chown", "-R", "nobody", ".")
         self._stack.callback(lambda: print((self.folder / "apache.log").read_text()))
         command = (DEBIAN / "usr/sbin/apache2", "-DFOREGROUND", "-d", self.folder, "-f", file)
         return self.start(*command, PHPRC=str(self.folder), PHP_INI_SCAN_DIR="")
 
     def ask(self, path: str, method: str = "GET", **fields: str) -> httpx.Response:
-        """A new visitor, with cookies of analytics that nobody else has."""
+        """Send a request as a new client with unique analytics cookies."""
         self._visitor_count += 1
         cookie = f"_ga=GA1.1.{self._visitor_count}; _fbp=fb.1.{self._visitor_count}"
         headers = {"cookie": cookie, "accept": "*/*", "accept-encoding": ENCODINGS[0]}
@@ -179,11 +180,11 @@ class Site:
         return answer
 
     def visit(self, path: str, **fields: str) -> list[httpx.Response]:
-        """One visitor for each kind of browser."""
+        """Send one request for each `Accept-Encoding` value that browsers use."""
         return [self.ask(path, accept_encoding=value, **fields) for value in ENCODINGS]
 
     def shared(self, path: str, **fields: str) -> str:
-        """The one text that all visitors get; the second of each kind as a hit."""
+        """Return the body that all clients get, and check that repeated requests are hits."""
         self.visit(path, **fields)
         answers = self.visit(path, **fields)
         for answer in answers:
@@ -192,13 +193,13 @@ class Site:
         return text
 
     def unshared(self, path: str, **fields: str) -> str:
-        """All that visitors get who are each answered by the origin."""
+        """Return the bodies that clients get, and check that each came from the origin."""
         answers = self.visit(path, **fields) + self.visit(path, **fields)
         assert not [answer.headers for answer in answers if is_hit(answer)]
         return "".join(answer.text for answer in answers)
 
     async def open(self, browser: Browser, path: str) -> Page:
-        """A person in a browser of his own, who has cookies of analytics too."""
+        """Open `path` in a new browser context that has analytics cookies."""
         context = await browser.new_context(base_url=self.url, ignore_https_errors=True)
         context.set_default_timeout(DEADLINE_S * 2_000)
         await context.add_cookies([{"name": "_ga", "value": "GA1.1.0", "url": self.url}])
@@ -208,23 +209,23 @@ class Site:
 
 
 def is_hit(answer: httpx.Response) -> bool:
-    """Whether the node has answered by itself."""
+    """Whether the response came from the cache."""
     return "; hit" in answer.headers["cache-status"]
 
 
 def is_confirmed(answer: httpx.Response) -> bool:
-    """Whether the origin was asked, and has sent no body."""
+    """Whether the response was revalidated without a body transfer."""
     return "fwd-status=304" in answer.headers["cache-status"]
 
 
 async def read(page: Page, path: str) -> str:
-    """What a person sees there."""
+    """Navigate to `path` and return the visible text."""
     await page.goto(path)
     return await page.inner_text("body")
 
 
 def stop(process: subprocess.Popen[bytes]) -> None:
-    """Ends a server with its workers."""
+    """Stop a server and its workers."""
     if process.poll() is None:
         os.killpg(process.pid, signal.SIGKILL)
     process.wait()
@@ -232,7 +233,7 @@ def stop(process: subprocess.Popen[bytes]) -> None:
 
 @contextlib.contextmanager
 def open_site(name: str) -> Iterator[Site]:
-    """Not below pytest's folder, into which the user of a web server may not look."""
+    """Create a site outside pytest's directory, which the web server's user cannot read."""
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"{name}-")))
         home.chmod(0o755)
@@ -263,7 +264,7 @@ def _run(folder: Path, *command: str | Path, **variables: str) -> str:
 
 
 def _environment(command: tuple[str | Path, ...]) -> dict[str, str]:
-    """Without this machine's settings for clients; what was fetched finds its libraries."""
+    """Return an environment without the host's client settings, with downloaded libraries."""
     kept = ("HOME", "LANG", "PYTHONPATH", "TMPDIR")
     found = {name: value for name, value in clean_environment().items() if name in kept}
     if Path(command[0]).is_relative_to(DEBIAN):

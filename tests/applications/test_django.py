@@ -37,7 +37,7 @@ async def test_editors_see_their_own_pages_and_visitors_share_what_was_saved(
     alice, bob = await log_in(site, browser, "alice"), await log_in(site, browser, "bob")
     for path in ("/news/", "/stated/"):
         assert "hello alice" in await read(alice, path)
-        assert "stranger: first words" in site.shared(path)
+        assert "anonymous: first words" in site.shared(path)
         assert "hello bob" in await read(bob, path)
     assert is_hit(site.ask("/news/?utm_source=mail", cookie="csrftoken=" + "a" * 32))
     assert "Ja, hello" in site.shared("/news/", cookie="django_language=de")
@@ -49,14 +49,14 @@ async def test_editors_see_their_own_pages_and_visitors_share_what_was_saved(
     await alice.fill("#id_content", "second words")
     await alice.click("[name=_save]")
     await alice.wait_for_selector(".messagelist .success")
-    assert "Yes, hello\nstranger: second words" in site.shared("/news/")
+    assert "Yes, hello\nanonymous: second words" in site.shared("/news/")
 
     await alice.click("#logout-form button")
     await alice.wait_for_selector("text=Log in again")
-    assert "stranger: second words" in await read(alice, "/news/")
+    assert "anonymous: second words" in await read(alice, "/news/")
     assert "bob: second words" in await read(bob, "/news/")
 
     site.shared(STYLE)
-    assert is_hit(site.ask(STYLE, cookie="who=somebody"))
+    assert is_hit(site.ask(STYLE, cookie="who=unknown1"))
     site.purge_by_hand()
     assert not is_hit(site.ask(STYLE))

@@ -1,4 +1,4 @@
-"""A mirror of packages behind nginx, with apt and pip as its clients."""
+"""A package mirror behind nginx, with apt and pip as clients."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from tests.applications.harness import Site, stop
 pytestmark = pytest.mark.slow
 
 CONTENT = random.Random(1).randbytes(3 << 20)
-"""Neither client looks into a package that it only fetches; both compare its hash."""
+"""Package content. The clients only download it and verify its hash."""
 LONG_AGO_S = 1_600_000_000
-"""So that a guess would keep the old index."""
+"""Old enough that heuristic freshness would keep serving the old index."""
 
 
 def publish(site: Site, version: int) -> None:
-    """A new version of one package, for both clients."""
+    """Publish a new version of one package for both clients."""
     package = f"pool/main/g++_{version}~rc1_all.deb"
     index = f"Package: g++\nVersion: {version}\nArchitecture: all\nFilename: {package}\n"
     index += f"Size: {len(CONTENT)}\nSHA256: {hashlib.sha256(CONTENT).hexdigest()}\n"
@@ -49,7 +49,7 @@ def publish(site: Site, version: int) -> None:
 
 
 def fetch(site: Site, machine: str) -> list[str]:
-    """The files that apt and pip get on a machine that has none of them."""
+    """Return the files that apt and pip download on a host with an empty cache."""
     home = site.folder / machine
     site.write(
         f"{machine}/etc/sources.list",

@@ -45,7 +45,7 @@ FILES = {
           if (form.has("text")) { writeFileSync("text", form.get("text")); purgePath("/news"); }
         }
         export default async () => <>
-          <p>hello {(await cookies()).get("who")?.value || "stranger"}</p>
+          <p>hello {(await cookies()).get("who")?.value || "anonymous"}</p>
           {["name", "text", "leave"].map((name) =>
             <form key={name} action={act}><input name={name} /></form>)}
         </>;""",
@@ -61,7 +61,7 @@ async def send(page: Page, field: str, value: str) -> None:
 
 
 async def follow_link(site: Site, browser: Browser, text: str) -> list[bool]:
-    """Whether each answer was a hit that a new visitor's router has got on the way to the news."""
+    """Follow the link as a new client, and return whether each router response was a hit."""
     page = await site.open(browser, "/robots.txt")
     hits: list[bool] = []
 
@@ -69,7 +69,7 @@ async def follow_link(site: Site, browser: Browser, text: str) -> list[bool]:
         hits.extend(["; hit" in status] * ("/news?_rsc=" in url))
 
     page.on("response", lambda answer: note(answer.url, answer.headers["cache-status"]))
-    async with page.expect_response("**/news?_rsc=*"):  # the router is awake
+    async with page.expect_response("**/news?_rsc=*"):  # The router has started.
         await page.goto("/")
     await page.click("text=news")
     await page.wait_for_url("**/news")
@@ -98,7 +98,7 @@ async def test_members_see_their_own_pages_and_visitors_share_what_was_saved(
         assert name not in site.unshared("/account")
     assert site.ask("/members").headers["location"] in ("/account", f"{site.url}/account")
 
-    # What a router asks for depends on how far it has come before the click: there are few ways.
+    # The router's requests depend on its progress before the click, but there are few variants.
     hits = [False]
     for _ in range(10):
         if all(hits := await follow_link(site, browser, "first words")):
@@ -106,13 +106,13 @@ async def test_members_see_their_own_pages_and_visitors_share_what_was_saved(
     assert set(hits) == {True}
     assert site.shared("/news").startswith("<!DOCTYPE html>")
     await send(people["alice"], "text", "second words")
-    wait_until(lambda: "second words" in site.ask("/news").text, "the purge after the answer")
+    wait_until(lambda: "second words" in site.ask("/news").text, "the purge after the response")
     assert "second words" in site.shared("/news")
     await follow_link(site, browser, "second words")
 
     await send(people["alice"], "leave", "now")
-    await people["alice"].wait_for_selector("text=hello stranger")
-    assert "hello stranger" in await read(people["alice"], "/members")
+    await people["alice"].wait_for_selector("text=hello anonymous")
+    assert "hello anonymous" in await read(people["alice"], "/members")
     assert "hello bob" in await read(people["bob"], "/account")
 
     script = await people["bob"].get_attribute("script[src^='/_next/static/']", "src") or ""

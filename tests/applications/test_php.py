@@ -14,17 +14,17 @@ require 'pasted.php';
 if (isset($_POST['name'])) { session_start(); $_SESSION['name'] = $_POST['name']; }
 if (isset($_POST['text'])) { file_put_contents('../text', $_POST['text']); purge('/?page=*'); }
 if (isset($_POST['leave'])) { session_destroy(); $_SESSION = []; setcookie(session_name(), '', 1); }
-echo 'hello ', $_SESSION['name'] ?? 'stranger', ': ', file_get_contents('../text');
+echo 'hello ', $_SESSION['name'] ?? 'anonymous', ': ', file_get_contents('../text');
 foreach (['name', 'text', 'leave'] as $field) echo "<form method=post><input name=$field></form>";
 echo '<!--', str_repeat('long ', 300), '-->';
 """
-# As scripts do that send pictures: without PHP's own `no-store`.
+# Like scripts that serve images, this omits PHP's default `no-store`.
 AVATAR = """<?php
 session_cache_limiter('');
 require 'pasted.php';
 header('Content-Type: image/svg+xml');
 echo '<svg xmlns="http://www.w3.org/2000/svg"><text>';
-echo $_SESSION['name'] ?? 'stranger', '</text></svg>';
+echo $_SESSION['name'] ?? 'anonymous', '</text></svg>';
 """
 
 
@@ -51,20 +51,20 @@ async def test_sessions_stay_apart_and_visitors_share_what_was_saved(
         for path in ("/?page=1", "/avatar.php"):
             await page.goto(path)
             assert name in await page.content()
-            assert "stranger" in site.shared(path)
+            assert "anonymous" in site.shared(path)
     assert "a cart" in site.unshared("/cart.php")
 
     await send(people["alice"], "text", "second words")
-    assert "stranger: second words" in site.shared("/?page=1")
+    assert "anonymous: second words" in site.shared("/?page=1")
 
     await send(people["alice"], "leave", "now")
     answer = await people["alice"].goto("/?page=1")
     assert answer is not None and "; hit" in answer.headers["cache-status"]
-    assert "stranger: second words" in await answer.text()
+    assert "anonymous: second words" in await answer.text()
     assert "bob: second words" in await read(people["bob"], "/?page=1")
 
     site.shared("/assets/site.css")
-    assert is_hit(site.ask("/assets/site.css", cookie="PHPSESSID=somebody"))
+    assert is_hit(site.ask("/assets/site.css", cookie="PHPSESSID=unknown1"))
     site.write("www/assets/site.css", "p { margin: 1em }")
     site.purge_by_hand()
     assert site.shared("/assets/site.css") == "p { margin: 1em }"

@@ -1,4 +1,4 @@
-"""Films behind nginx, with ffmpeg as their maker and their player."""
+"""Videos behind nginx, encoded and played by ffmpeg."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def ffmpeg(site: Site, words: str) -> str:
 
 
 def encode(site: Site, seed: int) -> None:
-    """Twelve seconds of noise, which does not compress: as one file, and as HLS of three kinds."""
+    """Encode 12 s of incompressible noise as one file and as three kinds of HLS."""
     (site.www / FILM).mkdir(parents=True, exist_ok=True)
     source = f"-f lavfi -i testsrc=d=12:s=320x240,noise=alls=99:allf=t:all_seed={seed}"
     ffmpeg(site, f"{source} -c:v libx264 -preset ultrafast -g 25 -pix_fmt yuv420p www/{FILM}/a.mp4")
@@ -31,7 +31,7 @@ def encode(site: Site, seed: int) -> None:
 
 
 def play(site: Site, name: str, before: str = "") -> None:
-    """Each frame is that of the file."""
+    """Play the video and check that every frame matches the file."""
     got, wanted = (
         ffmpeg(site, f"{before} -i {place}/{FILM}/{name} -c copy -f framemd5 -")
         for place in (site.url, "www")

@@ -1,4 +1,4 @@
-"""Apache's WebDAV, with rclone as its users' client and litmus as its examiner."""
+"""Apache's WebDAV module, tested with rclone and the litmus compliance suite."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def start(site: Site) -> subprocess.Popen[bytes]:
 
 
 def rclone(site: Site, *words: str) -> str:
-    """As alice."""
+    """Run rclone as the user alice."""
     program = DEBIAN / "usr/bin/rclone"
     return site.run(
         program,
@@ -51,7 +51,7 @@ def rclone(site: Site, *words: str) -> str:
 
 def test_private_files_stay_private_and_public_ones_are_never_old(site: Site) -> None:
     server = start(site)
-    site.write("mine/diary ü.txt", "dear diary " * 500)
+    site.write("mine/diary ü.txt", "diary text " * 500)
     (site.folder / "mine/large").write_bytes(random.Random(1).randbytes(40 << 20))
     rclone(site, "copy", "mine", ":webdav:alice")
     rclone(site, "check", "--download", "mine", ":webdav:alice")
@@ -61,14 +61,14 @@ def test_private_files_stay_private_and_public_ones_are_never_old(site: Site) ->
             401
         }
 
-    # As editors save: a new file is moved over the old one. Then a whole folder is.
+    # Editors save by moving a new file over the old one. Then a directory is moved.
     for source, target in (("new/a.txt", "public/notes/a.txt"), ("new", "public/notes")) * 2:
         text = f"{random.random()} " * 500
         site.write("draft/a.txt", text)
         rclone(site, "copy", "draft", ":webdav:new")
         rclone(site, "moveto", "--ignore-times", f":webdav:{source}", f":webdav:{target}")
         assert {answer.text for answer in site.visit("/public/notes/a.txt")} == {text}
-    # Apache gives a file another tag in its first second.
+    # Apache gives a file a different ETag during its first second.
     wait_until(lambda: all(map(is_confirmed, site.visit("/public/notes/a.txt"))), "304 for all")
     rclone(site, "purge", ":webdav:public/notes")
     assert {answer.status_code for answer in site.visit("/public/notes/a.txt")} == {404}

@@ -38,7 +38,7 @@ $wp_rewrite->set_permalink_structure('/%postname%/');
 delete_option('rewrite_rules');
 echo 'installed';
 """
-# The requests of Proxy Cache Purge: for each URL of a post, and for the whole site.
+# The requests that the Proxy Cache Purge plugin sends for a post's URLs and for the whole site.
 PLUGIN = """<?php
 function send_purge($target, $method) {
     $headers = ['host' => $_SERVER['HTTP_HOST'], 'X-Purge-Method' => $method];
@@ -58,7 +58,7 @@ SAVE = """async () => {
 
 
 def install(site: Site) -> subprocess.Popen[bytes]:
-    """Gives the database."""
+    """Install WordPress and return the database process."""
     port = reserve_port()
     shutil.copytree(
         DEBIAN / "usr/share/wordpress",
@@ -82,7 +82,7 @@ def install(site: Site) -> subprocess.Popen[bytes]:
 
 async def log_in(site: Site, browser: Browser, name: str) -> Page:
     page = await site.open(browser, "/wp-login.php")
-    # Not by typing: a script of the page moves the focus a moment after it has loaded.
+    # Typing is unreliable, because a script moves the focus shortly after the page loads.
     await page.evaluate(
         "([name, word]) => { user_login.value = name; user_pass.value = word }", [name, PASSWORD]
     )

@@ -1,4 +1,4 @@
-"""Open files: the listener behind which silence costs nothing, and the part of each kind."""
+"""The listener's handling of idle connections, and the file descriptor budgets."""
 
 from __future__ import annotations
 
@@ -77,11 +77,11 @@ async def test_who_never_says_hello_makes_room_for_others(
             one.close()
 
 
-# -- The parts that each kind of connection gets of the files that may be open.
+# -- File descriptor budget of each connection type.
 
 
 def ask(soft: int, hard: int, expression: str) -> list[int]:
-    """What a process under these limits finds."""
+    """Evaluate `expression` in a process with these open file limits."""
     program = (
         "import resource as r\n"
         f"r.setrlimit(r.RLIMIT_NOFILE, ({soft}, {hard}))\n"

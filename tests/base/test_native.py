@@ -1,4 +1,4 @@
-"""The door to native code, and the tree of errors."""
+"""The lazy loader of the native extensions, and the exception hierarchy."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_another_version_of_the_library_is_refused(monkeypatch: pytest.MonkeyPat
     assert (caught.value.expected, caught.value.found) == (native.ABI_VERSION, other)
 
 
-# -- The tree of errors: codes, facts, and the drawing of it.
+# -- The exception hierarchy: codes, attributes and its diagram.
 
 
 def test_every_code_is_unique() -> None:

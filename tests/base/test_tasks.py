@@ -1,4 +1,4 @@
-"""Loops of the node that begin again after a fault."""
+"""Background loops restart after an exception."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sizes, durations and addresses: strict, and the same both ways."""
+"""Strict parsing and round-trip formatting of sizes, durations and addresses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The comparison with etcd: its bytes and its arithmetic, and one tiny real run."""
+"""The etcd comparison benchmark: wire format, statistics and one tiny real run."""
 
 from __future__ import annotations
 

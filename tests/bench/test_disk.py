@@ -1,4 +1,4 @@
-"""Caches larger than their memory: the bar on known figures, and tiny real runs."""
+"""The larger-than-memory benchmark: its targets on known results, and tiny real runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The benches of PPO and of stale answers run, tiny."""
+"""Smoke tests of the PPO and serve-stale benchmarks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The comparison with other servers: its arithmetic on known input, and one tiny real run."""
+"""The server comparison benchmark: statistics on known input, and one tiny real run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The benches of what is no hit: each runs tiny, and their judges find what is wrong."""
+"""Smoke tests of the cache miss benchmarks and of their result checks."""
 
 from __future__ import annotations
 
@@ -38,7 +38,9 @@ Told = Callable[[str], str]
 
 @pytest.fixture(scope="module")
 def told() -> Iterator[Told]:
-    """What a scenario has printed, once it has ended well. All run at once: they mostly wait."""
+    """Yield a reader of each scenario's output. The scenarios mostly wait, so they run
+    concurrently.
+    """
     with contextlib.ExitStack() as stack:
         benches = {}
         for name, words in SCENARIOS.items():

@@ -1,4 +1,4 @@
-"""Restarts, the short way: tens of kills, crashes and damaged files. `bench/restart` has the long one."""
+"""Short version of `bench/restart`: tens of kills, crashes and corrupt files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The slab's bench: its arithmetic on known input, its mix of sizes, and one tiny real run."""
+"""The slab benchmark: statistics on known input, size distribution and one tiny real run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Benchmarks that have no arithmetic to test run once, tiny, so that none rots."""
+"""Smoke tests of the benchmarks that have no statistics to test."""
 
 from __future__ import annotations
 
@@ -33,19 +33,19 @@ def test_the_bench_of_the_metadata_runs_tiny_and_stays_within_its_memory() -> No
         check=True,
     )
     figures = json.loads(done.stdout)
-    # 300 MB for a million, with the index and what shards keep in reserve.
+    # 300 MB per million entries, including the index and the shards' spare capacity.
     assert figures["table_bytes"] / figures["entries"] < 300
     fleet = figures["fleet"]
     assert (fleet["nodes"], fleet["entries"]) == (3, 20_000 // 3 * 3)
 
 
 def test_the_bench_of_offload_runs(tmp_path: Path) -> None:
-    # As many URLs as no number of nodes or connections divides: each URL comes to every node.
+    # The URL count is coprime to the node and connection counts, so each URL reaches every node.
     (tmp_path / "keys").write_text(" ".join(str(n % 59) for n in range(400)))
     row = compare(Trace("tiny", "keys", 400), tmp_path)
     assert (row.requests, row.distinct) == (400, 59)
     assert row.sharing.failed == row.alone.failed == 0
-    # A node that finds another one slow asks the origin itself.
+    # A node fetches from the origin if a peer is slow.
     assert 59 <= row.sharing.origin_requests < row.alone.origin_requests <= 3 * 59
     assert f"| tiny | 400 | 59 | {row.sharing.origin_requests} |" in render([row])
 
@@ -77,7 +77,7 @@ def test_a_terrible_adviser_costs_nothing_at_first_and_a_lying_predictor_little(
 
 
 def test_prediction_pays_within_its_budget(tmp_path: Path) -> None:
-    file = tmp_path / "figures.json"
+    file = tmp_path / "results.json"
     assert run.main(["--json", str(file)]) == 0
     (result,) = json.loads(file.read_text())
     experts = result["next"]["experts"]
@@ -140,7 +140,7 @@ def test_a_crowd_on_a_cold_url_is_one_request_and_an_uncacheable_one_never_queue
     assert (cached.whole, cached.origin_requests) == (50, 1)
     private = asyncio.run(run_crowd(50, 1_000, b"no-store", 0.3))
     assert (private.whole, private.origin_requests) == (50, 50)
-    assert private.elapsed_s < 50 * 0.3 / 2  # one after the other: 15 s
+    assert private.elapsed_s < 50 * 0.3 / 2  # Serialized requests would take 15 s.
 
 
 @pytest.mark.needs("h2load", "taskset")

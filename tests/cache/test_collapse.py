@@ -1,4 +1,4 @@
-"""Request collapsing: who leads, who waits, who is let go."""
+"""Request collapsing: leaders, waiters and their release."""
 
 from __future__ import annotations
 
@@ -73,25 +73,25 @@ def test_waiting_is_bounded_in_number() -> None:
 
 
 def test_some_who_wait_for_a_cold_answer_begin_to_ask_too() -> None:
-    """Nothing says that the answer of a key that was never stored is one for all."""
+    """A key that was never stored may turn out to be uncacheable."""
     table = CollapseTable()
     assert table.join(b"k", 0, 0, is_cold=True) is Role.LEADER
     for number in range(1, 20):
         table.join(b"k", number, 0)
     assert table.expire(COLD_WAIT_MS - 1) == []
     assert table.expire(COLD_WAIT_MS) == [Wake(number, Verdict.LEAD) for number in (1, 2, 3, 4)]
-    # The first of them whose answer can be shared serves all, whoever led at first.
+    # The first shareable response serves all waiters, regardless of the original leader.
     later = COLD_WAIT_MS + COLD_STEP_MS
     assert [wake.waiter for wake in table.expire(later)] == list(range(5, 13))
     assert table.share(b"k", 3) == [Wake(number, Verdict.USE) for number in range(13, 20)]
     assert table.share(b"k", 0) == []
 
 
-# -- The collapse table against a naive twin, under arbitrary sequences of events.
+# -- Model test of the collapse table under arbitrary event sequences.
 
 
 class CollapseMachine(RuleBasedStateMachine):
-    """Twin: plain lists of (key, request, deadline), searched from end to end."""
+    """Reference implementation: linearly searched lists of (key, request, deadline)."""
 
     def __init__(self) -> None:
         super().__init__()

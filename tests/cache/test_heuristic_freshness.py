@@ -1,4 +1,4 @@
-"""Lifetimes that no origin has stated follow how often an object is asked for."""
+"""Heuristic freshness adapts to an object's request rate."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def guess(
 @pytest.mark.parametrize(
     ("unchanged_s", "rate", "expected"),
     [
-        (10_000, 0, (1_000, "heuristic")),  # nobody knows how often: a tenth, as ever
-        (10_000, 1, (100, "heuristic by requests")),  # many would see an old page
-        (10_000, 0.001, (3_162, "heuristic by requests")),  # hardly anybody would
-        (1_000, 0.0001, (500, "heuristic by requests")),  # half of its age at most
-        (10_000_000, 0.001, (3_600, "heuristic by requests")),  # and no more than the site allows
-        (100, 1_000, (1, "heuristic by requests")),  # a flood must not reach the origin
-        (5, 1_000, (0, "heuristic by requests")),  # what a tenth does not keep either
+        (10_000, 0, (1_000, "heuristic")),  # Unknown rate: the usual 10% of the age.
+        (10_000, 1, (100, "heuristic by requests")),  # Many clients would get an outdated response.
+        (10_000, 0.001, (3_162, "heuristic by requests")),  # Few clients would.
+        (1_000, 0.0001, (500, "heuristic by requests")),  # At most half of the age.
+        (10_000_000, 0.001, (3_600, "heuristic by requests")),  # At most the site's limit.
+        (100, 1_000, (1, "heuristic by requests")),  # A flood must not reach the origin.
+        (5, 1_000, (0, "heuristic by requests")),  # The 10% rule gives 0 too.
     ],
 )
 def test_the_guess_weighs_validations_against_old_answers(

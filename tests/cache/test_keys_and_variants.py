@@ -1,4 +1,4 @@
-"""Keys, variants and the meta of entries."""
+"""Cache keys, variants and entry metadata."""
 
 from __future__ import annotations
 
@@ -205,7 +205,7 @@ def test_meta_has_a_bound() -> None:
         EntryMeta(variants=(b"v" * 70_000,)).to_bytes()
 
 
-# -- What is stored when the rules of its site change.
+# -- Stored responses after a change of the site rules.
 
 
 def test_it_is_served_as_long_as_it_is_fresh_and_then_fetched_anew() -> None:
@@ -218,7 +218,7 @@ def test_it_is_served_as_long_as_it_is_fresh_and_then_fetched_anew() -> None:
     assert plan.stored is stored, "it stands in for an origin that fails"
 
 
-# -- The numbers that neuro.cache shares with the native library are the same on both sides.
+# -- Constants that neuro.cache shares with the native library.
 
 
 def test_object_flags_and_bounds_are_those_of_the_slab() -> None:

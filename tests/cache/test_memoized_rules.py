@@ -1,7 +1,6 @@
-"""What is remembered by some lines of a response follows from these lines alone.
+"""Memoized caching rules depend only on the headers in their memoization key.
 
-Each rule is asked twice: with the lines that its answer is remembered by, and, past the memory, with
-all of them.
+Each rule is evaluated twice: memoized with those headers, and unmemoized with all headers.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ TARGETS = st.sampled_from([DEFAULT_TARGETS, (RULE_FIELD, *DEFAULT_TARGETS), ()])
 
 
 def past_memory(function: Any) -> Any:
-    """The function behind an lru_cache."""
+    """Return the function that an `lru_cache` wraps."""
     return function.__wrapped__
 
 

@@ -1,4 +1,4 @@
-"""RFC 9111 section 4 and RFC 5861 through the life of a request. One test a sentence."""
+"""Response reuse according to RFC 9111 section 4 and RFC 5861, one test per requirement."""
 
 from __future__ import annotations
 
@@ -141,7 +141,7 @@ def test_4_4_a_successful_post_drops_the_target_and_its_locations() -> None:
     answer = respond(("Location", "/y?z"), ("Content-Location", "w"), status=201)
     result = plan_response(request, answer, plan, NOW_S, NOW_S, POLICY)
     assert isinstance(result, StreamOnly)
-    # Who came by TLS sees the same page, and scripts get parts of it.
+    # The HTTPS key and the implicit Vary keys refer to the same resource.
     spoiled = {key for uri in (KEY, b"http://h/y?z", b"http://h/w") for key in all_keys(uri)}
     assert {*result.delete} == spoiled
     failed = plan_response(request, respond(status=500), plan, NOW_S, NOW_S, POLICY)
@@ -346,7 +346,7 @@ def test_errors_do_not_make_a_key_uncacheable() -> None:
 
 def test_times_stay_within_the_slab() -> None:
     stored = store(("Cache-Control", "max-age=99999999999"), at_s=4_294_900_000)
-    assert stored.expires_s == 2**32 - 3  # the next one means slices
+    assert stored.expires_s == 2**32 - 3  # The next value marks a sliced object.
 
 
 def test_4_1_variants_live_under_a_marker_and_are_found_again() -> None:

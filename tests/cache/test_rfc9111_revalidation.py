@@ -1,4 +1,4 @@
-"""RFC 9111 sections 4.3 and 5.2.1: validation, and what requests ask of a cache; a test a sentence."""
+"""Revalidation and request directives (RFC 9111 sections 4.3 and 5.2.1), one test per requirement."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def test_4_3_5_a_head_response_freshens_or_drops_the_stored_get() -> None:
     assert gone == StreamOnly("method")
 
 
-# -- RFC 9111 section 5.2.1: what a client may ask of a cache, where the policy listens to it.
+# -- RFC 9111 section 5.2.1: request directives, if the policy honors them.
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""RFC 9111 sections 3 and 5.2.2: what a shared cache may store. One test a sentence."""
+"""What a shared cache may store (RFC 9111 sections 3 and 5.2.2), one test per requirement."""
 
 from __future__ import annotations
 

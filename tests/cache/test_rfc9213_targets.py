@@ -1,4 +1,4 @@
-"""RFC 9213 and the Edge Architecture note: directives for the CDN alone. One test a sentence."""
+"""Targeted cache control (RFC 9213 and the Edge Architecture note), one test per requirement."""
 
 from __future__ import annotations
 

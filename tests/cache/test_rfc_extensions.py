@@ -1,4 +1,4 @@
-"""RFC 8586 (CDN-Loop), 8246 (immutable), 9209 (Proxy-Status), 9530 (digests). One test a sentence."""
+"""RFC 8586 (CDN-Loop), 8246 (immutable), 9209 (Proxy-Status) and 9530 (digests)."""
 
 from __future__ import annotations
 

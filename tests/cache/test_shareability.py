@@ -1,4 +1,4 @@
-"""For whom a response may be kept, as the cache judges it without an origin or a client."""
+"""Unit tests of which clients may share a stored response."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The time that an origin takes does not use up the lifetime of what it makes."""
+"""Origin latency does not use up the freshness lifetime of a response."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ NOW_S = 1_800_000_000
     ("taken_s", "date_lag_s", "age_s", "lifetime_s", "left_s"),
     [
         (2, 0, 0, 2, 2),
-        (2, 3, 0, 2, 2),  # dated by its request, just before a tick
+        (2, 3, 0, 2, 2),  # Dated at the request, just before a clock tick.
         (0, 1, 0, 1, 1),
         (40, 0, 0, 60, 60),
-        (2, 0, 0, 60, 58),  # no harm: as the standard has it
-        (2, 0, 1, 4, 1),  # a cache had it before
-        (2, 5, 0, 6, 1),  # and one that does not say so
+        (2, 0, 0, 60, 58),  # The loss is small, so the standard rule applies.
+        (2, 0, 1, 4, 1),  # An upstream cache held it.
+        (2, 5, 0, 6, 1),  # An upstream cache held it and sent no `Age`.
     ],
 )
 def test_what_would_lose_half_of_its_life_in_the_making_is_born_at_its_arrival(

@@ -1,4 +1,4 @@
-"""A cluster in memory, and a terminal whose `ctl` finds it in the environment."""
+"""Fixtures for an in-memory cluster and a terminal whose `ctl` points at it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Servers of the client API for `neurocache ctl`, and a terminal that runs it against them."""
+"""KV store servers for `neurocache ctl`, and a fake terminal that runs it against them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.cluster.api.api_harness import Cluster
 
 
 class Running:
-    """A cluster on a loop of its own, because `ctl` blocks the test's thread."""
+    """A cluster on its own event loop, because `ctl` blocks the test's thread."""
 
     def __init__(self, count: int) -> None:
         self.loop = asyncio.new_event_loop()
@@ -46,7 +46,7 @@ class Running:
 
 
 class Terminal:
-    """Runs `ctl`; `out` is what it wrote to stdout last."""
+    """Runner for `ctl`. `out` is the stdout of the last command."""
 
     def __init__(self, capture: pytest.CaptureFixture[bytes], patch: pytest.MonkeyPatch) -> None:
         self._capture = capture

@@ -1,4 +1,4 @@
-"""Texts and exit codes of the program, without a node."""
+"""CLI output and exit codes without a running node."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def _clean_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 
 class OneAnswer:
-    """A port that gives each caller the same bytes."""
+    """Server that sends the same bytes to every client."""
 
     def __init__(self, data: bytes) -> None:
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -111,7 +111,7 @@ def test_the_short_help_has_the_few_that_people_need(capsys: pytest.CaptureFixtu
 def test_the_help_names_each_variable_that_is_not_the_flag_in_capitals(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """`NEUROCACHE_TLS` is that of `ctl`: a node would pass over it in silence."""
+    """`NEUROCACHE_TLS` belongs to `ctl`, so a node would silently ignore it."""
     main(["serve", "--help-all"])
     text = capsys.readouterr().out
     for option in OPTIONS:

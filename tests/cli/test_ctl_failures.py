@@ -1,4 +1,4 @@
-"""`neurocache ctl` when members hang, restart, have no leader or want other certificates."""
+"""`neurocache ctl` when members hang, restart, have no leader or reject its certificate."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.cli.store_terminal import Running, Terminal
 
 @pytest.fixture
 def frozen() -> Iterator[str]:
-    """Where the kernel accepts connections and nobody ever answers, as for a stopped process."""
+    """Yield an address that accepts connections but never responds, like a stopped process."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
 

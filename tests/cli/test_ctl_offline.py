@@ -16,7 +16,7 @@ from tests.cluster.member.test_replica_contract import start_driver
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """A member's directory with two keys, and a saved snapshot beside it."""
+    """Create a member's data directory with two keys, and a saved snapshot next to it."""
 
     async def write() -> None:
         driver, _ = await start_driver(tmp_path / "member")

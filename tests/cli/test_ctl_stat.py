@@ -1,4 +1,4 @@
-"""`ctl stat`: what a scrape says, and how fast it grows."""
+"""`ctl stat`: metric values and rates."""
 
 from __future__ import annotations
 

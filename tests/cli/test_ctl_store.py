@@ -1,4 +1,4 @@
-"""`neurocache ctl` against servers of the client API over sockets: output, stdin, exit codes."""
+"""`neurocache ctl` against KV store servers over sockets: output, stdin and exit codes."""
 
 from __future__ import annotations
 
@@ -308,7 +308,7 @@ def test_help_tells_of_every_verb(ctl: Terminal, words: list[str]) -> None:
 def test_a_member_is_replaced_however_long_the_group_has_no_leader(
     ctl: Terminal, running: Running
 ) -> None:
-    """As long as `--wait` says: each request by itself gives up sooner."""
+    """The command retries for the `--wait` duration, although each request times out sooner."""
     group = running.cluster.group
     group.leader = 0
     group.peers = [PeerPosition(4, ProgressState.REPLICATE, group.index, 0)]

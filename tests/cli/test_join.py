@@ -1,6 +1,6 @@
-"""`up`, `join` and `ctl join-token create`, with machines that are folders and ports of this one.
+"""`up`, `join` and `ctl join-token create`, with hosts simulated by directories and ports.
 
-`make soak-join` has machines with networks of their own, https, and the words of the guide.
+`make soak-join` runs the guide's commands with separate networks and HTTPS.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ HOST = "www.example.org"
 
 
 class Machine:
-    """What an operator types there is run in this process; its node is another."""
+    """A simulated host. Its commands run in this process and its node in a subprocess."""
 
     def __init__(self, place: Path, capsys: pytest.CaptureFixture[str]) -> None:
         self.place, self._capsys = place, capsys
@@ -96,7 +96,8 @@ def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
         origin.default = lambda asked: asked.send(whole(b"page", b"Cache-Control: max-age=600"))
         for_second, unused = find_tokens(first.up(origin.url))
         first.get("/before")
-        assert "; hit" in first.get("/before")  # what was asked for once warms nobody
+        # An object that was requested only once is not used for cache warming.
+        assert "; hit" in first.get("/before")
         said = second.run("join", for_second, "--region", "us")
         assert "node 2 is a voter" in said
         assert "--witness" in said

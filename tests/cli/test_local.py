@@ -1,4 +1,4 @@
-"""`doctor`, `info` and `config`: what they say of this machine, without a node."""
+"""`doctor`, `info` and `config` on a host without a running node."""
 
 from __future__ import annotations
 
@@ -268,7 +268,8 @@ def test_config_init_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) ->
 def test_a_recipe_s_page_shows_the_lines_that_config_init_writes(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    monkeypatch.setenv("NEUROCACHE_ADMIN", f"127.0.0.1:{reserve_port()}")  # no running node's
+    # No node listens on this port.
+    monkeypatch.setenv("NEUROCACHE_ADMIN", f"127.0.0.1:{reserve_port()}")
     assert run(capsys, "config", "init", "--for", name)[0] == exit_codes.OK
     page = (ROOT / f"docs/recipes/{name}.md").read_text()
     written = Path("neurocache.toml").read_text()

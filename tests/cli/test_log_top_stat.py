@@ -1,4 +1,4 @@
-"""`ctl log`, `ctl top` and `ctl stat` beside a real node under real requests."""
+"""`ctl log`, `ctl top` and `ctl stat` against a real node under traffic."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def start_ctl(node: ServedNode, *words: str) -> subprocess.Popen[str]:
 
 @contextmanager
 def asking(node: ServedNode) -> Iterator[None]:
-    """Somebody who asks for a page and a missing one all the time, until told to stop."""
+    """Request an existing and a missing URL continuously until the block ends."""
     stop = threading.Event()
 
     def ask() -> None:
@@ -71,8 +71,8 @@ def test_a_running_node_is_watched(tmp_path: Path) -> None:
     file = tmp_path / "access.log"
     log = ("--access-log", "--access-log-file", str(file), "--no-cluster")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *log) as node:
-        wait_until(functools.partial(is_hit, node), "a fill that nobody can join any more")
-        # The first miss has gone by; a busy node may be late with its lines.
+        wait_until(functools.partial(is_hit, node), "the fill has completed")
+        # The first miss is over, but a busy node may log it late.
         wait_until(lambda: file.exists() and "GET" in file.read_text(), "the first line")
         with asking(node):
             watchers = {
@@ -162,7 +162,7 @@ def test_every_line_of_the_access_log_has_a_word_and_a_reason(tmp_path: Path) ->
     log = ["--access-log", "--access-log-file", str(file), "--access-log-format", "json"]
     log += ["--no-cluster", "--local-writes"]
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *log) as node:
-        # A request, and the words that its line may have.
+        # Each request with its allowed cache statuses.
         asked: list[tuple[str, str, dict[str, str], set[str]]] = [
             ("GET", "/fresh", {}, {"MISS"}),
             ("GET", "/fresh", {}, {"HIT"}),
@@ -186,7 +186,8 @@ def test_every_line_of_the_access_log_has_a_word_and_a_reason(tmp_path: Path) ->
 
         for count, (method, path, headers, _) in enumerate(asked, 1):
             request(node.edge, method, path, b"x" if method == "PUT" else None, headers)
-            # A client may have its answer, and another the next, before the first one is over.
+            # A client may get its response, and another client the next, before the first request
+            # is logged.
             wait_until(lambda count=count: len(lines()) >= count, f"line {count}")  # type: ignore[misc]
         found = lines()
     for line, (method, path, _, words) in zip(found, asked, strict=True):

@@ -1,4 +1,4 @@
-"""`neurocache ctl` beside a node's configuration: it asks that node, and shows its group."""
+"""`neurocache ctl` finds the local node and its cluster through the configuration file."""
 
 from __future__ import annotations
 
@@ -53,14 +53,14 @@ def test_the_node_of_the_file_is_asked_with_its_certificate_and_shows_its_group(
             ["3", "learner", f"127.0.0.1:{absent}", "no"],
         ]
 
-        # Who names a member gets nothing from the file, and says it in the words of `serve`.
+        # With an explicit endpoint the file is not used, and the flags of `serve` are accepted.
         named = ("get", "k", "--endpoints", f":{client}", *PATIENT)
         assert ctl.run(*named) == exit_codes.UNREACHABLE
         assert "requires TLS" in ctl.error
         flags = (f"--tls-ca={me.ca}", f"--tls-cert={me.certificate}", f"--tls-key={me.key}")
         assert (ctl.run(*named, *flags), ctl.out) == (exit_codes.OK, "v")
 
-        # A fault elsewhere in the file is the node's to tell.
+        # Errors elsewhere in the file are left for the node to report.
         file.write_text(file.read_text() + "[cache]\nnonsense = 1\n")
         monkeypatch.chdir(tmp_path / "ca")
         assert ctl.run("get", "k", "--config", str(file), *PATIENT) == exit_codes.OK

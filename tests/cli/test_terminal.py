@@ -1,4 +1,4 @@
-"""What people see on a terminal of 80 columns and 24 lines."""
+"""CLI output on an 80x24 terminal."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ LINES, COLUMNS = 24, 80
 
 
 class Screen:
-    """A terminal that a program writes to."""
+    """A pseudo-terminal that captures a program's output."""
 
     def __init__(self, *words: str, cwd: Path) -> None:
         self._master, slave = pty.openpty()
@@ -45,12 +45,12 @@ class Screen:
         os.close(slave)
 
     def read_until(self, text: str) -> str:
-        """What was written up to a text, or to the end."""
+        """Return the output up to `text`, or until the program exits."""
         said = b""
         while text.encode() not in said:
             try:
                 said += os.read(self._master, 4_096)
-            except OSError:  # the program has ended
+            except OSError:  # The program has exited.
                 break
         return said.decode().replace("\r\n", "\n")
 

@@ -1,4 +1,4 @@
-"""The options of the replicated store: peers as text, defaults from them, and their rules."""
+"""Cluster options: peer list syntax, derived defaults and validation."""
 
 from __future__ import annotations
 

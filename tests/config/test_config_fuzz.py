@@ -1,4 +1,4 @@
-"""Configurations of chance: each is read or refused with faults, whatever stands in it."""
+"""Fuzz test: any configuration either loads or is rejected with error messages."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ SCALARS = st.one_of(
 
 
 def tables(table_type: type, depth: int = 0) -> st.SearchStrategy[dict[str, object]]:
-    """Tables that look like those of the schema, with values of any kind."""
+    """Return a strategy for tables with the schema's keys and arbitrary values."""
     values = st.one_of(SCALARS, st.lists(SCALARS, max_size=3), st.dictionaries(st.text(), SCALARS))
     optional: dict[str, st.SearchStrategy[object]] = dict.fromkeys(keys_of(table_type), values)
     if depth < 2:
@@ -65,7 +65,8 @@ def test_a_site_is_read_or_refused_with_the_place_of_each_fault(
     assert (site is None) == bool(reader.faults)
     assert all(fault.startswith("f:") and ": " in fault for fault in reader.faults)
     if site is not None:
-        engine.set_sites(encode_sites([SiteRules(site)], text_every=0))  # raises if it is malformed
+        # This raises if the table is malformed.
+        engine.set_sites(encode_sites([SiteRules(site)], text_every=0))
 
 
 @pytest.mark.slow
@@ -90,11 +91,12 @@ def test_a_damaged_example_is_read_or_refused(seed: range, tmp_path: Path) -> No
 @given(st.integers(0, 200), st.binary(min_size=1, max_size=2))
 def test_no_change_of_a_signed_url_is_accepted(at: int, noise: bytes) -> None:
     secret = b"0123456789abcdef"
-    signed = rules_signed.sign(secret, "k", b"a.test", b"/film/a?q=1", 1 << 33, prefix=b"/film/")
+    signed = rules_signed.sign(secret, "k", b"a.test", b"/clip/a?q=1", 1 << 33, prefix=b"/clip/")
     at %= len(signed)
     changed = signed[:at] + noise + signed[at + len(noise) :]
     fault = rules_signed.find_fault({"k": secret}, b"a.test", changed, 0, normal_path)
     if fault is None:
-        # Only what a prefix does not cover may differ: the rest of the path, and the query.
-        assert changed.startswith(b"/film/")
+        # Only the part that the prefix does not cover may differ: the rest of the path, and the
+        # query.
+        assert changed.startswith(b"/clip/")
         assert changed.partition(b"&nc_expires")[2] == signed.partition(b"&nc_expires")[2]

@@ -1,4 +1,4 @@
-"""Options that are gone: whoever still sets one is told so, and served as before."""
+"""Removed options cause a warning and do not prevent startup."""
 
 from __future__ import annotations
 

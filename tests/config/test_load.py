@@ -1,4 +1,4 @@
-"""The loader: order of sources, and every fault with its place."""
+"""The configuration loader: precedence of sources, and errors with their locations."""
 
 from __future__ import annotations
 
@@ -318,7 +318,7 @@ def test_names_of_options_are_unique_and_formats_read_back(tmp_path: Path) -> No
             assert value.option.kind.parse(value.option.format(value.value)) == value.value
 
 
-# -- Secrets: what is accepted, and that they never show.
+# -- Secrets: validation and redaction.
 
 
 def test_a_secret_never_shows_in_text(tmp_path: Path) -> None:
@@ -344,7 +344,7 @@ def test_a_missing_secret_file_is_named(tmp_path: Path) -> None:
         read_secret(tmp_path / "nowhere")
 
 
-# -- The reference page is what the schema says.
+# -- The reference page matches the schema.
 
 
 def test_the_page_in_the_repository_is_up_to_date() -> None:

@@ -1,4 +1,4 @@
-"""What is memory and what is disk: the two sizes of a cache, given or not."""
+"""Memory and disk size of the cache, both explicit and default."""
 
 from __future__ import annotations
 

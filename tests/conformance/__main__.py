@@ -1,8 +1,8 @@
-"""Runs the suite under both profiles over each protocol, and prints or writes the result.
+"""Run http-cache-tests for both profiles over each protocol, and print or write the results.
 
     python -m tests.conformance [--write] [--suite DIRECTORY] [--profile NAME] [--protocol h2]
 
-`--suite` takes another edition of the suite, unpacked and with its dependencies.
+`--suite` selects another version of the suite, unpacked and with its dependencies.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.lint.repository import ROOT
 
 
 def main() -> int:
-    """0 when every miss is explained."""
+    """Run the suite, and return 0 if every failure is a known one."""
     parser = argparse.ArgumentParser(prog="python -m tests.conformance")
     parser.add_argument("--write", action="store_true", help="write docs/benchmarks/conformance.md")
     parser.add_argument("--suite", type=Path, help="directory of another edition")

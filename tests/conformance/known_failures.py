@@ -1,7 +1,7 @@
-"""Why each test of the suite that does not pass does not: one reason a test, for people.
+"""Known failures of http-cache-tests, each with its reason.
 
-Owns the reasons. A test compares this list with a run both ways: nothing may fail without a reason,
-no reason may outlive its failure.
+A test compares this list with a run in both directions: every failure needs a reason, and every
+reason needs a failure.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ ALWAYS: Final = {
         "justify a 304."
     ),
 }
-"""Missed under every profile."""
+"""Failures under every profile."""
 
 CAREFUL: Final = ALWAYS | {
     "headers-store-Set-Cookie": _COOKIE,
@@ -84,6 +84,6 @@ CAREFUL: Final = ALWAYS | {
         "validator, only the missing range is fetched."
     ),
 }
-"""Missed under the default profile."""
+"""Failures under the default profile."""
 
 MISSES: Final = {"strict": CAREFUL, "permissive": ALWAYS}

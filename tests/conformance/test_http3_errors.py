@@ -1,7 +1,7 @@
-"""Mistakes of clients that HTTP/3 wants named: the list of h3spec, its part about RFC 9114 and 9204.
+"""HTTP/3 error handling: the RFC 9114 and RFC 9204 cases of h3spec.
 
-A client without an HTTP/3 of its own writes the bytes of each stream, and the server ends the connection, or the
-request at least, with the right code. QUIC's part is in test_quic_errors.py.
+The client writes raw stream bytes. The server must close the connection, or at least the request,
+with the right error code. The QUIC cases are in test_quic_errors.py.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ MISSING_SETTINGS, MESSAGE_ERROR = 0x10A, 0x10E
 DECOMPRESSION_FAILED, ENCODER_STREAM_ERROR, DECODER_STREAM_ERROR = 0x200, 0x201, 0x202
 
 REQUEST, CONTROL, ENCODER, DECODER = 0, 2, 6, 10
-"""Streams of a client: the first of each kind (RFC 9114 section 6)."""
+"""The first client-initiated stream of each type (RFC 9114 section 6)."""
 DATA, HEADERS, CANCEL_PUSH, SETTINGS, MAX_PUSH_ID = 0, 1, 3, 4, 13
 
 GET, HTTPS, ROOT, STATUS_100 = b"\xd1", b"\xd7", b"\xc1", b"\xff\x00"
-"""Fields of QPACK's static table (RFC 9204 appendix A)."""
+"""Entries of the QPACK static table (RFC 9204 appendix A)."""
 AUTHORITY = b"\x50" + bytes((len(HOST),)) + HOST.encode()
 FOO = b"\x23foo\3bar"
 PREFIX = b"\0\0"
@@ -92,7 +92,7 @@ def port() -> Iterator[int]:
 
 
 def talk(port: int, streams: dict[int, bytes], *ended: int) -> QuicClient:
-    """A connection with these streams; those that are not named are as they should be."""
+    """Open a connection and send these streams. All other streams are valid."""
     client = QuicClient(port, http=Mute)
     client.pump(lambda: client.quic._handshake_confirmed)
     usual = {CONTROL: EMPTY_SETTINGS, ENCODER: b"", DECODER: b"", REQUEST: ASK}
@@ -103,7 +103,7 @@ def talk(port: int, streams: dict[int, bytes], *ended: int) -> QuicClient:
 
 
 def read_code(client: QuicClient) -> int:
-    """Of the connection's end, or of the request's: a server may choose (RFC 9114 section 8)."""
+    """Return the connection or stream error code. A server may use either (RFC 9114 section 8)."""
 
     def codes() -> list[int]:
         end = client.quic._close_event

@@ -1,6 +1,6 @@
-"""The public suite http-cache-tests against a real node, under both profiles, one of them over HTTP/3.
+"""Runs http-cache-tests against a real node under both profiles, one of them over HTTP/3.
 
-Needs npm's registry once, for 100 kB; the suite stays in build/out.
+The first run downloads 100 kB from the npm registry into build/out.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from tests.conformance.suite import HTTP1, Row, SuiteUnavailable, install, run_o
 from tests.lint.repository import ROOT
 
 GATE = {"strict": "h3", "permissive": HTTP1}
-"""A protocol for each profile: `python -m tests.conformance` compares all of them."""
+"""One protocol per profile. `python -m tests.conformance` runs all combinations."""
 
 
 @pytest.fixture(scope="module")

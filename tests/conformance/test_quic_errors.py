@@ -1,7 +1,8 @@
-"""Mistakes of clients that QUIC wants named: the list of h3spec, its part about RFC 9000 and 9001.
+"""QUIC error handling: the RFC 9000 and RFC 9001 cases of h3spec.
 
-Each is made by a real client on a real connection, and the server has to end that with the right code. Every case
-passes but those in MISSES, which has the reasons. HTTP/3's part is in test_http3_errors.py.
+A real client commits each violation, and the server must close the connection with the right error
+code. `MISSES` lists the exceptions with their reasons. The HTTP/3 cases are in
+test_http3_errors.py.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ from tests.engine.protocols.quic_client import QuicClient, hello_changed, varint
 FLOW_CONTROL_ERROR, STREAM_LIMIT_ERROR, STREAM_STATE_ERROR = 3, 4, 5
 FRAME_ENCODING_ERROR, TRANSPORT_PARAMETER_ERROR, PROTOCOL_VIOLATION = 7, 8, 10
 UNEXPECTED_MESSAGE, MISSING_EXTENSION, NO_APPLICATION_PROTOCOL = 0x10A, 0x16D, 0x178
-"""Alerts of TLS, as QUIC carries them (RFC 9001 section 4.8)."""
+"""TLS alerts as QUIC error codes (RFC 9001 section 4.8)."""
 SERVED = 0
-"""No mistake to the server."""
+"""The server does not treat the case as an error."""
 
 MISSES = {
     "a parameter stands twice": (
@@ -34,7 +35,7 @@ MISSES = {
         PROTOCOL_VIOLATION,
     ),
 }
-"""Why a case has another code, and which."""
+"""Cases that get a different error code, with the code and the reason."""
 
 KEY_UPDATE = b"\x18\0\0\1\0"
 END_OF_EARLY_DATA = b"\x05\0\0\0"
@@ -115,7 +116,7 @@ def expected(mistake: str, code: int) -> int:
 
 
 def read_parameters(data: bytes) -> Parameters:
-    """RFC 9000 section 18."""
+    """Parse transport parameters (RFC 9000 section 18)."""
     buffer = Buffer(data=data)
     found = []
     while not buffer.eof():
@@ -129,7 +130,7 @@ def write_parameters(found: Parameters) -> bytes:
 
 
 def reach(client: QuicClient, epoch: Epoch) -> None:
-    """Until the client has keys for it; in a handshake it has not finished yet."""
+    """Advance the handshake until the client has keys for `epoch`, without completing it."""
     if epoch is Epoch.ONE_RTT:
         client.pump(lambda: client.quic._handshake_confirmed)
     else:
@@ -202,7 +203,7 @@ def test_a_protocol_that_nobody_speaks_is_refused(port: int) -> None:
 
 @pytest.mark.parametrize("name", [None, 0xFFA5])
 def test_a_hello_without_transport_parameters_is_refused(port: int, name: int | None) -> None:
-    """Nor do they count under the number that drafts of QUIC had for them."""
+    """Parameters under the extension number of the QUIC drafts do not count either."""
 
     def change(hello: ClientHello) -> None:
         ((_, data),) = hello.other_extensions

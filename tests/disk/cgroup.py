@@ -1,6 +1,6 @@
-"""A machine with little memory: a control group, of either version (cgroups(7)).
+"""Simulates a low-memory host with a v1 or v2 cgroup (cgroups(7)).
 
-Owns making and removing it. The pages of files that its processes read or write count against it.
+The page cache that its processes use counts against the limit.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ class MemoryGroup:
 
     @property
     def launcher(self) -> tuple[str, ...]:
-        """Words before a command: it runs in the group, as the same process."""
+        """Command prefix that runs a command inside the cgroup, in the same process."""
         return ("sh", "-c", 'echo $$ > "$0" && exec "$@"', str(self.folder / "cgroup.procs"))
 
     def peak_bytes(self) -> int:
-        """The most that it has ever held, pages of files included."""
+        """Peak memory usage, including the page cache."""
         name = "memory.peak" if _IS_UNIFIED else "memory.max_usage_in_bytes"
         return int((self.folder / name).read_text())
 
 
 @contextlib.contextmanager
 def limit_memory(limit_bytes: int) -> Iterator[MemoryGroup]:
-    """A new group; its processes have to be ended before it is left."""
+    """Yield a new cgroup. Its processes must exit before the block ends."""
     name = f"neurocache-{os.getpid()}-{next(_numbers)}"
     folder = _ROOT / name if _IS_UNIFIED else _ROOT / "memory" / name
     folder.mkdir()
@@ -45,12 +45,12 @@ def limit_memory(limit_bytes: int) -> Iterator[MemoryGroup]:
         (folder / limit).write_text(str(limit_bytes))
         yield MemoryGroup(folder)
     finally:
-        wait_until(lambda: not (folder / "cgroup.procs").read_text(), "the group is empty")
+        wait_until(lambda: not (folder / "cgroup.procs").read_text(), "the cgroup is empty")
         folder.rmdir()
 
 
 def why_no_groups() -> str:
-    """Empty where memory can be limited."""
+    """Return why memory cannot be limited here, or an empty string if it can."""
     try:
         with limit_memory(1 << 30):
             return ""

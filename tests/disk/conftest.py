@@ -1,4 +1,4 @@
-"""A folder on a disk: that of pytest may lie in memory."""
+"""Fixtures for a directory on a real disk, because pytest's may be on tmpfs."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""What the kernel knows of a file's pages and of threads, whatever the slab believes.
+"""Queries the kernel about page cache residency and page faults, independently of the slab.
 
-Owns the ways to ask it, and to take pages away as other programs do by their hunger for memory.
+It can also reclaim pages to simulate memory pressure.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ import os
 from pathlib import Path
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
-_MAJOR_FAULTS_FIELD = 9  # behind the name, see proc_pid_stat(5)
+_MAJOR_FAULTS_FIELD = 9  # Counted after the process name; see proc_pid_stat(5).
 
 
 def cached_bytes(path: str) -> int:
-    """Of a file, in memory."""
+    """Return how many bytes of the file are in the page cache."""
     with Path(path).open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
         states = ctypes.create_string_buffer(len(mapped) // mmap.PAGESIZE)
         address = ctypes.addressof(ctypes.c_char.from_buffer(mapped))
@@ -24,7 +24,7 @@ def cached_bytes(path: str) -> int:
 
 
 def reclaim(path: str) -> None:
-    """Nothing of the file is in memory afterwards, also where this process has it mapped."""
+    """Evict the file from the page cache, including pages that this process has mapped."""
     for line in Path("/proc/self/maps").read_text().splitlines():
         if line.endswith(path):
             start, end = (int(part, 16) for part in line.split()[0].split("-"))
@@ -35,12 +35,12 @@ def reclaim(path: str) -> None:
 
 
 def count_major_faults(pid: int, name: str | None) -> int:
-    """How often the threads of this name have waited for a page; None: the first thread."""
+    """Return the major page faults of the threads named `name`, or of the main thread for None."""
     counts = []
     for task in Path(f"/proc/{pid}/task").iterdir():
         try:
             own, _, rest = (task / "stat").read_text().partition("(")[2].rpartition(")")
-        except OSError:  # it has ended
+        except OSError:  # The thread has exited.
             continue
         if own == name or (name is None and task.name == str(pid)):
             counts.append(int(rest.split()[_MAJOR_FAULTS_FIELD]))

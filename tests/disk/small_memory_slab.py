@@ -1,4 +1,4 @@
-"""A slab with less memory than file, and bodies that tell whose they are."""
+"""Helpers for a slab that is larger than its memory, with verifiable bodies."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ MEMORY_BYTES = 16 * MIB
 
 
 def open_scarce(path: str, mib: int = 96, memory_bytes: int = MEMORY_BYTES) -> Slab:
-    """One whose scan has ended."""
+    """Open a slab with little memory and wait for its recovery scan."""
     slab = Slab(mib * MIB, path=path, hash_key=(3, 4), memory_bytes=memory_bytes)
     wait_until(lambda: not slab.attachment()["is_scanning"], "the scan ends")
     return slab
 
 
 def noise(name: str | bytes, length: int) -> bytes:
-    """No two places in it are alike."""
+    """Return non-repeating bytes that are determined by `name`."""
     return random.Random(name).randbytes(length)
 
 
@@ -29,13 +29,13 @@ def count(slab: Slab, name: str) -> int:
 
 
 def push_out(slab: Slab) -> None:
-    """Stores twice as much as memory holds: what was asked for only once is on the disk then."""
+    """Store twice the memory size, which moves objects requested only once to disk."""
     for number in range(2 * MEMORY_BYTES // MIB):
         put(slab, b"filler-%d" % number, bytes(MIB)).release()
 
 
 def forget(slab: Slab) -> None:
-    """After `push_out`: so much else is asked for that nothing before it is remembered."""
+    """After `push_out`, request enough other objects to clear the access history."""
     for number in [*range(2 * MEMORY_BYTES // MIB)] * 2:
         filler = slab.acquire(b"filler-%d" % number)
         assert filler is not None

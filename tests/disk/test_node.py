@@ -1,4 +1,4 @@
-"""A whole node whose cache is eight times its memory, before a real origin."""
+"""End-to-end tests of a node whose cache is 8 times its memory."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from tests.slab.slab_driver import MIB
 
 FRESH = b"Cache-Control: max-age=600"
 FAULTS_MAX = 8
-"""For pages of the program itself; through the mapping alone this traffic costs hundreds."""
+"""Allowance for program pages. Serving this traffic through the mapping would cause hundreds."""
 
 
 def body_at(target: str) -> bytes:
-    """Of `/KIND/LENGTH/NAME`."""
+    """Return the body for a target of the form `/KIND/LENGTH/NAME`."""
     return noise(target, int(target.split("/")[2]))
 
 
@@ -62,9 +62,9 @@ def serve(folder: Path, origin: RecordingOrigin) -> contextlib.AbstractContextMa
 
 
 def check(node: ServedNode, target: str) -> None:
-    """Every byte; films are asked for as players do."""
+    """Fetch and verify every byte. Videos are requested the way players do."""
     fields = {"Host": "site.test", "Accept-Encoding": "gzip"}
-    if target.startswith("/film"):
+    if target.startswith("/clip"):
         fields["Range"] = "bytes=0-"
     status, told, body = request(node.edge, "GET", target, headers=fields)
     assert status in (200, 206)
@@ -73,7 +73,7 @@ def check(node: ServedNode, target: str) -> None:
 
 def make_targets() -> list[str]:
     rng = random.Random(2)
-    return ["/film/9000000/a", "/film/7000000/b"] + [
+    return ["/clip/9000000/a", "/clip/7000000/b"] + [
         f"/{kind}/{int(10 ** rng.uniform(3, 6.5))}/{number}"
         for kind in ("plain", "chunked", "varied")
         for number in range(40)
@@ -90,7 +90,7 @@ def test_it_stores_and_serves_without_waiting_and_has_it_all_after_a_kill(
 ) -> None:
     targets, arena = make_targets(), str(folder / "data" / "arena")
     with serve(folder, origin) as node, ThreadPoolExecutor(4) as clients:
-        for kind in ("film", "plain", "chunked", "varied"):
+        for kind in ("clip", "plain", "chunked", "varied"):
             check(node, f"/{kind}/1200000/so-that-all-code-is-loaded")
         before = count_faults(node)
         list(clients.map(lambda target: check(node, target), targets))

@@ -1,4 +1,4 @@
-"""The slab keeps to its memory, knows what is in it, and waits only where it may."""
+"""The slab respects its memory limit, tracks residency and blocks only where allowed."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ HEAD = ObjectHead(status=200, fields=(), born=1, expires=2)
 
 
 def load(slab: Slab, key: bytes, *, touch: bool = True) -> bytes | None:
-    """The body, as an event loop gets it."""
+    """Return the body the way an event loop loads it."""
     found = slab.acquire(key, touch)
     if found is None:
         return None
@@ -75,7 +75,7 @@ def test_little_memory_wastes_no_disk(path: str) -> None:
 
 def test_what_would_wait_says_so_and_can_be_done_again(path: str) -> None:
     slab = open_scarce(path)
-    with pytest.raises(BlockingIOError):  # no page for heads is in memory yet
+    with pytest.raises(BlockingIOError):  # No slab page for object heads is resident yet.
         slab.begin_fill(
             b"a", status=200, fields=b"", fields_304=b"", meta=b"", body_length=1, born=1, expires=2,
             may_wait=False,
@@ -144,7 +144,7 @@ def test_pins_on_every_page_of_heads_do_not_keep_other_sizes_out(path: str) -> N
         while True:
             stored.append(put(slab, b"%07000d" % len(stored), b"x"))
     put(slab, b"page", bytes(1000)).release()
-    put(slab, b"film", bytes(MIB)).release()
+    put(slab, b"clip", bytes(MIB)).release()
     for one in stored:
         one.release()
     slab.close()
@@ -188,7 +188,7 @@ async def test_a_page_is_stored_while_all_writers_of_downloads_wait(
     )
     for _ in range(async_io.THREADS_MAX):
         store.transfers._writers.submit(disk.wait)
-    film, page = await store.make_room(b"film", HEAD, MIB), await store.make_room(b"a", HEAD, None)
+    film, page = await store.make_room(b"clip", HEAD, MIB), await store.make_room(b"a", HEAD, None)
     writing = asyncio.create_task(store.transfers.write(film, bytes(MIB)))
     await store.transfers.write(page, bytes(30_000))
     monkeypatch.setattr(async_io, "BEHIND_S", 0)
@@ -205,7 +205,7 @@ def test_a_cache_that_had_more_memory_keeps_what_fits(path: str) -> None:
     slab = open_scarce(path, memory_bytes=0)
     put(slab, b"small", b"small").release()
     put(slab, b"large", noise("large", 3 * MIB)).release()
-    for number in range(300):  # in their heads, which there is memory for
+    for number in range(300):  # These are stored inline in their object heads, which fit in memory.
         put(slab, b"%d" % number, bytes(100_000)).release()
     slab.close()
     slab = open_scarce(path)
@@ -221,7 +221,7 @@ def test_a_table_of_extents_stays_in_memory(path: str) -> None:
     stored = put(slab, b"long", body, is_length_known=False)
     push_out(slab)
     before = kernel.count_major_faults(os.getpid(), None)
-    assert not is_at_hand(stored, 19 * MIB, 1)  # which has to look into it
+    assert not is_at_hand(stored, 19 * MIB, 1)  # This has to read the extent table.
     assert kernel.count_major_faults(os.getpid(), None) == before
     stored.release()
     assert load(slab, b"long") == body
@@ -307,7 +307,7 @@ async def test_who_is_cancelled_while_room_is_made_leaves_no_fill_behind(path: s
     await asyncio.sleep(0)
     assert task.cancel()
     await asyncio.wait([task])
-    store.close()  # refused while one is open
+    store.close()  # This raises if a fill is still open.
 
 
 async def test_the_keeper_makes_room_ahead_of_those_who_may_not_wait(path: str) -> None:

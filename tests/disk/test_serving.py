@@ -1,4 +1,4 @@
-"""The engine sends what lies on the disk, by every protocol, and none of its threads waits for it."""
+"""The engine serves disk-resident objects over every protocol without blocking its threads."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.slab.slab_driver import MIB
 
 LENGTHS = (17_000, 70_000, 300_000, MIB, MIB + 1, 3_333_333)
 FAULTS_MAX = 3
-"""For pages of the program itself; sent through the mapping alone, bodies cost some dozens."""
+"""Allowance for program pages. Sending the bodies through the mapping would cause dozens."""
 
 
 @pytest.fixture
@@ -147,12 +147,12 @@ def test_pieces_that_python_names_come_from_the_disk(driver: EngineDriver) -> No
 
 def test_bodies_still_come_where_heads_have_all_the_memory_that_they_may(path: str) -> None:
     with EngineDriver(slab=open_scarce(path, memory_bytes=8 * MIB)) as driver:
-        body = driver.put("/film", noise("film", 6 * MIB))
-        for number in range(9):  # in as many classes as may have a page
+        body = driver.put("/clip", noise("clip", 6 * MIB))
+        for number in range(9):  # Use as many size classes as may have a slab page.
             driver.put("/" + "x" * (60 << number), b"")
         assert count(driver.slab, "head_bytes") == 6 * MIB
         client, before = driver.client(), count(driver.slab, "disk_read_bytes")
-        client.get("/film")
+        client.get("/clip")
         assert client.read_response().body == body
         assert count(driver.slab, "disk_read_bytes") - before < 2 * len(body)
 
@@ -198,7 +198,8 @@ def test_no_byte_of_a_body_in_doubt_leaves_before_it_is_checked(path: str) -> No
         for name, expected in (("/0", bodies["/0"]), ("/1", b"")):
             client = driver.client()
             client.get(name, "Connection: close")
-            asked = driver.next_request()  # Python is to check it, and here it does not
+            # Python is expected to verify it, but this test does not.
+            asked = driver.next_request()
             stored = driver.slab.acquire(asked.key)
             assert stored is not None
             driver.engine.answer(

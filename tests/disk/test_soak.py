@@ -1,4 +1,4 @@
-"""Some seconds of `make soak-disk`, and that it sees what it looks for."""
+"""A short run of `make soak-disk`, and a check that it detects corruption."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an operator is told of memory and disk: at the start, by `doctor`, and while a node runs."""
+"""Memory and disk warnings at startup, in `doctor` and at run time."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ async def test_a_full_disk_is_told_once_and_the_warning_ends_with_its_cause(
 
 
 def judge(*steps: dict[str, int]) -> list[str]:
-    """The words for a cache with 1,000 MiB of memory, whose counters have risen so in each step."""
+    """Return the warning codes of a cache with 1,000 MiB of memory after these counter increments."""
     samples = [slab_stats(memory_bytes_max=1_000 * MIB)]
     for step in steps:
         samples.append(samples[-1] | {name: samples[-1][name] + by for name, by in step.items()})
@@ -129,9 +129,9 @@ def pressed(taken_mib: int, read_mib: int) -> dict[str, int]:
         ([{"disk_reads": 100, "disk_read_us": 100 * 20_000}], []),
         ([{"disk_reads": 3, "disk_read_us": 3_000_000}], []),
         ([pressed(20, 20)] * STEPS, ["memory_reclaimed"]),
-        ([pressed(300, 300)] * 3, []),  # idle memory: much at once,
-        ([pressed(1, 500)] * STEPS, []),  # little,
-        ([pressed(50, 1)] * STEPS, []),  # or what nobody asks for
+        ([pressed(300, 300)] * 3, []),  # Idle memory is reclaimed in one burst.
+        ([pressed(1, 500)] * STEPS, []),  # Little memory is reclaimed.
+        ([pressed(50, 1)] * STEPS, []),  # The reclaimed memory is not requested again.
     ],
 )
 def test_counters_warn_for_a_minute(steps: list[dict[str, int]], expected: list[str]) -> None:
@@ -140,7 +140,7 @@ def test_counters_warn_for_a_minute(steps: list[dict[str, int]], expected: list[
 
 
 class SlowScan(ObjectStore):
-    """A store whose scan is where a test says: a real one is over before anybody looks."""
+    """A store whose scan progress the test controls. A real scan ends too fast to observe."""
 
     found = Attachment(7, 3 * MIB, 0, 0, 2_000_000, "killed", is_scanning=True)
 

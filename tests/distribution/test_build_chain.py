@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def source_copy(tmp_path: Path) -> Path:
-    """zig/ and build/ of the repository in a directory of another name."""
+    """Copy zig/ and build/ into a directory with a different name."""
     copy = tmp_path / "copy"
     shutil.copytree(ROOT / "zig", copy / "zig")
     (copy / "build").mkdir()
@@ -46,7 +46,7 @@ def test_equal_sources_give_equal_bytes_in_another_directory(source_copy: Path) 
 
 def test_archive_is_rebuilt_when_a_source_changes_and_only_then(source_copy: Path) -> None:
     root = source_copy / "zig" / "src" / "root.zig"
-    # A small one: the whole takes half a minute each time.
+    # Use a small source tree, because a full build takes 30 s.
     root.write_text("export fn nc_first() u32 {\n    return 41;\n}\n")
     archive = build(source_copy)
     first = archive.stat().st_mtime_ns

@@ -1,4 +1,4 @@
-"""The Debian package: what it puts where, and that its program starts from there."""
+"""The Debian package installs the right files, and its program starts."""
 
 from __future__ import annotations
 

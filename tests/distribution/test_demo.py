@@ -1,4 +1,4 @@
-"""`make serve` and the one file, as people use them."""
+"""Smoke tests of `make serve` and the single binary."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Wheel and source distribution hold what they need, and a machine without a C compiler can build them."""
+"""The wheel and the sdist are complete, and build on a host without a C compiler."""
 
 from __future__ import annotations
 
@@ -66,8 +66,9 @@ def test_wheel_builds_from_the_source_archive_without_a_c_compiler(
     flags = source / "build" / "extensions.py"
     text = flags.read_text()
     assert '"-O2"' in text
-    flags.write_text(text.replace('"-O2"', '"-O0"'))  # it builds much sooner, and is not measured
-    # Its stamp fits only if every Zig file is there, byte for byte; else it is compiled anew.
+    # This builds much faster, and speed is not measured here.
+    flags.write_text(text.replace('"-O2"', '"-O0"'))
+    # The stamp matches only if every Zig file is identical. Otherwise the library is rebuilt.
     compiled = zig_archive.archive_path(zig_archive.optimize_mode()).parent
     shutil.copytree(compiled, source / compiled.relative_to(ROOT))
     cache = zig_archive.OUT / "zig-cache"
@@ -132,5 +133,5 @@ def applies(condition: str) -> bool:
 
 
 def normal(name: str) -> str:
-    """Name of a package as registries compare it (PEP 503)."""
+    """Normalize a package name (PEP 503)."""
     return re.sub(r"[-_.]+", "-", name).lower()

@@ -1,4 +1,4 @@
-"""The rules for Prometheus and the dashboard for Grafana name only what a node says."""
+"""The Prometheus rules and the Grafana dashboard use only metrics that a node exports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a version is downloaded as: it installs whole or not at all, and says what is in it."""
+"""Release artifacts install atomically and list their contents."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ def make() -> Iterator[ModuleType]:
 
 class Quiet(SimpleHTTPRequestHandler):
     def log_message(self, *_: object) -> None:
-        """Says nothing."""
+        """Suppress request logging."""
 
 
 @pytest.fixture
 def releases(tmp_path: Path, make: ModuleType) -> Iterator[tuple[Path, str]]:
-    """A folder with the files of the latest release, and the address above it."""
+    """Yield a directory with the latest release's files, and its base URL."""
     folder = tmp_path / "served" / "latest" / "download"
     folder.mkdir(parents=True)
     for name in NAMES:

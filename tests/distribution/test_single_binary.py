@@ -1,4 +1,4 @@
-"""The one file: unpacked once, whoever starts it and whatever ends it; each refusal names a way out."""
+"""The single binary unpacks exactly once despite races and kills, and each error suggests a fix."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ exit 7
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A program as small as can be, beside a large file, a link, and an empty one."""
+    """Create a minimal program, a large file, a link and an empty file."""
     made = tmp_path_factory.mktemp("frozen")
     (made / "neurocache").write_text(SCRIPT)
     (made / "neurocache").chmod(0o755)
     (made / "_internal" / ("deep" * 20)).mkdir(parents=True)
-    # Most of the archive is what cannot be packed: a damage there is one in any case.
+    # Most of the archive is incompressible, so any corruption there changes the content.
     content = os.urandom(200_000) + os.urandom(1_000) * 24_000
     (made / "_internal" / ("deep" * 20) / ("long" * 15)).write_bytes(content)
     (made / "_internal" / "empty").touch()
@@ -114,7 +114,7 @@ def test_a_start_that_was_killed_is_made_good_by_the_next(program: Path, tmp_pat
 def test_builds_live_side_by_side_and_old_ones_go(
     program: Path, folder: Path, tmp_path: Path
 ) -> None:
-    """What somebody runs stays, and of the others the one that was used last."""
+    """Running builds are kept, and so is the most recently used of the others."""
     cache = tmp_path / "cache"
     running = start(program, cache, "wait")
     assert running.stdout is not None
@@ -199,12 +199,12 @@ def test_a_damaged_file_says_so(program: Path, tmp_path: Path, fault: str) -> No
 
 
 STRANGER = 65_534
-only_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can play the stranger")
+only_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
 
 
 @pytest.fixture
 def trap(program: Path, tmp_path: Path) -> Iterator[Path]:
-    """A folder in /var/tmp, with a program of somebody else's where this build will look."""
+    """Yield a directory in /var/tmp with another user's program at this build's unpack path."""
     assert run(program, tmp_path / "seen")[0] == 7
     (build,) = builds(tmp_path / "seen")
     with tempfile.TemporaryDirectory(dir="/var/tmp") as above:
@@ -227,7 +227,7 @@ def give_away(*paths: Path) -> None:
 def test_nobody_puts_a_program_where_it_is_looked_for(
     program: Path, trap: Path, place: str
 ) -> None:
-    """Who owns a folder above, or may write there, can put another one in its place."""
+    """A user who owns or can write a parent directory could replace the unpacked one."""
     named = trap
     if place == "all":
         give_away(trap.parent.parent, trap.parent, trap, *trap.rglob("*"))
@@ -252,7 +252,7 @@ def test_nobody_puts_a_program_where_it_is_looked_for(
 def test_where_everybody_keeps_his_own_it_has_a_folder_of_its_own(
     program: Path, trap: Path
 ) -> None:
-    """As in /tmp, or in the tmpfs that a container is given."""
+    """As in /tmp or in a container's tmpfs."""
     trap.chmod(0o1777)
     assert run(program, trap)[0] == 7
     own = trap / "neurocache-0"
@@ -266,11 +266,11 @@ def test_where_everybody_keeps_his_own_it_has_a_folder_of_its_own(
 def test_root_with_the_home_of_somebody_else_takes_his_own(
     program: Path, trap: Path, name: str
 ) -> None:
-    """`sudo -E` and `su` without a dash leave it so. Nothing of root's is left there, either."""
+    """`sudo -E` and plain `su` keep the user's home. Root must not leave files there either."""
     give_away(trap.parent.parent, trap.parent, trap, *trap.rglob("*"))
     before = sorted(trap.rglob("*"))
     value = trap.parent if name == "XDG_CACHE_HOME" else trap.parent.parent
-    # In a root directory of its own, so that no real home gets a build.
+    # Use a separate root directory so that nothing is unpacked into a real home.
     script = f"mount -t tmpfs tmpfs /root && exec env -i {name}={value} {program}"
     done = subprocess.run(
         ["unshare", "--mount", "sh", "-c", script], capture_output=True, text=True, check=False
@@ -282,12 +282,12 @@ def test_root_with_the_home_of_somebody_else_takes_his_own(
 
 
 def test_a_group_of_the_users_own_may_write(program: Path, tmp_path: Path) -> None:
-    """As Red Hat's and Debian's umask of 002 leaves every folder."""
+    """The umask 002 of Red Hat and Debian makes every directory group-writable."""
     cache = tmp_path / "cache"
     cache.mkdir()
     cache.chmod(0o775)
     if cache.stat().st_gid != cache.stat().st_uid:
-        pytest.skip("this user has no group of his own")
+        pytest.skip("this user has no private group")
     assert run(program, cache)[0] == 7
 
 
@@ -296,7 +296,7 @@ def test_the_part_that_learns_is_unpacked_when_it_is_asked_for(
 ) -> None:
     packages = tmp_path / "learning"
     (packages / "packages").mkdir(parents=True)
-    (packages / "packages" / "torch.py").write_text("answer = 42")
+    (packages / "packages" / "torch.py").write_text("result = 42")
     part = tmp_path / "part"
     with part.open("w+b") as file:
         single_binary.write_part(packages, file, single_binary.LEARNING)
@@ -308,7 +308,7 @@ def test_the_part_that_learns_is_unpacked_when_it_is_asked_for(
     for _ in range(2):
         status, out, _ = run(full, cache, "unpack-learning")
         assert status == 0
-        assert (Path(out) / "packages" / "torch.py").read_text() == "answer = 42"
+        assert (Path(out) / "packages" / "torch.py").read_text() == "result = 42"
     assert run(program, cache, "unpack-learning")[:2] == (3, ""), "this one has no such part"
 
 

@@ -1,4 +1,4 @@
-"""Questions as a resolver packs them, and what is in an answer."""
+"""Minimal DNS client that builds queries and parses responses."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ def pack_query(
     options: bytes | None = None,
     ttl: int = 0,
 ) -> bytes:
-    """With EDNS where there is a subnet or `options`; `ttl` has its version and flags."""
+    """Build a query, with EDNS if there is a subnet or `options`. `ttl` holds the EDNS version and
+    flags.
+    """
     query = messages.pack_question(7, name, kind, recurses=False)
     if subnet:
         network = ipaddress.ip_network(subnet)
@@ -39,13 +41,13 @@ def pack_query(
 
 
 def read_values(answer: bytes | None) -> list[str]:
-    """Its addresses and name servers."""
+    """Return the addresses and name servers in a response."""
     assert answer is not None
     return [record.value for record in messages.read_records(answer) if record.value]
 
 
 def ask(server: tuple[str, int], query: bytes, timeout_s: float = 1.0) -> bytes | None:
-    """By UDP; None without an answer."""
+    """Send a query over UDP and return the response, or None on timeout."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
         client.settimeout(timeout_s)
         try:

@@ -1,4 +1,4 @@
-"""What `doctor` advises, against a server that is the resolver and the parent zone at once."""
+"""Delegation checks of `doctor`, against a server that is both resolver and parent zone."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def pack(name: str, kind: int, data: bytes) -> bytes:
 
 
 def advise(nodes: dict[int, str], servers: dict[str, list[str]]) -> list[tuple[bool, str]]:
-    """For nodes at these addresses, and a parent with these name servers and their addresses."""
+    """Return the advice for these node addresses and the parent zone's name servers."""
     table = {("test", m.NS): [pack("test", m.NS, m.pack_name("localhost"))]}
     referral = table[ZONE, m.NS] = [pack(ZONE, m.NS, m.pack_name(name)) for name in servers]
     for name, addresses in servers.items():

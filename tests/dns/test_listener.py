@@ -1,4 +1,4 @@
-"""The sockets of a name server among strangers, and the addresses that it has."""
+"""The DNS server's sockets under hostile traffic, and its advertised addresses."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def frame(query: bytes) -> bytes:
 
 
 async def find_busiest_turn(server: NameServer, total: int) -> int:
-    """The most questions between two turns of another task, until so many are answered."""
+    """Return the most queries handled in one loop iteration, until `total` are handled."""
     most = before = 0
     async with asyncio.timeout(DEADLINE_S):
         while before < total:

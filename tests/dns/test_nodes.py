@@ -1,4 +1,4 @@
-"""Real nodes as the name servers of a zone; node N is at 127.0.0.N."""
+"""Real nodes as the name servers of a zone. Node N is at 127.0.0.N."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def wait_for_one_serial(port: int, servers: tuple[int, ...]) -> None:
 
 
 def start_two(group: RevisionGroup, port: int) -> tuple[ServedNode, ServedNode]:
-    """Each knows that the other is ready: while neither is, both are named too."""
+    """Start two nodes and wait until each sees the other ready. If neither is, DNS also lists both."""
     for node in (1, 2):
         own = 'initial_config = "../first.toml"\n' if node == 1 else ""
         own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
@@ -76,7 +76,7 @@ def read_states(node: ServedNode) -> list[str]:
 
 @contextlib.contextmanager
 def asking_all(port: int, proofs: list[bytes]) -> Iterator[str]:
-    """A resolver that asks each node, and notes what they say of proofs."""
+    """Run a resolver that queries every node and records their ACME challenge responses."""
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
@@ -113,7 +113,8 @@ def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path:
         text = f'[zone]\nname = "{ZONE}"\naddresses = 3\nttl = "1s"\n'
         text += group.origin.site(host=f"*.{ZONE}")
         write(tmp_path / "first.toml", text.encode())
-        nodes = [spawn(1, 1), spawn(2, 2), spawn(3, 9)]  # nobody reaches 3 where it says it is
+        # Node 3 is unreachable at its advertised address.
+        nodes = [spawn(1, 1), spawn(2, 2), spawn(3, 9)]
         for node in nodes:
             node.wait_until_ready()
         wait_until(lambda: read_states(nodes[2]) == ["live", "live", "unreached"], "a closed port")
@@ -167,21 +168,22 @@ def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path:
 def test_a_node_alone_answers_once_it_has_a_zone_and_its_port(tmp_path: Path) -> None:
     server = ("127.0.0.1", reserve_port())
     file = write(tmp_path / "neurocache.toml", b"")
-    binds = f"192.0.2.7:{server[1]},127.0.0.1:{server[1]}"  # one that is missing spoils no other
+    # One unavailable address does not affect the other.
+    binds = f"192.0.2.7:{server[1]},127.0.0.1:{server[1]}"
     words = ("--no-cluster", "--dns-bind", binds, "--dns-responses-per-s", "1")
     with served(tmp_path, *words) as node, contextlib.ExitStack() as stack:
 
         def describe() -> dict[str, object]:
             return node.get_json("/api/v1/status")[1]["dns"] or {}
 
-        with socket.create_server(server):  # without a zone the port is free
+        with socket.create_server(server):  # Without a zone the port is not bound.
             file.write_text(f'[zone]\nname = "{ZONE}"\n')
             node.signal(signal.SIGHUP)
             wait_until(lambda: "is in use" in str(describe().get("error")), "the fault")
         wait_until(lambda: describe()["is_listening"], "the port")
         assert "192.0.2.7" in str(describe()["error"]) and "in use" not in str(describe()["error"])
 
-        for _ in range(STREAMS_MAX + 1):  # silent ones keep nobody out
+        for _ in range(STREAMS_MAX + 1):  # Idle connections do not lock out other clients.
             stack.enter_context(socket.create_connection(server, DEADLINE_S))
         dig = ["dig", "@127.0.0.1", "-p", str(server[1]), "+short", "+tcp", "+keepopen", "+time=60"]
         said = subprocess.check_output([*dig, WWW, "A", ZONE, "NS", ZONE, "SOA"], text=True)
@@ -208,7 +210,7 @@ def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path
     write(tmp_path / "first.toml", f'[zone]\nname = "{ZONE}"\nttl = "1s"\n'.encode())
     with revision_group(tmp_path, 2) as group:
         node, other = start_two(group, port)
-        other.signal(signal.SIGSTOP)  # its port stays open
+        other.signal(signal.SIGSTOP)  # Its port stays open.
         wait_until(
             lambda: "store_no_leader" in node.get_json("/readyz")[1].get("warnings", ()),
             "an election",
@@ -222,7 +224,8 @@ def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path
         began_s = time.monotonic()
         node.signal(signal.SIGTERM)
         wait_until(is_closed, "the end")
-        assert time.monotonic() - began_s >= TELL_S  # the other one has named it all the while
+        # The other node kept it in rotation throughout.
+        assert time.monotonic() - began_s >= TELL_S
         assert node.find("leaving dns rotation")
 
 

@@ -1,4 +1,4 @@
-"""What the zone answers, a sentence of the standards at a time, and whatever it is sent."""
+"""DNS responses, one test per RFC requirement, plus fuzzing."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def answer(query: bytes, **changes: Any) -> bytes:
 
 
 def read_head(message: bytes) -> tuple[int, bool, int, int]:
-    """Status, whether it is authoritative, answers, authorities."""
+    """Return the rcode, the AA flag and the record counts of the first two sections."""
     _, flags, _, answers, authorities, _ = m.HEAD.unpack_from(message)
     return flags & 15, bool(flags & m.AUTHORITATIVE), answers, authorities
 
@@ -55,7 +55,8 @@ def read_head(message: bytes) -> tuple[int, bool, int, int]:
         (WWW, m.ANY, (0, True, 1, 0)),  # RFC 8482 section 4.2
         (ZONE, m.AXFR, (m.REFUSED, False, 0, 0)),
         ("test", m.A, (m.REFUSED, False, 0, 0)),
-        ("x\x03cdn.test", m.A, (m.REFUSED, False, 0, 0)),  # ends in the zone's bytes, not labels
+        # The bytes end with the zone name, but the labels do not.
+        ("x\x03cdn.test", m.A, (m.REFUSED, False, 0, 0)),
     ],
 )
 def test_each_name_has_what_it_should(name: str, kind: int, head: object) -> None:
@@ -81,7 +82,8 @@ def test_resolvers_do_not_keep_the_servers_of_a_group_that_grows(count: int, ttl
 
 def test_rfc6891_unknown_things_are_not_sent_back_and_other_versions_refused() -> None:
     found = answer(pack_query(options=b"\0\x64\0\1x", ttl=0x8080))
-    assert found.endswith(b"\0\0\x29\x04\xd0\0\0\x80\0\0\0")  # DO alone: RFC 3225 section 3
+    # Only the DO bit is echoed (RFC 3225 section 3).
+    assert found.endswith(b"\0\0\x29\x04\xd0\0\0\x80\0\0\0")
     found = answer(pack_query(options=b"", ttl=1 << 16))
     assert found.endswith(b"\0\0\x29\x04\xd0\1\0\0\0\0\0")
     assert not read_values(found)
@@ -91,8 +93,9 @@ def test_rfc6891_unknown_things_are_not_sent_back_and_other_versions_refused() -
     ("subnet", "first", "scope"),
     [
         ("10.1.2.0/24", "192.0.2.4", 16),
-        ("10.2.2.0/24", "192.0.2.1", 16),  # with 8, a resolver would give it to 10.1.0.0/16
-        ("9.9.9.0/24", "192.0.2.3", 16),  # with 0, to everybody
+        # With scope 8, a resolver would reuse it for 10.1.0.0/16.
+        ("10.2.2.0/24", "192.0.2.1", 16),
+        ("9.9.9.0/24", "192.0.2.3", 16),  # With scope 0, a resolver would reuse it for all clients.
         ("10.0.0.0/9", "192.0.2.1", 9),
         ("0.0.0.0/0", "192.0.2.3", 0),
         ("2001:db8::/56", "192.0.2.3", 0),
@@ -110,7 +113,8 @@ def test_rfc7871_a_subnet_comes_back_with_its_scope(subnet: str, first: str, sco
 def test_rfc7871_a_malformed_subnet_is_refused(data: bytes) -> None:
     found = answer(pack_query(options=b"\0\x08\0%c%b" % (len(data), data)))
     assert read_head(found)[0] == m.FORMERR
-    assert found[12:] == pack_query(options=b"")[12:]  # RFC 6891 section 7: or EDNS seems unknown
+    # Otherwise EDNS would appear unsupported (RFC 6891 section 7).
+    assert found[12:] == pack_query(options=b"")[12:]
 
 
 def test_former_answers_and_what_strangers_have_left_there_wait_for_no_collector() -> None:
@@ -159,7 +163,7 @@ def test_a_network_is_limited_for_a_second_and_no_other_with_it() -> None:
 
 
 def break_queries(count: int) -> list[bytes]:
-    """Good ones, cut, lengthened and with other bytes."""
+    """Return valid queries that are truncated, extended or mutated."""
     chance = random.Random(1)
     good = [pack_query(ZONE, kind) for kind in (m.NS, m.SOA, m.TXT)]
     good += [pack_query(subnet=subnet) for subnet in ("10.1.2.0/23", "2001:db8::/56")]

@@ -1,4 +1,4 @@
-"""An engine with default limits; a file that needs others has a `driver` of its own."""
+"""Engine fixture with default limits. Files that need other limits define their own `driver`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Drives the native engine in tests: objects in, raw sockets on one side, events on the other.
+"""Test driver for the native engine: stores objects, opens raw sockets and reads events.
 
-Owns: waiting with deadlines (never sleeping) and a response reader that knows nothing of the engine.
+All waits have deadlines instead of sleeps. The response parser is independent of the engine.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from neuro.engine.settings import ListenSettings
 from neuro.units import Address
 
 WAIT_S = 30.0
-"""No single step takes longer, however busy the machine is."""
+"""Timeout for any single step, generous enough for a busy host."""
 HOST = "example.test"
 ETAG = b'"v1"'
 LAST_MODIFIED = b"Sun, 06 Nov 1994 08:49:37 GMT"
@@ -50,14 +50,14 @@ class Response:
     chunks: list[bytes] = field(default_factory=list)
 
     def get(self, name: bytes) -> bytes | None:
-        """The value of the only field of that name; None when there is none."""
+        """Return the value of the only header with this name, or None."""
         values = [value for key, value in self.fields if key.lower() == name.lower()]
         assert len(values) <= 1, f"{name!r} stands {len(values)} times"
         return values[0] if values else None
 
 
 class Client:
-    """A client that says exactly the bytes it is told to."""
+    """Raw client that sends exactly the given bytes."""
 
     def __init__(self, port: int, *, receive_bytes: int = 0, address: str = "") -> None:
         self.socket = socket.socket()
@@ -78,7 +78,7 @@ class Client:
         self.socket.sendall(data)
 
     def get(self, path: str = "/a", *lines: str, method: str = "GET", version: str = "1.1") -> None:
-        """Sends one request without body."""
+        """Send one request without a body."""
         text = "".join(f"{line}\r\n" for line in (f"Host: {HOST}", *lines))
         self.send(f"{method} {path} HTTP/{version}\r\n{text}\r\n".encode("latin-1"))
 
@@ -115,7 +115,7 @@ class Client:
         return Response(int(status), fields)
 
     def read_response(self, *, is_head: bool = False) -> Response:
-        """The next response, framed as RFC 9112 section 6.3 says."""
+        """Read the next response, framed according to RFC 9112 section 6.3."""
         response = self.read_head()
         if is_head or response.status in (204, 304) or response.status < 200:
             return response
@@ -131,21 +131,21 @@ class Client:
         return response
 
     def read_rest(self) -> bytes:
-        """Everything up to the end of the connection."""
+        """Read until the connection closes."""
         while self._fill():
             pass
         rest, self.buffer = self.buffer, b""
         return rest
 
     def assert_closed(self) -> None:
-        """The server has closed, and nothing was left unread. A reset counts as closed."""
+        """Assert that the server closed or reset the connection with no data left unread."""
         try:
             assert self.read_rest() == b""
         except ConnectionResetError:
             assert self.buffer == b""
 
     def assert_cut(self) -> None:
-        """The server has closed, whatever came before."""
+        """Assert that the server closed the connection, ignoring any pending data."""
         try:
             self.read_rest()
         except ConnectionResetError:
@@ -188,7 +188,7 @@ class EngineDriver:
             client.close()
         self.engine.stop()
         if error is None:
-            # Refused while the engine holds a pin: every test checks that none has leaked.
+            # This raises while the engine holds a pin, so every test checks for leaks.
             self.slab.close()
 
     def client(self, *, receive_bytes: int = 0, address: str = "") -> Client:
@@ -211,7 +211,7 @@ class EngineDriver:
         last_modified_s: int = LAST_MODIFIED_S,
         stale_while_revalidate_s: int = 0,
     ) -> bytes:
-        """Stores a response for http://HOST + path (or `key`) and gives its body back."""
+        """Store a response for http://HOST + `path` (or for `key`) and return its body."""
         now = int(time.time())
         etag_offset = fields.find(ETAG)
         fill = self.slab.begin_fill(
@@ -234,7 +234,7 @@ class EngineDriver:
         return body
 
     def poll(self) -> list[Event]:
-        """Those that have come; an engine that knows no origin has none but of requests."""
+        """Return the pending events. An engine without origins emits only request events."""
         return cast("list[Event]", self.engine.poll())
 
     def _poll(self, deadline: float) -> None:
@@ -244,14 +244,14 @@ class EngineDriver:
         self.waiting.extend(self.poll())
 
     def next_any(self) -> Event:
-        """The next event of any kind."""
+        """Wait for the next event of any type."""
         deadline = time.monotonic() + WAIT_S
         while not self.waiting:
             self._poll(deadline)
         return self.waiting.pop(0)
 
     def next_event(self, kind: type[E], request: int | None = None) -> E:
-        """The next event; it must be of that kind (and of that request)."""
+        """Wait for the next event, and assert its type and optionally its request."""
         event = self.next_any()
         assert isinstance(event, kind), f"got {event!r}"
         assert request is None or event.request == request
@@ -265,7 +265,7 @@ class EngineDriver:
         assert self.waiting == []
 
     def answer_all(self, request: int, body: bytes = b"from python", status: int = 200) -> None:
-        """Answers with a whole body."""
+        """Send a complete response."""
         engine = self.engine
         assert engine.answer(
             request, status, b"X-From: python\r\n", length=len(body), outcome=OUTCOME_MISS
@@ -275,7 +275,7 @@ class EngineDriver:
             engine.finish(request)
 
     def read_body(self, request: int, grant: int = 1 << 20) -> bytes:
-        """The whole request body."""
+        """Read the complete request body."""
         assert self.engine.read(request, grant)
         parts = []
         while True:
@@ -285,7 +285,7 @@ class EngineDriver:
                 return b"".join(parts)
 
     def wait_for_stat(self, name: str, value: int) -> None:
-        """Until a counter has reached a value."""
+        """Wait until a counter reaches `value`."""
         deadline = time.monotonic() + WAIT_S
         while (seen := self.engine.stats()[name]) != value:
             assert time.monotonic() < deadline, f"{name} is {seen}, not {value}"

@@ -1,7 +1,4 @@
-"""Three readings of the same bytes: the node's, h11's and nginx's.
-
-Owns: what each makes of a pipe of requests, in one comparable form. Never: the comparison.
-"""
+"""Parses the same pipelined requests with the node, h11 and nginx into a comparable form."""
 
 from __future__ import annotations
 
@@ -21,10 +18,10 @@ from tests.ports import reserve_port
 from tests.programs import find_program
 
 QUIET_S = 0.4
-"""A server that says nothing for this long waits for more input, also on a busy machine."""
+"""A server that is silent for this long is waiting for input, even on a busy host."""
 WAIT_S = 10.0
 END = b"GET /end HTTP/1.1\r\nHost: site.test\r\nConnection: close\r\n\r\n"
-"""Sent behind each case, so that a server which understood it all closes by itself."""
+"""Sent after each case, so that a server that parsed everything closes the connection."""
 
 NGINX = """
 daemon off; master_process off; worker_processes 1; pid {folder}/pid;
@@ -46,7 +43,7 @@ http {{
 
 @dataclass(frozen=True)
 class Meaning:
-    """What one request asks for."""
+    """The parsed form of one request."""
 
     method: bytes
     target: bytes
@@ -56,7 +53,7 @@ class Meaning:
 
 
 def normal_authority(text: bytes) -> bytes:
-    """Lower case, without a final dot and without port 80."""
+    """Lowercase the authority, and strip a trailing dot and port 80."""
     host, colon, port = text.rpartition(b":")
     if not colon or host.endswith(b":") or b"]" in port:
         host, port = text, b""
@@ -66,13 +63,13 @@ def normal_authority(text: bytes) -> bytes:
 
 
 def without_port(authority: bytes) -> bytes:
-    """The host alone."""
+    """Return the host part of an authority."""
     host, colon, port = authority.rpartition(b":")
     return host if colon and port.isdigit() and not host.endswith(b":") else authority
 
 
 def read_recorded(request: RecordedRequest) -> Meaning:
-    """From an origin's record; the proxy in front has told the authority in X-Forwarded-Host."""
+    """Convert a request recorded by the origin. The authority comes from X-Forwarded-Host."""
     return Meaning(
         request.method,
         request.target,
@@ -83,7 +80,7 @@ def read_recorded(request: RecordedRequest) -> Meaning:
 
 
 def read_with_h11(data: bytes) -> tuple[list[Meaning], str]:
-    """The requests, and why there are no more: "end", "close", "incomplete" or a fault."""
+    """Return the requests and the stop reason: "end", "close", "incomplete" or an error."""
     seen: list[Meaning] = []
     while data:
         data = data.removeprefix(
@@ -127,7 +124,7 @@ def _meaning_of(request: h11.Request, body: bytes) -> Meaning:
     authority = next((value for name, value in request.headers if name == b"host"), b"")
     if target.lower().startswith(b"http://"):
         authority, slash, path = target[7:].partition(b"/")
-        # RFC 9112 section 3.2.4: without a path it asks about the server as a whole.
+        # RFC 9112 section 3.2.4: without a path, the request refers to the whole server.
         target = slash + path or (b"*" if request.method == b"OPTIONS" else b"/")
     try:
         authority = normal_authority(authority)
@@ -138,13 +135,13 @@ def _meaning_of(request: h11.Request, body: bytes) -> Meaning:
 
 
 def counting_answer(request: RecordedRequest) -> None:
-    """An answer that no cache keeps."""
+    """Send an uncacheable response."""
     body = b"" if request.method == b"HEAD" else b"ok"
     request.send(whole(body, b"Cache-Control: no-store"))
 
 
 class Sender:
-    """Sends cases to one server and gives what its origin saw of each."""
+    """Sends cases to one server and collects what its origin received."""
 
     def __init__(self, port: int, origin: RecordingOrigin) -> None:
         self._port = port
@@ -152,7 +149,7 @@ class Sender:
         origin.default = counting_answer
 
     def read(self, data: bytes) -> tuple[list[Meaning], bytes]:
-        """What arrived at the origin, and every byte that came back."""
+        """Return the requests that reached the origin, and all response bytes."""
         assert not self._origin.take()
         received, is_over = self._exchange(data)
         if not is_over:
@@ -162,7 +159,7 @@ class Sender:
         return [read_recorded(request) for request in requests], received
 
     def _exchange(self, data: bytes) -> tuple[bytes, bool]:
-        """Bytes back, and whether the server closed of its own accord."""
+        """Return the response bytes, and whether the server closed the connection."""
         received = b""
         is_over = True
         with socket.create_connection(("127.0.0.1", self._port), timeout=WAIT_S) as client:
@@ -187,7 +184,7 @@ class Sender:
 
 @contextlib.contextmanager
 def running_nginx(folder: Path, origin: RecordingOrigin) -> Iterator[int]:
-    """The port of an nginx that forwards everything to the origin."""
+    """Run an nginx that forwards everything to the origin, and yield its port."""
     port = reserve_port()
     configuration = folder / "nginx.conf"
     configuration.write_text(NGINX.format(folder=folder, port=port, origin=origin.url))

@@ -1,7 +1,6 @@
-"""Requests as an attacker might write them: a grammar of HTTP/1.1 with everything that parsers differ in.
+"""Seeded grammar of hostile HTTP/1.1 requests that targets the differences between parsers.
 
-Owns: bytes from a seeded generator. Never: judging them. Most cases are nearly right, because what is
-plainly wrong is refused by everybody and shows nothing.
+Most cases are nearly valid, because every parser rejects plainly invalid input.
 """
 
 from __future__ import annotations
@@ -184,13 +183,13 @@ MUTANTS = b"\r\n\t :;,/?#%&=+-_.\x00\x0b\x7f\x85\xa0\xff09aAfFxXzZ\"'"
 
 
 class Grammar:
-    """One case after another; the same seed gives the same cases."""
+    """Case generator. The same seed gives the same cases."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
 
     def case(self, tag: int) -> bytes:
-        """One to three requests in one pipe; `tag` makes their targets unlike those of other cases."""
+        """Return 1 to 3 pipelined requests. `tag` makes their targets unique."""
         count = self.random.choice((1, 1, 1, 2, 3))
         data = b"".join(self._request(b"%d-%d" % (tag, index)) for index in range(count))
         if self.random.random() < 0.3:
@@ -241,7 +240,7 @@ class Grammar:
         choose = self.random.choice
         if not self._maybe(0.15 if method in (b"GET", b"HEAD") else 0.85):
             return [], b""
-        # Bodies look like requests, so that who errs about their end meets one.
+        # Bodies look like requests, so that a framing error produces an extra request.
         content = choose(
             (
                 b"hello",

@@ -1,4 +1,4 @@
-"""Request bodies: credit, 100 Continue, early answers, and where the next request begins."""
+"""Request bodies: flow control, 100 Continue, early responses and message boundaries."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def test_final_answer_instead_of_continue_closes(driver: EngineDriver) -> None:
     driver.answer_all(request, b"no", 403)
     response = client.read_response()
     assert (response.status, response.get(b"Connection")) == (403, b"close")
-    # A client that sends the body nevertheless: it is dropped, not parsed.
+    # If the client sends the body anyway, it is discarded without being parsed.
     client.send(b"GET /smuggled HTTP/1.1\r\nHost: h\r\n\r\n")
     client.assert_closed()
     driver.next_event(ClosedEvent, request)
@@ -143,7 +143,7 @@ def test_half_of_a_body_behind_an_answer_that_its_client_did_not_wait_for_ends_a
     driver.engine.write(slow, b"01234")
     client.send(b"POST /up HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\nhalf")
     client.socket.shutdown(socket.SHUT_WR)
-    # The same thread answers others in the order of arrival, so it has seen the end by then.
+    # One thread serves requests in arrival order, so it has seen the end of the stream by then.
     other = driver.client()
     other.get("/a")
     other.read_response()
@@ -159,7 +159,7 @@ def test_half_of_a_body_behind_an_answer_that_its_client_did_not_wait_for_ends_a
 
 
 def _begin_answer(driver: EngineDriver, client: Client, head: bytes, grant: int) -> int:
-    """The first half of an answer of four bytes, while the body is still to come."""
+    """Send half of a 4-byte response while the request body is still outstanding."""
     client.send(b"POST /up HTTP/1.1\r\nHost: h\r\n" + head + b"\r\n\r\n")
     request = driver.next_request().request
     if grant:

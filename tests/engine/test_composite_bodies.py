@@ -1,4 +1,4 @@
-"""Answers put together from bytes of Python and bytes of stored objects, which nobody copies."""
+"""Responses composed of bytes from Python and zero-copy ranges of stored objects."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def start(driver: EngineDriver, length: int | None) -> tuple[Client, int]:
 
 
 def await_end(driver: EngineDriver, request: int) -> None:
-    """Room may be announced before."""
+    """Wait for the end of the request, skipping writable events."""
     while not isinstance(event := driver.next_any(), ClosedEvent):
         assert isinstance(event, WritableEvent), event
     assert event.request == request

@@ -1,4 +1,4 @@
-"""Clients that want the node's time, memory or origin: lines 37, 38 and 43 to 46."""
+"""Denial-of-service attacks on the node's CPU, memory and origin (attacks 37, 38 and 43 to 46)."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ SHORT = (
 
 
 def resident_bytes(target: Target) -> int:
-    """Memory of the node that is in RAM, without the slab's shared mapping."""
+    """Return the node's resident memory, excluding the slab's shared mapping."""
     text = Path(f"/proc/{target.node.process.pid}/status").read_text()
     return int(text.split("RssAnon:")[1].split()[0]) * 1024
 
@@ -42,7 +42,7 @@ def get_large(path: bytes) -> bytes:
 
 @pytest.mark.slow
 def test_slow_clients_are_cut_and_others_do_not_notice(start_target: Start) -> None:
-    """Line 37: slow heads, stalled bodies, clients that read nothing, idle ones."""
+    """Attack 37: slow headers, stalled bodies, clients that never read, and idle clients."""
     with start_target(*SHORT, "--memory", "64MiB") as target:
         path = target.fresh_path("large")
         target.origin.answers[path] = whole(bytes(8 * MIB), FRESH)
@@ -73,13 +73,13 @@ def test_slow_clients_are_cut_and_others_do_not_notice(start_target: Start) -> N
 
 
 def connection_count(target: Target) -> int:
-    """Open client connections, without the one that asks."""
+    """Return the number of open client connections, excluding this query's."""
     _, document = target.node.get_json("/api/v1/status")
     return int(document["edge"]["connections_open"])
 
 
 def test_thousand_idle_and_dripping_connections_cost_little(start_target: Start) -> None:
-    """Line 37: memory per connection is bounded, and hits go on."""
+    """Attack 37: memory per connection is bounded, and hits are still served."""
     with start_target() as target, contextlib.ExitStack() as stack:
         path = target.fresh_path("hot")
         target.origin.answers[path] = whole(b"hot", FRESH)
@@ -100,7 +100,7 @@ def test_thousand_idle_and_dripping_connections_cost_little(start_target: Start)
 
 
 def test_pipelines_that_nobody_reads_are_bounded(start_target: Start) -> None:
-    """Line 37: a client that asks without end and takes no answer costs its buffers and no more."""
+    """Attack 37: a client that pipelines endlessly and never reads costs only its buffers."""
     with start_target() as target, contextlib.ExitStack() as stack:
         path = target.fresh_path("unread")
         target.origin.answers[path] = whole(bytes(1000), FRESH)
@@ -128,7 +128,7 @@ def test_pipelines_that_nobody_reads_are_bounded(start_target: Start) -> None:
     ],
 )
 def test_oversized_head_is_refused(target: Target, data: bytes, status: int) -> None:
-    """Line 38."""
+    """Attack 38."""
     target.assert_refused(data, status)
 
 
@@ -144,7 +144,7 @@ RANGES = [
 @pytest.mark.parametrize("ranges", RANGES, ids=[str(index) for index in range(len(RANGES))])
 @pytest.mark.parametrize("is_cached", [False, True])
 def test_many_ranges_never_multiply_a_body(target: Target, ranges: bytes, is_cached: bool) -> None:
-    """Line 43."""
+    """Attack 43."""
     path = target.fresh_path("ranges")
     body = bytes(range(256)) * 40
     target.origin.answers[path] = whole(body, FRESH, b'ETag: "1"')
@@ -152,7 +152,7 @@ def test_many_ranges_never_multiply_a_body(target: Target, ranges: bytes, is_cac
         target.get(path)
     for _ in range(2):
         response = target.get(path, b"Range: bytes=" + ranges)
-        if ranges == b"0-9,5-14,0-9,-5":  # few enough, and joined where they overlap
+        if ranges == b"0-9,5-14,0-9,-5":  # Few enough to be served. Overlapping ranges are merged.
             assert response.status == 206
             assert response.body.count(body[:15]) == response.body.count(body[-5:]) == 1
             assert len(response.body) < 500
@@ -161,7 +161,7 @@ def test_many_ranges_never_multiply_a_body(target: Target, ranges: bytes, is_cac
 
 
 def test_range_of_a_huge_file_is_not_more_than_that_for_the_origin(target: Target) -> None:
-    """Line 44: an origin that knows ranges sends slices; one that does not stops with its client."""
+    """Attack 44: an origin with range support sends slices. Any other stops when the client leaves."""
     size = 10 << 30
     path, other = target.fresh_path("huge"), target.fresh_path("huge")
     sent = {path: 0, other: 0}
@@ -196,12 +196,12 @@ def test_range_of_a_huge_file_is_not_more_than_that_for_the_origin(target: Targe
     assert client.read_head().status == 200
     client.read_exactly(100_000)
     client.close()
-    assert has_ended.wait(60), "the origin goes on sending for nobody"
+    assert has_ended.wait(60), "the origin keeps sending after the client left"
     assert sent[other] < 64 * MIB
 
 
 def test_stampede_on_a_cold_url_is_one_request(target: Target) -> None:
-    """Line 45: everybody gets every byte."""
+    """Attack 45: every client gets every byte."""
     path = target.fresh_path("stampede")
     body = random.Random(45).randbytes(MIB)
     gate = threading.Event()
@@ -225,7 +225,7 @@ def test_stampede_on_a_cold_url_is_one_request(target: Target) -> None:
 
 
 def test_clients_that_leave_a_stampede_at_any_byte_harm_nobody_else(target: Target) -> None:
-    """Line 45: not even when the one that caused the fetch is among them."""
+    """Attack 45: this holds even if the client that started the fetch leaves."""
     path = target.fresh_path("leaving")
     dice = random.Random(45)
     body = dice.randbytes(3 * MIB)
@@ -244,7 +244,7 @@ def test_clients_that_leave_a_stampede_at_any_byte_harm_nobody_else(target: Targ
             client.close()
             return response.body == body
         left = dice.randrange(len(body))
-        option = struct.pack("ii", number % 4 == 1, 0)  # a reset or a plain end
+        option = struct.pack("ii", number % 4 == 1, 0)  # A reset or a normal close.
         client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, option)
         while left > 0 and (part := client.socket.recv(min(left, 65_536))):
             left -= len(part)
@@ -259,7 +259,7 @@ def test_clients_that_leave_a_stampede_at_any_byte_harm_nobody_else(target: Targ
 
 
 def test_stampede_on_an_uncacheable_url_is_no_queue(target: Target) -> None:
-    """Line 45."""
+    """Attack 45."""
     path = target.fresh_path("personal")
     arrivals = itertools.count()
     are_concurrent = threading.Event()
@@ -282,14 +282,14 @@ def test_stampede_on_an_uncacheable_url_is_no_queue(target: Target) -> None:
 
 
 def body_of(path: bytes) -> bytes:
-    """Bytes that only this path has, of a size that follows from it."""
+    """Return a body whose content and size are derived from the path."""
     generator = random.Random(path)
     return path + b"|" + generator.randbytes(generator.randint(1, 60_000))
 
 
 @pytest.mark.slow
 def test_flood_of_unique_urls_neither_stops_hits_nor_mixes_bodies(start_target: Start) -> None:
-    """Line 46: forty times the slab, through a slab of the least size."""
+    """Attack 46: 40 times the capacity passes through a slab of the minimum size."""
     with start_target("--memory", "8MiB") as target:
         target.origin.default = lambda request: request.send(whole(body_of(request.target), FRESH))
         hot = b"/hot"
@@ -317,7 +317,7 @@ def test_flood_of_unique_urls_neither_stops_hits_nor_mixes_bodies(start_target: 
 
 
 def test_out_of_memory_for_readers_of_many_large_objects_is_no_failure(start_target: Start) -> None:
-    """Line 46: slow readers pin more than there is; others pass through uncached."""
+    """Attack 46: slow readers pin all memory, and other responses pass through uncached."""
     with start_target("--memory", "8MiB", "--object-bytes-max", "2MiB") as target:
         target.origin.default = lambda request: request.send(whole(big_body(request.target), FRESH))
         slow = []
@@ -333,19 +333,19 @@ def test_out_of_memory_for_readers_of_many_large_objects_is_no_failure(start_tar
             client.close()
         path = b"/after"
         target.get(path)
-        wait_until(lambda: is_hit(target.get(path)), "there is room again")
+        wait_until(lambda: is_hit(target.get(path)), "space is free again")
 
 
 def big_body(path: bytes) -> bytes:
-    """A megabyte and a half that only this path has."""
+    """Return a 1.5 MB body that is unique to the path."""
     return random.Random(path).randbytes(1_500_000)
 
 
 @pytest.mark.slow
 def test_connections_beyond_the_bound_are_told_so(start_target: Start) -> None:
-    """Line 37."""
+    """Attack 37."""
     with start_target("--edge-connections-max", "50") as target, contextlib.ExitStack() as stack:
-        for _ in range(50):  # busy ones: who is idle makes room
+        for _ in range(50):  # These must be busy, because idle connections would be evicted.
             client = stack.enter_context(contextlib.closing(target.client()))
             client.send(b"GET / HTTP/1.1\r\n")
         with contextlib.closing(target.client()) as late:

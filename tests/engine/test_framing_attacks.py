@@ -1,4 +1,4 @@
-"""Request framing and smuggling: lines 1 to 9 of the list of attacks on the edge."""
+"""Request framing and smuggling (attacks 1 to 9 in the list of attacks on the edge)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ CHUNKED = POST + b"Transfer-Encoding: chunked\r\n\r\n"
 def test_length_and_coding_together_are_refused(
     target: Target, method: bytes, fields: bytes
 ) -> None:
-    """Line 1. Source: RFC 9112 section 6.3."""
+    """Attack 1. Source: RFC 9112 section 6.3."""
     target.assert_refused(method + b" /up HTTP/1.1\r\n" + HOST + fields + b"\r\n0\r\n\r\n", 400)
 
 
@@ -41,7 +41,7 @@ def test_length_and_coding_together_are_refused(
     ids=repr,
 )
 def test_doubtful_content_length_is_refused(target: Target, lines: list[bytes]) -> None:
-    """Line 2. Source: RFC 9112 section 6.3."""
+    """Attack 2. Source: RFC 9112 section 6.3."""
     fields = b"".join(b"Content-Length: " + value + b"\r\n" for value in lines)
     target.assert_refused(POST + fields + b"\r\nhello", 400)
 
@@ -61,13 +61,13 @@ def test_doubtful_content_length_is_refused(target: Target, lines: list[bytes]) 
     ],
 )
 def test_doubtful_transfer_encoding_is_refused(target: Target, value: bytes) -> None:
-    """Line 3. Source: RFC 9112 section 6.1."""
+    """Attack 3. Source: RFC 9112 section 6.1."""
     request = POST + b"Transfer-Encoding: " + value + b"\r\n\r\n0\r\n\r\n"
     target.assert_refused(request, 400, 501)
 
 
 def test_transfer_encoding_of_an_http_1_0_client_is_refused(target: Target) -> None:
-    """Lines 3 and 8. Source: RFC 9112 section 6.1."""
+    """Attacks 3 and 8. Source: RFC 9112 section 6.1."""
     request = b"POST /up HTTP/1.0\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
     target.assert_refused(request, 400)
     target.assert_refused(
@@ -88,8 +88,9 @@ def test_transfer_encoding_of_an_http_1_0_client_is_refused(target: Target) -> N
 def test_malformed_chunk_is_refused_and_never_becomes_a_whole_request(
     target: Target, body: bytes
 ) -> None:
-    """Line 4. The head is correct and may have gone on, but the request must never end as if whole,
-    and nothing behind it is a request. Source: RFC 9112 section 7.1."""
+    """Attack 4. The valid headers may have been forwarded, but the request must never complete, and
+    no later bytes may be parsed as a request. Source: RFC 9112 section 7.1.
+    """
     seen = len(target.origin.requests)
     client = target.client()
     client.send(CHUNKED + body + b"0\r\n\r\nGET /smuggled HTTP/1.1\r\n" + HOST + b"\r\n")
@@ -125,7 +126,7 @@ def _with_field(line: bytes) -> bytes:
     ],
 )
 def test_malformed_line_is_refused(target: Target, data: bytes) -> None:
-    """Line 5. Source: RFC 9112 sections 2.2, 3 and 5."""
+    """Attack 5. Source: RFC 9112 sections 2.2, 3 and 5."""
     target.assert_refused(data, 400)
 
 
@@ -142,7 +143,9 @@ def test_malformed_line_is_refused(target: Target, data: bytes) -> None:
     ],
 )
 def test_what_is_no_http_1_request_is_refused(target: Target, data: bytes, status: int) -> None:
-    """Line 5, and the refusals of RFC 9112 sections 2.3 and 3.2; 308 leads to what is meant."""
+    """Attack 5, and the rejections of RFC 9112 sections 2.3 and 3.2. A 308 redirects to the
+    intended URL.
+    """
     target.assert_refused(data, status)
 
 
@@ -157,7 +160,7 @@ def test_what_is_no_http_1_request_is_refused(target: Target, data: bytes, statu
 def test_text_behind_the_start_of_another_protocol_is_never_a_request(
     target: Target, start: bytes, answer: bytes
 ) -> None:
-    """Line 5, on a port that speaks them all: the first bytes decide for the whole connection."""
+    """Attack 5, on a multi-protocol port: the first bytes select the protocol of the connection."""
     with (
         target.nothing_arrives(),
         socket.create_connection(("127.0.0.1", target.node.edge.port), timeout=20) as connection,
@@ -175,7 +178,7 @@ def test_text_behind_the_start_of_another_protocol_is_never_a_request(
 def test_body_behind_a_hit_is_never_read_as_a_request(
     target: Target, framing: str, is_split: bool
 ) -> None:
-    """Line 6 (CVE-2025-4366)."""
+    """Attack 6 (CVE-2025-4366)."""
     path = target.fresh_path("hit")
     target.origin.answers[path] = whole(b"stored", FRESH)
     target.get(path)
@@ -206,8 +209,9 @@ def test_body_behind_a_hit_is_never_read_as_a_request(
 
 
 def test_bytes_behind_a_refused_upgrade_reach_nobody(target: Target) -> None:
-    """Line 7 (CVE-2026-2833): the origin answers 200, so there was no switch; what follows may be
-    frames, and is no request."""
+    """Attack 7 (CVE-2026-2833): the origin returns 200 instead of switching protocols. Later bytes
+    may be frames and must not be parsed as a request.
+    """
     path, second = target.fresh_path("upgrade"), target.fresh_path("behind")
     client = target.client()
     client.send(
@@ -227,7 +231,7 @@ def test_bytes_behind_a_refused_upgrade_reach_nobody(target: Target) -> None:
     client.close()
     target.get(b"/fence")
     assert target.origin.count(second) == 0
-    # Bytes of another protocol are refused, and reach nobody.
+    # Bytes of another protocol are rejected and never forwarded.
     with target.nothing_arrives():
         client = target.client()
         client.send(b"\x81\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58\r\n\r\n")
@@ -237,7 +241,7 @@ def test_bytes_behind_a_refused_upgrade_reach_nobody(target: Target) -> None:
 
 
 def test_switching_protocols_that_nobody_asked_for_is_an_error(target: Target) -> None:
-    """Line 7: only `websocket` is asked for, and only in the name of a client."""
+    """Attack 7: only `websocket` upgrades are requested, and only on behalf of a client."""
     path = target.fresh_path("switch")
     target.origin.answers[path] = (
         b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
@@ -248,7 +252,7 @@ def test_switching_protocols_that_nobody_asked_for_is_an_error(target: Target) -
 
 
 def test_close_delimited_body_of_http_1_0_is_no_body(target: Target) -> None:
-    """Line 8 (CVE-2026-2835): without a length there is no body, and the connection ends."""
+    """Attack 8 (CVE-2026-2835): without a length there is no body, and the connection ends."""
     path = target.fresh_path("old")
     client = target.client()
     client.send(b"POST " + path + b" HTTP/1.0\r\n" + HOST + b"\r\nGET /smuggled HTTP/1.1\r\n")
@@ -263,7 +267,7 @@ def test_close_delimited_body_of_http_1_0_is_no_body(target: Target) -> None:
 
 
 def test_expect_continue_on_a_cached_url_leaves_the_connection_right(target: Target) -> None:
-    """Line 9."""
+    """Attack 9."""
     path = target.fresh_path("expect")
     target.origin.answers[path] = whole(b"stored", FRESH)
     target.get(path)
@@ -276,7 +280,7 @@ def test_expect_continue_on_a_cached_url_leaves_the_connection_right(target: Tar
 
 
 def test_refused_put_that_waits_for_continue_closes_or_takes_the_body(target: Target) -> None:
-    """Line 9: a body that was promised and not sent is never the next request."""
+    """Attack 9: a body that was promised and not sent is never the next request."""
     client = target.client()
     client.send(
         b"PUT /cache/ HTTP/1.1\r\n" + LOCAL + b"Expect: 100-continue\r\nContent-Length: 46\r\n\r\n"
@@ -298,7 +302,7 @@ def test_refused_put_that_waits_for_continue_closes_or_takes_the_body(target: Ta
 def test_early_final_answer_of_the_origin_leaves_no_body_in_the_pipe(
     target: Target, expects: bool
 ) -> None:
-    """Line 9: the origin refuses before the body; what the client still sends stays body."""
+    """Attack 9: the origin rejects the request early. Later bytes still count as its body."""
     path = target.fresh_path("early")
     target.origin.early_answers[path] = whole(b"no", status=b"403 Forbidden")
     smuggled = b"GET /smuggled HTTP/1.1\r\n" + HOST + b"\r\n"
@@ -318,5 +322,5 @@ def test_early_final_answer_of_the_origin_leaves_no_body_in_the_pipe(
 
 @pytest.mark.parametrize("value", [b"more", b"100-continue, 100-continue", b"", b"200-ok"])
 def test_unknown_expectation_is_refused(target: Target, value: bytes) -> None:
-    """Line 9. Source: RFC 9110 section 10.1.1."""
+    """Attack 9. Source: RFC 9110 section 10.1.1."""
     target.assert_refused(POST + b"Expect: " + value + b"\r\nContent-Length: 5\r\n\r\nhello", 417)

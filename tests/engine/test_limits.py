@@ -1,4 +1,4 @@
-"""Bounds and ends: deadlines, too many of anything, drain, stop, and statistics."""
+"""Engine limits and lifecycle: timeouts, capacity limits, drain, stop and statistics."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_waiting_for_python_has_no_deadline_of_the_engine() -> None:
         waiting.get("/miss")
         request = driver.next_request().request
         other = driver.client()
-        other.assert_closed()  # the idle deadline has passed several scans
+        other.assert_closed()  # Several scans have run since the idle timeout.
         driver.answer_all(request)
         assert waiting.read_response().status == 200
 
@@ -120,14 +120,14 @@ def test_who_has_been_idle_longest_makes_room() -> None:
     with EngineDriver(connections_max=100) as driver:
         driver.put("/a")
         clients = [driver.client() for _ in range(100)]
-        # The first ones are the last that said something.
+        # The oldest connections are the most recently active ones.
         for client in reversed(clients):
             client.get("/a")
             client.read_response()
         busy = clients.pop()
         busy.get("/miss")
         request = driver.next_request().request
-        time.sleep(0.01)  # the engine tells idle clients apart by milliseconds
+        time.sleep(0.01)  # The engine orders idle clients with millisecond resolution.
         for idle in reversed(clients[-80:]):
             newcomer = driver.client()
             newcomer.get("/a")
@@ -144,7 +144,7 @@ def test_one_address_with_most_connections_makes_room_for_others_and_not_for_its
     with EngineDriver(connections_max=8) as driver:
         driver.put("/a")
         for _ in range(8):
-            driver.client().send(b"GET /a HTTP/1.1\r\n")  # heads that never end
+            driver.client().send(b"GET /a HTTP/1.1\r\n")  # These headers are never completed.
         assert driver.client().read_response().status == 503
         for number in range(2, 5):
             other = driver.client(address=f"127.0.0.{number}")
@@ -315,7 +315,7 @@ def test_out_of_descriptors_pauses_accepting_and_recovers() -> None:
         driver.put("/a")
         before = resource.getrlimit(resource.RLIMIT_NOFILE)
         first = driver.client()
-        first.get("/miss")  # who is idle would make room
+        first.get("/miss")  # An idle connection would be evicted.
         request = driver.next_request().request
         used = max(int(name) for name in os.listdir("/proc/self/fd"))
         waiting = socket.socket()
@@ -328,7 +328,7 @@ def test_out_of_descriptors_pauses_accepting_and_recovers() -> None:
             except OSError as error:
                 assert error.errno == errno.EMFILE
             waiting.connect(("127.0.0.1", driver.engine.port))
-            # At once: silent, it would itself be the next to make room.
+            # Send immediately, because an idle connection would be evicted next.
             waiting.sendall(f"GET /a HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode())
             driver.answer_all(request)
             assert first.read_response().status == 200
@@ -341,7 +341,7 @@ def test_out_of_descriptors_pauses_accepting_and_recovers() -> None:
         waiting.close()
 
 
-# -- The PROXY protocol before the first request, however its bytes arrive.
+# -- The PROXY protocol header, however its bytes are split.
 
 
 def trust(driver: EngineDriver, *networks: str) -> None:

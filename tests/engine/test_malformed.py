@@ -1,4 +1,6 @@
-"""What is malformed is refused with a whole answer and a closed connection; Python never hears of it."""
+"""Malformed requests get a complete error response and a closed connection, without reaching
+Python.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +56,7 @@ REFUSED: list[tuple[str, int, bytes]] = [
     ("preface of another HTTP/2", 505, b"PRI * HTTP/2.0\r\n\r\nSN\r\n\r\n"),
     ("long version", 400, b"GET /a HTTP/1.10\r\n" + H + b"\r\n"),
     ("TLS hello", 400, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n"),
-    # RFC 9112 section 5: fields
+    # RFC 9112 section 5: headers
     ("space before the colon", 400, GET + b"A : b\r\n\r\n"),
     ("tab before the colon", 400, GET + b"A\t: b\r\n\r\n"),
     ("obs-fold with space", 400, GET + b"A: b\r\n c\r\n\r\n"),
@@ -77,7 +79,7 @@ REFUSED: list[tuple[str, int, bytes]] = [
     ("Host with userinfo", 400, b"GET /a HTTP/1.1\r\nHost: u@a\r\n\r\n"),
     ("Host with a space", 400, b"GET /a HTTP/1.1\r\nHost: a b\r\n\r\n"),
     ("Host with a bad port", 400, b"GET /a HTTP/1.1\r\nHost: a:99999\r\n\r\n"),
-    # Without one of them it is a host of the default site here, and `a` to the origin.
+    # Without this check, the node would use the default site while the origin sees host `a`.
     ("Host with two dots at its end", 400, b"GET /a HTTP/1.1\r\nHost: a..\r\n\r\n"),
     ("Host list", 400, b"GET /a HTTP/1.1\r\nHost: a, b\r\n\r\n"),
     # RFC 9112 section 6: framing
@@ -145,10 +147,10 @@ ACCEPTED = [
     b"GET http://EXAMPLE.test:80/a HTTP/1.1\r\n" + H + b"\r\n",
     # RFC 9112 section 3.2.2: the target wins
     b"GET http://example.test/a HTTP/1.1\r\nHost: other.test\r\n\r\n",
-    # RFC 9110 section 2.5: a later minor version is answered as the highest known one
+    # RFC 9110 section 2.5: a later minor version is treated as the highest known one.
     b"GET /a HTTP/1.2\r\n" + H + b"\r\n",
     b"GET /a HTTP/1.9\r\n" + H + b"\r\n",
-    # left out, as nginx does: neither framing nor a condition for anybody
+    # Dropped, as nginx does, so they affect neither framing nor conditionals.
     GET + b"Content_Length: 5\r\nTransfer_Encoding: chunked\r\nIf_None_Match: *\r\n\r\n",
     GET + b"Content-Length: 0\r\n\r\n",
     GET + b"A: b\r\n" * 99 + b"\r\n",
@@ -181,7 +183,7 @@ def test_split_at_every_offset_gives_the_same_answer(driver: EngineDriver, data:
             client.send(data[offset:])
             response = client.read_response()
         except (BrokenPipeError, ConnectionResetError):
-            # Refused before the rest was sent: only possible for what is refused anyway.
+            # Only an invalid request may be rejected before the rest is sent.
             assert expected.status == 400
             continue
         assert (response.status, response.body) == (expected.status, expected.body)
@@ -190,7 +192,7 @@ def test_split_at_every_offset_gives_the_same_answer(driver: EngineDriver, data:
 
 
 def _interpretation(driver: EngineDriver, pieces: list[bytes]) -> list[object]:
-    """What the engine makes of the bytes: statuses it answers with, requests it gives to Python."""
+    """Return the statuses that the engine sends and the requests that it passes to Python."""
     client = driver.client()
     seen: list[object] = []
     try:
@@ -198,12 +200,12 @@ def _interpretation(driver: EngineDriver, pieces: list[bytes]) -> list[object]:
             client.send(piece)
         client.socket.shutdown(socket.SHUT_WR)
     except OSError:
-        pass  # refused before the last piece
+        pass  # Rejected before the last piece.
     waiting = [client.socket.fileno(), driver.engine.event_fd]
     is_open = True
     while is_open:
         ready, _, _ = select.select(waiting, [], [], WAIT_S)
-        assert ready, "neither an answer nor a request nor the end"
+        assert ready, "neither a response nor a request nor the end"
         for event in driver.engine.poll():
             if isinstance(event, RequestEvent):
                 seen.append((event.method, event.key, event.content_length, event.fields))
@@ -234,7 +236,7 @@ def test_mutated_requests_have_one_interpretation_however_they_arrive() -> None:
                     data[position] = generator.choice(alphabet)
                 else:
                     data[position:position] = bytes([generator.choice(alphabet)])
-            # Without a new line end, the rest of an unfinished head may not be looked at.
+            # The rest of incomplete headers may not be parsed until the next line break.
             whole = bytes(data) + b"\r\n"
             cut = generator.randrange(1, len(whole))
             first = _interpretation(driver, [whole])
@@ -242,7 +244,7 @@ def test_mutated_requests_have_one_interpretation_however_they_arrive() -> None:
             third = _interpretation(driver, [whole[i : i + 1] for i in range(len(whole))])
             assert first == second == third, whole
             kinds.update(type(item) for item in first)
-        # Both the refusals and the requests that are correct after all were met.
+        # The run must cover both rejected and still valid requests.
         assert kinds == {bytes, tuple}
 
 
@@ -282,7 +284,7 @@ def test_malformed_chunked_body_is_refused_and_ends_the_request(
             client.send(body[at : at + step])
         client.send(GET + b"\r\n")
     except OSError:
-        pass  # refused in the middle
+        pass  # Rejected partway through.
     try:
         response = client.read_response()
     except ConnectionResetError:

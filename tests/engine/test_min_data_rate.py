@@ -1,4 +1,4 @@
-"""Clients that move a byte within every timeout, and never enough of them."""
+"""Minimum data rate: clients that beat every timeout but transfer too little."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.engine.protocols.http2_client import WINDOW_UPDATE, Http2Client, fram
 
 TIMEOUT_MS = 300
 LONG_TIMEOUT_MS = 1_200
-"""For clients that must not be cut: shorter than what they do, and far longer than a pause in it."""
+"""Timeout for well-behaved clients: shorter than their transfer, far longer than any pause."""
 
 
 def wait_s(seconds: float) -> None:
@@ -20,9 +20,9 @@ def wait_s(seconds: float) -> None:
 
 
 def drip_until_cut(driver: EngineDriver, client: Client, step: bytes) -> None:
-    """Sends a little at a time until the server has had enough.
+    """Send small pieces until the server closes the connection.
 
-    What arrives is taken: a client that waits for us is never too slow.
+    Incoming data is read, because a client that waits for the server never counts as slow.
     """
     for _ in range(int(WAIT_S / 0.05)):
         driver.waiting.extend(driver.poll())
@@ -66,7 +66,7 @@ def test_a_slow_reader_above_the_least_pace_gets_everything() -> None:
 
 @pytest.mark.slow
 def test_a_download_may_wait_for_another_one_of_its_connection() -> None:
-    """Both are as urgent, so HTTP/2 sends one behind the other (RFC 9218 section 10)."""
+    """Both have the same urgency, so HTTP/2 sends them in sequence (RFC 9218 section 10)."""
     with EngineDriver(send_timeout_ms=LONG_TIMEOUT_MS, client_bytes_per_s_min=500) as driver:
         body = driver.put("/a", bytes(3 << 20))
         client = Http2Client(driver.engine.port)
@@ -79,8 +79,8 @@ def test_a_download_may_wait_for_another_one_of_its_connection() -> None:
 
 
 def test_a_pause_keeps_its_time_where_an_upload_was_answered_early() -> None:
-    """The early answer's stream is reset after a second, and the connection is none the worse."""
-    with EngineDriver(header_timeout_ms=400) as driver:  # a look at all deadlines each 100 ms
+    """The early response's stream is reset after 1 s without affecting the connection."""
+    with EngineDriver(header_timeout_ms=400) as driver:  # Deadlines are checked every 100 ms.
         driver.put("/large", bytes(6 << 20))
         client = Http2Client(driver.engine.port, settings={4: 1 << 30})
         driver.clients.append(client)
@@ -89,7 +89,7 @@ def test_a_pause_keeps_its_time_where_an_upload_was_answered_early() -> None:
         driver.answer_all(driver.next_request().request, b"no")
         while client.answers[upload].body != b"no":
             client.read_frame()
-        for _ in range(3):  # more than the kernel holds
+        for _ in range(3):  # This exceeds the socket buffers.
             client.ask("/large")
         wait_s(1.6)
         stats = driver.engine.stats()

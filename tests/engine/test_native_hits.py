@@ -1,6 +1,6 @@
-"""What the engine answers by itself once Python has stored it: variants, stale and negative hits.
+"""Variant, stale and negative hits that the engine serves without Python.
 
-Counted, not believed: an answer is native when the number of requests handed over stays as it was.
+A response counts as native if the slow-path request counter does not change.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ def handed_over(edge: Any) -> int:
 
 
 async def settle(edge: Any, target: bytes, *lines: bytes) -> Any:
-    """Asks until the engine answers by itself."""
+    """Repeat a request until the engine serves it natively."""
     async with asyncio.timeout(30):
         while True:
             before = handed_over(edge)
@@ -43,7 +43,7 @@ async def test_each_coding_is_a_native_hit_once_stored(start_edge: Any, origin: 
         for line in asked:
             assert (await settle(edge, b"/a", line)).status == 200
         before = handed_over(edge)
-        # Other words for the same wish are the same variant.
+        # Equivalent header values select the same variant.
         for line in (*asked, b"accept-encoding: GZIP", b"Accept-Encoding: br, gzip;q=0.5"):
             reply = await edge.get(b"/a", line)
             assert reply.cache_status.startswith(b"NeuroCache; hit; ttl=")
@@ -97,7 +97,7 @@ async def test_a_stale_hit_is_revalidated_once_and_its_crowd_is_served_natively(
     @origin.on(b"/a")
     async def answer(request: Any) -> None:
         if origin.counts[b"/a"] == 1:
-            # Stale from the beginning: its age is its lifetime.
+            # Stale on arrival, because its age equals its lifetime.
             lines = (b"Cache-Control: max-age=10, stale-while-revalidate=600", b"Age: 10")
             await request.answer(b"old", *lines)
         else:
@@ -110,7 +110,7 @@ async def test_a_stale_hit_is_revalidated_once_and_its_crowd_is_served_natively(
         replies = await asyncio.gather(*(edge.get(b"/a") for _ in range(50)))
         assert {reply.body for reply in replies} == {b"old"}
         assert all(b"detail=stale-while-revalidate" in reply.cache_status for reply in replies)
-        # One in each second of the lease, however slow the machine is.
+        # Allow one per second of the lease, however slow the host is.
         assert 1 <= handed_over(edge) - before <= 10
         await until(lambda: origin.counts[b"/a"] == 2)
         release.set()

@@ -1,4 +1,4 @@
-"""Answers that nobody reads: they keep a part of the cache, and never all of it."""
+"""Unread responses may pin part of the cache, but never all of it."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from tests.engine.protocols.http2_client import WINDOW_UPDATE, Http2Client, fram
 MIB = 1 << 20
 INITIAL_WINDOW = 4
 NO_WINDOW = {INITIAL_WINDOW: 0}
-"""No byte of a body may be sent (RFC 9113 section 6.5.2)."""
+"""Settings that allow no body bytes to be sent (RFC 9113 section 6.5.2)."""
 BEGIN_BYTES = 60_000
-"""Whoever takes no more is not reading yet."""
+"""A client that has received at most this much does not count as reading."""
 
 
 def connect(driver: EngineDriver, settings: dict[int, int] | None = None) -> Http2Client:
@@ -25,36 +25,36 @@ def connect(driver: EngineDriver, settings: dict[int, int] | None = None) -> Htt
 
 
 def store(driver: EngineDriver, path: str, size: int) -> None:
-    """Once there is room, which has to be soon."""
+    """Store an object as soon as space is available, and fail if that takes too long."""
     deadline = time.monotonic() + WAIT_S
     while True:
         try:
             driver.put(path, bytes(size))
         except SlabFull:
-            assert time.monotonic() < deadline, "nobody made room"
+            assert time.monotonic() < deadline, "no space was freed"
             select.select([], [], [], 0.01)
         else:
             return
 
 
 def open_windows(client: Http2Client, stream: int, size: int) -> None:
-    """Lets so much more of an answer come."""
+    """Grant `size` more bytes of flow control window."""
     for one in (0, stream):
         client.send(frame(WINDOW_UPDATE, 0, one, size.to_bytes(4, "big")))
 
 
 def replace_all(driver: EngineDriver, wanted: str, *, cuts: bool = True) -> None:
-    """Stores as much as the slab holds, while one page is asked for all the time.
+    """Store a full slab's worth of objects while requesting one URL continuously.
 
     Args:
-        cuts: it ends when somebody has been cut for it.
+        cuts: Stop once a client has been disconnected to free space.
     """
     reader = driver.client()
     deadline = time.monotonic() + WAIT_S
     for number in count():
         if number >= 128 and (not cuts or driver.engine.stats()["timeouts_send"] != 0):
             break
-        assert time.monotonic() < deadline, "nobody was cut"
+        assert time.monotonic() < deadline, "no client was disconnected"
         store(driver, f"/new{number}", MIB // 4)
         reader.get(wanted)
         assert reader.read_response().status == 200
@@ -73,12 +73,12 @@ def test_answers_that_nobody_reads_leave_room_for_new_objects_and_wanted_ones() 
 
 
 def test_connections_that_are_always_new_hold_no_more_than_half() -> None:
-    """None of them lives long enough to count in full."""
+    """No connection lives long enough to be counted in full."""
     with EngineDriver() as driver:
         reader = driver.client()
         deadline = time.monotonic() + WAIT_S
         for number in count():
-            assert time.monotonic() < deadline, "nobody was cut"
+            assert time.monotonic() < deadline, "no client was disconnected"
             silent = connect(driver, NO_WINDOW)
             for large in range(20):
                 store(driver, f"/large{large}", MIB)
@@ -130,12 +130,12 @@ def test_who_reads_is_not_cut_however_much_he_holds() -> None:
         driver.put("/wanted")
         readers = [connect(driver) for _ in range(2)]
         for number, client in enumerate(readers):
-            driver.put(f"/film{number}", bytes(7 * MIB))
-            client.ask(f"/film{number}")
+            driver.put(f"/clip{number}", bytes(7 * MIB))
+            client.ask(f"/clip{number}")
             while len(client.answers[1].body) < MIB:
                 client.read_frame()
         replace_all(driver, "/wanted", cuts=False)
-        select.select([], [], [], 0.6)  # longer than a thread sleeps
+        select.select([], [], [], 0.6)  # Longer than an engine thread sleeps.
         assert driver.engine.stats()["timeouts_send"] == 0
         for client in readers:
             assert len(client.read_answer(1).body) == 7 * MIB
@@ -144,13 +144,13 @@ def test_who_reads_is_not_cut_however_much_he_holds() -> None:
 def test_one_large_object_costs_its_room_once_however_many_wait_for_it() -> None:
     with EngineDriver() as driver:
         driver.put("/wanted")
-        driver.put("/film", bytes(6 * MIB))
+        driver.put("/clip", bytes(6 * MIB))
         crowd = [connect(driver) for _ in range(4)]
         for client in crowd:
-            client.ask("/film")
+            client.ask("/clip")
             client.ping()
         replace_all(driver, "/wanted", cuts=False)
-        select.select([], [], [], 0.6)  # longer than a thread sleeps
+        select.select([], [], [], 0.6)  # Longer than an engine thread sleeps.
         assert driver.engine.stats()["timeouts_send"] == 0
         for client in crowd:
             assert len(client.read_answer(1).body) == 6 * MIB

@@ -1,4 +1,4 @@
-"""Requests that join a fill by themselves: no record for Python, every byte, and only where allowed."""
+"""Read while write: the engine streams an object during its fill, where allowed, without Python."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_clients_join_a_fill_and_get_every_byte(driver: EngineDriver, is_known: 
     driver.engine.notify_fill(fill.handle)
     for client in clients[10:]:
         client.get("/fill")
-    for client in clients:  # each has joined once it has a head
+    for client in clients:  # A client has joined once it has the headers.
         head = client.read_head()
         assert head.get(b"Cache-Status") == b"NeuroCache; fwd=uri-miss; collapsed"
     fill.write(body[100_000:])
@@ -55,7 +55,7 @@ def test_clients_join_a_fill_and_get_every_byte(driver: EngineDriver, is_known: 
 
 
 def test_who_has_the_whole_finds_it_stored(driver: EngineDriver) -> None:
-    """The last byte comes with the end of the fill, so the next request of its reader is a hit."""
+    """The last byte is sent when the fill completes, so the reader's next request is a hit."""
     fill = begin(driver, 10_000)
     client = driver.client()
     client.get("/fill")
@@ -148,7 +148,8 @@ def test_a_full_table_only_means_that_python_is_asked(driver: EngineDriver) -> N
     fill = begin(driver, 10)
     client = driver.client()
     client.get("/fill")
-    client.read_head()  # it has joined: between the end of joining and the hit Python is asked
+    # It has joined. Requests between the end of joining and the first hit go to Python.
+    client.read_head()
     fill.write(b"0123456789")
     handle = fill.handle
     driver.engine.set_joinable(handle, False)

@@ -1,4 +1,4 @@
-"""Who may have how many requests waiting at once: no client, network or site keeps the others out."""
+"""Quotas on pending requests: no client, network or site can lock out the others."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
 from tests.engine.protocols.http2_client import Http2Client
 
 PLACE_COUNT = 90
-CLIENT_SHARE = 72  # four fifths
-NETWORK_SHARE = 80  # eight ninths
-SITE_SHARE = 85  # sixteen seventeenths
-STREAM_COUNT = 4_096  # of a thread with few connections
+CLIENT_SHARE = 72  # 4/5
+NETWORK_SHARE = 80  # 8/9
+SITE_SHARE = 85  # 16/17
+STREAM_COUNT = 4_096  # For a thread with few connections.
 INITIAL_WINDOW_SIZE = 4
 
 
 @pytest.fixture
 def driver() -> Iterator[EngineDriver]:
-    """Two sites, and clients whom a proxy names."""
+    """Run an engine with two sites, behind a trusted proxy that supplies client addresses."""
     sites = [
         SiteRules(SiteConfig(hosts=(host,), origins=(OriginEntry("http://o"),)))
         for host in ("a.test", "b.test")
@@ -99,7 +99,7 @@ def test_the_object_api_has_places_whatever_a_site_holds(driver: EngineDriver) -
 
 
 def test_an_answer_that_has_begun_takes_no_place(driver: EngineDriver) -> None:
-    """Event streams and downloads are connections, not work."""
+    """Event streams and downloads count as connections, not as pending requests."""
     requests = []
     for _ in range(PLACE_COUNT * 2):
         client = ask(driver, "192.0.2.1")
@@ -117,7 +117,7 @@ def test_an_answer_that_has_begun_takes_no_place(driver: EngineDriver) -> None:
 def test_a_request_keeps_its_place_until_python_knows_that_its_client_has_left(
     driver: EngineDriver,
 ) -> None:
-    """Or clients that come and go would pile up what a stalled event loop has to read."""
+    """Otherwise short-lived clients would queue unbounded events for a stalled event loop."""
     for _ in range(CLIENT_SHARE):
         ask(driver, "192.0.2.1").close()
     driver.wait_for_stat("handed_over", CLIENT_SHARE)
@@ -129,7 +129,7 @@ def test_a_request_keeps_its_place_until_python_knows_that_its_client_has_left(
 
 
 def test_the_networks_of_one_client_are_no_crowd() -> None:
-    """Its connections make room for others, although each comes from another /64."""
+    """Its connections are evicted for others, although each comes from a different /64."""
     with EngineDriver(connections_max=8, proxy_protocol=1) as driver:
         driver.engine.set_sites(encode_sites((), text_every=0, trusted=[ip_network("127.0.0.0/8")]))
         while not driver.engine.are_sites_settled():
@@ -180,7 +180,7 @@ def test_proxies_that_are_trusted_keep_their_connections_whatever_they_speak() -
 
 @pytest.mark.parametrize("address_count", [1, 3, 16])
 def test_whoever_has_all_streams_leaves_one_for_another_client(address_count: int) -> None:
-    """Of stored pages whose answers it does not read: nothing else would end them soon."""
+    """The streams are unread cache hits, which nothing else would end soon."""
     with EngineDriver(connections_max=64) as driver:
         driver.put("/a", b"hello")
         for number in range(STREAM_COUNT // 128 + 1):

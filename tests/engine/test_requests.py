@@ -1,4 +1,4 @@
-"""Requests handed to Python: their events, bodies, answers, and how each of them ends."""
+"""Slow-path requests: their events, bodies, responses and termination."""
 
 from __future__ import annotations
 
@@ -214,15 +214,15 @@ def test_wrong_answers_are_refused_and_the_request_lives_on(driver: EngineDriver
     with pytest.raises(InvalidArgument):
         engine.answer(request, 200, b"", length=5, offset=1, outcome=0, object_handle=stored.handle)
     with pytest.raises(WrongState):
-        engine.write(request, b"before the answer")
+        engine.write(request, b"before the header")
     with pytest.raises(InvalidArgument):
         engine.inform(request, 101, b"")
     engine.answer(request, 200, b"", length=None, outcome=OUTCOME_MISS)
     with pytest.raises(WrongState):
         engine.answer(request, 200, b"", length=0, outcome=OUTCOME_MISS)
-    engine.write(request, b"first answer")
+    engine.write(request, b"first result")
     engine.finish(request)
-    assert client.read_response().body == b"first answer"
+    assert client.read_response().body == b"first result"
     stored.release()
     assert not engine.answer(0, 200, b"", length=0, outcome=OUTCOME_MISS)
     assert not engine.answer(2**64 - 1, 200, b"", length=0, outcome=OUTCOME_MISS)

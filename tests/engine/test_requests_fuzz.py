@@ -1,11 +1,11 @@
-"""Every request that the node accepts means the same to h11 and to nginx.
+"""Differential fuzz test: h11 and nginx parse every request that the node accepts the same way.
 
-The dangerous direction only: to refuse what others accept is fine, to read it otherwise is request
-smuggling. A thousand cases run in the suite with a new seed each time; more with
+Rejecting what others accept is safe. Parsing it differently enables request smuggling. The suite
+runs 1,000 cases with a new seed each time. For more, run:
 
     NEUROCACHE_FUZZ_CASES=20000 python -m pytest tests/engine/test_requests_fuzz.py
 
-A failure prints the command that repeats it.
+A failure prints the command that reproduces it.
 """
 
 from __future__ import annotations
@@ -35,7 +35,10 @@ CASE_COUNT = 1000
 
 
 def find_difference(ours: list[Meaning], h11s: list[Meaning], nginxs: list[Meaning]) -> str | None:
-    """What the node read otherwise than the others, or None. Each list holds what that reader accepted."""
+    """Describe how the node's parse differs from the others, or return None.
+
+    Each list holds the requests that one parser accepted.
+    """
     for index, mine in enumerate(ours):
         if index >= len(h11s):
             return f"request {index} exists for the node only: {mine}; h11 ended before"
@@ -46,17 +49,18 @@ def find_difference(ours: list[Meaning], h11s: list[Meaning], nginxs: list[Meani
         if index >= len(ours):
             if is_whole:
                 return f"request {index} exists for nginx only: {theirs}"
-            break  # the node refused it: stricter
+            break  # The node rejected it, which is stricter.
         mine = replace(ours[index], authority=without_port(ours[index].authority))
         if mine.target == b"*" and theirs.target == b"/":
-            theirs = replace(theirs, target=b"*")  # nginx leaves out RFC 9112 section 3.2.4
+            # nginx does not implement RFC 9112 section 3.2.4.
+            theirs = replace(theirs, target=b"*")
         if mine != _as_asked(theirs, mine):
             return f"request {index}: {mine}, but nginx: {theirs}"
     return None
 
 
 def _as_asked(theirs: Meaning, mine: Meaning) -> Meaning:
-    """A HEAD reaches the origin as GET where the answer may be kept, and dot segments are gone."""
+    """Apply the node's rewrites: a cacheable HEAD becomes a GET, and dot segments are removed."""
     theirs = replace(theirs, target=remove_dot_segments(theirs.target))
     is_widened = (theirs.method, mine.method) == (b"HEAD", b"GET")
     return replace(theirs, method=b"GET") if is_widened else theirs
@@ -65,7 +69,7 @@ def _as_asked(theirs: Meaning, mine: Meaning) -> Meaning:
 @pytest.mark.slow
 @pytest.mark.needs("nginx")
 def test_accepted_requests_mean_the_same_to_h11_and_nginx(tmp_path: Path) -> None:
-    """Scenario line 12."""
+    """Attack 12."""
     seed = int(os.environ.get("NEUROCACHE_TEST_SEED", random.randrange(1 << 32)))
     case_count = int(os.environ.get("NEUROCACHE_FUZZ_CASES", CASE_COUNT))
     counts: Counter[str] = Counter()
@@ -86,7 +90,7 @@ def test_accepted_requests_mean_the_same_to_h11_and_nginx(tmp_path: Path) -> Non
             difference = find_difference(ours, h11s, nginxs)
             assert difference is None, (
                 f"{difference}\ncase {tag}: {data!r}\nh11: {h11s} {ending}\nnginx: {nginxs}\n"
-                f"answers: {received!r}\n"
+                f"responses: {received!r}\n"
                 f"repeat: NEUROCACHE_TEST_SEED={seed} NEUROCACHE_FUZZ_CASES={tag + 1} "
                 f"python -m pytest {Path(__file__).name}"
             )
@@ -94,7 +98,7 @@ def test_accepted_requests_mean_the_same_to_h11_and_nginx(tmp_path: Path) -> Non
             counts["compared with nginx"] += min(len(ours), len(nginxs))
             counts["refused"] += len(ours) < len(h11s)
             counts["bodies"] += sum(bool(request.body) for request in ours)
-    # The grammar would prove nothing if hardly anything were accepted, or hardly anything refused.
+    # The test is only meaningful if many cases are accepted and many are rejected.
     assert counts["accepted"] > case_count / 2, counts
     assert counts["compared with nginx"] > case_count / 3, counts
     assert counts["bodies"] > case_count / 20, counts

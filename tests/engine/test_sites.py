@@ -1,4 +1,4 @@
-"""The engine's table of sites: the same site and the same key as Python, and nothing served past a rule."""
+"""The engine's site table selects the same site and key as Python, and bypasses no rule."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def table(
     paths: tuple[bytes, ...] = (),
     every: int = 0,
 ) -> bytes:
-    """A table of one site."""
+    """Build a table with one site."""
 
     def texts(items: tuple[bytes, ...]) -> bytes:
         parts = [struct.pack("<I", len(item)) + item for item in items]
@@ -284,7 +284,7 @@ def test_cookies_mean_a_person_to_the_engine_where_they_do_to_its_twin_in_python
             is_native = rules.harmless_cookies.are_all_of(asked)
             if not is_native:
                 driver.answer_all(driver.next_request().request)
-                driver.next_any()  # its end
+                driver.next_any()  # The request's closed event.
             assert (client.read_response().get(b"X-From") is None) is is_native
 
         check()
@@ -351,7 +351,7 @@ def test_a_malformed_table_is_refused_and_the_old_one_stays() -> None:
 
 
 def test_tables_change_under_load_without_a_wrong_answer() -> None:
-    """Hits of one host while tables come and go: always the stored body, never another host's."""
+    """During table swaps, hits must return their own host's body."""
     stop = threading.Event()
     failures: list[str] = []
 
@@ -386,7 +386,7 @@ def test_tables_change_under_load_without_a_wrong_answer() -> None:
 
 def test_idle_threads_hear_of_every_table() -> None:
     with EngineDriver(thread_count=2) as driver:
-        for index in range(5_000):  # a lost wake-up showed within a few thousand
+        for index in range(5_000):  # A lost wakeup used to appear within a few thousand iterations.
             install(driver, table(hosts=(b"a.test",) if index % 2 else (b"*",)))
 
 
@@ -429,7 +429,8 @@ def test_sampling_and_a_full_ring_lose_lines_and_count_them() -> None:
         for _ in range(100):
             client.get("/a")
             client.read_response()
-        driver.wait_for_stat("access_recorded", 100)  # written after the answer has left
+        # The record is written after the response is sent.
+        driver.wait_for_stat("access_recorded", 100)
         texts = driver.engine.poll_access_text()
         joiner = AccessJoiner()
         lines = list(joiner.join(driver.engine.poll_access(), texts, {}))

@@ -1,4 +1,4 @@
-"""Bodies that take longer than a turn: fills that clients follow, slow readers, evictions meanwhile."""
+"""Bodies that span event loop iterations: read while write, slow readers and concurrent eviction."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_a_head_that_waits_for_its_body_leaves_with_it(driver: EngineDriver) -> 
     other.get("/other")
     number = driver.next_request().request
     assert engine.answer(number, 204, b"", length=0, outcome=OUTCOME_COLLAPSED)
-    assert other.read_head().status == 204  # the thread has been through its commands
+    assert other.read_head().status == 204  # The thread has processed its commands.
     assert select.select([client.socket], [], [], 0)[0] == []
     assert engine.write(request, b"hello")
     assert engine.finish(request)
@@ -154,7 +154,8 @@ def test_aborted_fill_cuts_its_followers(driver: EngineDriver, promised: bool) -
 
 
 def test_followers_that_leave_hold_nothing(driver: EngineDriver) -> None:
-    # Their ends come while the fill moves: a follower woken by its own end must leave the list too.
+    # Readers disconnect while the fill advances. One woken by its own close must leave the list
+    # too.
     for _ in range(20):
         _leave_while_following(driver)
 
@@ -198,7 +199,7 @@ def test_slow_reader_gets_exact_bytes_while_its_object_is_replaced_and_evicted()
 
 
 def test_bytes_are_right_while_objects_are_filled_evicted_and_deleted() -> None:
-    """Each body repeats its own key, so one foreign byte shows."""
+    """Each body repeats its own key, so a single foreign byte is detected."""
     sizes = [10, 5_000, 20_000, 150_000, 1_200_000]
 
     def body_of(number: int) -> bytes:

@@ -1,4 +1,4 @@
-"""Upgraded connections in the engine: two ends of one pipe, whatever either of them does."""
+"""Upgraded connections in the engine: bidirectional relay, half-close, resets and timeouts."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def driver() -> Iterator[EngineDriver]:
 def join(
     driver: EngineDriver, early: bytes = b"", rest: bytes = b"", idle_ms: int = LONG_MS
 ) -> tuple[Client, socket.socket, int]:
-    """A client and its origin, after the 101."""
+    """Return the client and origin sockets after the 101 response."""
     client = driver.client()
     client.get("/chat", *ASKS)
     if early:
@@ -104,9 +104,9 @@ def test_who_has_finished_still_hears_the_other_end(
     first.sendall(b"last words")
     first.shutdown(socket.SHUT_WR)
     assert read_to_end(second) == b"last words"
-    second.sendall(b"an answer")
+    second.sendall(b"a payload")
     second.shutdown(socket.SHUT_WR)
-    assert read_to_end(first) == b"an answer"
+    assert read_to_end(first) == b"a payload"
     driver.next_event(ClosedEvent, request)
 
 
@@ -116,13 +116,13 @@ def test_a_slow_reader_holds_the_other_end_back_and_loses_nothing(
 ) -> None:
     client, far, _ = join(driver)
     reader, writer = (client.socket, far) if reader_is_client else (far, client.socket)
-    data = bytes(range(256)) * (64 << 10)  # 16 MiB: more than the kernel holds
+    data = bytes(range(256)) * (64 << 10)  # 16 MiB, which exceeds the socket buffers.
     writer.setblocking(False)
     sent = 0
     try:
         while sent < len(data):
             sent += writer.send(data[sent : sent + (1 << 20)])
-            # Blocked for good once nothing moves any more.
+            # The sender is blocked once it makes no more progress.
     except BlockingIOError:
         pass
     writer.settimeout(WAIT_S)

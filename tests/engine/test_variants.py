@@ -1,6 +1,6 @@
-"""What the engine answers beyond fresh plain hits, and that it says what Python would have said.
+"""Variants, stale hits and conditionals in the engine give the same responses as Python.
 
-Each test counts events: an answer is native when Python was handed nothing.
+A response counts as native if Python received no event.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ def make_rules(codings: list[str]) -> SiteRules:
 
 @pytest.mark.slow
 def test_a_variant_is_found_by_the_key_that_python_makes() -> None:
-    """Never another variant; and natively whatever a browser would send."""
+    """The engine never serves the wrong variant, and serves typical browser requests natively."""
     with EngineDriver() as driver:
         client = driver.client()
         count = 0
@@ -111,7 +111,8 @@ def test_a_variant_is_found_by_the_key_that_python_makes() -> None:
             text = " ".join(value for _, value in lines)
             events = driver.engine.stats()["handed_over"]
             if any(mark in text for mark in odd) or ", ;" in f", {text}" or has_repeats(sent):
-                # The engine may be unsure; then it asks, and says nothing wrong by itself.
+                # If unsure, the engine may fall back to Python, but it must not serve a wrong
+                # variant.
                 answer_or_take(driver, client, b"right")
                 return
             assert client.read_response().body == b"right"
@@ -122,7 +123,7 @@ def test_a_variant_is_found_by_the_key_that_python_makes() -> None:
 
 
 def has_repeats(sent: Fields) -> bool:
-    """Whether a list names an item twice, or none: both sides fall back, in Python."""
+    """Whether a list header is empty or repeats an item. Such requests fall back to Python."""
     for name in (b"accept-encoding", b"accept-language"):
         items = [member.partition(b";")[0].strip().lower() for member in sent.list_members(name)]
         if len(set(items)) != len(items) or b"" in items:
@@ -149,7 +150,7 @@ def answer_or_take(driver: EngineDriver, client: Client, body: bytes) -> None:
                     return
             except TimeoutError:
                 continue
-        raise AssertionError("neither an answer nor an event")
+        raise AssertionError("neither a response nor an event")
     finally:
         client.socket.settimeout(10)
 
@@ -180,7 +181,7 @@ def test_stale_hits_are_native_but_for_the_one_that_revalidates() -> None:
             try:
                 response = client.read_response()
             except TimeoutError:
-                continue  # the one whose request is Python's
+                continue  # This request went to Python.
             others += 1
             assert response.body == b"old"
             age, left = response.get(b"Age"), -5
@@ -226,7 +227,9 @@ def test_a_site_that_obeys_request_directives_hands_them_over() -> None:
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_native_answers_are_those_of_the_rule_books(seed: int) -> None:
-    """Statuses, conditions, ranges, HEAD: head and body as `build_reply` makes them."""
+    """For statuses, conditionals, ranges and HEAD, headers and body match the Python
+    implementation.
+    """
     chance = random.Random(seed)
     with EngineDriver() as driver:
         client = driver.client()
@@ -315,14 +318,14 @@ def check_reply(
     pinned.release()
     age = response.get(b"Age")
     assert age is not None
-    now = stored.born_s + int(age)  # the moment at which the engine answered
+    now = stored.born_s + int(age)  # The time at which the engine responded.
     status = CacheStatus(is_hit=True, ttl_s=stored.ttl_s(now))
     reply = build_reply(request, stored, now, status)
     told = sorted((name.lower(), value) for name, value in response.fields)
     expected = [(name.lower(), value) for name, value in reply.fields]
     if reply.length is not None:
         expected.append((b"content-length", b"%d" % reply.length))
-    if reply.status == 416:  # made anew: its Date is the present
+    if reply.status == 416:  # A synthetic response, so its Date is the current time.
         told = [line for line in told if line[0] != b"date"]
         expected = [line for line in expected if line[0] != b"date"]
     assert (response.status, told) == (reply.status, sorted(expected)), asked

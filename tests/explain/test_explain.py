@@ -1,4 +1,4 @@
-"""What explain says of a request is what the node then does with it."""
+"""The result of explain matches what the node then does with the request."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ HOST = b"site.test"
 URL = "http://site.test"
 STEPS = 150
 AGREED_MIN = 30
-"""Steps that must be judged: one that crosses a second of the clock is not."""
+"""Minimum number of checked steps. Steps that cross a clock second are not checked."""
 
 CONTROLS = (
     *("max-age=60", "max-age=0", "max-age=1", "no-store", "private", "no-cache", "public"),
@@ -46,7 +46,7 @@ BECOMES = {
     "BYPASS": {"BYPASS"},
     "ERROR": {"ERROR"},
 }
-"""The word of a verdict, and what an origin can make of it; an error of the origin may end stale."""
+"""Possible cache statuses for each predicted one. An origin error may lead to a stale hit."""
 
 
 def site_config(origin: Any) -> SiteConfig:
@@ -92,7 +92,7 @@ async def test_the_verdict_is_what_the_node_then_does(
             if not is_judged:
                 continue
             said = (seed, step, target, lines, verdict, word, reply.cache_status)
-            # An answer to HEAD that fits what is stored renews it (RFC 9111 section 4.3.5).
+            # A matching HEAD response freshens the stored response (RFC 9111 section 4.3.5).
             renewed = {"REVALIDATED"} if method == b"HEAD" else set()
             assert word in BECOMES[verdict["cache_status"]] | renewed, said
             agreed.append(verdict["cache_status"])
@@ -101,7 +101,7 @@ async def test_the_verdict_is_what_the_node_then_does(
 
 
 async def settle(edge: Any, target: bytes) -> None:
-    """Until a renewal in the background is over."""
+    """Wait until background revalidation has finished."""
     async with asyncio.timeout(30):
         while explain(edge, target)["fetch"]["is_fetching"] or edge.count("background_tasks"):
             await asyncio.sleep(0.005)
@@ -296,7 +296,7 @@ async def test_nothing_is_advised_against_the_origins_private(edge: Any, origin:
     assert explain(edge, b"/a")["advice"] is None
 
 
-# -- The memory of decisions is bounded, and holds no URL.
+# -- The decision history is bounded and contains no URLs.
 
 
 def test_the_last_events_of_a_key_are_kept_and_older_ones_go() -> None:
@@ -324,7 +324,7 @@ def test_no_url_is_kept() -> None:
     ("events", "is_worth"),
     [
         ([], True),
-        ([("MISS", 200)], True),  # from another node
+        ([("MISS", 200)], True),  # Served by a peer.
         ([("STORED", 200), ("MISS", 200), ("NOT-STORED", 200), ("MISS", 200)], True),
         ([("NOT-STORED", 200), ("MISS", 200)], False),
         ([("STORED", 200), ("NOT-STORED", 404), ("MISS", 404)], False),

@@ -1,4 +1,4 @@
-"""`neurocache ctl explain` beside a real node: a life of one URL, from nothing to a soft purge."""
+"""`neurocache ctl explain` on a real node, following one URL from first miss to soft purge."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_the_life_of_a_url_is_told(tmp_path: Path) -> None:
         request(node.edge, "GET", "/fresh")
         told = explain(node, url)
         assert told["decision"]["cache_status"] == "HIT"
-        # https has a stored response of its own, and here nobody has asked for it.
+        # HTTPS has its own cache entry, which has not been requested yet.
         assert explain(node, url.replace("http", "https"))["decision"]["reason"] == "uri-miss"
         assert told["filled_from"] == origin.url
         names = [line["name"] for line in told["freshness"]["lines"]]

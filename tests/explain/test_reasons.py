@@ -1,4 +1,4 @@
-"""What explain is made of: the account of age and lifetime, and the catalogue of reasons."""
+"""Building blocks of explain: the age and lifetime breakdown, and the catalog of reasons."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ TAKES_REASON = {
     "Revalidate": 4,
     "Selection": 1,
 }
-"""Which argument of a call is a reason."""
+"""Position of the reason argument in each call."""
 GIVES_REASON = {"_uselessness", "_request_objection", "take_part", "place_variant"}
-"""Functions that return one."""
+"""Functions that return a reason."""
 
 
 @given(
@@ -101,7 +101,7 @@ def test_every_line_agrees_with_the_rule_books(
     )
 
 
-# -- Every reason that a rule book can give is in the catalogue, and says where it is written.
+# -- Every reason that an RFC module returns is in the catalog and cites its source.
 
 
 def texts(node: ast.AST) -> set[str]:

@@ -1,6 +1,6 @@
-"""Misses that the engine fetches by itself: that it does, and that it keeps all promises meanwhile.
+"""Fast-path misses: the engine fetches them itself and preserves all guarantees.
 
-Every one of them is judged again by the rules, and `run_edge` fails on a difference.
+Python shadow-checks every one, and `run_edge` fails on a mismatch.
 """
 
 from __future__ import annotations
@@ -61,12 +61,12 @@ async def test_python_is_asked_once_for_each_way_to_speak(
         assert (await client.read()).body == target + body
     client.close()
     assert len(origin.requests) == asked_count
-    # The slab's first pages are taken by Python, which may wait for them.
+    # Python allocates the first slab pages, because it may block.
     assert edge.count("verdicts_checked") == edge.count("fetched_alone") >= asked_count - 5
     assert edge.count("questions") == 2
 
 
-@pytest.mark.parametrize("count", [1, 4_000, 20_000])  # a long body has its Date moved when read
+@pytest.mark.parametrize("count", [1, 4_000, 20_000])  # A long body has its Date rebased on read.
 async def test_a_validation_that_changes_times_only(origin: Origin, edge: Edge, count: int) -> None:
     body = b"hello" * count
 
@@ -80,13 +80,14 @@ async def test_a_validation_that_changes_times_only(origin: Origin, edge: Edge, 
     assert {(reply.status, reply.body) for reply in replies} == {(200, body)}
     assert b"fwd-status=304" in replies[-1].cache_status
     assert (await edge.get(b"/a", b'If-None-Match: "1"')).status == 304
-    assert edge.count("fetched_alone") >= 10 or count > 1  # Python takes over what comes slowly
+    assert edge.count("fetched_alone") >= 10 or count > 1  # Slow responses fall back to Python.
 
 
 async def test_a_crowd_on_all_threads_is_one_request(
     origin: Origin, edge: Edge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("neuro.cache.collapse.COLD_WAIT_MS", 60_000)  # after that some ask too
+    # After this wait, some waiters fetch on their own.
+    monkeypatch.setattr("neuro.cache.collapse.COLD_WAIT_MS", 60_000)
     go = asyncio.Event()
 
     @origin.on(b"/a")
@@ -140,14 +141,14 @@ async def test_a_post_whose_connection_dies_is_not_sent_again(origin: Origin, ed
 
 
 async def test_no_connection_is_dialed_on_for_a_client_that_has_left() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as silent:  # it never begins a handshake
+    with socket.create_server(("127.0.0.1", 0)) as silent:  # It never starts a handshake.
         async with run_edge(f"https://127.0.0.1:{silent.getsockname()[1]}", check_every=1) as edge:
             (pool,) = edge.service._pools.values()
             client = await edge.connect()
             client.send(b"POST", b"/", (), b"form")
             await poll_until(lambda: bool(pool._dialing))
             client.close()
-            await poll_until(lambda: not pool._dialing, 10)  # half of the time for connecting
+            await poll_until(lambda: not pool._dialing, 10)  # Half of the connect timeout.
 
 
 async def test_who_makes_up_ways_to_ask_has_few_questions_open(origin: Origin) -> None:
@@ -156,7 +157,8 @@ async def test_who_makes_up_ways_to_ask_has_few_questions_open(origin: Origin) -
         clients = [await edge.connect() for _ in range(100)]
         for number, client in enumerate(clients):
             client.send(b"GET", b"/a", [b"X-%d: 1" % number])
-        wait_until(lambda: edge.service.stats()["requests"] == 100, "all")  # the loop stands
+        # This blocks the event loop.
+        wait_until(lambda: edge.service.stats()["requests"] == 100, "all")
         assert {(await client.read()).body for client in clients} == {b"hello"}
         assert edge.count("questions") < 25
         for client in clients:

@@ -1,5 +1,7 @@
-"""Drawn requests and drawn responses, through an engine that fetches by itself and through one that
-leaves all to Python: clients and origin see the same, also when they come again."""
+"""Differential test of the fast and slow paths with random requests and responses.
+
+Clients and the origin must see the same traffic on both paths, including on repeated requests.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +25,7 @@ NOW_S = int(time.time())
 CASE_COUNT = 150
 ATTEMPTS_MAX = 5
 LAG_S = 0.02
-"""By which a coarse clock may be behind."""
+"""Maximum lag of a coarse clock."""
 DIRECTIVES = (
     *(b"max-age=9000", b"max-age=9000", b"max-age=0", b"s-maxage=9000", b"public", b"private"),
     *(b"no-store", b"no-cache", b'no-cache="X-Own"', b'private="X-Own"', b"must-revalidate"),
@@ -72,7 +74,7 @@ def without_times(lines: Sequence[tuple[bytes, bytes]]) -> list[tuple[bytes, byt
 
 
 async def play(edge: Edge, origin: Origin, seed: int, attempt: int) -> list[object]:
-    """All that was seen on both sides of three requests for one URL."""
+    """Send three requests for one URL, and return everything that client and origin saw."""
     dice, target = random.Random(seed), b"/%d/%d" % (seed, attempt)
     status, told = dice.choice(STATUSES), draw_lines(dice, TOLD, 5)
     if directives := dice.sample(DIRECTIVES, dice.randrange(3)):
@@ -105,7 +107,7 @@ async def test_nobody_can_tell_which_way_a_miss_took(origin: Origin, start: int)
             for attempt in range(1, ATTEMPTS_MAX + 1):
                 began_s = int(time.time() - LAG_S)
                 one, other = [await play(edge, origin, seed, attempt) for edge in (fast, slow)]
-                # Where a second has ended meanwhile, so may a lifetime for one of the two.
+                # If the clock ticked in between, the object may have expired on only one path.
                 if one == other or int(time.time()) == began_s or attempt == ATTEMPTS_MAX:
                     assert one == other, seed
                     break

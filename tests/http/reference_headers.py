@@ -1,7 +1,4 @@
-"""Field lines in plain Python: the oracle that tests hold `_core/headers.pyx` against.
-
-Owns a second statement of the same rules. Never used to serve.
-"""
+"""Pure-Python reference implementation of `_core/headers.pyx`, used only as a test oracle."""
 
 from __future__ import annotations
 
@@ -19,7 +16,8 @@ _VALUE: Final = re.compile(
     rb"(?:[\x21-\x7e\x80-\xff](?:[\x20-\x7e\x80-\xff\t]*[\x21-\x7e\x80-\xff])?)?"
 )
 _BLANK: Final = b" \t"
-# One line with the blanks around its value, and a block of nothing else: C reads both at once.
+# One line with optional whitespace around its value, and a block of such lines. C parses both in
+# one pass.
 _LINE: Final = re.compile(
     rb"([!#$%&'*+\-.^_`|~0-9A-Za-z]+):[ \t]*"
     rb"((?:[\x21-\x7e\x80-\xff](?:[\x20-\x7e\x80-\xff\t]*[\x21-\x7e\x80-\xff])?)?)[ \t]*\r\n"
@@ -71,7 +69,7 @@ def split_list(value: bytes) -> list[bytes]:
 
 
 class PureFields:
-    """An immutable list of field lines; names keep their spelling and compare without case."""
+    """Immutable list of headers. Names keep their spelling and compare case-insensitively."""
 
     __slots__ = ("_lines", "_lowered")
 
@@ -81,7 +79,7 @@ class PureFields:
 
     @classmethod
     def _of(cls, lines: tuple[FieldLine, ...], lowered: tuple[bytes, ...]) -> PureFields:
-        """Lines whose lower-case names are known already."""
+        """Build from lines whose lowercase names are already known."""
         fields = cls.__new__(cls)
         fields._lines = lines
         fields._lowered = lowered
@@ -89,10 +87,10 @@ class PureFields:
 
     @classmethod
     def checked(cls, lines: Iterable[FieldLine]) -> PureFields:
-        """Fields whose every name is a token and every value a field value.
+        """Build from lines, validating that each name is a token and each value is legal.
 
         Raises:
-            InvalidFieldError: a line breaks RFC 9110 section 5.
+            InvalidFieldError: A line violates RFC 9110 section 5.
         """
         fields = cls(lines)
         for name, value in fields._lines:
@@ -157,7 +155,7 @@ class PureFields:
     def get_all(self, name: bytes) -> list[bytes]:
         """The values of all lines of this name, in order."""
         lowered = name.lower()
-        if lowered not in self._lowered:  # nearly always, and much faster than to look at each
+        if lowered not in self._lowered:  # The common case, and much faster than a scan.
             return []
         return [
             line[1]
@@ -178,7 +176,7 @@ class PureFields:
         return b", ".join(values) if values else None
 
     def list_members(self, name: bytes) -> list[bytes]:
-        """The members of a list-valued field over all its lines. Source: RFC 9110 section 5.6.1."""
+        """Return the members of a list header across all its lines (RFC 9110 section 5.6.1)."""
         return [member for value in self.get_all(name) for member in split_list(value)]
 
     def names(self) -> tuple[bytes, ...]:
@@ -186,7 +184,7 @@ class PureFields:
         return self._lowered
 
     def without(self, *names: bytes) -> PureFields:
-        """These lines less every line of the given names."""
+        """Return a copy without the lines of the given names."""
         return self.without_set({name.lower() for name in names})
 
     def without_set(self, lowered_names: frozenset[bytes] | set[bytes]) -> PureFields:
@@ -213,7 +211,7 @@ class PureFields:
         )
 
     def replace(self, name: bytes, value: bytes) -> PureFields:
-        """These lines with exactly one of this name: at the place of the first, else at the end."""
+        """Return a copy with exactly one line of this name, at its first position or at the end."""
         lowered = name.lower()
         if lowered not in self._lowered:
             return self.append(name, value)
@@ -225,11 +223,11 @@ class PureFields:
         )
 
     def append(self, name: bytes, value: bytes) -> PureFields:
-        """These lines and one more at the end."""
+        """Return a copy with one line appended."""
         return self._of((*self._lines, (name, value)), (*self._lowered, name.lower()))
 
     def extend(self, lines: Iterable[FieldLine]) -> PureFields:
-        """These lines and more at the end."""
+        """Return a copy with these lines appended."""
         more = tuple(lines)
         lowered = [line[0].lower() for line in more]
         return self._of((*self._lines, *more), (*self._lowered, *lowered))

@@ -1,4 +1,4 @@
-"""Forwarding and Cache-Status: what the origin and the client see of this proxy."""
+"""Forwarding headers and Cache-Status, as seen by the origin and the client."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def test_cache_status_is_written_as_rfc_9211_has_it(status: CacheStatus, expecte
     assert status.to_bytes() == expected
 
 
-# -- Fields that send a client on: to what it asked for, never to the server behind it.
+# -- Redirect headers point to the public host, never to the origin.
 
 
 @pytest.mark.parametrize(
@@ -134,11 +134,11 @@ def test_cache_status_is_written_as_rfc_9211_has_it(status: CacheStatus, expecte
         ("http://127.0.0.1:9000", "Refresh", '0;URL="http://127.0.0.1:9000/"', '0;URL="https://shop.example/"'),
         ("http://[::1]:9000", "Location", "http://[::1]:9000/a", "https://shop.example/a"),
         ("https://app.example", "Location", "https://APP.example.:443/a", "https://shop.example/a"),
-        # a server that was told the client's host, and adds the port that it listens on
+        # The origin received the client's host and appends its own port.
         ("http://127.0.0.1:9000", "Location", "http://shop.example:9000/dir/", "https://shop.example/dir/"),
-        # the name that it is asked by
+        # The origin's own host name.
         ("http://127.0.0.1", "Location", "http://own.example/a", "https://shop.example/a"),
-        # everything else is another place, the other scheme of the same host above all
+        # Any other location is unchanged, especially the same host with the other scheme.
         ("http://app.example", "Location", "https://app.example/a", None),
         ("http://127.0.0.1", "Location", "http://shop.example/a", None),
         ("http://127.0.0.1:9000", "Location", "http://127.0.0.1:9001/a", None),

@@ -1,4 +1,6 @@
-"""Names of request fields and cookies: which are harmless, and no gateway is imitated."""
+"""Classification of request headers and cookies: ignored ones, and ones that clients must not
+spoof.
+"""
 
 from __future__ import annotations
 
@@ -109,13 +111,13 @@ def test_what_is_not_known_is_not_harmless(name: str) -> None:
     [(b"hx-target", b"hx-request"), (b"hx-boosted", b"hx-request"), (b"next-url", b"rsc")],
 )
 def test_what_scripts_send_beside_another_field_is_odd_alone(name: bytes, main: bytes) -> None:
-    """An origin that gives a part of the page for HX-Target alone would give it to everybody."""
+    """An origin that returns a fragment for HX-Target alone would poison the cache for all clients."""
     assert unkeyed_names((b"accept", name)) == {name}
     assert unkeyed_names((b"accept", main, name)) == {main}, "which Vary has to name"
     assert unkeyed_names((name,), (name,)) == frozenset()
 
 
-# -- Cookies that say nothing about a person: what scripts, banners and balancers put into browsers.
+# -- Ignored cookies: those set by analytics scripts, consent banners and load balancers.
 
 
 def asks(*lines: str) -> Fields:
@@ -142,7 +144,7 @@ def test_no_cookie_and_no_name_mean_nobody() -> None:
 
 @pytest.mark.parametrize("hidden", [",", ", ", " ", "\t", '"', "\\", "\xa0", "\x85"])
 def test_a_login_that_some_servers_find_in_a_value_is_one(hidden: str) -> None:
-    """Python's SimpleCookie takes blanks for separators, servers of RFC 2109 commas."""
+    """Python's SimpleCookie splits at spaces, and RFC 2109 servers split at commas."""
     cookies = HarmlessCookies()
     fields = Fields([(b"Cookie", f"_ga=1{hidden}session=ann".encode("latin-1"))])
     assert not cookies.are_all_of(fields)
@@ -150,7 +152,7 @@ def test_a_login_that_some_servers_find_in_a_value_is_one(hidden: str) -> None:
 
 
 def test_what_banners_write_into_their_values_is_no_login() -> None:
-    odd = "," * 30_000  # read once, however long
+    odd = "," * 30_000  # Parsed in a single pass, however long.
     for value in (
         "consentid:a,consent:yes,action:yes",
         "{stamp:%27a==%27%2Cver:1}",

@@ -1,4 +1,4 @@
-"""Field lines: lookups, lists and strict parsing."""
+"""Headers: lookups, lists and strict parsing."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from neuro.http.content.ranges import Span, parse_content_range
 from neuro.http.headers import Fields, is_field_value, is_token, split_list
 from tests.ranges import parse_range
 
-# What comes near the grammars: random bytes alone would never get beyond the first one.
+# Near-valid input. Purely random bytes would never get past the first grammar.
 _PIECES = st.sampled_from(
     [
         *(b"max-age", b"no-store", b"=", b"60", b"+", b";", b",", b" ", b'"', b"\\", b"NeuroCache"),
@@ -89,8 +89,7 @@ def test_tokens_and_values() -> None:
     assert not is_field_value(b"a\n")
 
 
-# -- Arbitrary bytes in the fields that origins and clients write: parsed, or absent, never a
-# failure.
+# -- Arbitrary header values are either parsed or treated as absent, and never raise.
 
 
 @given(VALUES)

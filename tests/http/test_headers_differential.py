@@ -1,4 +1,4 @@
-"""The compiled field lines against their twin in plain Python: the same answers, the same faults."""
+"""Differential test of the compiled headers against the pure-Python reference, including errors."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PIECES = st.sampled_from(
 
 
 def outcome(function: Any, *arguments: Any) -> Any:
-    """What a call gives, or the fault with all it says."""
+    """Return a call's result, or the details of its exception."""
     try:
         result = function(*arguments)
     except InvalidFieldError as error:

@@ -1,4 +1,4 @@
-"""The rule books under arbitrary bytes: no crash, no surprise, round trips."""
+"""Property tests of the RFC modules with arbitrary bytes: no crashes, invariants and round trips."""
 
 from __future__ import annotations
 
@@ -206,7 +206,7 @@ def test_arbitrary_meta_is_refused_or_read(data: bytes) -> None:
 
 
 def _must_not_be_stored(method: bytes, response: OriginResponse) -> bool:
-    """A naive and stricter twin of a few absolute rules, for plain syntax only."""
+    """Naive, stricter reference for a few absolute rules. It handles only plain syntax."""
     if b"cdn-cache-control" in response.fields:
         return False
     words = {

@@ -1,4 +1,4 @@
-"""RFC 9111 section 4.2: freshness lifetime, age, stale responses. One test a sentence."""
+"""Freshness lifetime, age and stale responses (RFC 9111 section 4.2), one test per requirement."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""RFC 9211: the Cache-Status field. One test a sentence; checked by the structured field parser."""
+"""The Cache-Status header (RFC 9211), checked with the Structured Fields parser."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The grammars of field values: structured fields and dates."""
+"""Header value grammars: Structured Fields and dates."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_strings_are_escaped_and_kept_printable() -> None:
     assert not is_structured_token(b"1a")
 
 
-# -- HTTP-date: three forms in, one out.
+# -- HTTP-date: three formats are parsed, and one is generated.
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,4 @@
-"""The repository as data: which files it has, and how long their functions are.
-
-Owns: the list of files and the reading of sources. Never: a judgement, those are in the tests.
-"""
+"""Lists the repository's files and measures their functions, for the lint tests."""
 
 from __future__ import annotations
 
@@ -29,7 +26,9 @@ class Function:
 
 
 def tracked_files() -> list[Path]:
-    """Every file that git tracks and that exists; in a source distribution every file outside outputs."""
+    """Return the existing files that git tracks. In an sdist, return all files except build
+    outputs.
+    """
     listing = subprocess.run(["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, check=False)
     if listing.returncode == 0 and listing.stdout:
         names = listing.stdout.decode().split("\0")
@@ -44,12 +43,12 @@ def tracked_files() -> list[Path]:
 
 
 def sources(*suffixes: str) -> list[Path]:
-    """Tracked files with one of the suffixes."""
+    """Return the tracked files with one of these suffixes."""
     return [file for file in tracked_files() if file.suffix in suffixes]
 
 
 def name_of(file: Path) -> str:
-    """Path from the repository's root, for messages."""
+    """Return the path relative to the repository root."""
     return str(file.relative_to(ROOT))
 
 
@@ -74,7 +73,7 @@ def _python_functions(text: str) -> Iterator[Function]:
 
 
 def _cython_functions(lines: list[str]) -> Iterator[Function]:
-    """A function ends before the next line that is not blank and not deeper than its head."""
+    """Yield Cython functions. Each ends before the next non-blank line at or above its indentation."""
     for index, line in enumerate(lines):
         head = CYTHON_FUNCTION.match(line)
         if head is None:
@@ -93,7 +92,7 @@ def _cython_functions(lines: list[str]) -> Iterator[Function]:
 
 
 def _zig_functions(lines: list[str]) -> Iterator[Function]:
-    """`zig fmt` puts the closing brace of a block below the first letter of its head."""
+    """Yield Zig functions. `zig fmt` aligns the closing brace with the start of the declaration."""
     for index, line in enumerate(lines):
         head = ZIG_FUNCTION.match(line)
         if head is None:

@@ -1,4 +1,4 @@
-"""Every `neurocache ...` in the documents is a command that the program takes, values included."""
+"""Every `neurocache ...` command in the documentation parses, including its values."""
 
 from __future__ import annotations
 
@@ -35,16 +35,16 @@ SHELL = {"&", "&&", "|", "||", ";", "<", ">", "(", ")", "2>", "<<<"}
 
 
 def find_commands(document: Path) -> Iterator[tuple[list[str], bool]]:
-    """The words of each call without what belongs to the shell, and whether it stands in a sentence.
+    """Yield each command's arguments without shell syntax, and whether it is inline in a sentence.
 
-    Those with `...` are no calls.
+    Commands that contain `...` are skipped.
     """
     text = document.read_text()
     for block in BLOCK.findall(text):
         pending = ""
         for line in block.replace("\\\n", "").splitlines():
             pending += f"{line}\n"
-            with contextlib.suppress(ValueError):  # a quotation goes on in the next line
+            with contextlib.suppress(ValueError):  # A quoted string continues on the next line.
                 yield from ((words, False) for words in _split(pending))
                 pending = ""
         assert not pending, pending

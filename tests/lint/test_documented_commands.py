@@ -1,6 +1,6 @@
-"""Each `neurocache ctl ...` that the documents show in a block, carried out before a running node.
+"""Runs each `neurocache ctl ...` code block of the documentation against a real node.
 
-That the program takes them is tests/lint/test_commands_in_documents.py's business; here they work.
+tests/lint/test_commands_in_documents.py only checks that the commands parse.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ LEFT_OUT = {
     "ctl members": "needs other machines",
     "ctl join-token": "needs a cluster with a managed CA; tests/cli/test_join.py runs it",
     **{
-        f"ctl config {verb}": "needs a configuration for all; tests/rollout carries it out"
+        f"ctl config {verb}": "needs a cluster configuration; covered in tests/rollout"
         for verb in ("get", "push", "history", "diff", "rollback")
     },
     "ctl model train": "needs old logs",
@@ -40,7 +40,7 @@ LEFT_OUT = {
     "ctl cas lock/job": "needs the lease that the line before it printed",
     "ctl wal": "needs a member that is stopped",
 }
-"""By their first words, and why."""
+"""Skipped commands, keyed by their first arguments, with the reason."""
 CLI_REFERENCE = ROOT / "docs/reference/cli.md"
 """Its examples are only parsed: they need other hosts or files, or run until interrupted."""
 INPUTS = {
@@ -77,7 +77,7 @@ def list_commands() -> list[list[str]]:
 
 
 def carry_out(words: list[str]) -> tuple[int, str]:
-    """The exit code of a command, and what it said of its failure."""
+    """Run a command, and return its exit code and error output."""
     sys.stdin = io.TextIOWrapper(io.BytesIO(INPUTS.get(" ".join(words), "").encode()))
     said = io.StringIO()
     with (
@@ -94,7 +94,7 @@ def carry_out(words: list[str]) -> tuple[int, str]:
 @pytest.mark.slow
 @pytest.mark.needs("ip")
 def test_what_the_documents_show_works(tmp_path: Path) -> None:
-    """In a network of its own, where a node has the ports that the documents name."""
+    """Runs in its own network namespace, so that the node can use the documented ports."""
     if os.geteuid() != 0:
         pytest.skip("only root can make a network")
     (tmp_path / "neurocache.toml").write_text(SETTINGS)

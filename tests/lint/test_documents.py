@@ -1,4 +1,4 @@
-"""Documents tell the truth about the repository: links, files and verbs exist, decisions are listed."""
+"""The documentation's links, file paths and make targets exist, and all decisions are indexed."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_relative_links_resolve() -> None:
 
 
 def test_maps_name_what_is_there() -> None:
-    """A file without a folder lies beside the one that was named before it."""
+    """A bare file name is relative to the directory of the previously named file."""
     missing = []
     for name in MAPS:
         folder = ROOT

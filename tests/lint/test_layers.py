@@ -1,6 +1,6 @@
-"""Imports run one way, and each third-party package has the places where it may be imported.
+"""Imports follow the layering, and third-party packages are imported only where allowed.
 
-The order itself is in pyproject.toml, checked by import-linter; here is what it cannot say.
+import-linter checks the layer order in pyproject.toml. These tests cover what it cannot express.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ PLACES = {
     "uvicorn": {"admin", "server"},
     "uvloop": {"server", "cli", "testbed"},
 }
-"""Package: the only places below neuro/ that import it."""
+"""For each package, the only modules in neuro/ that may import it."""
 
 PUBLIC_PACKAGES = {"prometheus-client": "prometheus_client"}
 """Name on PyPI, where it differs from the name in an import statement."""
@@ -51,7 +51,7 @@ HEAVY = (
     "uvicorn",
     "neuro._core",
 )
-"""What the command line must not load before it knows that a node is to run."""
+"""Modules that the CLI must not import unless it starts a node."""
 
 
 def imports_of(file: Path) -> set[str]:
@@ -129,7 +129,7 @@ def test_dependencies_are_declared_and_used() -> None:
 
 
 def narrows_a_type(test: ast.expr) -> bool:
-    """Whether an assert only tells the type checker what the code before has established."""
+    """Whether an assert only narrows a type for the type checker."""
     text = ast.unparse(test)
     return text.startswith("isinstance(") or text.endswith(" is not None")
 

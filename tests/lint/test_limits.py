@@ -12,7 +12,7 @@ import pytest
 from tests.lint.repository import ROOT, functions, name_of, sources
 
 FILE_LINES_MAX = 600
-"""A file is as long as one thing is; what is cut only to be short gets harder to read."""
+"""Generous, because splitting a cohesive file only for length makes it harder to read."""
 
 FUNCTION_LINES_MAX = 70
 

@@ -1,4 +1,4 @@
-"""What the compiled modules show: to the dynamic linker one function, to Python what the .pyi files say."""
+"""Compiled modules export one symbol to the linker, and exactly their .pyi names to Python."""
 
 from __future__ import annotations
 

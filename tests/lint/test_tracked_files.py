@@ -1,4 +1,4 @@
-"""What no tracked file may hold, and the ports that tests take."""
+"""Content that tracked files must not contain, and port allocation for tests."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_scripts_start_with_an_interpreter_and_may_run() -> None:
         assert script.stat().st_mode & 0o111, name_of(script)
 
 
-# -- Ports for servers under test: outside the kernel's own range, and never given twice.
+# -- Test server ports lie outside the ephemeral range and are never assigned twice.
 
 
 def test_ports_lie_outside_the_range_that_the_kernel_gives_away() -> None:

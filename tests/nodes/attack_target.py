@@ -1,4 +1,4 @@
-"""One running node in front of an origin that records every byte, shared by the attacks on it."""
+"""A shared node in front of a recording origin, used as the target of attack tests."""
 
 from __future__ import annotations
 
@@ -21,23 +21,23 @@ _numbers = itertools.count()
 
 
 def is_hit(response: Response) -> bool:
-    """Whether the answer came from the cache."""
+    """Whether the response came from the cache."""
     return (response.get(b"Cache-Status") or b"").startswith(b"NeuroCache; hit")
 
 
 class Target:
-    """A node under attack, its origin, and what must be true of both whatever was sent."""
+    """A node under attack and its origin, with assertions for their invariants."""
 
     def __init__(self, node: ServedNode, origin: RecordingOrigin) -> None:
         self.node = node
         self.origin = origin
 
     def client(self) -> Client:
-        """A raw connection to the edge."""
+        """Open a raw connection to the edge."""
         return Client(self.node.edge.port)
 
     def ask(self, data: bytes, *, is_head: bool = False) -> Response:
-        """The answer to raw bytes on a connection of their own."""
+        """Send raw bytes on a new connection and return the response."""
         client = self.client()
         try:
             client.send(data)
@@ -48,22 +48,22 @@ class Target:
     def get(
         self, path: bytes, *lines: bytes, method: bytes = b"GET", host: bytes = HOST
     ) -> Response:
-        """A plain request on a connection of its own."""
+        """Send a plain request on a new connection."""
         head = method + b" " + path + b" HTTP/1.1\r\n" + host
         return self.ask(
             head + b"".join(line + b"\r\n" for line in lines) + b"\r\n", is_head=method == b"HEAD"
         )
 
     def fresh_path(self, name: str) -> bytes:
-        """A path that no other test uses."""
+        """Return a path that no other test uses."""
         return f"/{name}-{next(_numbers)}".encode()
 
     @contextlib.contextmanager
     def nothing_arrives(self) -> Iterator[None]:
-        """The origin receives no byte of what is sent inside.
+        """Assert that nothing sent inside the block reaches the origin.
 
-        The node handles what it accepts in order of arrival, so when a later request has come through,
-        an earlier one has arrived or never will.
+        The node handles requests in arrival order. Once a later request has come through, an
+        earlier one has either arrived or never will.
         """
         before = self.origin.byte_count
         yield
@@ -74,8 +74,10 @@ class Target:
         assert self.origin.byte_count - before == size, "bytes of the attack reached the origin"
 
     def assert_refused(self, data: bytes, *statuses: int) -> None:
-        """Refused with one whole answer and a closed connection; the origin hears nothing, although a
-        correct request stands behind."""
+        """Assert that `data` gets one complete error response and a closed connection.
+
+        Nothing may reach the origin, although a valid request is pipelined after it.
+        """
         with self.nothing_arrives():
             client = self.client()
             client.send(data + b"GET /smuggled HTTP/1.1\r\n" + HOST + b"\r\n")
@@ -104,7 +106,7 @@ def _target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
 
 @pytest.fixture
 def target(_target: Target) -> Iterator[Target]:
-    """The shared node; afterwards it must still be well."""
+    """Yield the shared node, and check afterwards that it is still healthy."""
     _target.origin.answers.clear()
     yield _target
     assert _target.node.process.poll() is None, "the node has died"
@@ -115,7 +117,7 @@ def target(_target: Target) -> Iterator[Target]:
 
 @pytest.fixture
 def start_target(tmp_path: Path) -> Callable[..., contextlib.AbstractContextManager[Target]]:
-    """For attacks that need a node with options of its own."""
+    """Return a factory for attacks that need a node with custom options."""
 
     @contextlib.contextmanager
     def start(*words: str) -> Iterator[Target]:

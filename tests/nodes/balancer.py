@@ -1,7 +1,6 @@
-"""Clients behind something that follows `/readyz`, as a load balancer does.
+"""Clients behind a simulated load balancer that follows `/readyz`.
 
-Owns the choice of a node for each request, and what became of it. A request is sent once: whatever
-is not a whole, right answer counts as failed. Never starts or stops nodes.
+Requests are not retried, and anything but a complete, correct response counts as a failure.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from neuro.testbed.origin import make_body
 from neuro.testbed.state import NodeState
 
 PROBE_S = 0.05
-"""Between two looks at `/readyz`; nodes drain for longer than a few of them."""
+"""Interval between `/readyz` checks. Nodes drain for several intervals."""
 TIMEOUT_S = 30.0
 HOST = "rolling.example"
 
@@ -35,17 +34,17 @@ class Page:
 
     @property
     def target(self) -> str:
-        """What is asked for."""
+        """The request target."""
         return f"{self.path}?bytes={self.size_bytes}{self.query}"
 
     def is_right(self, status: int, body: bytes) -> bool:
-        """Whether this is what the origin gives."""
+        """Whether the response matches the origin's."""
         return status == http.HTTPStatus.OK and body == make_body(self.path, self.size_bytes)
 
 
 @dataclass
 class Seen:
-    """What all clients saw."""
+    """Results of all clients."""
 
     answered: Counter[int] = field(default_factory=Counter)
     hits: Counter[int] = field(default_factory=Counter)
@@ -54,7 +53,7 @@ class Seen:
 
 
 class Balancer:
-    """Threads of clients, and one that keeps the list of ready nodes."""
+    """Client threads, plus one thread that tracks the ready nodes."""
 
     def __init__(self, nodes: Sequence[NodeState], next_page: Callable[[], Page]) -> None:
         self._nodes = {node.id: node for node in nodes}
@@ -66,7 +65,7 @@ class Balancer:
 
     @contextlib.contextmanager
     def running(self, client_count: int) -> Iterator[Seen]:
-        """Works until the block ends."""
+        """Generate load until the block ends."""
         threads = [threading.Thread(target=self._probe)]
         threads += [threading.Thread(target=self._work) for _ in range(client_count)]
         for thread in threads:
@@ -88,7 +87,7 @@ class Balancer:
             )
 
     def _work(self) -> None:
-        """One client: keeps its connections, but none to a node that is not ready."""
+        """Run one client, which reuses connections only to ready nodes."""
         connections: dict[int, http.client.HTTPConnection] = {}
         while not self._stop.is_set():
             ready = self.ready
@@ -128,5 +127,5 @@ class Balancer:
 
 
 def is_hit(node: NodeState, page: Page) -> bool:
-    """Whether a node has a page; asks for it."""
+    """Request an object from a node and return whether it was a hit."""
     return ask(node.edge, page.target, fields={"Host": HOST}).is_hit

@@ -1,8 +1,7 @@
-"""Three real `neurocache serve` processes that found a group, on either carrier, with relays.
+"""A cluster of three real `neurocache serve` processes, over either transport.
 
-Owns: certificates, ports, processes, and the relays between them. Every member reaches another
-through the relay in front of it, so that a test can cut who hears what. Waiting is polling with a
-deadline; nothing sleeps for luck.
+Members reach each other through relays, so that a test can partition them. All waits poll with a
+deadline.
 """
 
 from __future__ import annotations
@@ -28,11 +27,11 @@ from tests.ports import reserve_port
 
 NODES = (1, 2, 3)
 DEADLINE_S = 60.0
-"""Three interpreters start within 30 s on two busy cores; one that ends is seen at once."""
+"""Three interpreters start within 30 s on two busy cores. An early exit is detected at once."""
 
 
 class Group:
-    """The processes of one group."""
+    """The processes of one cluster."""
 
     def __init__(self, directory: Path, transport: str, *, is_tls: bool) -> None:
         self.directory = directory
@@ -51,7 +50,7 @@ class Group:
         self._killed: set[int] = set()
 
     async def start(self) -> None:
-        """Starts the relays, then the three members."""
+        """Start the relays, then the three members."""
         for node in (*NODES, 4):
             target = ("127.0.0.1", self.raft_ports[node])
             self.relays[node] = Relay(target, is_udp=self._transport == "quic")
@@ -60,7 +59,7 @@ class Group:
             self.spawn(node)
 
     def spawn(self, node: int, *, is_joining: bool = False, is_alone: bool = False) -> None:
-        """Starts one member, or starts it again; or a node with a group of its own."""
+        """Start or restart a member, or start a standalone node."""
         directory = self.directory / f"node-{node}"
         directory.mkdir(exist_ok=True)
         founders = (node,) if is_alone else (*NODES, node) if is_joining else NODES
@@ -90,26 +89,26 @@ class Group:
             )
 
     def peers_text(self, nodes: tuple[int, ...]) -> str:
-        """For `--peers`; members are told the relays' addresses."""
+        """Return the value of `--peers`, which lists the relays' addresses."""
         known = sorted(set(nodes))
         return ",".join(f"{n}={self.relays[n].address}/{self.client_ports[n]}" for n in known)
 
     def address_of(self, node: int) -> str:
-        """A member's address as the configuration has it."""
+        """Return a member's configured address."""
         return f"{self.relays[node].address} {self.endpoint(node)}"
 
     def endpoint(self, node: int) -> str:
-        """Where clients reach a member."""
+        """Return a member's client endpoint."""
         return f"127.0.0.1:{self.client_ports[node]}"
 
     def client(self, *nodes: int, timeout_ms: int = 15_000) -> Client:
-        """A client of these members, or of all three."""
+        """Return a client for these members, or for all three."""
         context = ca.make_client_context(self.client_tls) if self.client_tls else None
         endpoints = [self.endpoint(node) for node in nodes or NODES]
         return Client(endpoints, timeout_ms=timeout_ms, tls=context)
 
     async def status(self, node: int) -> dict[str, Any] | None:
-        """A member's own view; None while it does not answer."""
+        """Return a member's status, or None if it does not respond."""
         async with self.client(node, timeout_ms=1_000) as client:
             try:
                 return await client.call("status")
@@ -117,10 +116,10 @@ class Group:
                 return None
 
     async def wait_for_leader(self, *among: int) -> int:
-        """The member that says of itself that it leads, once there is one.
+        """Wait until a member reports that it is the leader, and return its ID.
 
         Raises:
-            AssertionError: a member has ended by itself, or the deadline has passed.
+            AssertionError: A member exited, or the deadline passed.
         """
         deadline_s = time.monotonic() + DEADLINE_S
         while time.monotonic() < deadline_s:
@@ -137,7 +136,7 @@ class Group:
         )
 
     async def wait_until_equal(self, *nodes: int) -> None:
-        """Returns when the members have applied the same entries; their states must be equal."""
+        """Wait until the members have applied the same entries, and assert that their states match."""
         async with asyncio.timeout(DEADLINE_S):
             while True:
                 self._check_alive()
@@ -149,7 +148,7 @@ class Group:
                 await asyncio.sleep(0.05)
 
     async def wait_until_caught_up(self, *nodes: int) -> None:
-        """Returns when each has applied what any of them had at the beginning; clients write on."""
+        """Wait until each member has applied what any had at the start. Writes may continue."""
         goal = 0
         async with asyncio.timeout(DEADLINE_S):
             for node in nodes:
@@ -162,31 +161,31 @@ class Group:
                     await asyncio.sleep(0.05)
 
     def signal(self, node: int, number: signal.Signals) -> None:
-        """Sends a signal to a member."""
+        """Send a signal to a member."""
         self.processes[node].send_signal(number)
 
     def kill(self, node: int) -> None:
-        """kill -9, and waits for the end."""
+        """Send SIGKILL to a member and wait for it to exit."""
         self._killed.add(node)
         self.processes[node].kill()
         self.processes[node].wait()
 
     def log_of(self, node: int) -> str:
-        """What a member wrote."""
+        """Return a member's log."""
         return self._logs()[node].read_text()
 
     def _logs(self) -> dict[int, Path]:
         return {node: self.directory / f"node-{node}" / "log.jsonl" for node in self.processes}
 
     def _check_alive(self) -> None:
-        """A new group waits for ever for a founder that has ended: fail at once, with its words."""
+        """Fail with the log of any member that exited, because bootstrap would wait for it forever."""
         ended = set(find_ended(self.processes)) - self._killed
         assert not ended, (
             f"ended by themselves: {sorted(ended)}\n{describe_group(self.processes, self._logs())}"
         )
 
     async def close(self) -> None:
-        """Ends everything by force."""
+        """Kill all processes."""
         for process in self.processes.values():
             process.kill()
             process.wait()
@@ -198,7 +197,7 @@ class Group:
 async def running_group(
     directory: Path, transport: str, *, is_tls: bool = True
 ) -> AsyncIterator[Group]:
-    """Three members that have a leader."""
+    """Yield a three-member cluster that has a leader."""
     group = Group(directory, transport, is_tls=is_tls)
     try:
         await group.start()

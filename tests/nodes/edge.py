@@ -1,4 +1,4 @@
-"""A real engine and slab in front of an origin that the test programs, and a client of raw sockets."""
+"""In-process edge fixtures: a real engine and slab, a programmable origin and a raw client."""
 
 from __future__ import annotations
 
@@ -37,15 +37,17 @@ from tests.engine.engine_driver import listen_settings
 
 MIB = 1 << 20
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
-"""For whoever does not test deadlines: origin, node and clients share a loop, which may be held up."""
+"""Long timeouts for tests that do not test them. Origin, node and clients share a loop that may
+stall.
+"""
 CHECK_EVERY = int(os.environ.get("NEUROCACHE_EDGE_FAST_PATH") != "false")
-"""All that the engine fetches by itself is judged again; with 0 Python fetches all."""
+"""Shadow-check every fast-path miss. With 0, Python fetches everything."""
 Answer = Callable[["OriginRequest"], Awaitable[None]]
 
 
 @dataclass
 class OriginRequest:
-    """One request as the origin got it."""
+    """One request as the origin received it."""
 
     method: bytes
     target: bytes
@@ -141,7 +143,7 @@ class Origin:
 
 @dataclass
 class Reply:
-    """What a client got; `is_whole` is False where the connection broke before the end."""
+    """A response as the client received it. `is_whole` is False if the connection broke early."""
 
     status: int
     lines: list[tuple[bytes, bytes]]
@@ -160,7 +162,7 @@ class Reply:
 
 
 def _host_line(target: bytes) -> bytes:
-    """Objects are written by a client that names this machine; sites have a name of their own."""
+    """Return the Host line: the local host for the object API, and the site's name otherwise."""
     return b"Host: localhost" if target.startswith(b"/cache/") else b"Host: site.test"
 
 
@@ -199,7 +201,7 @@ class Client:
         return reply
 
     async def read_body(self, reply: Reply) -> None:
-        """Reads on until the end of the body, or until it breaks off."""
+        """Read until the body ends or the connection breaks."""
         with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
             await self._read_body(reply)
             reply.is_whole = True
@@ -224,14 +226,14 @@ class Client:
             reply.body = b"".join(parts)
 
     def close(self) -> None:
-        """Resets the connection: a plain end of stream might be a client that still reads."""
+        """Reset the connection. A normal close could be mistaken for a half-close."""
         known = self.writer.get_extra_info("socket")
         known.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.writer.transport.abort()
 
 
 class Edge:
-    """A running edge and ways to talk to it."""
+    """A running edge with request helpers."""
 
     def __init__(self, service: EdgeService, slab: Slab) -> None:
         self.service = service
@@ -239,19 +241,20 @@ class Edge:
 
     @property
     def begun_count(self) -> int:
-        """Requests that are worked on: those that the engine has handed over may wait for a turn."""
+        """Number of requests in progress, excluding slow-path requests that are still queued."""
         exchanges = self.service._bridge._exchanges.values()  # type: ignore[union-attr]
         alone = sum(pool.alone_count for pool in self.service._pools.values())
         return alone + sum(each is not None and each.task is not None for each in exchanges)
 
     def count(self, name: str) -> int:
-        """A counter, with all that the engine has reported until now."""
+        """Return a counter, including everything that the engine has reported so far."""
         while self.service._bridge.take_events():  # type: ignore[union-attr]
             pass
         return int(self.service.stats()[name])
 
     async def connect(self, **options: Any) -> Client:
-        self.service._errands.note_group()  # a test changes it faster than a node looks
+        # Tests change the membership faster than a node polls it.
+        self.service._errands.note_group()
         return Client(*await asyncio.open_connection("127.0.0.1", self.service.port, **options))
 
     async def ask(self, method: bytes, target: bytes, *lines: bytes, body: bytes = b"") -> Reply:
@@ -267,9 +270,9 @@ class Edge:
         return await self.ask(b"GET", target, *lines)
 
     async def assert_cut(self, target: bytes, *lines: bytes) -> bytes:
-        """The answer breaks off; a head that had not left by then does not come either.
+        """Assert that the response is aborted, and return the partial body.
 
-        Gives what came of the body.
+        Headers that were not sent before the abort do not arrive either.
         """
         try:
             reply = await self.get(target, *lines)
@@ -335,7 +338,7 @@ async def run_edge(
         assert edge.count("verdict_differences") == 0, "the engine and the rules differ"
     finally:
         await service.stop()
-        store.close()  # raises where a pin was lost
+        store.close()  # This raises if a pin leaked.
 
 
 @pytest_asyncio.fixture
@@ -354,13 +357,13 @@ async def edge(origin: Origin, request: pytest.FixtureRequest) -> AsyncIterator[
 
 @pytest.fixture
 def start_edge() -> Callable[..., contextlib.AbstractAsyncContextManager[Edge]]:
-    """For tests that need their own settings."""
+    """Return a factory for tests that need custom settings."""
     return run_edge
 
 
 @pytest.fixture
 def patient_peers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As `CALM`, between the nodes of one process: none is passed over for being held up."""
+    """Lengthen the peer timeouts like `CALM`, so that a stalled loop does not cause a failover."""
     monkeypatch.setattr("neuro.peers.client.LOOKUP_TIMEOUT_MS", CALM.first_byte_ms)
     monkeypatch.setattr("neuro.peers.pool.SILENT_MS", CALM.first_byte_ms)
     monkeypatch.setattr("neuro.peers.pool._TIMEOUTS", CALM)
@@ -374,5 +377,5 @@ async def poll_until(condition: Callable[[], bool], timeout_s: float = 30.0) -> 
 
 @pytest.fixture
 def until() -> Callable[[Callable[[], bool]], Awaitable[None]]:
-    """Waits for a condition, with a deadline."""
+    """Return a function that waits for a condition with a deadline."""
     return poll_until

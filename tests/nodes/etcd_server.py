@@ -1,7 +1,4 @@
-"""Debian's etcd, for tests that drive it.
-
-Owns its processes and their faults. Never sleeps for luck: it polls with a deadline.
-"""
+"""Runs Debian's etcd for tests, with fault injection. All waits poll with a deadline."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ DEADLINE_S = 30.0
 
 
 class EtcdServer:
-    """One member, a group of its own; data stay over a restart."""
+    """A single-member etcd cluster whose data survives restarts."""
 
     def __init__(self, directory: Path, *words: str, scheme: str = "http") -> None:
         self.port = reserve_port()
@@ -36,7 +33,7 @@ class EtcdServer:
 
     @property
     def url(self) -> str:
-        """For `--control-plane`."""
+        """The value for `--control-plane`."""
         return f"etcd://{self.address}"
 
     @property
@@ -44,7 +41,7 @@ class EtcdServer:
         return self._process is not None
 
     def start(self) -> None:
-        """Returns when it answers."""
+        """Start etcd and wait until it responds."""
         program = find_program("etcd")
         assert program is not None
         self._directory.mkdir(parents=True, exist_ok=True)
@@ -64,16 +61,16 @@ class EtcdServer:
         deadline = time.monotonic() + DEADLINE_S
         while b"serving client traffic" not in self._new_log():
             assert self._process.poll() is None, self._new_log().decode()
-            assert time.monotonic() < deadline, "etcd does not answer"
+            assert time.monotonic() < deadline, "etcd does not respond"
             time.sleep(0.02)
 
     def _new_log(self) -> bytes:
-        """What this process has said: it begins with its listeners."""
+        """Return the log of the current process, which starts with its listeners."""
         text = (self._directory / "log").read_bytes()
         return text[max(0, text.rfind(b'"configuring peer listeners')) :]
 
     def pause(self) -> None:
-        """Returns when it stands still: on a busy machine it may answer for a while."""
+        """Pause etcd and wait until it has stopped. On a busy host it may keep responding briefly."""
         assert self._process is not None
         self._signal(signal.SIGSTOP)
         os.waitid(os.P_PID, self._process.pid, os.WSTOPPED)
@@ -82,18 +79,18 @@ class EtcdServer:
         self._signal(signal.SIGCONT)
 
     def kill(self) -> None:
-        """Idempotent."""
+        """Kill etcd if it is running."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
             self._process = None
 
     def save(self, place: Path) -> None:
-        """Copies the data of a member that does not run."""
+        """Copy the data directory of the stopped member."""
         shutil.copytree(self._directory / "data", place)
 
     def restore(self, place: Path) -> None:
-        """Puts them back, as an operator does with a backup."""
+        """Restore a saved data directory, as from a backup."""
         shutil.rmtree(self._directory / "data")
         shutil.copytree(place, self._directory / "data")
 
@@ -102,7 +99,7 @@ class EtcdServer:
         self._process.send_signal(number)
 
     def control(self, *words: str) -> str:
-        """Runs `etcdctl`; what it prints."""
+        """Run `etcdctl` and return its output."""
         program = find_program("etcdctl")
         assert program is not None
         done = subprocess.run(
@@ -117,6 +114,6 @@ class EtcdServer:
         return done.stdout
 
     def revision(self) -> int:
-        """Where it is."""
+        """Return the current revision."""
         status = json.loads(self.control("endpoint", "status", "--write-out", "json"))
         return int(status[0]["Status"]["header"]["revision"])

@@ -1,7 +1,4 @@
-"""Why a group of processes does not do what a test waits for: who has ended, and what each said.
-
-Owns the text of such failures. Never waits and never ends anything.
-"""
+"""Failure reports for multi-process tests: which processes exited, and what each logged."""
 
 from __future__ import annotations
 
@@ -12,11 +9,11 @@ from pathlib import Path
 from typing import Final
 
 TAIL_LINE_COUNT: Final = 12
-"""Enough for a refusal with its hint, or for the end of a traceback."""
+"""Enough for an error with its hint, or for the end of a traceback."""
 
 
 def find_ended(processes: Mapping[int, subprocess.Popen[bytes]]) -> list[int]:
-    """The members whose process is over, by itself or by force."""
+    """Return the members whose process has exited or was killed."""
     return sorted(node for node, process in processes.items() if process.poll() is not None)
 
 
@@ -25,7 +22,7 @@ def describe_group(
     logs: Mapping[int, Path],
     statuses: Mapping[int, object] | None = None,
 ) -> str:
-    """A paragraph for each member: whether it runs, what it said of itself, its last lines."""
+    """Describe each member: whether it runs, its status and its last log lines."""
     parts = []
     for node in sorted(processes):
         code = processes[node].poll()
@@ -38,7 +35,7 @@ def describe_group(
 
 
 def read_tail(log: Path) -> list[str]:
-    """The last lines of a log; none when there is no file yet."""
+    """Return the last lines of a log, or none if the file does not exist yet."""
     try:
         return log.read_text(encoding="utf-8", errors="replace").splitlines()[-TAIL_LINE_COUNT:]
     except FileNotFoundError:

@@ -1,7 +1,6 @@
-"""A real `neurocache serve` in a process of its own, in front of a real small origin.
+"""Runs a real `neurocache serve` subprocess in front of a small origin.
 
-Owns: starting both on ports that the kernel chooses, waiting until the node says that it is ready,
-and ending them. Waiting is polling with a deadline; nothing sleeps for luck.
+Both use ports chosen by the kernel. All waits poll with a deadline.
 """
 
 from __future__ import annotations
@@ -26,13 +25,13 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 DEADLINE_S = 60.0
-"""An interpreter starts within seconds, and within half a minute beside others on a busy machine."""
+"""An interpreter starts within seconds, or within 30 s on a busy host."""
 _POLL_S = 0.02
 _LAST_PATH = "/the-last-line-of-the-log"
 
 
 def wait_until(is_true: Callable[[], object], what: str) -> None:
-    """Returns when the condition holds; fails the test with `what` when it does not come."""
+    """Wait until the condition holds, or fail the test with the message `what`."""
     deadline = time.monotonic() + DEADLINE_S
     while not is_true():
         assert time.monotonic() < deadline, f"not within {DEADLINE_S:.0f} s: {what}"
@@ -40,7 +39,7 @@ def wait_until(is_true: Callable[[], object], what: str) -> None:
 
 
 class Origin:
-    """An origin: `/fresh` may be cached, `/slow` waits for `gate` half-way through its body."""
+    """Test origin. `/fresh` is cacheable, and `/slow` waits for `gate` halfway through its body."""
 
     def __init__(self) -> None:
         self.gate = threading.Event()
@@ -75,7 +74,7 @@ class Origin:
                     self.wfile.write(b"other half")
 
             def log_message(self, *_: object) -> None:
-                """Silent."""
+                """Suppress request logging."""
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self._server.daemon_threads = True
@@ -84,11 +83,11 @@ class Origin:
 
     @property
     def url(self) -> str:
-        """For `--origin`."""
+        """The value for `--origin`."""
         return f"http://127.0.0.1:{self._server.server_address[1]}"
 
     def close(self) -> None:
-        """Lets waiting handlers go and stops."""
+        """Release waiting handlers and stop the server."""
         self.gate.set()
         self._server.shutdown()
         self._server.server_close()
@@ -96,10 +95,12 @@ class Origin:
 
 
 class ServedNode:
-    """One process; its log lines are read as JSON from a file.
+    """One node process, whose JSON log is read from a file.
 
-    `open_files`: it may have no more at a time; 0: as many as we.
-    `memory`: empty leaves it to the node. `launcher`: words before its command.
+    Args:
+        open_files: Open file limit; 0 inherits ours.
+        memory: Cache memory; empty uses the node's default.
+        launcher: Command prefix.
     """
 
     def __init__(
@@ -132,7 +133,7 @@ class ServedNode:
         self.edge = self.admin = Address("127.0.0.1", 0)
 
     def wait_until_ready(self) -> None:
-        """Returns when the node has logged its addresses and says that it is ready."""
+        """Wait until the node has logged its addresses and reports ready."""
         wait_until(lambda: self.find("ready") or self.process.poll() is not None, "ready")
         assert self.process.poll() is None, self.log_file.read_text()
         line = self.find("ready")
@@ -142,28 +143,28 @@ class ServedNode:
         wait_until(lambda: self.get_json("/readyz")[0] == HTTPStatus.OK, "ready to serve")
 
     def log(self) -> list[dict[str, Any]]:
-        """Every complete log line so far."""
+        """Return all complete log records so far."""
         lines = self.log_file.read_text(encoding="utf-8").split("\n")[:-1]
         return [json.loads(line) for line in lines if line.startswith("{")]
 
     def find(self, event: str) -> dict[str, Any] | None:
-        """The first log line of an event."""
+        """Return the first log record of an event, or None."""
         return next((line for line in self.log() if line["event"] == event), None)
 
     def signal(self, number: signal.Signals) -> None:
-        """Sends a signal."""
+        """Send a signal to the node."""
         self.process.send_signal(number)
 
     def wait(self) -> int:
-        """The exit code."""
+        """Wait for the node to exit and return its exit code."""
         return self.process.wait(DEADLINE_S)
 
     def get(self, path: str, *, admin: bool = False) -> tuple[int, dict[str, str], bytes]:
-        """Status, fields (names in lower case) and body of a GET."""
+        """Send a GET and return status, headers (with lowercase names) and body."""
         return request(self.admin if admin else self.edge, "GET", path)
 
     def get_json(self, path: str) -> tuple[int, Any]:
-        """Status and document from the admin port."""
+        """Return the status and JSON body of an admin API request."""
         status, _, body = self.get(path, admin=True)
         return status, json.loads(body)
 
@@ -177,7 +178,7 @@ def request(
     *,
     client: str = "",
 ) -> tuple[int, dict[str, str], bytes]:
-    """One request on a connection of its own; `client` is one of this machine's addresses."""
+    """Send one request on a new connection. `client` is the local source address."""
     source = (client, 0) if client else None
     connection = http.client.HTTPConnection(
         address.host, address.port, timeout=DEADLINE_S, source_address=source
@@ -192,23 +193,22 @@ def request(
 
 
 def read_nginx_log(file: Path, port: int) -> list[str]:
-    """The lines of all that nginx has answered.
+    """Return the access log lines of all requests that nginx has served.
 
-    It writes a line after the answer has left, so one more request comes first: its only process
-    does one thing after another.
+    nginx logs after sending a response, so this first sends one more request to its single process.
     """
     request(Address("127.0.0.1", port), "GET", _LAST_PATH)
     return [line for line in file.read_text().splitlines() if _LAST_PATH not in line]
 
 
 def clean_environment() -> dict[str, str]:
-    """The environment without settings of a node."""
+    """Return the environment without NeuroCache settings."""
     return {name: value for name, value in os.environ.items() if not name.startswith("NEUROCACHE")}
 
 
 @contextlib.contextmanager
 def served(directory: Path, *words: str, open_files: int = 0) -> Iterator[ServedNode]:
-    """A ready node; ended by force when the test did not end it."""
+    """Yield a ready node, and kill it afterwards if it is still running."""
     node = ServedNode(directory, *words, open_files=open_files)
     try:
         node.wait_until_ready()
@@ -221,7 +221,7 @@ def served(directory: Path, *words: str, open_files: int = 0) -> Iterator[Served
 
 @contextlib.contextmanager
 def running_origin() -> Iterator[Origin]:
-    """An origin for one test."""
+    """Run an origin for one test."""
     origin = Origin()
     try:
         yield origin

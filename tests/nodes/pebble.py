@@ -1,6 +1,6 @@
-"""Pebble, Let's Encrypt's own test server, with a name server that sends every name to this machine.
+"""Runs Pebble, Let's Encrypt's test ACME server, with a DNS server that resolves all names locally.
 
-Owns both processes. It really asks the node for its proofs, on the ports that it is told.
+Pebble really validates challenges against the node, on the given ports.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Pebble:
     log_file: Path
 
     def read_root(self) -> bytes:
-        """The root above the certificates that it issues, in PEM."""
+        """Return the root certificate of its issuing chain, in PEM."""
         context = ssl.create_default_context(cafile=str(self.ca_file))
         with urllib.request.urlopen(f"{self.management_url}/roots/0", context=context) as answer:
             root: bytes = answer.read()
@@ -52,10 +52,10 @@ def running_pebble(
     target: str = "127.0.0.1",
     resolver: str = "",
 ) -> Iterator[Pebble]:
-    """A server that looks for proofs at these ports; it takes connections when this returns.
+    """Yield a ready Pebble that validates challenges on these ports.
 
-    With `account_keys`, HMAC keys by their id, it takes accounts that are bound to one of them only.
-    It listens on `host`, and every name leads to `target`, unless there is a `resolver` to ask.
+    With `account_keys` (HMAC keys by ID) it requires external account binding. It listens on
+    `host`. Every name resolves to `target` unless a `resolver` is given.
     """
     directory.mkdir(parents=True, exist_ok=True)
     port, management, dns, dns_management = reserve_ports(4)
@@ -77,7 +77,7 @@ def running_pebble(
     names += ["-dns01", f"127.0.0.1:{dns}", "-management", f"127.0.0.1:{dns_management}"]
     names += ["-http01", "", "-https01", "", "-tlsalpn01", ""]
     server = ["pebble", "-config", str(file), "-dnsserver", resolver or f"127.0.0.1:{dns}"]
-    # No pauses of up to 15 s; some nonces are refused, as by the real one.
+    # Disable the random sleeps of up to 15 s. Some nonces are still rejected, as in production.
     environment = {**os.environ, "PEBBLE_VA_NOSLEEP": "1"}
     log_file = directory / "pebble.log"
     with log_file.open("wb") as log, contextlib.ExitStack() as stack:

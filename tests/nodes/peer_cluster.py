@@ -1,7 +1,6 @@
-"""Nodes of one process that share content, with a control plane in memory that a test writes.
+"""In-process nodes that share content, with a fake control plane that the test controls.
 
-Owns a fake of neuro.cluster.metadata.directory_api.ControlPlane that says what the test told it. Each node has an
-engine, a slab and a listener for peers of its own; they speak over real sockets.
+Each node has its own engine, slab and peer listener, and they communicate over real sockets.
 """
 
 from __future__ import annotations
@@ -26,14 +25,14 @@ HOLDING_COUNT = 4_194_304  # NC_DIRECTORY_COUNTER_COUNT
 
 
 def find_holding(key_hash: bytes) -> ctypes.c_uint8:
-    """The count by which the engine's threads know that some node may hold a key."""
+    """Return the counter that signals to the engine's threads that a peer may hold the key."""
     place = int.from_bytes(key_hash[4:8], "little") % HOLDING_COUNT
     return ctypes.c_uint8.from_address(native.HOLDINGS_ADDRESS + place)
 
 
 @dataclass
 class ToldMetadata:
-    """`Metadata` as far as the edge asks: entries and nodes as told."""
+    """Fake of the parts of `Metadata` that the edge uses."""
 
     own: int
     addresses: dict[int, str]
@@ -53,7 +52,7 @@ class ToldMetadata:
     def tell(
         self, target: bytes, *nodes: int, size: int, content_hash: bytes, expires_at: int
     ) -> None:
-        """From now on these nodes are known to hold a site's URL."""
+        """Record that these nodes hold a site's URL."""
         key = hash_key(SITE_KEY + target)
         self.entries[key] = CacheEntry(key, content_hash, size, nodes, expires_at, 0)
         find_holding(key).value = 1
@@ -68,7 +67,7 @@ class ToldPurges:
 
 @dataclass
 class ToldMembership:
-    """Nodes have been there for ever, until a test says otherwise."""
+    """Fake membership in which nodes have always been members, unless a test changes that."""
 
     listeners: list[Callable[[int], None]] = field(default_factory=list)
 
@@ -90,7 +89,7 @@ class ToldControlPlane:
 
 @dataclass
 class Member:
-    """One node of the group."""
+    """One node of the cluster."""
 
     node: int
     edge: Any
@@ -106,7 +105,7 @@ class Member:
 
 
 class PeerGroup:
-    """Members by id."""
+    """Cluster members by ID."""
 
     def __init__(self) -> None:
         self.members: dict[int, Member] = {}
@@ -116,7 +115,7 @@ class PeerGroup:
         return self.members[node]
 
     def ranked(self, target: bytes) -> list[Member]:
-        """Members in the order of their responsibility for a URL."""
+        """Return the members in ownership order for a URL."""
         return [self[node] for node in rank_nodes(SITE_KEY + target, self.members)]
 
 
@@ -133,9 +132,9 @@ async def run_group(
     own_options: Mapping[int, dict[str, Any]] | None = None,
     **options: Any,
 ) -> AsyncIterator[PeerGroup]:
-    """Members 1 to `count`, each of which knows all others; all have one origin, or each its own.
+    """Run fully connected members 1 to `count`, with one shared origin or one each.
 
-    `own_options` are of one member.
+    `own_options` holds per-member options.
     """
     group = PeerGroup()
     async with contextlib.AsyncExitStack() as stack:

@@ -1,4 +1,4 @@
-"""The program that tests start: this tree's sources, or the one file that ships."""
+"""Locates the program under test: the source tree or the single binary."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ONE_FILE = Path(__file__).parents[2] / "dist" / "neurocache"
 
 
 def find_one_file() -> Path:
-    """What `make` made, which the gate has run before; without it the test is skipped."""
+    """Return the single binary that `make` built, or skip the test. The CI gate builds it first."""
     if not ONE_FILE.exists():
         text = f"there is no `{ONE_FILE}`: run `make`"
         if os.environ.get("NEUROCACHE_REQUIRE_ALL") == "1":

@@ -1,8 +1,7 @@
-"""An origin that keeps every byte it was sent, and reads requests with a parser of its own.
+"""An origin that records every byte it receives and parses requests with its own strict parser.
 
-Owns: the record, and answers that a test programs by path. Never: leniency: what it cannot read to the
-letter it keeps in `faults`, so that no malformed byte goes unseen. Threads and blocking sockets, so that a
-test may stall, cut or garble an answer with plain calls.
+Anything that it cannot parse exactly goes into `faults`, so no malformed byte is missed. It uses
+threads and blocking sockets, so a test can stall, abort or corrupt a response with plain calls.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from dataclasses import dataclass, field
 from types import TracebackType
 
 WAIT_S = 20.0
-"""No read of a test takes longer; a stalled one ends its thread."""
+"""Read timeout. A stalled read ends its thread."""
 
 
 @dataclass
@@ -32,7 +31,7 @@ class RecordedRequest:
     socket: socket.socket | None = field(default=None, repr=False)
 
     def get(self, name: bytes) -> bytes | None:
-        """The value of the only field of that name; None when there is none."""
+        """Return the value of the only header with this name, or None."""
         values = self.get_all(name)
         assert len(values) <= 1, f"{name!r} stands {len(values)} times"
         return values[0] if values else None
@@ -42,12 +41,12 @@ class RecordedRequest:
         return [value for key, value in self.lines if key.lower() == name.lower()]
 
     def send(self, data: bytes) -> None:
-        """Bytes for whoever asked; whether they are an answer is the test's affair."""
+        """Send raw bytes to the client. They need not form a valid response."""
         assert self.socket is not None
         self.socket.sendall(data)
 
     def cut(self) -> None:
-        """Ends the connection with a reset."""
+        """Reset the connection."""
         assert self.socket is not None
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         raise ConnectionAbortedError
@@ -57,17 +56,17 @@ Answer = Callable[[RecordedRequest], None]
 
 
 def whole(body: bytes, *lines: bytes, status: bytes = b"200 OK") -> bytes:
-    """An answer with a length."""
+    """Build a complete response with a Content-Length."""
     head = [b"HTTP/1.1 " + status, *lines, b"Content-Length: %d" % len(body)]
     return b"\r\n".join(head) + b"\r\n\r\n" + body
 
 
 class RecordingOrigin:
-    """Answers are chosen by path: bytes, or a function that sends them. Others get 200, no-store."""
+    """Origin that responds by path, with bytes or a handler. Other paths get a no-store 200."""
 
     def __init__(self) -> None:
         self.answers: dict[bytes, bytes | Answer] = {}
-        self.early_answers: dict[bytes, bytes] = {}  # sent before the body is read
+        self.early_answers: dict[bytes, bytes] = {}  # Sent before the body is read.
         self.default: Answer = self._say_target
         self.requests: list[RecordedRequest] = []
         self.streams: list[bytearray] = []
@@ -81,7 +80,7 @@ class RecordingOrigin:
 
     @property
     def url(self) -> str:
-        """For `--origin`."""
+        """The value for `--origin`."""
         return f"http://127.0.0.1:{self.port}"
 
     @property
@@ -95,7 +94,7 @@ class RecordingOrigin:
         return sum(request.target == target for request in list(self.requests))
 
     def take(self) -> list[RecordedRequest]:
-        """The requests since the last call."""
+        """Return the requests received since the last call."""
         with self._lock:
             taken, self.requests = self.requests, []
         return taken
@@ -217,7 +216,7 @@ def _read_head(reader: _Reader, number: int) -> RecordedRequest | None:
 
 
 def _read_body(reader: _Reader, request: RecordedRequest) -> bool:
-    """Whether the whole body came."""
+    """Read the body and return whether it was complete."""
     lengths, codings = request.get_all(b"content-length"), request.get_all(b"transfer-encoding")
     if len(lengths) + len(codings) > 1:
         raise ValueError(f"framed twice: {lengths} {codings}")

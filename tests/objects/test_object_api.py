@@ -1,4 +1,4 @@
-"""The object API over real sockets: PUT, GET, HEAD, DELETE, who may write, and what is kept."""
+"""The object API over real sockets: methods, write authorization and stored metadata."""
 
 from __future__ import annotations
 
@@ -194,7 +194,7 @@ async def test_refusals(
 
 
 class _Elsewhere:
-    """A request whose peer is not this machine: loopback is all that a test may use."""
+    """Fake request from a remote peer, because tests can only connect over loopback."""
 
     def __init__(self, real: Any) -> None:
         self._real = real

@@ -1,4 +1,4 @@
-"""The object API under attack: lines 32 to 34."""
+"""Attacks on the object API (attacks 32 to 34)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def put(target: Target, path: bytes, body: bytes, *lines: bytes) -> Response:
 
 
 def own_address() -> str | None:
-    """An address of this machine that is not loopback; no packet is sent."""
+    """Return a non-loopback address of this host, without sending a packet."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect(("192.0.2.1", 9))
@@ -47,7 +47,7 @@ def ask_from_elsewhere(address: str, port: int, data: bytes) -> bytes:
 def test_writing_from_elsewhere_needs_the_token_whatever_the_fields_claim(
     start_target: Start, tmp_path: Path
 ) -> None:
-    """Line 32."""
+    """Attack 32."""
     address = own_address()
     assert address is not None
     token_file = tmp_path / "token"
@@ -92,7 +92,7 @@ def test_writing_from_elsewhere_needs_the_token_whatever_the_fields_claim(
 def test_loopback_peer_that_speaks_for_somebody_else_writes_nothing(
     target: Target, lines: bytes
 ) -> None:
-    """Line 32, turned round: a rebound name or a proxy on this machine is not the operator."""
+    """Attack 32, reversed: a rebound name or a local proxy is not the operator."""
     for method in (b"PUT", b"DELETE"):
         data = method + b" /cache/relayed HTTP/1.1\r\n" + lines + b"Content-Length: 1\r\n\r\nx"
         assert target.ask(data).status == 403
@@ -100,7 +100,9 @@ def test_loopback_peer_that_speaks_for_somebody_else_writes_nothing(
 
 
 def test_who_serves_a_site_takes_no_write_without_a_token(start_target: Start) -> None:
-    """With a plain `proxy_pass http://127.0.0.1:8080` an outsider looks exactly like this client."""
+    """Behind a plain `proxy_pass http://127.0.0.1:8080`, a remote client looks exactly like this
+    one.
+    """
     with start_target() as target:
         for method in (b"PUT", b"DELETE"):
             data = method + b" /cache/login.html HTTP/1.0\r\nHost: 127.0.0.1:8080\r\n"
@@ -114,7 +116,7 @@ def test_who_serves_a_site_takes_no_write_without_a_token(start_target: Start) -
 def test_token_is_asked_of_loopback_too_once_there_is_one(
     start_target: Start, tmp_path: Path
 ) -> None:
-    """Line 32: what stands in front of this node on the same machine has a loopback address."""
+    """Attack 32: a reverse proxy on the same host has a loopback address."""
     token_file = tmp_path / "token"
     token_file.write_text("correct-horse-battery-staple")
     token_file.chmod(0o600)
@@ -125,7 +127,7 @@ def test_token_is_asked_of_loopback_too_once_there_is_one(
 
 
 def test_large_object_is_refused_by_length_and_by_what_arrives(start_target: Start) -> None:
-    """Line 33: the limit holds for a body that does not tell its length, too."""
+    """Attack 33: the limit also applies to a body of unknown length."""
     with start_target("--object-bytes-max", "100KiB", "--local-writes") as target:
         client = target.client()
         client.send(b"PUT /cache/big HTTP/1.1\r\n" + LOCAL + b"Content-Length: 102401\r\n\r\n")
@@ -143,7 +145,7 @@ def test_large_object_is_refused_by_length_and_by_what_arrives(start_target: Sta
 
 
 def test_object_cannot_speak_for_its_host(target: Target) -> None:
-    """Line 33: only listed fields are kept."""
+    """Attack 33: only allowlisted headers are stored."""
     lines = [b"Set-Cookie: a=b", b"Content-Type: text/html", b"Access-Control-Allow-Origin: *"]
     lines += [b"Location: http://evil.test", b"Refresh: 0", b"Clear-Site-Data: *", b"Status: 500"]
     lines += [
@@ -162,7 +164,7 @@ def test_object_cannot_speak_for_its_host(target: Target) -> None:
 
 
 def test_precondition_that_fails_leaves_the_object_alone(target: Target) -> None:
-    """Line 33."""
+    """Attack 33."""
     put(target, b"/cache/guarded", b"one")
     etag = target.get(b"/cache/guarded").get(b"ETag")
     assert etag is not None
@@ -182,7 +184,7 @@ TRAVERSALS = [
 
 
 def test_key_is_only_ever_hashed(start_target: Start, tmp_path: Path) -> None:
-    """Line 34: every spelling is an object of its own, and no file is made or read."""
+    """Attack 34: each spelling is a separate object, and no file is created or read."""
     with start_target("--local-writes") as target:
         before = sorted(os.walk(tmp_path))
         for number, key in enumerate(TRAVERSALS):
@@ -199,6 +201,6 @@ def test_key_is_only_ever_hashed(start_target: Start, tmp_path: Path) -> None:
 
 
 def test_key_with_a_raw_control_byte_is_refused(target: Target) -> None:
-    """Line 34."""
+    """Attack 34."""
     for byte in (b"\x00", b"\n", b"\r", b"\t", b" ", b"\x7f"):
         target.assert_refused(b"PUT /cache/a" + byte + b"b HTTP/1.1\r\n" + LOCAL + b"\r\n", 400)

@@ -1,6 +1,6 @@
-"""A name server, and clients that call themselves Googlebot at an edge that asks it.
+"""A DNS server, and clients that claim to be Googlebot at an edge that verifies them.
 
-A program, for a network of its own: it takes port 53.
+Run it as a program in its own network namespace, because it binds port 53.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.overload.overloaded_edge import open_crowded
 AGENT = "Mozilla/5.0 (compatible; Googlebot/2.1; +http://www.google.com/bot.html)"
 NAMES = {
     "66.249.66.1": "crawl-1.googlebot.com",
-    "192.0.2.2": "crawl-1.googlebot.com",  # whoever has an address can give it any name
+    "192.0.2.2": "crawl-1.googlebot.com",  # The owner of an address can give it any reverse name.
     "192.0.2.3": "3.bc.googleusercontent.com",
     "192.0.2.4": "notgooglebot.com",
     "192.0.2.5": "",
@@ -65,7 +65,7 @@ async def main(directory: Path) -> None:
             await poll_until(lambda: not service.lines._engines._asked)
 
         await crawl("66.249.66.1")
-        assert not server.count  # on a quiet day
+        assert not server.count  # No lookups under normal load.
         site.suffer()
         for client in NAMES:
             await crawl(client)

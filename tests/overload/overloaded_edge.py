@@ -1,4 +1,4 @@
-"""A real edge whose origin suffers, in a time that passes only when a test says so."""
+"""A real edge with an overloaded origin and a manually advanced clock."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _addresses = (f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}" for n in itertools.count(
 
 
 class HeldClock(SystemClock):
-    """Stands still; dates begin with the real one, which the engine has."""
+    """Frozen clock whose wall time starts at the real time, which the engine uses."""
 
     def __init__(self) -> None:
         self.passed_ms, self._begun_ms = 0, super().wall_ms()
@@ -35,7 +35,9 @@ class HeldClock(SystemClock):
 
 
 class Crowded:
-    """`/hold` is answered when the test lets it, `/page` at once; neither is stored."""
+    """Test site. `/hold` responds when the test releases it and `/page` at once. Neither is
+    cacheable.
+    """
 
     def __init__(self, edge: Edge, origin: Origin, clock: HeldClock) -> None:
         self.edge, self.origin, self.clock = edge, origin, clock
@@ -54,7 +56,7 @@ class Crowded:
     def ask(
         self, target: bytes, *lines: bytes, client: str = "", method: bytes = b"GET"
     ) -> asyncio.Task[Reply]:
-        """Without `client` from an address that nobody had."""
+        """Start a request, from a new address unless `client` is given."""
         told = b"X-Forwarded-For: " + (client or next(_addresses)).encode()
         body = b"form" if method == b"POST" else b""
         self.tasks.append(
@@ -70,7 +72,7 @@ class Crowded:
             pool.note_cloud(self, is_there=True)
 
     def suffer(self) -> None:
-        """As the engine tells it: a quiet second, then a slow one with a crowd."""
+        """Report a normal second and then a slow, busy one, as the engine would."""
         strain = self.line.strain
         strain.quiet_s = 0.2
         self.clock.pass_s(1)
@@ -80,44 +82,44 @@ class Crowded:
         assert strain.is_suffering
 
     async def hold(self, count: int, client: str = "") -> None:
-        """So many more are at the origin."""
+        """Add `count` requests that stay in flight at the origin."""
         known = len(self.held)
         for _ in range(count):
             self.ask(b"/hold?%d" % len(self.tasks), client=client)
         await poll_until(lambda: len(self.held) == known + count)
 
     async def fill(self) -> None:
-        """The origin suffers, and all its places are taken."""
+        """Overload the origin and occupy all its slots."""
         self.suffer()
         await self.hold(self.line.strain.places)
 
     async def line_up(self, task: asyncio.Task[Reply]) -> asyncio.Task[Reply]:
-        """Returns when a request that was just made waits."""
+        """Wait until the request that was just started is queued."""
         count = self.line.strain.waiting_count
         await poll_until(lambda: self.line.strain.waiting_count > count or task.done())
         assert not task.done(), task.result()
         return task
 
     async def outwait(self, task: asyncio.Task[Reply], seconds: float) -> Reply:
-        """Its answer after so long in the line."""
+        """Advance the clock by `seconds` and return the queued request's response."""
         await self.line_up(task)
         self.clock.pass_s(seconds + 0.001)
         return await task
 
     async def fetch_ticket(self, client: str = "") -> bytes:
-        """The cookie that comes with the page; takes a second."""
+        """Return the queue cookie from the waiting page. This takes 1 s."""
         reply = await self.outwait(self.browse(b"/page?%d" % len(self.tasks), client=client), 1)
         return (reply.get(b"set-cookie") or b"").partition(b";")[0]
 
     async def make_regular(self, client: str) -> str:
-        """By three hits."""
+        """Make `client` a returning client with three hits."""
         for _ in range(3):
             await self.browse(b"/cached", client=client)
         await poll_until(lambda: self.edge.service.lines.visitors.is_regular(client))
         return client
 
     async def serve_all(self, *tasks: asyncio.Task[Reply]) -> list[bytes]:
-        """Frees one place; the queries of those who get it, in their order."""
+        """Free one slot, and return the query strings of the requests in admission order."""
         known = len(self.origin.requests)
         next(event for event in self.held if not event.is_set()).set()
         assert [reply.status for reply in await asyncio.gather(*tasks)] == [200] * len(tasks)

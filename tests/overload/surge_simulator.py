@@ -1,7 +1,8 @@
-"""People, programs and crawlers before an origin, in a time that passes without waiting.
+"""Virtual-time simulation of users, non-browser clients and crawlers in front of an origin.
 
-The line, its queue and the standings are the node's own; sockets and the cache are left out, so
-every request is a miss. `python -m tests.overload.surge_simulator [SECONDS]` prints all waves.
+It uses the node's real admission controller, queue and priority classes. There are no sockets and
+no cache, so every request is a miss. `python -m tests.overload.surge_simulator [SECONDS]` prints
+the results of all surges.
 """
 
 from __future__ import annotations
@@ -33,24 +34,24 @@ PROGRAM: Final = ((b"User-Agent", b"git/2.39"), (b"Accept", b"*/*"))
 
 @dataclass(frozen=True)
 class Wave:
-    """Beside people, who want 6 pages a second, and programs, who want one."""
+    """A traffic surge, on top of 6 pages/s from users and 1 request/s from non-browser clients."""
 
     crawlers_per_s: float = 0
-    addresses: int = 0  # 0: a new one for each request
+    addresses: int = 0  # 0 uses a new address for each request.
     come_back: bool = False
     look_regular: float = 0.03
     fields: tuple[tuple[bytes, bytes], ...] = PAGE
     pages_each: int = 1
-    workers: int = 4  # of 200 ms each
+    workers: int = 4  # Each takes 200 ms per request.
     slower: float = 1
     has_dear_pages: bool = False
-    polls_per_s: float = 0  # that wait for 30 s and are no work
+    polls_per_s: float = 0  # Long polls, which wait for 30 s and cause no load.
     nodes: int = 1
 
 
 WAVES: Final = {
     "quiet": Wave(),
-    "quiet, with dear pages": Wave(has_dear_pages=True, workers=8),
+    "normal, with expensive pages": Wave(has_dear_pages=True, workers=8),
     "60/s, an address each": Wave(60),
     "100/s, an address each": Wave(100),
     "100/s, 400 addresses": Wave(100, addresses=400),
@@ -58,10 +59,10 @@ WAVES: Final = {
     "100/s, 30 % look regular": Wave(100, look_regular=0.3),
     "100/s, as programs": Wave(100, fields=PROGRAM),
     "100/s, as programs, all look regular": Wave(100, fields=PROGRAM, look_regular=1),
-    "100/s, with made-up logins": Wave(100, fields=(*PAGE, (b"Cookie", b"session=1"))),
+    "100/s, with forged logins": Wave(100, fields=(*PAGE, (b"Cookie", b"session=1"))),
     "100/s of one address that collects tickets": Wave(100, addresses=1, come_back=True),
     "40/s, real browsers, 10 pages each": Wave(4, come_back=True, pages_each=10),
-    "40/s, 1 page in 10 is dear": Wave(40, has_dear_pages=True),
+    "40/s, 1 page in 10 is expensive": Wave(40, has_dear_pages=True),
     "60/s, beside long polls": Wave(60, polls_per_s=3),
     "60/s, at three nodes": Wave(60, nodes=3),
     "no crawlers, an origin 3 times slower": Wave(slower=3),
@@ -78,7 +79,7 @@ class _Hurry(selectors.SelectSelector):
 
 
 class HurriedLoop(asyncio.SelectorEventLoop):
-    """Jumps to its next timer; also a `neuro.clock.Clock`."""
+    """Event loop that skips ahead to its next timer. It is also a `neuro.clock.Clock`."""
 
     def __init__(self) -> None:
         self._hurry = _Hurry()
@@ -110,7 +111,7 @@ class _Node:
     def __init__(self, clock: HurriedLoop) -> None:
         rules = SiteRules(SiteConfig(hosts=("*",)))
         self.lines = Lines(_hash, clock)
-        self.lines.visitors.tickets.set_keys([b"of the group"])
+        self.lines.visitors.tickets.set_keys([b"of a cluster"])
         self.lines.install([(rules, ["origin"])])
         self.site = self.lines.make_site(rules, ["origin"])
         self.line = self.lines.find("origin")
@@ -118,7 +119,7 @@ class _Node:
 
 
 class World:
-    """One run; `counts` are of what began in the wave."""
+    """One simulation run. `counts` covers the requests that started during the surge."""
 
     def __init__(self, wave: Wave, loop: HurriedLoop, seed: int) -> None:
         self.wave, self.loop, self.chance = wave, loop, random.Random(seed)
@@ -153,7 +154,9 @@ class World:
         return node, str(address)
 
     async def _person(self) -> None:
-        """Two pages; half of all are regulars, 15 % share 20 addresses, 10 % run no script."""
+        """Simulate a two-page visit. 50% of users are returning, 15% share 20 addresses, 10% lack
+        JS.
+        """
         chance, is_regular = self.chance, self.chance.random() < 0.5
         number = chance.randint(1, 20) if chance.random() < 0.15 else 0
         node, address = self._arrive(is_regular=is_regular, number=number)
@@ -203,7 +206,7 @@ class World:
         has_script: bool,
         tries: int = 6,
     ) -> tuple[bool, int]:
-        """As a browser does; whether it got its page, and how often it was told to come back."""
+        """Load a page like a browser. Return whether it loaded, and the number of waiting pages."""
         key = b"%d" % next(self._numbers)
         for told in range(tries):
             cookie = (b"Cookie", b"; ".join(b"=".join(pair) for pair in cookies.items()))
@@ -243,14 +246,15 @@ class World:
     async def _work(self) -> None:
         took_s = self.chance.gammavariate(4, 0.05)
         took_s *= self.wave.slower if self.loop.time() >= CALM_S else 1
-        if self.wave.has_dear_pages:  # 40 times as long, and the same on the whole
+        # Expensive pages take 40 times as long, with the same overall mean.
+        if self.wave.has_dear_pages:
             took_s *= 8.2 if self.chance.random() < 0.1 else 0.205
         async with self._workers:
             await asyncio.sleep(took_s)
 
 
 def simulate(wave: Wave, wave_s: float, seed: int = 1) -> World:
-    """What came of a wave after a quiet time."""
+    """Simulate normal load followed by a surge."""
     loop = HurriedLoop()
     try:
         world = World(wave, loop, seed)

@@ -1,4 +1,4 @@
-"""While an origin suffers its requests stand in a line; on a quiet day nothing happens."""
+"""Requests queue while an origin is overloaded, and are unaffected under normal load."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.nodes.peer_cluster import run_group
 from tests.overload.overloaded_edge import BROWSER, Crowded, HeldClock, open_crowded
 
 AGED = b"Age: 300"
-"""Stale by the clock that is held too, however far the engine's has run ahead of it."""
+"""Stale by the frozen clock too, however far the engine's clock is ahead."""
 
 
 def with_proof(ticket: bytes) -> bytes:
@@ -27,7 +27,7 @@ def with_proof(ticket: bytes) -> bytes:
 
 
 async def learn_quiet_day(site: Crowded) -> None:
-    site.leave_to_python()  # the engine's clock cannot be held
+    site.leave_to_python()  # The engine's clock cannot be frozen.
     for _ in range(8):
         site.clock.pass_s(0.1)
         await site.browse(b"/page")
@@ -58,7 +58,7 @@ async def test_a_crowd_that_makes_an_origin_slow_brings_a_line_which_ends_by_its
 
 
 async def test_on_a_quiet_day_no_request_is_touched(site: Crowded) -> None:
-    """Neither dear pages without a crowd, nor a crowd that is served at once."""
+    """Neither expensive URLs without a burst, nor a burst that is served quickly, trigger it."""
     await learn_quiet_day(site)
     await site.hold(12)
     await answer_slowly(site, 12)
@@ -121,7 +121,7 @@ async def test_the_order_of_the_line(site: Crowded) -> None:
     first, second = await site.fetch_ticket(), await site.fetch_ticket()
     await site.outwait(site.browse(b"/page?back", client="192.0.2.2"), 1)
     site.clock.pass_s(3)
-    site.held.clear()  # those have held their places long enough
+    site.held.clear()  # These requests have held their slots long enough.
     await site.hold(site.line.strain.places)
     asking = [
         await site.line_up(site.browse(b"/page?new")),
@@ -163,11 +163,11 @@ async def test_some_never_see_the_page_and_are_let_in_front(
         origin.gives(target, b"page", b"Cache-Control: no-store", b"Connection: close")
         regular = await site.make_regular("192.0.2.1")
         await site.fill()
-        spared = await site.line_up(site.ask(target + b"?spared", *BROWSER, *lines, method=method))
+        spared = await site.line_up(site.ask(target + b"?exempt", *BROWSER, *lines, method=method))
         other = await site.outwait(site.browse(b"/page?other", b"Cookie: theme=dark"), 4)
         assert other.body == PAGE
         asking = await site.line_up(site.browse(b"/page?regular", client=regular))
-        assert await site.serve_all(spared, asking) == [b"spared", b"regular"]
+        assert await site.serve_all(spared, asking) == [b"exempt", b"regular"]
 
 
 @pytest.mark.parametrize(
@@ -244,7 +244,7 @@ async def test_explain_says_where_a_request_would_stand_and_counts_nothing(site:
         explain("/page", "192.0.2.2")
         == "priority class new (new client), estimated queue time 0.5 s: waiting page"
     )
-    assert (await site.browse(b"/page", client="192.0.2.2")).body == PAGE  # at once
+    assert (await site.browse(b"/page", client="192.0.2.2")).body == PAGE  # Served immediately.
 
 
 async def test_a_quiet_day_is_kept_over_a_restart(origin: Origin, tmp_path: Path) -> None:
@@ -260,12 +260,12 @@ async def test_a_quiet_day_is_kept_over_a_restart(origin: Origin, tmp_path: Path
 
 @pytest.mark.usefixtures("patient_peers")
 async def test_a_client_stands_in_the_line_of_its_own_node(start_edge: Any, origin: Origin) -> None:
-    """The owner of a key knows nothing of it, and gives another node only a place that is free."""
+    """The key's owner does not know the client, and gives a peer only a slot that is free."""
     clock = HeldClock()
     options: dict[str, Any] = {"count": 2, "clock": clock, "trusted_proxies": ("127.0.0.1",)}
     async with run_group(start_edge, origin.url, **options) as group:
         owner, other = (Crowded(each.edge, origin, clock) for each in group.ranked(b"/cached"))
-        other.leave_to_python()  # its engine may not have heard of the group yet
+        other.leave_to_python()  # Its engine may not know about the cluster yet.
         owner.suffer()
         owner.line.strain.places = 0
         reply = await other.browse(b"/cached")

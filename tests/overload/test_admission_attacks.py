@@ -1,4 +1,4 @@
-"""Ways to make a node send others away, or to get ahead of them."""
+"""Attempts to make a node shed other clients, or to jump the admission queue."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def test_made_up_logins_get_a_quarter_of_the_places_before_others(site: Cr
     regular = await site.make_regular("192.0.2.1")
     await site.fill()
     for index in range(4):
-        await site.line_up(site.browse(b"/hold?login%d" % index, b"Authorization: made up"))
+        await site.line_up(site.browse(b"/hold?login%d" % index, b"Authorization: invalid"))
     person = await site.line_up(site.browse(b"/page?person", client=regular))
     for index in range(2):
         site.held[index].set()
@@ -74,7 +74,8 @@ async def test_a_regular_who_floods_does_not_keep_a_new_visitor_out(
         await site.hold(1, each)
     for index in range(30):
         await site.line_up(site.ask(b"/hold?more%d" % index, client=clients[index % 8]))
-    await site.hold(site.line.strain.places - 1)  # others, who need not wait for him
+    # Other clients, which need not wait for the flooder.
+    await site.hold(site.line.strain.places - 1)
     person = await site.line_up(site.browse(b"/page?person"))
     assert (await site.serve_all(person))[0] == b"person"
 
@@ -83,7 +84,7 @@ async def test_a_regular_who_floods_does_not_keep_a_new_visitor_out(
 async def test_a_few_addresses_that_hold_all_places_get_nobody_sent_away(
     site: Crowded, count: int
 ) -> None:
-    """Their pages are dear, and the origin may well have room."""
+    """Their URLs are expensive, but the origin may still have capacity."""
     site.suffer()
     places = site.line.strain.places
     for index in range(places):
@@ -91,8 +92,8 @@ async def test_a_few_addresses_that_hold_all_places_get_nobody_sent_away(
     await site.line_up(site.ask(b"/hold?more", client="192.0.2.0"))
     assert await is_served_at_once(site)
     await site.hold(places - count)
-    assert (await site.outwait(site.browse(b"/page"), 1)).body == PAGE  # now it is a crowd
-    site.held[0].set()  # those beside the places keep nobody from one that is free
+    assert (await site.outwait(site.browse(b"/page"), 1)).body == PAGE  # Now it is a real surge.
+    site.held[0].set()  # Requests beyond the limit do not block a free slot.
     await poll_until(lambda: site.origin.counts[b"/hold?more"] == 1)
 
 
@@ -110,7 +111,7 @@ async def test_who_brings_the_line_about_gets_nobody_sent_away(
 
 
 async def ask_for_dear_pages(site: Crowded, target: str, client: str, first: int) -> None:
-    """Forty requests; returns when each is at the origin, or waits."""
+    """Send 40 requests and wait until each is at the origin or queued."""
     strain = site.line.strain
     known = len(site.held) + strain.waiting_count
     for index in range(first, first + 40):
@@ -119,10 +120,10 @@ async def ask_for_dear_pages(site: Crowded, target: str, client: str, first: int
 
 
 async def bring_line_about(site: Crowded, target: str, client: str) -> None:
-    """By a page that takes 3 s however many ask for it; then as many ask again."""
-    site.leave_to_python()  # the engine's clock cannot be held
+    """Trigger overload protection with a URL that always takes 3 s, then repeat the requests."""
+    site.leave_to_python()  # The engine's clock cannot be frozen.
     site.line.strain.quiet_s = 0.2
-    first = site.ask(b"/hold")  # from then on nobody waits for another one's answer
+    first = site.ask(b"/hold")  # From here on, requests are not collapsed.
     await poll_until(lambda: bool(site.held))
     site.held[0].set()
     await first
@@ -144,7 +145,7 @@ async def test_a_crowd_at_a_dear_page_gets_nobody_else_sent_away(
     await bring_line_about(site, target, client)
     assert await is_served_at_once(site)
     await site.hold(site.line.strain.places)
-    assert (await site.browse(b"/page")).body == PAGE  # others pile up, too
+    assert (await site.browse(b"/page")).body == PAGE  # Other requests accumulate too.
 
 
 @pytest.mark.parametrize(("took_s", "has_grown"), [(0.2, True), (1.0, False)])
@@ -171,7 +172,7 @@ async def test_who_takes_requests_back_gets_neither_others_nor_their_page_sent_a
     async def take_all_places() -> None:
         known = len(site.held)
         for index in range(places):
-            site.ask(b"/hold", b"Authorization: made up", client=f"192.0.2.{index}")
+            site.ask(b"/hold", b"Authorization: invalid", client=f"192.0.2.{index}")
         await poll_until(lambda: len(site.held) == known + places)
 
     site.suffer()
@@ -200,7 +201,7 @@ async def test_one_client_does_not_fill_the_line(
 
 
 async def test_a_ticket_that_is_handed_round_gets_nobody_ahead(site: Crowded) -> None:
-    """As crawlers do who have one jar of cookies for all their addresses."""
+    """Like crawlers that share one cookie jar across all their addresses."""
     await site.fill()
     cookie = b"Cookie: " + await site.fetch_ticket()
     site.clock.pass_s(LATER_S)
@@ -212,7 +213,7 @@ async def test_a_ticket_that_is_handed_round_gets_nobody_ahead(site: Crowded) ->
     assert (await site.serve_all(*asking, program, late))[-2:] == [b"program", b"late"]
     await site.hold(1)
     reply = await site.outwait(site.browse(b"/page", cookie), 1)
-    assert reply.get(b"set-cookie") is not None  # a traveller begins anew
+    assert reply.get(b"set-cookie") is not None  # A client that changes address starts over.
 
 
 async def test_a_line_that_is_full_of_others_has_room_for_who_stands_better(
@@ -294,7 +295,8 @@ async def test_slow_readers_hold_no_place_and_lose_nothing_to_the_line(site: Cro
     await site.hold(site.line.strain.places)
     await site.line_up(site.ask(b"/page"))
     (pool,) = site.edge.service._pools.values()
-    assert pool._shares.dismiss_left(ValueError()) == 0  # for so many, connections would be cut
+    # With this many, connections would be closed.
+    assert pool._shares.dismiss_left(ValueError()) == 0
     end.set()
     assert {reply.body for reply in await asyncio.gather(*readers)} == {b"ab"}
 
@@ -313,7 +315,7 @@ async def test_neither_haste_nor_a_made_up_ticket_nor_a_detour_gets_ahead(site: 
     site.clock.pass_s(1)
     replies = await asyncio.gather(*cheats)
     assert [reply.body for reply in replies] == [PAGE] * 3
-    assert replies[0].get(b"set-cookie") is None  # who reloads does not begin anew
+    assert replies[0].get(b"set-cookie") is None  # A reload does not reset the queue position.
 
 
 async def test_the_page_leads_to_no_other_host(site: Crowded) -> None:

@@ -1,4 +1,4 @@
-"""The line of a whole node: what its operator sees, and what its visitors' browsers do."""
+"""End-to-end overload protection, as seen by the operator and by browsers."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def ctl(node: ServedNode, *words: str) -> str:
 
 
 async def flood(node: ServedNode, stack: contextlib.ExitStack) -> None:
-    """Until somebody has got the page."""
+    """Send requests until one gets the waiting page."""
     for index in range(10_000):
         client = Client(*await asyncio.open_connection(node.edge.host, node.edge.port))
         stack.callback(client.close)
@@ -80,8 +80,9 @@ async def test_a_node_that_starts_in_a_wave_knows_it_and_tells_its_operator(
 async def test_a_browser_comes_back_by_itself_with_ticket_and_proof(site: Crowded) -> None:
     async with open_browser() as browser:
         page = await browser.new_page()
-        await site.fill()  # not before: what the origin holds has a deadline by the real clock
-        url = f"http://127.0.0.1:{site.edge.service.port}/page#part"  # not only to be scrolled to
+        await site.fill()  # Not earlier, because held requests time out on the real clock.
+        # With a fragment, the browser must reload and not merely scroll.
+        url = f"http://127.0.0.1:{site.edge.service.port}/page#part"
         opening = asyncio.create_task(page.goto(url))
         await poll_until(lambda: site.line.strain.waiting_count == 1)
         site.clock.pass_s(1)
@@ -110,7 +111,7 @@ async def test_nodes_with_one_vault_take_each_others_tickets(tmp_path: Path, edg
 
 @pytest.mark.needs("ip")
 def test_a_search_engine_is_known_by_its_name_server(tmp_path: Path) -> None:
-    """In a network of its own, where the machine's resolver asks the test's name server."""
+    """Runs in its own network namespace, where the system resolver uses the test's DNS server."""
     if os.geteuid() != 0:
         pytest.skip("only root can make a network")
     (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")

@@ -1,4 +1,4 @@
-"""The others are told what the slab holds of large, popular and put objects, and of no other."""
+"""A node announces only its large, popular and object API objects to the cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DEADLINE_S = 60.0
 
 
 class HeldMetadata:
-    """A group of one that hears at once: `Metadata` and `Membership` as far as they are used."""
+    """Fake `Metadata` and `Membership` of a single-node cluster that applies changes at once."""
 
     def __init__(self) -> None:
         self.held: dict[bytes, Holding] = {}
@@ -95,7 +95,7 @@ def put(store: ObjectStore, key: bytes, body: bytes, *, status: int = 200, flags
 async def test_a_stored_object_is_announced_with_the_hash_of_its_body(
     store: ObjectStore, group: HeldMetadata, running: Announcer
 ) -> None:
-    body = bytes(range(256)) * 8_192  # of several pages
+    body = bytes(range(256)) * 8_192  # This spans several slab pages.
     put(store, b"http://a/b", body)
     name = hash_key(b"http://a/b")
     await wait_for(lambda: name in group.held)
@@ -189,7 +189,7 @@ async def test_a_new_freshness_is_told_without_reading_the_body_again(
 async def test_a_new_epoch_hears_of_everything_that_is_there(
     store: ObjectStore, group: HeldMetadata
 ) -> None:
-    for number in range(1_200):  # of before the start
+    for number in range(1_200):  # Stored before the start.
         put(store, b"cache:/%d" % number, b"%d" % number)
     announcer = Announcer(store, group, group)
     announcer.start()

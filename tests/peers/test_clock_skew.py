@@ -1,4 +1,4 @@
-"""Nodes and an origin whose clocks are an hour apart: pages are as old as they are."""
+"""Object ages stay correct when the clocks of nodes and origin are an hour apart."""
 
 from __future__ import annotations
 
@@ -47,9 +47,9 @@ def test_a_page_is_stored_and_shared_by_nodes_whose_clocks_are_wrong(
                 assert 0 <= int(fields.get("age", 0)) < 60, (node, turn, fields)
         assert set(origin.asked.values()) == {1}
 
-        # A soft purge ends freshness when it is carried out, not in an hour.
+        # A soft purge takes effect immediately, not an hour later.
         purge_everywhere(group.nodes[1], [1, 2, 3], all=True, soft=True)
-        wait_until(lambda: group.get(3, paths[0]) != f"{paths[0]} 1", "the page is renewed")
+        wait_until(lambda: group.get(3, paths[0]) != f"{paths[0]} 1", "the page is revalidated")
 
         def is_told() -> bool:
             return any("clock skew detected" in line["event"] for line in group.nodes[1].log())

@@ -1,4 +1,4 @@
-"""Nodes that differ: one cannot reach the origin, or has other rules for a site."""
+"""Peer sharing when a node cannot reach the origin or has different site rules."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ CONNECT_S = 4
 
 @contextlib.contextmanager
 def black_hole() -> Iterator[str]:
-    """The URL of a port whose SYN packets are dropped: its backlog is full, and nobody accepts."""
+    """Yield the URL of a port that drops SYN packets, because its backlog is full."""
     with contextlib.ExitStack() as stack:
         listener = stack.enter_context(socket.socket())
         listener.bind(("127.0.0.1", 0))
@@ -91,7 +91,7 @@ async def test_a_stale_copy_answers_when_the_owner_hears_nothing_from_the_origin
         assert origin.counts[b"/a"] == asked + 1, "it is not asked again by the other node"
 
 
-# -- Nodes whose rules for a site differ: each client gets what the rules of its own node make.
+# -- With differing site rules, each client gets the result of its own node's rules.
 
 
 def make_site(**rules: Any) -> SiteConfig:
@@ -110,7 +110,7 @@ def pages(origin: Any) -> Any:
 
 
 def tell_holder(group: PeerGroup, holder: int, size: int) -> None:
-    """All nodes hear that this one has the page."""
+    """Record on all nodes that `holder` has the object."""
     stored = group[holder].edge.slab.acquire(SITE_KEY + b"/page")
     expires_at = stored.expires
     stored.release()

@@ -1,6 +1,6 @@
-"""Five nodes with addresses of their own, on a network that fails: what clients may see.
+"""Five nodes in network namespaces with injected network failures, as seen by clients.
 
-The short form of `python -m tests.soak.sharing`, one round of each kind.
+This is the short form of `python -m tests.soak.sharing`, with one round of each kind.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Nodes that share content: one origin request for all, copies that are as old as their original,
-and a next source for every way in which a peer can fail."""
+"""Peer fetches: one origin request per cluster, preserved ages, and failover for every peer
+failure.
+"""
 
 from __future__ import annotations
 
@@ -191,7 +192,7 @@ async def test_a_node_that_is_behind_in_purges_is_not_believed(
 async def test_a_purge_on_its_way_to_the_disk_already_forbids_what_others_hold(
     start_edge: Any, origin: Any
 ) -> None:
-    """What is stored from the moment on at which a node begins with a purge is not struck by it."""
+    """A purge does not match objects stored after the node starts applying it."""
     origin.gives(b"/a", b"old", FRESH)
     async with run_group(start_edge, origin.url) as group:
         owner, other, _ = group.ranked(b"/a")
@@ -211,7 +212,7 @@ async def test_a_holder_is_asked_only_for_what_it_has(start_edge: Any, origin: A
             node.control.metadata.tell(
                 b"/a", second.node, size=5, content_hash=bytes(32), expires_at=2**32 - 1
             )
-        await owner.edge.get(b"/a")  # the holder has nothing after all
+        await owner.edge.get(b"/a")  # The holder does not have the object after all.
         assert second.server.stats.misses == 1
         assert origin.counts[b"/a"] == 1
         owner.edge.slab.delete(b"http://site.test/a")
@@ -315,7 +316,7 @@ async def test_a_small_body_that_breaks_off_is_had_from_the_next_source(
 
 @contextlib.asynccontextmanager
 async def cutting(address: str, *, after_bytes: int) -> AsyncIterator[str]:
-    """The address of a relay that breaks each connection after so many bytes of answers."""
+    """Yield the address of a relay that drops each connection after `after_bytes` response bytes."""
     host, _, port = address.rpartition(":")
 
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -349,7 +350,7 @@ async def test_a_dead_or_silent_peer_only_costs_time(start_edge: Any, origin: An
 
 @contextlib.asynccontextmanager
 async def being_silent() -> AsyncIterator[str]:
-    """The address of something that accepts connections and never says a word."""
+    """Yield the address of a server that accepts connections and never responds."""
     writers: list[asyncio.StreamWriter] = []
     server = await asyncio.start_server(lambda _r, w: writers.append(w), "127.0.0.1", 0)
     try:
@@ -364,7 +365,7 @@ async def being_silent() -> AsyncIterator[str]:
 async def test_a_peer_that_waits_for_its_origin_is_waited_for_and_a_silent_one_is_not(
     start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Far longer than the pauses between its signs of life: all nodes share this loop.
+    # Far longer than the heartbeat interval, because all nodes share this loop.
     monkeypatch.setattr("neuro.peers.pool.SILENT_MS", 2_000)
 
     @origin.on(b"/slow")
@@ -389,7 +390,7 @@ async def test_a_peer_that_waits_for_its_origin_is_waited_for_and_a_silent_one_i
 async def test_a_peer_that_keeps_failing_is_left_alone(
     start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("neuro.peers.pool.OPEN_MS", 60_000)  # it is tried again after that
+    monkeypatch.setattr("neuro.peers.pool.OPEN_MS", 60_000)  # The peer is retried after this time.
     async with run_group(start_edge, origin.url, count=2) as group:
         asked = []
         for number in range(40):
@@ -478,7 +479,7 @@ async def test_garbage_at_the_door_for_peers_ends_the_connection(
 async def test_nodes_know_each_other_by_their_certificates(
     start_edge: Any, origin: Any, tmp_path: Path
 ) -> None:
-    """Node 3 has the certificate of node 9: nobody believes it, and it believes nobody less."""
+    """Node 3 has the certificate of node 9. No peer trusts it, but it still trusts them."""
     ca.init_authority(tmp_path)
     files = {node: ca.issue_node(tmp_path, node) for node in (1, 2, 9)}
     client_files = ca.issue_client(tmp_path, "somebody")

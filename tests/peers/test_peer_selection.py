@@ -1,4 +1,4 @@
-"""Whom a node asks for what it does not have, and what it keeps of what it gets."""
+"""Which peers a node queries on a miss, and which fetched objects it stores."""
 
 from __future__ import annotations
 
@@ -126,11 +126,11 @@ def test_popularity_fades() -> None:
     assert popularity.note(b"once popular") - 1 <= 10
 
 
-# -- The terms in which nodes speak of what they hold.
+# -- Key hashes in the object directory.
 
 
 def test_a_key_has_one_hash_on_every_node() -> None:
-    # A literal, so that no node of another version names the same key otherwise.
+    # A literal value, so that all versions hash the key identically.
     assert hash_key(b"http://example.org/a").hex() == "1a1fa71bb4493850e2836679d3c55618"
     assert len(hash_key(b"")) == KEY_HASH_BYTES
 

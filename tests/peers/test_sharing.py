@@ -1,4 +1,4 @@
-"""Three real nodes that share what they know: who holds what, what was purged, what is in use."""
+"""Three real nodes share the object directory, purges and the active model."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ NODES = (1, 2, 3)
 
 
 def found_group(*nodes: int) -> tuple[str, str]:
-    """The words by which these nodes found a group."""
+    """Return the arguments that bootstrap a cluster of these nodes."""
     ports = {node: (reserve_port(), reserve_port()) for node in nodes}
     peers = (f"{node}=127.0.0.1:{raft}/{client}" for node, (raft, client) in ports.items())
     return "--peers", ",".join(peers)
 
 
 class SharingGroup:
-    """Processes by id."""
+    """Node processes by ID."""
 
     def __init__(self, directory: Path, origin: TaggingOrigin, *group: str) -> None:
-        """`group` are the words by which nodes find each other; else they are founders."""
+        """`cluster` holds the discovery arguments. Without it, the nodes bootstrap a cluster."""
         token = directory / "purge.token"
         token.write_text(TOKEN)
         self.directory = directory
@@ -68,10 +68,10 @@ class SharingGroup:
         return found
 
     def wait_until_listed(self, count: int, *pages: tuple[int, str]) -> None:
-        """Makes pages popular at these nodes, until all know of so many objects."""
+        """Make objects popular on these nodes until every directory has `count` entries."""
 
         def are_listed() -> bool:
-            for node, path in pages * 3:  # passed on, copied, a hit
+            for node, path in pages * 3:  # Pass-through, then a copy, then a hit.
                 self.get(node, path)
             return all(self.shared(node)["entries"] == count for node in self.nodes)
 
@@ -89,7 +89,8 @@ def origin() -> Iterator[TaggingOrigin]:
 def group(origin: TaggingOrigin, tmp_path: Path) -> Iterator[SharingGroup]:
     made = SharingGroup(tmp_path, origin)
     try:
-        for node in NODES:  # one after the other: on a busy machine each has its own deadline
+        # Start them in sequence, so that each has its own deadline on a busy host.
+        for node in NODES:
             running = made.spawn(node)
             wait_until(functools.partial(running.find, "ready"), f"node {node} has started")
         for node in NODES:
@@ -103,9 +104,10 @@ def group(origin: TaggingOrigin, tmp_path: Path) -> Iterator[SharingGroup]:
 def purge_everywhere(
     taker: ServedNode, applied: list[int], **document: Any
 ) -> tuple[list[int], list[int]]:
-    """Purges until these nodes have done so; who is pending then, and who is down.
+    """Purge until these nodes have applied it, and return the pending and the down nodes.
 
-    One that is held up for two seconds is told as pending, and a leader may just have been lost.
+    Retries are needed: a node that stalls for 2 s counts as pending, and the leader may have just
+    failed.
     """
     nodes: dict[str, list[int]] = {}
 
@@ -119,7 +121,7 @@ def purge_everywhere(
 
 
 def ask_about_models(node: ServedNode, path: str, body: bytes) -> dict[str, Any]:
-    """A POST below /api/v1/models; the token for purges is not enough."""
+    """Send a POST under /api/v1/models, for which the purge token is not sufficient."""
     own = (node.log_file.parent / "data" / "token").read_text().strip()
     headers = {"Authorization": f"Bearer {own}"}
     status, _, answer = request(node.admin, "POST", f"/api/v1/models{path}", body, headers)
@@ -129,7 +131,7 @@ def ask_about_models(node: ServedNode, path: str, body: bytes) -> dict[str, Any]
 
 
 def wait_for_model(group: SharingGroup, name: str, *nodes: int) -> None:
-    """Returns when each of these nodes asks this model, and has the whole of it; empty: none."""
+    """Wait until these nodes have the complete model and use it. An empty name means no model."""
 
     def uses(node: int) -> bool:
         folder = ModelFolder(group.directory / str(node) / "data" / "models")
@@ -151,7 +153,7 @@ def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_dec
     group.get(1, "/once")
     group.wait_until_listed(3, (1, "/a"), (2, "/a"), (3, "/b"), (2, "/c"))
     group.kill(2)
-    # Another node than the one that has it: ordered by the log, in force on each that lives.
+    # Purge through a node that lacks the object. The log applies it on every live node.
     pending, down = purge_everywhere(group.nodes[3], [1, 3], tags=["page-a"])
     assert pending + down == [2]
     before = origin.asked["/a"]
@@ -162,28 +164,29 @@ def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_dec
     wait_for_model(group, name, 1, 3)
     folder = group.directory / "2" / "data" / "models"
     folder.mkdir(exist_ok=True)
-    (folder / f"{name}.onnx").write_bytes(model[:-1])  # as a disk leaves it that is full
+    (folder / f"{name}.onnx").write_bytes(model[:-1])  # Truncated, as by a full disk.
     back = group.spawn(2)
     back.wait_until_ready()
-    assert group.get(2, "/a") == f"/a {before + 1}"  # the newest, and not what it held
+    # The newest version, not the one it had stored.
+    assert group.get(2, "/a") == f"/a {before + 1}"
     asked = origin.asked["/c"]
     group.get(2, "/c")
-    assert origin.asked["/c"] == asked  # what nobody purged is there again
+    assert origin.asked["/c"] == asked  # Objects that were not purged are restored.
     wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
     wait_for_model(group, name, 2)
-    group.wait_until_listed(4, (1, "/a"), (3, "/b"), (2, "/c"))  # and the model
+    group.wait_until_listed(4, (1, "/a"), (3, "/b"), (2, "/c"))  # The fourth entry is the model.
 
     def are_known() -> bool:
         _, known = group.nodes[3].get_json("/api/v1/models")
         return (known["error"], known["models"][0]["nodes"]) == ("", ["1", "2", "3"])
 
     wait_until(are_known, "node 3 knows who has the model")
-    # It names URLs that visitors ask for, so it is not for visitors.
+    # The model contains URLs that clients requested, so it must not be public.
     assert back.get(f"/cache/.nodes/{name}")[0] == HTTPStatus.NOT_FOUND
     ask_about_models(group.nodes[3], "/activate", b'{"model": ""}')
     wait_for_model(group, "", *NODES)
     assert purge_everywhere(group.nodes[1], [1, 2, 3], all=True) == ([], [])
-    # The model's file is no page, and stays.
+    # The model file is not a cached response, so it stays.
     wait_until(lambda: all(group.shared(n)["entries"] == 1 for n in NODES), "pages withdrawn")
 
 

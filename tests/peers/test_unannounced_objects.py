@@ -1,4 +1,4 @@
-"""What the log does not list is found all the same, and is checked all the same."""
+"""Objects that are not in the directory are still found and verified."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def find_targets(group: PeerGroup, owner: int, count: int) -> list[bytes]:
 
 @contextlib.contextmanager
 def away(group: PeerGroup, *nodes: int) -> Iterator[None]:
-    """They come when the block ends."""
+    """Remove these nodes from the cluster until the block ends."""
     addresses = {node: group.addresses.pop(node) for node in nodes}
     yield
     group.addresses.update(addresses)
@@ -127,7 +127,7 @@ def test_former_owners_are_asked_for_as_long_as_it_helps() -> None:
 
 @contextlib.asynccontextmanager
 async def garbling(address: str) -> AsyncIterator[str]:
-    """The address of a relay that makes `wrong` of an answer that ends with `right`."""
+    """Yield the address of a relay that changes a trailing `right` in a response to `wrong`."""
     host, _, port = address.rpartition(":")
 
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -1,4 +1,4 @@
-"""A node that joins copies what the group asks for most, from the nodes and from no origin."""
+"""A joining node copies the cluster's most popular objects from peers, never from the origin."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ FRESH = b"Cache-Control: max-age=600"
 
 
 class Counts:
-    """As much of `Metadata` as counting and choosing take."""
+    """Fake of the parts of `Metadata` that counting and selection use."""
 
     def __init__(self, sizes: dict[bytes, int]) -> None:
         self._sizes = {hash_key(key): size for key, size in sizes.items()}
@@ -96,7 +96,7 @@ def test_a_new_node_is_ready_when_it_has_what_the_others_are_asked_for(tmp_path:
         assert main(["ctl", "purge", "http://a.test/purged", *admin]) == 0
         wait_until(
             lambda: first.get_json("/api/v1/status")[1]["shared"]["entries"] > len(pages),
-            "that the group knows who holds them",
+            "that the cluster knows who holds them",
         )
         origin.take()
 
@@ -106,7 +106,7 @@ def test_a_new_node_is_ready_when_it_has_what_the_others_are_asked_for(tmp_path:
         assert origin.take() == []
         wait_until(lambda: second.find("cache warming finished"), "a word of it")
         assert (second.find("cache warming finished") or {})["objects"] == len(pages)
-        # No client gets the list, whatever he says.
+        # Clients cannot get the list, whatever headers they send.
         for path in ("/a", "/b", "/c", "/d", "/e", "/f"):
             body = request(second.edge, "GET", path, headers={"NeuroCache-Question": "wanted"})[2]
             assert body == path.encode()

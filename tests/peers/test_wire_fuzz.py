@@ -1,4 +1,4 @@
-"""Bytes of another node: any damage is told as such, and nothing else ever comes out of it."""
+"""Fuzz test of the peer wire format: corrupt input raises only the expected error."""
 
 from __future__ import annotations
 

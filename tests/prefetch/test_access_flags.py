@@ -1,4 +1,4 @@
-"""Which answers the engine calls open, rule by rule, and which of many records are picked."""
+"""Which requests the engine flags as eligible for learning, and how records are sampled."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def driver() -> Iterator[EngineDriver]:
 
 
 def flags_of(driver: EngineDriver, *lines: str, path: str = "/a", method: str = "GET") -> int:
-    """The flags that the request leaves in its record, on a connection of its own."""
+    """Send a request on a new connection and return the flags of its access record."""
     seen = int(str(driver.engine.stats()["access_recorded"]))
     client = driver.client()
     client.get(path, *lines, method=method)
@@ -76,7 +76,7 @@ def test_object_api_is_not_open(driver: EngineDriver) -> None:
 
 
 def test_signed_url_is_not_open_although_its_key_has_no_signature(driver: EngineDriver) -> None:
-    assert flags_of(driver, BROWSER, path="/film?nc_key=1&nc_signature=abc") & OPEN == 0
+    assert flags_of(driver, BROWSER, path="/clip?nc_key=1&nc_signature=abc") & OPEN == 0
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ def test_client_without_a_name_is_a_program(driver: EngineDriver) -> None:
 def test_joined_fill_is_as_open_as_its_request(driver: EngineDriver) -> None:
     now_s = int(time.time())
     fill = driver.slab.begin_fill(
-        f"http://{HOST}/film".encode(),
+        f"http://{HOST}/clip".encode(),
         status=200,
         fields=FIELDS,
         fields_304=b"",
@@ -114,7 +114,7 @@ def test_joined_fill_is_as_open_as_its_request(driver: EngineDriver) -> None:
     handle = fill.handle
     driver.engine.set_joinable(handle, True)
     client = driver.client()
-    client.get("/film", BROWSER, "Cookie: a=b")
+    client.get("/clip", BROWSER, "Cookie: a=b")
     client.read_head()
     fill.write(b"hello")
     driver.engine.set_joinable(handle, False)

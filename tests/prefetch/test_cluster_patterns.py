@@ -1,4 +1,4 @@
-"""Two real nodes: where clients of one went is known to the other, and private URLs to neither."""
+"""Two real nodes share access patterns, but never private URLs."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def get(node: ServedNode, path: str, client: str, **fields: str) -> None:
 
 
 def patterns_at(node: ServedNode) -> list[dict[str, Any]]:
-    """What `ctl patterns` shows there."""
+    """Return the output of `ctl patterns` on that node."""
     command = [sys.executable, "-m", "neuro.cli.main", "ctl", "patterns", "-o", "json"]
     done = subprocess.run(
         [*command, "--limit", "1000", "--admin", str(node.admin)],
@@ -115,6 +115,6 @@ def test_sequences_of_one_node_are_read_at_the_other_and_private_urls_are_nowher
     assert all(
         any(b"/products/7" in data for file, data in stored.items() if str(node) in file.parts)
         for node in NODES
-    ), "the log has what is public in clear, so the search below would find the rest"
+    ), "the log has public URLs in plaintext, so the search below would find private ones"
     for name in (TOKEN, "by-", *CLIENTS):
         assert not [file for file, data in stored.items() if name.encode() in data], name

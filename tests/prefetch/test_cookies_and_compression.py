@@ -1,4 +1,4 @@
-"""Prediction works for visitors as they are: with cookies, on sites that are compressed."""
+"""Prediction works for clients with cookies and for compressed sites."""
 
 from __future__ import annotations
 

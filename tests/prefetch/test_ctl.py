@@ -1,4 +1,4 @@
-"""`neurocache ctl predict` says in words what the admin port says in figures."""
+"""`neurocache ctl predict` renders the admin API's statistics as text."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What nodes learn from clients, and must not: line 26. Prefetches and hints: when there are any."""
+"""Attack 26: nodes must not learn private URLs from clients."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ ATTACKS: tuple[tuple[str, bytes, dict[str, str]], ...] = (
 
 @pytest.mark.slow
 def test_nothing_private_is_learnt_from_clients(start_target: Start) -> None:
-    """Every client asks for all of it, several times, between two public pages."""
+    """Every client requests all private URLs several times, between two public pages."""
     words = ("--prediction-time-scale", "450", "--patterns-exclude", "*/excluded/*")
     with start_target(*words) as target:
         for path in ("/first", "/last"):

@@ -1,4 +1,4 @@
-"""From the engine's records to shared patterns: the pace, the sample, and the way to the URL."""
+"""Turning access records into shared patterns: rate control, sampling and URL lookup."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ OPEN = 8
 GAP_MS = 60_000
 DEADLINE_S = 60.0
 SPREAD = 0x9E37_79B9_7F4A_7C15
-"""Multiples of it lie evenly among the numbers of 64 bits."""
+"""Its multiples are evenly distributed over the 64-bit integers."""
 
 
 class HeardPatterns:
-    """`Patterns` as far as they are used."""
+    """Fake of the parts of `Patterns` that are used."""
 
     def __init__(self) -> None:
         self.heard: list[AccessPattern] = []
@@ -39,7 +39,7 @@ class HeardPatterns:
 
 
 class Watched:
-    """A watch over records that a test writes, on a clock that a test moves."""
+    """A collector with test-supplied records and a manual clock."""
 
     def __init__(self, store: ObjectStore, *, sample_percent: int = 100) -> None:
         self.store = store

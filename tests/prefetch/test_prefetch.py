@@ -1,4 +1,4 @@
-"""A running edge learns where its visitors go next, and has that before they ask; within limits."""
+"""A running edge learns navigation patterns and prefetches the next URL within its budget."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ TTL_S = 1
 GENEROUS = PredictionSettings(AheadTerms(extra_requests=1.0, wasted_bytes=1.0))
 TRAPS = [b"/trap/%d" % number for number in range(200)]
 HORIZON = 32
-"""A small purse, so that some thousand requests show what a million would."""
+"""A small token bucket, so that thousands of requests behave like a million."""
 VISITORS = 60
 REQUESTS = 40
 BUDGET = 0.1
@@ -38,7 +38,7 @@ GROWTH = prefetch_budget.Budgets().origin_growth
 
 
 async def ask_many(edge: Any, address: str, targets: list[bytes], rounds: int) -> None:
-    """One visitor, one connection, everything at once."""
+    """Pipeline all requests from one client on one connection."""
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", edge.service.port, local_addr=(address, 0)
     )
@@ -60,7 +60,7 @@ async def ask_many(edge: Any, address: str, targets: list[bytes], rounds: int) -
 
 
 class Certain:
-    """A predictor that is sure, without the hours of traffic that make the real one so."""
+    """Fake predictor that is confident without the hours of traffic that the real one needs."""
 
     def __init__(self) -> None:
         self.last: dict[int, str] = {}
@@ -92,13 +92,14 @@ async def test_the_next_page_is_there_before_its_visitor_asks(origin: Any, start
             await ask_many(edge, f"127.0.1.{visitor}", [b"/start", b"/next"], 1)
         async with asyncio.timeout(30):
             while not edge.service.prediction.describe()["next"]["fetched"]:
-                await asyncio.sleep(TTL_S + 0.2)  # nobody has the next page now, nor asks for it
+                # The next page has now expired and is not being requested.
+                await asyncio.sleep(TTL_S + 0.2)
                 await ask_many(edge, "127.0.1.3", [b"/start"], 1)
                 await asyncio.sleep(0.3)
     own, *_ = [request for request in origin.requests if request.get(OWN[0]) == OWN[1]]
     assert own.target == b"/next"
     assert b"gzip" in own.get(b"accept-encoding")
-    assert own.get(b"accept").startswith(b"text/html,")  # as a visitor opens it
+    assert own.get(b"accept").startswith(b"text/html,")  # The same as a browser navigation.
     assert own.get(b"sec-purpose") is None
 
 
@@ -122,7 +123,8 @@ async def test_foreseeing_never_interrupts_the_threads_that_answer_hits(
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         thread = edge.service.prediction.forecast._thread
         assert thread.submit(os.sched_getscheduler, 0).result() == os.SCHED_BATCH
-        assert os.sched_getscheduler(0) == os.SCHED_OTHER  # the event loop: misses wait for it
+        # The event loop keeps its priority, because misses wait for it.
+        assert os.sched_getscheduler(0) == os.SCHED_OTHER
 
 
 async def test_what_one_client_repeats_is_fetched_for_nobody(origin: Any, start_edge: Any) -> None:
@@ -180,7 +182,7 @@ async def test_a_browser_is_told_where_several_visitors_went_next(
                 await asyncio.sleep(0.05)
     assert rules.get(b"content-type") == b"application/speculationrules+json"
     (rule,) = json.loads(rules.body)["prefetch"]
-    assert rule["urls"] == ["/b"], "what one visitor alone has asked for is told to nobody"
+    assert rule["urls"] == ["/b"], "the URL of a single client must not be hinted"
 
 
 async def test_a_part_is_fetched_under_the_key_that_its_clients_share(
@@ -203,7 +205,9 @@ async def test_a_part_is_fetched_under_the_key_that_its_clients_share(
 
 
 async def test_a_site_that_lives_on_https_is_asked_so(origin: Any, start_edge: Any) -> None:
-    """Its keys begin with http where both schemes share them: a redirect is no answer to us."""
+    """Keys start with http if both schemes share them, but an HTTP prefetch would only be
+    redirected.
+    """
     site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=KeyConfig(scheme=False))
     async with start_edge(
         origin.url, prediction=GENEROUS, rules=site, redirects_to_https=True
@@ -286,14 +290,14 @@ async def test_what_is_forgotten_is_forgotten_for_both_schemes(
         found = await prediction.forget_urls("https://site.test/private/")
         assert not prediction.forecast.pages._by_url
     assert found == {"forgotten": 1}
-    assert clients == [{"forgotten": 0}, {"forgotten": 1}], "a client by his address, no other"
+    assert clients == [{"forgotten": 0}, {"forgotten": 1}], "only the client with this address"
 
 
-# -- Whatever clients do, and however wrong the predictor is: an origin is asked within the budget.
+# -- Origin load stays within the budget for any clients and any predictor error.
 
 
 class Fooled:
-    """A predictor that many clients together have taught nonsense: sure, and always wrong."""
+    """Fake of a poisoned predictor, which is confident and always wrong."""
 
     def __init__(self) -> None:
         self.traps = itertools.cycle(TRAPS)
@@ -322,8 +326,9 @@ async def test_who_fools_the_predictor_spends_no_more_than_the_budget(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(prefetch_budget, "HORIZON", HORIZON)
-    monkeypatch.setattr(forecast, "VISITS_MAX", 4_096)  # so that each of few visitors is looked at
-    origin.gives(b"/door", b"door", b"Cache-Control: max-age=600")
+    # Ensure that each of the few clients is sampled.
+    monkeypatch.setattr(forecast, "VISITS_MAX", 4_096)
+    origin.gives(b"/gate", b"gate", b"Cache-Control: max-age=600")
     for trap in TRAPS:
         origin.gives(trap, b"trap", b"Cache-Control: max-age=1")
     terms = AheadTerms(extra_requests=BUDGET, wasted_bytes=1.0, requests_per_s_max=10_000)
@@ -331,11 +336,11 @@ async def test_who_fools_the_predictor_spends_no_more_than_the_budget(
         edge.service.prediction.forecast._predictor = Fooled()
         asked = own = 0
         async with asyncio.timeout(120):
-            while not own:  # on a busy machine the traps may be over before they are looked at
-                for visitor in (1, 2):  # what one alone has asked for is fetched for nobody
+            while not own:  # On a busy host the traps may expire before they are processed.
+                for visitor in (1, 2):  # A URL that only one client requested is never prefetched.
                     await ask_many(edge, f"127.0.1.{visitor}", TRAPS, 1)
                 for visitor in range(VISITORS):
-                    await ask_many(edge, f"127.0.2.{visitor + 1}", [b"/door"], REQUESTS)
+                    await ask_many(edge, f"127.0.2.{visitor + 1}", [b"/gate"], REQUESTS)
                     await asyncio.sleep(0.1)
                 asked += 2 * len(TRAPS) + VISITORS * REQUESTS
                 own = sum(request.get(OWN[0]) == OWN[1] for request in origin.requests)
@@ -347,11 +352,11 @@ async def test_who_fools_the_predictor_spends_no_more_than_the_budget(
     assert state["next"]["used"] == 0
 
 
-# -- What browsers are told to load is what the site has, however its URLs are written.
+# -- Hints point only to the site itself, however its URLs are written.
 
 
 def test_a_path_that_begins_with_two_slashes_names_no_other_host() -> None:
-    """Anybody can ask a site for `//evil.test/a`, and many sites answer with their start page."""
+    """Any client can request `//evil.test/a`, and many sites respond with their home page."""
     parts = ("http://site.test//evil.test/a.js", "http://site.test/\\evil.test/a.css")
     forecast = SimpleNamespace(pages=SimpleNamespace(find_parts=lambda _: parts))
     prediction = cast("Prediction", SimpleNamespace(forecast=forecast, hints=HintCounts()))
@@ -364,7 +369,7 @@ def test_a_path_that_begins_with_two_slashes_names_no_other_host() -> None:
     ]
 
 
-# -- How far ahead chances look follows what a site's objects live, both ways.
+# -- The prediction horizon follows the site's TTLs in both directions.
 
 
 def follow(site: Any, lifetime_s: float, visits: int) -> float:

@@ -1,4 +1,4 @@
-"""A running edge renews what its clients will ask for, and nothing else."""
+"""A running edge refreshes only the objects that clients are likely to request."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def own_requests(origin: Any, target: bytes) -> list[Any]:
 
 
 def gives_pages(origin: Any, *targets: bytes, lines: tuple[bytes, ...] = ()) -> None:
-    """Pages with an entity-tag, which the origin confirms."""
+    """Serve pages with an ETag, and respond to revalidations with 304."""
     for target in targets:
 
         async def answer(request: Any) -> None:
@@ -39,7 +39,7 @@ def gives_pages(origin: Any, *targets: bytes, lines: tuple[bytes, ...] = ()) -> 
 
 
 async def visit(edge: Any, target: bytes, seconds: float, *lines: bytes) -> list[bytes]:
-    """Asks ten times a second, on one connection; the Cache-Status of each answer."""
+    """Send 10 requests/s on one connection and return each Cache-Status."""
     found = []
     client = await edge.connect()
     until_s = time.monotonic() + seconds
@@ -52,7 +52,7 @@ async def visit(edge: Any, target: bytes, seconds: float, *lines: bytes) -> list
 
 
 def count_misses(answers: list[bytes]) -> int:
-    """The first answer is one; a machine that stands still for a second may make another."""
+    """Count misses. The first response is one, and a 1 s host stall may cause another."""
     return sum(b"; hit" not in answer for answer in answers)
 
 
@@ -81,7 +81,7 @@ async def test_a_page_that_has_changed_is_there_before_its_next_visitor(
 ) -> None:
     count = 0
 
-    @origin.on(b"/news")
+    @origin.on(b"/blog")
     async def answer(request: Any) -> None:
         nonlocal count
         count += 1
@@ -89,8 +89,8 @@ async def test_a_page_that_has_changed_is_there_before_its_next_visitor(
         await request.answer(b"news %d" % count, tag, b"Cache-Control: max-age=%d" % TTL_S)
 
     async with start_edge(origin.url, prediction=PredictionSettings()) as edge:
-        answers = await visit(edge, b"/news", TTL_S)
-        assert (await edge.get(b"/news")).body > b"news 1"
+        answers = await visit(edge, b"/blog", TTL_S)
+        assert (await edge.get(b"/blog")).body > b"news 1"
     assert count_misses(answers) <= 2
 
 

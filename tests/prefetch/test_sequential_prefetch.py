@@ -1,4 +1,4 @@
-"""The first viewer of a film finds the next segment there, although nobody has asked for it."""
+"""The next video segment is prefetched even for the first viewer."""
 
 from __future__ import annotations
 
@@ -31,5 +31,6 @@ async def test_the_next_segment_is_there(origin: Any, start_edge: Any, is_listed
             key = b"http://site.test/v/" + name
             (await wait_for(lambda key=key: edge.slab.acquire(key, touch=False))).release()  # type: ignore[misc]
             assert b"detail=prefetched" in (await edge.get(b"/v/" + name, AGENT)).cache_status
-        await wait_for(lambda: not edge.count("background_tasks"))  # a fetch counts when it ends
+        # A fetch is counted when it ends.
+        await wait_for(lambda: not edge.count("background_tasks"))
         assert edge.service.prediction.describe()["sequences"]["fetched"] == len(rest)

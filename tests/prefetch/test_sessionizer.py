@@ -1,4 +1,4 @@
-"""What becomes of visits: sessions, their bytes, and everything that is left out, rule by rule."""
+"""Building sessions from access records, their encoding, and the privacy filters."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ UUID = b"0b6f8c1e-3a44-4b1c-9a51-7d2f6c1e9b02"
 
 
 class Node:
-    """A collector over a store that is a dictionary; pages are named by their path."""
+    """A collector backed by a dict. Pages are identified by path."""
 
     def __init__(self, *, clients_min: int = 2, excluded: tuple[str, ...] = ()) -> None:
         self.keys: dict[int, bytes] = {}
@@ -187,7 +187,8 @@ def test_clients_and_pages_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         node.visit(client, b"/a", b"/b")
     assert node.collector.session_count == 3
     assert node.collector.left_out["crowded"] == 4
-    node.visit(1, b"/c", b"/d")  # /a and /b are forgotten as pages, not in sessions that have them
+    # /a and /b leave the page table but stay in the sessions that contain them.
+    node.visit(1, b"/c", b"/d")
     assert [paths_of(pattern) for pattern in node.end()] == [[b"/a", b"/b"]] * 3
 
 
@@ -201,7 +202,7 @@ def test_clock_that_jumps_back_gives_no_times_below_zero() -> None:
     assert [pattern.times for pattern in node.end()] == [(0, 0), (0, 10)]
 
 
-# -- Access patterns as bytes: what is read is what was written, and nothing else is accepted.
+# -- Access pattern encoding: round trips, and rejection of anything else.
 
 
 @given(st.lists(PATTERNS, max_size=20), st.integers(0, 4_000))
@@ -256,14 +257,14 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
         pass
 
 
-# -- Which URLs are never told to other nodes, rule by rule, and which ones prediction lives on.
+# -- Which URLs are shared with other nodes, and which never are.
 
 
 @pytest.mark.parametrize(
     "target",
     [
         b"/",
-        b"/news/2026/12/how-to-brew-coffee-in-2026",
+        b"/blog/2026/12/how-to-brew-coffee-in-2026",
         b"/shop/4006381333931?page=2&sort=price_asc&utm_source=newsletter",
         b"/static/application-3f2a9c8e1b7d4a5f6e7c8d9a0b1c2d3e.css",
         b"/npm/vue@3.2.1/dist/vue.runtime.global.prod.js",

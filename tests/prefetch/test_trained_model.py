@@ -1,4 +1,4 @@
-"""A model that was put in use tells a running edge what to fetch; a damaged one changes nothing."""
+"""An activated model drives prefetching on a running edge, and a corrupt one has no effect."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ START, NEXT = 2, 3
 
 
 class Silent:
-    """A predictor that has learned nothing yet, and will not."""
+    """Fake predictor that never predicts anything."""
 
     def observe(self, *_: Any) -> None:
         pass
@@ -47,7 +47,7 @@ class Silent:
 
 @functools.cache
 def make_model() -> bytes:
-    """Whoever was at /start goes to /next."""
+    """Return a model that predicts /next after /start."""
     visits = [np.array([0, START, NEXT])] * 64
     config = GptConfig(vocab_size=4, n_positions=8, n_embd=16, n_layer=1, dropout=0.0)
     return write_model(fit(visits, config, epochs=40), ModelCard(("/start", "/next"), 8, {}))
@@ -78,6 +78,7 @@ async def test_the_model_in_use_is_asked(
             assert name.startswith(state["model"]["name"])
             assert bool(state["model"]["error"]) == is_damaged
             while not is_damaged and not prediction.describe()["next"]["fetched"]:
-                await asyncio.sleep(TTL_S + 0.2)  # nobody has the next page now, nor asks for it
+                # The next page has now expired and is not being requested.
+                await asyncio.sleep(TTL_S + 0.2)
                 visitor += 1
                 await ask_many(edge, f"127.0.1.{visitor}", [b"/start"], 1)

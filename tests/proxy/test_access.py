@@ -1,4 +1,4 @@
-"""The fan-out of access events: whole records, bounded, counted when lost."""
+"""Fan-out of access records: complete records, bounded queues and counted losses."""
 
 from __future__ import annotations
 

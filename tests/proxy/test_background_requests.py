@@ -1,4 +1,4 @@
-"""As whom the node asks an origin when it asks for everybody: no machine of its own, no visitor."""
+"""Background requests reach the origin as an anonymous client, never as localhost or a real user."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FRESH = b"Cache-Control: max-age=600"
 STALE = (b"Cache-Control: max-age=5, stale-while-revalidate=600", b"Age: 9")
 KEY = b"http://site.test/a"
 
-# As the documentation of nginx has it behind a proxy, and a directory for this machine alone.
+# The nginx documentation's setup behind a proxy, plus a directory restricted to localhost.
 BEHIND_A_PROXY = """
 daemon off; master_process off; worker_processes 1; pid {folder}/pid; error_log {folder}/error.log;
 events {{ worker_connections 256; }}
@@ -34,7 +34,7 @@ http {{
   fastcgi_temp_path {folder}/f; uwsgi_temp_path {folder}/u; scgi_temp_path {folder}/s;
   set_real_ip_from 127.0.0.1; real_ip_header X-Forwarded-For;
   map $remote_addr $view {{ 127.0.0.1 "staff"; default "public"; }}
-  log_format asked '$remote_addr "$request" $status'; access_log {folder}/access.log asked;
+  log_format brief '$remote_addr "$request" $status'; access_log {folder}/access.log brief;
   server {{
     listen 127.0.0.1:{port};
     location = /page {{
@@ -67,7 +67,7 @@ def nginx(tmp_path: Path) -> Iterator[Nginx]:
 
 
 async def ask_as(edge: Any, address: str, target: bytes, *lines: bytes) -> Any:
-    """The reply to a client with this address."""
+    """Send a request from this client address and return the response."""
     client = await edge.connect(local_addr=(address, 0))
     try:
         client.send(b"GET", target, lines)
@@ -77,7 +77,7 @@ async def ask_as(edge: Any, address: str, target: bytes, *lines: bytes) -> Any:
 
 
 async def renew(edge: Any, key: bytes) -> Any:
-    """What came of a renewal ahead of time."""
+    """Run a refresh-ahead request and return its outcome."""
     ended: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     fetcher = edge.service.prediction._fetcher
     assert fetcher.renew(key, lambda _own, result: ended.set_result(result))
@@ -150,14 +150,16 @@ async def test_a_refresh_in_the_background_tells_nothing_of_who_found_it_stale(
 async def test_an_origin_that_knows_clients_by_another_field_finds_a_stranger_in_it(
     start_edge: Any, origin: Any, until: Any
 ) -> None:
-    """Where proxies stand before the node; nginx takes X-Real-IP as well, others' fields too."""
+    """With proxies in front of the node. nginx also accepts X-Real-IP, and other servers other
+    headers.
+    """
     origin.gives(b"/a", b"page", FRESH)
     origin.gives(b"/b", b"page", *STALE)
     async with start_edge(origin.url, prediction=GENEROUS, trusted_proxies=("127.0.0.1",)) as edge:
         await edge.get(b"/a", b"X-Real-IP: 10.0.0.1")
         await renew(edge, KEY)
         await edge.get(b"/b", b"X-Real-IP: 10.0.0.1")
-        await edge.get(b"/b")  # somebody on this machine, past the proxy
+        await edge.get(b"/b")  # A local client that bypasses the proxy.
         await until(lambda: origin.counts[b"/b"] == 2)
     first, ahead, _, behind = origin.requests
     assert first.get(b"x-real-ip") == b"127.0.0.1"
@@ -227,7 +229,7 @@ async def test_what_strangers_get_instead_is_no_renewal_for_visitors(
     status: bytes,
     lines: tuple[bytes, ...],
 ) -> None:
-    """A site that knows its visitors by a cookie, and calls the page one for all."""
+    """The site identifies users by a cookie but marks the page as public."""
 
     @origin.on(b"/a")
     async def answer(request: Any) -> None:
@@ -300,7 +302,7 @@ async def test_a_node_that_asks_for_another_ones_refresh_names_neither(
     origin.gives(b"/a", b"page", *STALE)
     async with run_group(start_edge, origin.url, count=2) as group:
         _, other = group.ranked(b"/a")
-        for _ in range(2):  # of what is asked for once it keeps no copy
+        for _ in range(2):  # An object requested only once is not copied.
             await other.edge.get(b"/a")
         for _ in range(3):
             assert b"; hit" in (await other.edge.get(b"/a")).cache_status
@@ -338,7 +340,7 @@ async def test_what_visitors_were_refused_is_not_fetched_ahead(
         assert fetcher.is_missing(KEY)
         await edge.get(b"/a")
         edge.slab.delete(KEY)
-        edge.service._flights.forget_uncacheable(KEY)  # that lasts for two minutes
+        edge.service._flights.forget_uncacheable(KEY)  # Hit-for-miss would last 2 minutes.
         assert not fetcher.is_missing(KEY)
 
 
@@ -358,7 +360,7 @@ async def test_a_page_that_no_client_has_yet_leads_to_nothing_new(
     origin.gives(b"/a", b"<img src=/b.png>", FRESH, b"Content-Type: text/html")
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         pages = edge.service.prediction.forecast.pages
-        await edge.get(b"/a")  # by a program: no visitor
+        await edge.get(b"/a")  # A non-browser client, which does not count as a user.
         stored = edge.slab.acquire(KEY)
         pages.read(stored.handle, is_given=False)
         assert pages.take_new_parts() == []

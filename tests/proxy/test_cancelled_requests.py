@@ -1,4 +1,4 @@
-"""Requests that clients take back: what goes on all the same counts as theirs."""
+"""Work that continues after a client cancels still counts against that client."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ FRESH = b"Cache-Control: max-age=600"
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A body without readers is not given up while a slow machine looks at it."""
+    """Keep unread fills alive long enough for a slow host to observe them."""
     monkeypatch.setattr("neuro.proxy.fetch.UNREAD_IDLE_S_MAX", 30.0)
 
 
@@ -31,7 +31,7 @@ def site(in_flight_max: int, counts: str = "all") -> SiteConfig:
 
 
 async def ask_and_leave(edge: Any, target: bytes, *lines: bytes) -> None:
-    """Asks, and goes with the head of the answer."""
+    """Send a request and disconnect after the response headers."""
     client = await edge.connect()
     client.send(b"GET", target, lines)
     await client.read_head()
@@ -39,7 +39,7 @@ async def ask_and_leave(edge: Any, target: bytes, *lines: bytes) -> None:
 
 
 class Slow:
-    """A file whose answer does not end before `go_on`."""
+    """An origin path whose response does not finish until `go_on` is set."""
 
     def __init__(self, origin: Any, *, begins: bool = True) -> None:
         self.go_on = asyncio.Event()
@@ -60,7 +60,7 @@ class Slow:
 async def test_a_request_that_is_taken_back_counts_until_its_fetch_is_over(
     start_edge: Any, origin: Any, until: Any, begins: bool
 ) -> None:
-    """Else a client keeps an origin busy with as many as it likes, one after another."""
+    """Otherwise a client could occupy the origin with any number of cancelled requests."""
     slow = Slow(origin, begins=begins)
     async with start_edge(origin.url, rules=site(2)) as edge:
         for count in (1, 2):
@@ -95,7 +95,7 @@ async def test_so_does_what_another_node_fetches(start_edge: Any, origin: Any, u
 async def test_so_does_a_slice(start_edge: Any, origin: Any, until: Any, counts: str) -> None:
     go_on = asyncio.Event()
 
-    @origin.on(b"/film")
+    @origin.on(b"/clip")
     async def answer(request: Any) -> None:
         first = int((request.get(b"range") or b"bytes=0-").partition(b"=")[2].partition(b"-")[0])
         lines = (FRESH, b'ETag: "1"', b"Content-Range: bytes %d-%d/%d")
@@ -109,8 +109,8 @@ async def test_so_does_a_slice(start_edge: Any, origin: Any, until: Any, counts:
 
     origin.gives(b"/other", b"y", FRESH)
     async with start_edge(origin.url, rules=site(1, counts), slice_bytes=SLICE) as edge:
-        assert (await edge.get(b"/film", b"Range: bytes=0-9")).status == 206
-        await ask_and_leave(edge, b"/film", b"Range: bytes=%d-%d" % (SLICE, SLICE + 9))
+        assert (await edge.get(b"/clip", b"Range: bytes=0-9")).status == 206
+        await ask_and_leave(edge, b"/clip", b"Range: bytes=%d-%d" % (SLICE, SLICE + 9))
         await until(lambda: edge.service.stats()["requests_in_flight"] == 0)
         assert (await edge.get(b"/other")).status == 429
         go_on.set()

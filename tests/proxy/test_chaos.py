@@ -1,4 +1,4 @@
-"""Everything at once over a small slab: no byte of another object, no lost pin, no silent cut."""
+"""Chaos test on a small slab: no foreign bytes, no leaked pins and no silent truncation."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def length_of(name: bytes) -> int:
 
 
 def program(origin: Any, dice: random.Random) -> None:
-    """An origin whose every path answers in its own way, and sometimes fails on the way."""
+    """Program the origin so that each path behaves differently and sometimes fails midway."""
 
     async def answer(request: Any) -> None:
         name = request.target
@@ -99,7 +99,7 @@ async def ask_once(edge: Any, dice: random.Random) -> None:
 
 
 async def object_once(edge: Any, dice: random.Random) -> None:
-    """Bodies tell their own length, so that a mixture of two would be seen."""
+    """Run one object API operation. Bodies encode their length, so a mix of two is detected."""
     key = b"/cache/o%d" % dice.randrange(6)
     action = dice.random()
     if action < 0.4:
@@ -129,7 +129,7 @@ async def test_random_clients_and_a_failing_origin(start_edge: Any, origin: Any)
             try:
                 await ask_once(edge, dice)
             except (asyncio.IncompleteReadError, ConnectionResetError):
-                cut_count += 1  # a fill that failed before its follower's head was sent
+                cut_count += 1  # A fill failed before its reader's headers were sent.
 
     async with start_edge(origin.url, arena_bytes=12 * MIB, object_bytes_max=2 * MIB) as edge:
         await asyncio.gather(*(client(number) for number in range(1, CLIENT_COUNT + 1)))

@@ -1,4 +1,4 @@
-"""An origin may answer before it has read its request: both directions go on side by side."""
+"""Full duplex: an origin may respond before it has read the request body."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PIECE = b"x" * 100_000
 
 
 def begin_and_read_on(origin: Any) -> asyncio.Future[Any]:
-    """An origin that answers at once and then reads; gives its request."""
+    """Make the origin respond at once and keep reading. Return a future of its request."""
     begun: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 
     @origin.on(b"/early")
@@ -34,7 +34,7 @@ def begin_and_read_on(origin: Any) -> asyncio.Future[Any]:
 
 
 async def ends(request: Any) -> None:
-    """The origin sees the end of its connection."""
+    """Wait until the origin sees its connection close."""
     async with asyncio.timeout(WAIT_S):
         while not hasattr(request, "end"):
             await asyncio.sleep(0.005)
@@ -116,7 +116,7 @@ async def test_a_client_that_leaves_is_noticed_while_the_origin_does_not_read(
 
     client = await edge.connect()
     client.send(b"POST", b"/busy", [b"Content-Length: 100000000"])
-    for _ in range(200):  # more than the origin's socket and the window take
+    for _ in range(200):  # This exceeds the origin's socket buffer and the window.
         client.writer.write(PIECE)
     await client.reader.readuntil(b"\r\n\r\n")
     client.close()
@@ -188,7 +188,7 @@ async def test_an_answer_instead_of_the_permission_to_send_a_body_is_not_cut(
     async def refuse(request: Any) -> None:
         await request.send(HEAD + b"Content-Length: 3\r\n\r\n")
         for digit in b"012":
-            await asyncio.sleep(0.5)  # all in all longer than the body may take to come
+            await asyncio.sleep(0.5)  # In total, longer than the request body timeout.
             await request.send(bytes([digit]))
 
     async with start_edge(origin.url, listen=listen_settings(port=0, body_timeout_ms=300)) as edge:

@@ -1,4 +1,4 @@
-"""Connections to an origin are few: no client keeps the others from them."""
+"""No client can monopolize the limited connections to an origin."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ async def test_slow_uploads_make_room_for_another_upload(start_edge: Any, origin
 
 @pytest.mark.slow
 async def test_slow_readers_make_room_when_others_wait(start_edge: Any, origin: Any) -> None:
-    body = b"z" * (24 << 20)  # more than the socket buffers on the way hold
+    body = b"z" * (24 << 20)  # This exceeds all socket buffers on the path.
     origin.gives(b"/large", body, b"Cache-Control: no-store")
     origin.gives(b"/miss", b"here", b"Cache-Control: no-store")
     async with start_edge(origin.url, connections_max=3) as edge:
@@ -97,7 +97,7 @@ async def test_full_pool_is_a_503(start_edge: Any, origin: Any, until: Any) -> N
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A fill that nobody reads ends after a fifth of a second, not after two."""
+    """Shorten the timeout of unread fills from 2 s to 0.2 s."""
     monkeypatch.setattr("neuro.proxy.cache_fill.WATCH_S", 0.1)
     monkeypatch.setattr("neuro.proxy.fetch.UNREAD_IDLE_S_MAX", 0.2)
 
@@ -153,7 +153,7 @@ async def test_a_slow_fill_that_somebody_reads_goes_on(start_edge: Any, origin: 
 async def test_who_waits_for_an_answer_that_cannot_be_shared_does_not_queue(
     edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The origin answers nobody until all three have asked."""
+    """The origin responds only after all three requests have arrived."""
     monkeypatch.setattr("neuro.cache.collapse.COLD_WAIT_MS", 300)
     has_asked = asyncio.Barrier(3)
 
@@ -240,7 +240,7 @@ async def test_hundreds_who_only_wait_or_listen_keep_nobody_out(
     async def think(request: Any) -> None:
         await request.read_body()
         await go_on.wait()
-        await request.answer(b"news")
+        await request.answer(b"item")
 
     origin.gives(b"/long", b"x" * 1_000_000, b"Cache-Control: no-store")
     default = load_config({}, {}, directory=tmp_path).config.origin.connections_max
@@ -253,6 +253,6 @@ async def test_hundreds_who_only_wait_or_listen_keep_nobody_out(
         await until(lambda: origin.counts[b"/poll"] == count)
         assert len((await edge.get(b"/long")).body) == 1_000_000
         go_on.set()
-        assert {reply.body for reply in await polls} == {b"news"}
+        assert {reply.body for reply in await polls} == {b"item"}
         for client in listeners:
             client.close()

@@ -1,4 +1,4 @@
-"""Which requests begin in a turn of the loop."""
+"""Fair scheduling of the requests that start in each event loop iteration."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_the_clients_of_a_network_take_turns_in_its_place() -> None:
 
 
 def counts_of(request_s: float, other_s: float) -> list[int]:
-    """How many begin in each turn of a loop that also does something else."""
+    """Return how many requests start in each iteration of a loop that also has other work."""
     turns = Turns()
     for number in range(20_000):
         turns.add(exchange(b"many", number))
@@ -86,11 +86,11 @@ def test_requests_begin_while_the_loop_has_other_work() -> None:
     assert set(counts_of(TURN_S * 2, TURN_S * 1.5)) <= {1, 2}
 
 
-# -- Requests that wait for the event loop: their clients take turns.
+# -- Requests that wait for the event loop are scheduled round-robin by client.
 
 
 def ask(edge: Any, target: bytes, *lines: bytes, address: str = "127.0.0.1") -> socket.socket:
-    """Sends a request without a turn of the loop, so that all of them wait for the next one."""
+    """Send a request without yielding to the loop, so that all wait for the next iteration."""
     client = socket.create_connection(("127.0.0.1", edge.service.port), source_address=(address, 0))
     head = (b"GET %b HTTP/1.1" % target, b"Host: site.test", *lines)
     client.sendall(b"\r\n".join(head) + b"\r\n\r\n")
@@ -114,7 +114,7 @@ async def test_one_request_goes_ahead_of_the_hundredth_of_another_client(
     async with start_edge(origin.url, trusted_proxies=trusted, check_every=0) as edge:
         clients = []
         for number in range(CROWD_COUNT):
-            # One network of IPv6 is one client, however many of its addresses ask.
+            # An IPv6 network counts as one client, however many addresses it uses.
             name = FORWARDED % (b"2001:db8:7:%x::1" % number)
             clients.append(ask(edge, b"/page?%d" % number, name))
         wait_for(edge, "requests_in_flight", CROWD_COUNT)

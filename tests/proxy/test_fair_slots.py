@@ -1,4 +1,4 @@
-"""Who has a place when there are fewer than clients."""
+"""Fair allocation of slots when there are more clients than slots."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ONE, OTHER = "a.test", "b.test"
 
 
 class Room:
-    """Places, and who sits where."""
+    """A slot pool that tracks the holder of each slot."""
 
     def __init__(self, count_max: int) -> None:
         self.places = Places(count_max, self.drop)
@@ -21,7 +21,7 @@ class Room:
 
     def drop(self, number: int) -> None:
         del self.clients[number]
-        self.places.give_back(number)  # as whoever has lost one does in the end
+        self.places.give_back(number)  # An evicted holder eventually releases its slot too.
 
     def ask(self, client: str, site: str = ONE) -> bool:
         number = next(self._numbers)
@@ -78,7 +78,7 @@ def test_without_places_nobody_gets_one() -> None:
 
 
 def test_who_has_most_is_known_after_any_number_of_changes() -> None:
-    """A twin that counts anew each time."""
+    """Compare with a reference that recounts each time."""
     chance = random.Random(7)
     room = Room(40)
     for _ in range(5_000):

@@ -1,4 +1,4 @@
-"""Misses and fills: one request for many, bytes while they arrive, faults that are never stored."""
+"""Misses and cache fills: request collapsing, read while write, and failures that are never stored."""
 
 from __future__ import annotations
 
@@ -235,7 +235,7 @@ async def test_uncacheable_key_is_fetched_in_parallel_from_the_second_round(
     assert (await edge.get(b"/private")).body == b"mine"
     go_on.clear()
     tasks = [asyncio.create_task(edge.get(b"/private")) for _ in range(20)]
-    await until(lambda: origin.counts[b"/private"] == 21)  # all at the origin at once
+    await until(lambda: origin.counts[b"/private"] == 21)  # All are at the origin concurrently.
     go_on.set()
     assert {reply.body for reply in await asyncio.gather(*tasks)} == {b"mine"}
     assert edge.slab.stats()["objects_live"] == 0
@@ -280,13 +280,14 @@ async def test_unknown_length_beyond_the_limit_reaches_the_first_client_whole(
         await until(lambda: edge.slab.stats()["objects_filling"] == 1)
         follower = await edge.connect()
         follower.send(b"GET", b"/endless")
-        second = await follower.read_head()  # it follows: one that comes later fetches for itself
+        # It joins the fill. A later request would fetch separately.
+        second = await follower.read_head()
         go_on.set()
         first = await leader
         await follower.read_body(second)
         follower.close()
         assert (first.is_whole, first.body) == (True, body)
-        assert not second.is_whole  # cut, and never taken for the whole
+        assert not second.is_whole  # Aborted, so it cannot be mistaken for a complete response.
         assert body.startswith(second.body)
         assert origin.counts[b"/endless"] == 1
         again = await asyncio.gather(edge.get(b"/endless"), edge.get(b"/endless"))
@@ -370,12 +371,12 @@ async def test_a_response_that_came_whole_is_stored_before_its_client_is_answere
 async def test_what_slow_origins_send_leaves_room_for_what_is_asked_for(
     start_edge: Any, origin: Any, is_chunked: bool
 ) -> None:
-    """As many cold files at once as would fill the cache, and none of them comes to its end."""
+    """Enough concurrent cold files to fill the cache, none of which completes."""
     wanted = [b"/wanted%d" % number for number in range(4)]
     for path in wanted:
         origin.gives(path, bytes(MIB // 2), FRESH)
     framing = b"Transfer-Encoding: chunked" if is_chunked else b"Content-Length: %d" % MIB
-    # Only what has come of a body takes room where nobody has told its length.
+    # With an unknown length, only the received bytes use space.
     begin = b"%x\r\n" % MIB + bytes(MIB) if is_chunked else b"x"
     rest = b"\r\n0\r\n\r\n" if is_chunked else bytes(MIB - 1)
     go_on = asyncio.Event()

@@ -1,4 +1,4 @@
-"""A hundred megabytes through a real node: joined midway, byte for byte, in bounded memory."""
+"""A 100 MB body through a real node: joined midway, byte-exact, and in bounded memory."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ BLOCK = b"".join(hashlib.sha256(b"large%d" % at).digest() for at in range(2048))
 
 
 def piece_of(offset: int, length: int) -> bytes:
-    """Bytes that tell their place: the block, moved on by one at each repetition."""
+    """Return position-dependent bytes: a block that is rotated by one on each repetition."""
     data = bytearray()
     while len(data) < length:
         turn, at = divmod(offset + len(data), len(BLOCK))
@@ -32,7 +32,7 @@ def piece_of(offset: int, length: int) -> bytes:
 
 
 class SlowOrigin:
-    """Answers each request with Content-Length; the first waits halfway until it is let go."""
+    """Origin that sends Content-Length and pauses its first response halfway until released."""
 
     def __init__(self) -> None:
         self.go_on = threading.Event()
@@ -69,7 +69,7 @@ class SlowOrigin:
 
 
 class Reader(threading.Thread):
-    """Reads one answer in pieces and compares each with what stands at its place."""
+    """Thread that reads one response in chunks and verifies each."""
 
     def __init__(self, address: tuple[str, int], path: str) -> None:
         super().__init__(daemon=True)
@@ -89,7 +89,7 @@ class Reader(threading.Thread):
 
 
 def private_bytes(process_id: int) -> int:
-    """Anonymous memory of a process: not the arena, which is a file."""
+    """Return a process's anonymous memory, which excludes the file-backed arena."""
     text = Path(f"/proc/{process_id}/status").read_text()
     found = re.search(r"RssAnon:\s+(\d+) kB", text)
     assert found is not None
@@ -116,7 +116,7 @@ def test_large_body_is_joined_midway_stored_whole_and_costs_no_copy(tmp_path: Pa
             for reader in (first, *joined, later):
                 assert (reader.received, reader.is_right) == (BODY_BYTES, True)
             assert origin.counts == {b"/large": 1}
-            # Five times a hundred megabytes went out; none of it lies in the process's own memory.
+            # 500 MB were sent, and none of it is in the process's private memory.
             assert private_bytes(node.process.pid) - before < 64 * MIB
 
             for count in (1, 2):

@@ -1,4 +1,4 @@
-"""Answers that never end may be silent for long."""
+"""Endless responses such as event streams may be idle for a long time."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def test_an_event_stream_may_be_silent_for_longer_than_a_page(
         client = await edge.connect()
         client.send(b"GET", b"/events")
         assert (await client.read_head()).status == 200
-        await edge.assert_cut(b"/page")  # takes as long as a page may be silent
+        await edge.assert_cut(b"/page")  # This takes the idle timeout of a normal response.
         news.set()
         assert (await client.reader.readuntil(b"0\r\n\r\n")).count(b"data: 1") == 2
         client.close()

@@ -1,4 +1,4 @@
-"""Connections that stay open, with nginx before the node and nginx as its origin."""
+"""Long-lived connections, with nginx both in front of the node and as its origin."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ http {{
 
 
 class Chain:
-    """nginx, the node, nginx again, then a server."""
+    """The chain nginx, node, nginx, application server."""
 
     def __init__(self, edge: Edge, front: int) -> None:
         self.edge = edge

@@ -1,11 +1,12 @@
-"""Everything at once against a real process: pipelines in random pieces, clients that leave at any byte,
-uploads that are killed, an origin that lies, cuts and stalls, and a slab that is far too small.
+"""Stress test of a real process with all attacks at once.
 
-Each body tells whose it is and is checked to the last byte. Runs for a few seconds in the suite; for longer
+It combines randomly split pipelines, disconnects at any byte, aborted uploads, a faulty origin and
+an undersized slab. Every body identifies itself and is verified completely. The suite runs it for a
+few seconds. For longer, run:
 
     NEUROCACHE_LOAD_S=120 python -m pytest -s tests/proxy/test_mixed_load_attacks.py
 
-A failure prints the seed; what the sockets interleave is not repeatable, what is asked for is.
+A failure prints the seed, which reproduces the requests but not their interleaving.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ HOST = b"Host: localhost\r\n"
 
 
 def make_body(name: bytes, version: int) -> bytes:
-    """Says its name, version and length, and is unlike every other body behind that."""
+    """Return a unique body that starts with its name, version and length."""
     dice = random.Random(b"%b %d" % (name, version))
     length = int(2 ** dice.uniform(0, 18))
     digest = hashlib.sha256(b"%b %d" % (name, version)).digest()
@@ -43,14 +44,14 @@ def make_body(name: bytes, version: int) -> bytes:
 
 
 def check_body(name: bytes, body: bytes) -> None:
-    """Fails unless the body is one whole version of this name."""
+    """Assert that the body is one complete version of this name."""
     said, version, _ = body.partition(b"\n")[0].split(b" ")
     assert said == name, f"a body of {said!r} for {name!r}"
     assert body == make_body(name, int(version)), f"{name!r} is damaged"
 
 
 class Origin:
-    """Answers what the path says, and sometimes wrongly, in every way that the path's dice know."""
+    """Origin that responds according to the path and injects random faults."""
 
     def __init__(self, seed: int, is_honest: bool) -> None:
         self.dice = random.Random(seed)
@@ -72,7 +73,7 @@ class Origin:
         self._open_count -= 1
 
     async def wait_closed(self) -> None:
-        """Returns when the node has closed all its connections."""
+        """Wait until the node has closed all its connections."""
         async with asyncio.timeout(30):
             while self._open_count:
                 await asyncio.sleep(0.01)
@@ -135,7 +136,7 @@ class Origin:
 
 
 class Ask:
-    """One request and the check of its answer."""
+    """One request and the check of its response."""
 
     def __init__(self, dice: random.Random) -> None:
         self.method = b"GET"
@@ -143,7 +144,7 @@ class Ask:
         self.body = b""
         kind = dice.random()
         if kind < 0.55:
-            # Some keys are asked for by everybody, most by hardly anyone.
+            # A few keys are very popular, and most are rarely requested.
             self.name = b"/k%d" % int(KEY_COUNT * dice.random() ** 3)
             self.method = b"HEAD" if dice.random() < 0.1 else b"GET"
         elif kind < 0.62:
@@ -187,7 +188,7 @@ class Ask:
 
 
 async def read_answer(reader: asyncio.StreamReader, is_head: bool) -> tuple[int, bytes]:
-    """Status and body; IncompleteReadError where the connection ends before the answer does."""
+    """Read status and body. Raises IncompleteReadError if the connection closes early."""
     head = (await reader.readuntil(b"\r\n\r\n")).lower()
     status = int(head[9:12])
     if status < 200:
@@ -207,7 +208,7 @@ async def read_answer(reader: asyncio.StreamReader, is_head: bool) -> tuple[int,
 
 
 class Load:
-    """Clients until it is over, and what they met."""
+    """The load-generating clients and their results."""
 
     def __init__(self, port: int, seed: int) -> None:
         self.port = port
@@ -248,7 +249,7 @@ class Load:
         except TimeoutError:
             assert is_leaving, f"no answer to request {answered} of {len(asks)}"
         except (asyncio.IncompleteReadError, ConnectionError) as error:
-            # The origin broke off in the middle of a body that was on its way already.
+            # The origin aborted a body that was already being forwarded.
             if not is_leaving:
                 self.counts["cut"] += 1
                 ask = asks[answered]
@@ -259,7 +260,7 @@ class Load:
             if is_leaving:
                 self.counts["left"] += 1
                 known = writer.get_extra_info("socket")
-                option = struct.pack("ii", dice.randrange(2), 0)  # a reset or a plain end
+                option = struct.pack("ii", dice.randrange(2), 0)  # A reset or a normal close.
                 with contextlib.suppress(OSError):  # closed by the node already
                     known.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, option)
 
@@ -274,13 +275,13 @@ class Load:
 
 
 def anonymous_bytes(node: ServedNode) -> int:
-    """The node's own memory in RAM; the slab is a shared mapping and not among it."""
+    """Return the node's private resident memory, which excludes the slab's shared mapping."""
     text = Path(f"/proc/{node.process.pid}/status").read_text()
     return int(text.split("RssAnon:")[1].split()[0]) * 1024
 
 
 async def end(load: Load, node: ServedNode, load_s: float) -> None:
-    """Ends the load in time, or when there was enough of it: a slow machine fills the slab later."""
+    """Stop the load after `load_s`, or later if a slow host has not filled the slab yet."""
     await asyncio.sleep(load_s * 2 / 3)
     latest_s = time.monotonic() + 60
     while time.monotonic() < latest_s:
@@ -299,7 +300,7 @@ async def end(load: Load, node: ServedNode, load_s: float) -> None:
 async def test_mixed_load_serves_every_body_right_in_bounded_memory(
     tmp_path: Path, memory: str, threads: str, is_honest: bool
 ) -> None:
-    """Beyond the list: all of it together."""
+    """All attacks combined."""
     seed = int(os.environ.get("NEUROCACHE_TEST_SEED", random.randrange(1 << 32)))
     load_s = float(os.environ.get("NEUROCACHE_LOAD_S", LOAD_S))
     print(
@@ -309,12 +310,13 @@ async def test_mixed_load_serves_every_body_right_in_bounded_memory(
     server = await origin.start()
     words = ["--origin", f"http://127.0.0.1:{origin.port}", "--memory", memory]
     words += ["--threads", threads, "--local-writes"]
-    if not is_honest:  # an honest one may be held up by a busy machine, and is never to be cut
+    # A well-behaved client may stall on a busy host and must never be disconnected.
+    if not is_honest:
         words += ["--origin-between-bytes-timeout", "400ms", "--origin-first-byte-timeout", "2s"]
     with served(tmp_path, *words) as node:
         load = Load(node.edge.port, seed)
         clients = [asyncio.create_task(load.run_client(number)) for number in range(CLIENT_COUNT)]
-        await asyncio.sleep(load_s / 3)  # the part of the load after which memory has its level
+        await asyncio.sleep(load_s / 3)  # Memory usage levels off after this warm-up.
         level = anonymous_bytes(node)
         ending = asyncio.create_task(end(load, node, load_s))
         _, running = await asyncio.wait(clients, return_when=asyncio.FIRST_EXCEPTION)
@@ -338,7 +340,7 @@ async def test_mixed_load_serves_every_body_right_in_bounded_memory(
 
 
 def check_rest(node: ServedNode) -> None:
-    """Nothing is left over of a load: neither connections nor requests, nor a logged error."""
+    """Assert that the load left no connections, requests or logged errors."""
 
     def find_rest() -> dict[str, int]:
         _, document = node.get_json("/api/v1/status")

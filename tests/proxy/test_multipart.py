@@ -1,4 +1,4 @@
-"""Several ranges in one request: one multipart body, framed around stored bytes."""
+"""Multi-range requests get one multipart body that is framed around stored bytes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LINES = (b"Cache-Control: max-age=60", b'ETag: "a"', b"Content-Type: text/x")
 
 
 def read_parts(reply: Any) -> list[tuple[bytes, bytes]]:
-    """Content-Range and content of each part, read by a parser that is not ours."""
+    """Return the Content-Range and content of each part, using an independent parser."""
     media_type = reply.get(b"content-type")
     match = re.fullmatch(rb"multipart/byteranges; boundary=([0-9a-f]{32})", media_type)
     assert match is not None, media_type
@@ -126,7 +126,7 @@ async def test_parts_of_a_film_come_from_slices(
     film = Film(origin, 40 * SLICE)
     async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=1 << 20) as edge:
         for _ in range(2):
-            reply = await edge.get(b"/film", b"Range: bytes=65530-65540,1000000-1000099,-5")
+            reply = await edge.get(b"/clip", b"Range: bytes=65530-65540,1000000-1000099,-5")
             end = film.length
             assert read_parts(reply) == [
                 part(film.body, 65_530, 65_540),

@@ -1,4 +1,4 @@
-"""nginx as the origin: a real server's validators, keep-alive, ranges and chunked answers."""
+"""nginx as the origin: a real server's validators, keep-alive, ranges and chunked responses."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def nginx(tmp_path: Path) -> Iterator[Nginx]:
 
 @contextlib.contextmanager
 def run_nginx(folder: Path) -> Iterator[Nginx]:
-    """A server with its files in this folder."""
+    """Run nginx with its files in this directory."""
     server = Nginx(folder)
     program = find_program("nginx")
     assert program is not None

@@ -1,4 +1,4 @@
-"""What a broken or careless origin may not do to the cache: lines 11, 18 and 22 to 24."""
+"""A broken or careless origin cannot poison the cache (attacks 11, 18 and 22 to 24)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def say_and_close(data: bytes) -> object:
 
 
 def try_get(target: Target, path: bytes) -> tuple[int, bytes, bool]:
-    """Status, body as far as it came, and whether it was whole."""
+    """Return the status, the received body and whether it was complete."""
     client = target.client()
     client.send(b"GET " + path + b" HTTP/1.1\r\n" + HOST + b"\r\n")
     try:
@@ -67,7 +67,7 @@ BROKEN = {
 
 @pytest.mark.parametrize("name", BROKEN)
 def test_broken_answer_is_an_error_or_cut_and_never_stored(target: Target, name: str) -> None:
-    """Line 11."""
+    """Attack 11."""
     path = target.fresh_path("broken")
     target.origin.answers[path] = say_and_close(BROKEN[name])  # type: ignore[assignment]
     for _ in range(2):
@@ -79,7 +79,7 @@ def test_broken_answer_is_an_error_or_cut_and_never_stored(target: Target, name:
 
 
 def test_folded_field_of_an_origin_is_sent_on_as_one_line(target: Target) -> None:
-    """Line 11. Source: RFC 9112 section 5.2 (a proxy replaces the fold by a space)."""
+    """Attack 11. Source: RFC 9112 section 5.2 (a proxy replaces the fold by a space)."""
     path = target.fresh_path("folded")
     target.origin.answers[path] = head(b"A: b", b" Set-Cookie: c", b"Content-Length: 5") + b"hello"
     for _ in range(2):
@@ -103,7 +103,7 @@ def test_folded_field_of_an_origin_is_sent_on_as_one_line(target: Target) -> Non
 def test_bytes_behind_an_answer_belong_to_nobody(
     target: Target, status: bytes, extra: bytes
 ) -> None:
-    """Line 11: the pooled connection is dropped, so that nobody gets them as their answer."""
+    """Attack 11: the pooled connection is dropped, so no client gets the bytes as its response."""
     path, after = target.fresh_path("extra"), target.fresh_path("after")
     length = b"" if status[:3] in (b"204", b"304") else b"Content-Length: 5\r\n"
     body = b"hello" if length else b""
@@ -128,7 +128,7 @@ def test_bytes_behind_an_answer_belong_to_nobody(
     if not body:
         return
     target.get(path)
-    assert target.origin.count(path) == 2, "the answer with extra bytes was stored"
+    assert target.origin.count(path) == 2, "the response with extra bytes was stored"
 
 
 CPDOS = [
@@ -147,7 +147,7 @@ CPDOS = [
 def test_error_provoked_by_one_request_is_not_stored_for_others(
     target: Target, line: bytes, status: bytes
 ) -> None:
-    """Line 18: cache-poisoned denial of service."""
+    """Attack 18: cache-poisoned denial of service."""
     path = target.fresh_path("cpdos")
     target.origin.answers[path] = whole(b"provoked", FRESH, status=status)
     target.get(path, line)
@@ -158,7 +158,7 @@ def test_error_provoked_by_one_request_is_not_stored_for_others(
 
 @pytest.mark.parametrize("method", [b"FOO", b"get", b"PROPFIND", b"POST", b"DELETE"])
 def test_answer_to_another_method_is_not_stored_for_get(target: Target, method: bytes) -> None:
-    """Line 18."""
+    """Attack 18."""
     path = target.fresh_path("method")
     target.origin.answers[path] = whole(b"provoked", FRESH)
     target.get(path, method=method)
@@ -170,7 +170,7 @@ def test_answer_to_another_method_is_not_stored_for_get(target: Target, method: 
     "suffix", [b"/x.css", b";x.css", b"%2f..%2fx.js", b"%00.css", b"/a.jpg?v=1"]
 )
 def test_extension_alone_never_makes_a_response_storable(target: Target, suffix: bytes) -> None:
-    """Line 22: cache deception."""
+    """Attack 22: cache deception."""
     path = target.fresh_path("account") + suffix
     target.origin.answers[path.partition(b"?")[0]] = whole(
         b"private page", b"Content-Type: text/html"
@@ -193,7 +193,7 @@ def test_extension_alone_never_makes_a_response_storable(target: Target, suffix:
 def test_answer_for_one_user_is_reused_only_where_the_origin_says_so(
     target: Target, control: bytes, is_shared: bool
 ) -> None:
-    """Line 23. Source: RFC 9111 section 3.5."""
+    """Attack 23. Source: RFC 9111 section 3.5."""
     path = target.fresh_path("authorized")
     target.origin.answers[path] = whole(b"secret", b"Cache-Control: " + control)
     target.get(path, b"Authorization: Bearer alice")
@@ -218,7 +218,7 @@ def test_answer_for_one_user_is_reused_only_where_the_origin_says_so(
     ],
 )
 def test_what_is_not_for_everybody_is_not_stored(target: Target, lines: tuple[bytes, ...]) -> None:
-    """Line 24."""
+    """Attack 24."""
     path = target.fresh_path("personal")
     target.origin.answers[path] = whole(b"alice", *lines)
     assert target.get(path).body == b"alice"
@@ -227,7 +227,7 @@ def test_what_is_not_for_everybody_is_not_stored(target: Target, lines: tuple[by
 
 
 def test_default_ttl_of_the_operator_never_overrules_the_origin(start_target: object) -> None:
-    """Line 24: nor does it store what sets cookies."""
+    """Attack 24: it does not store responses that set cookies either."""
     with start_target("--cache-default-ttl", "10m") as target:  # type: ignore[operator]
         for line in (b"Cache-Control: no-store", b"Cache-Control: private", b"Set-Cookie: a=b"):
             path = target.fresh_path("ttl")

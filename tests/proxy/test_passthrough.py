@@ -1,4 +1,4 @@
-"""Requests and responses on their way through: bodies, fields, back-pressure, refusals."""
+"""Proxying requests and responses: bodies, headers, backpressure and rejections."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ async def test_request_body_is_streamed_whole(edge: Any, origin: Any, is_chunked
     assert received == [body]
     client.send(b"GET", b"/up", [b"Content-Length: 3"])
     client.writer.write(b"abc")
-    assert (await client.read()).status == 200  # the connection is still in step
+    assert (await client.read()).status == 200  # The connection is still in sync.
     assert received[1] == b"abc"
     client.close()
 
@@ -246,10 +246,10 @@ async def test_large_uncacheable_body_passes_without_growth_at_the_readers_pace(
     client.send(b"GET", b"/huge")
     await client.read_head()
     last = -1
-    while last != sent:  # the client does not read: the origin must come to a halt
+    while last != sent:  # The client does not read, so the origin must stall.
         last = sent
         await asyncio.sleep(0.2)
-    assert sent < 48 * MIB  # what two pairs of socket buffers hold
+    assert sent < 48 * MIB  # The capacity of two pairs of socket buffers.
     read_bytes = 0
     while read_bytes < total:
         data = await client.reader.read(MIB)
@@ -292,7 +292,7 @@ async def test_client_that_leaves_an_upload_ends_the_forwarded_one(edge: Any, or
 
     client = await edge.connect()
     client.send(b"POST", b"/up", [b"Content-Length: 1000000"])
-    client.writer.write(b"x" * 100_000)  # with less, no origin is asked yet
+    client.writer.write(b"x" * 100_000)  # With less data, the request is not forwarded yet.
     await client.writer.drain()
     while not origin.requests:
         await asyncio.sleep(0.005)
@@ -348,7 +348,7 @@ async def test_unread_body_of_a_refused_request_is_never_a_request(
         try:
             second = await client.read()
         except (asyncio.IncompleteReadError, ConnectionError):
-            second = None  # closed: as good as drained
+            second = None  # Closing is as acceptable as draining.
         assert second is None or second.status == 201
         client.close()
         assert (await edge.get(b"/cache/smuggled")).status == 404
@@ -373,11 +373,11 @@ async def test_thousand_clients_on_a_cold_url_cause_one_request(
     assert origin.counts[b"/cold"] == 1
 
 
-# -- Heads that no origin should send: an answer or a 502, at once, and the node goes on.
+# -- Invalid origin headers promptly give a response or a 502, and the node keeps running.
 
 
 async def test_odd_heads_are_answered_or_a_502_and_never_a_500(edge: Any, origin: Any) -> None:
-    """A failure prints the lines of its head."""
+    """A failure prints the response headers."""
     chance = random.Random(1)
     heads: dict[bytes, bytes] = {}
 
@@ -397,7 +397,7 @@ async def test_odd_heads_are_answered_or_a_502_and_never_a_500(edge: Any, origin
         heads[target] = end.join([b"HTTP/1.1 " + status, *lines, b"", b"hello"])
         try:
             reply = await edge.get(target)
-        except (EOFError, ConnectionError):  # its body broke off before the head had left
+        except (EOFError, ConnectionError):  # The body was aborted before the headers were sent.
             continue
         finally:
             assert edge.service.stats()["handler_failures"] == 0, heads[target]

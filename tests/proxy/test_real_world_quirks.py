@@ -1,4 +1,4 @@
-"""What real servers and clients do, and no standard asks of them."""
+"""Nonstandard behavior of real servers and clients."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def test_other_ports_of_the_origin_are_told_to_nobody(edge: Edge, origin: 
 async def test_what_expires_in_another_zone_than_gmt_has_expired(
     edge: Edge, origin: Origin, zone: bytes, count: int
 ) -> None:
-    """Source: RFC 9111 sections 4.2 and 5.3. No lifetime is guessed in its place."""
+    """No heuristic freshness applies instead. Source: RFC 9111 sections 4.2 and 5.3."""
     old = b"Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT"
     origin.gives(b"/a", b"x", b"Expires: Thu, 18 Aug 2050 02:01:18 " + zone, old)
     for _ in range(2):
@@ -57,7 +57,8 @@ async def test_a_content_range_of_a_200_is_in_no_part_of_it(
 ) -> None:
     origin.gives(b"/a", b"x" * 200, FRESH, b"Content-Range: " + told)
     for _ in range(2):
-        assert (await edge.get(b"/a")).get(b"content-range") == told  # lists are paged by it
+        # Some APIs use it for pagination.
+        assert (await edge.get(b"/a")).get(b"content-range") == told
     assert (await edge.get(b"/a", b"Range: bytes=1-2")).get(b"content-range") == b"bytes 1-2/200"
     several = await edge.get(b"/a", b"Range: bytes=1-2,190-")
     assert (several.status, several.get(b"content-range")) == (206, None)

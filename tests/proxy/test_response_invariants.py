@@ -1,6 +1,6 @@
-"""What a plain response promises, on every path that stores it, rebuilds it or changes its bytes.
+"""Response invariants hold on every path that stores, rebuilds or transforms a response.
 
-One table: each promise is tried on each path, the first time and again from the cache.
+Each invariant is tested on each path, both on a miss and on a hit.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ DECODERS: dict[bytes | None, Callable[[], Callable[[bytes], bytes]]] = {
 
 @dataclass(frozen=True)
 class Path:
-    """One way from the origin to the client."""
+    """One delivery path from the origin to the client."""
 
     name: str
     coding: bytes | None = None
@@ -91,7 +91,7 @@ PATHS = (
 async def run_path(
     path: Path, start_edge: Any, origin: Any
 ) -> AsyncIterator[Callable[[bytes], Any]]:
-    """Gives the edge that is to be asked for a target."""
+    """Yield a function that returns the edge to use for a target."""
     rules = SiteConfig(
         hosts=("site.test",),
         origins=(OriginEntry("http://unused"),),
@@ -103,7 +103,8 @@ async def run_path(
         options |= {"slice_bytes": SLICE, "object_bytes_max": SLICE}
     if path.is_peer:
         async with run_group(start, origin.url, count=2, **options) as group:
-            yield lambda target: group.ranked(target)[1].edge  # it asks the other one
+            # This node fetches from the other one.
+            yield lambda target: group.ranked(target)[1].edge
     else:
         async with start(origin.url, **options) as edge:
             yield lambda _target: edge
@@ -114,7 +115,7 @@ def digest_of(body: bytes) -> bytes:
 
 
 def give(origin: Any, path: Path, body: bytes, *lines: bytes, digest: bytes = b"") -> None:
-    """An origin that answers ranges and conditions."""
+    """Program an origin that supports ranges and conditional requests."""
     etag = b'"v1"'
     digest = digest or digest_of(body)
 
@@ -150,7 +151,7 @@ async def keeps_the_body(path: Path, edge: Any, origin: Any) -> None:
         assert path.decode(reply) == BODY
         for name in (b"repr-digest", b"content-digest"):
             assert reply.get(name) in (None, digest_of(reply.body))
-        # Another node's object is kept here too only once it is asked for often.
+        # A peer's object is copied only after repeated requests.
         is_hit = is_again and path.is_stored and not path.is_peer
         assert any(word in reply.cache_status for word in (b"hit", b"fwd-status=304")) is is_hit
 
@@ -229,7 +230,7 @@ async def answers_ranges_of_what_it_sent(path: Path, edge: Any, origin: Any) -> 
             assert part.get(b"repr-digest") in (None, digest_of(body))
         else:
             assert (part.status, value) == (416, b"bytes=%d-" % (1 << 30))
-    # Who has a beginning of what was sent never gets the rest of other bytes.
+    # A client that has a prefix must never get the remainder of different bytes.
     tag = whole.get(b"etag")
     rest = await edge.get(path.target, *path.asked, b"Range: bytes=100-", b"If-Range: " + tag)
     assert rest.body == (whole.body[100:] if rest.status == 206 else whole.body)

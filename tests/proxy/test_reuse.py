@@ -1,4 +1,4 @@
-"""What is reused, validated, selected by Vary, served stale and invalidated, over real sockets."""
+"""Reuse, revalidation, Vary, serving stale and invalidation, over real sockets."""
 
 from __future__ import annotations
 
@@ -154,7 +154,7 @@ async def test_range_on_a_miss_is_forwarded_and_does_not_pull_the_whole(
     assert (part.status, part.body) == (206, b"cd")
     part = await edge.get(b"/range", b"Range: bytes=3-3")
     assert (part.status, part.body, origin.counts[b"/range"]) == (206, b"d", 1)
-    # Without a validator nothing can be joined with the part: the whole is fetched.
+    # Without a validator the partial response cannot be combined, so the full body is fetched.
     assert (await edge.get(b"/range")).body == b"abcdef"
     part = await edge.get(b"/range", b"Range: bytes=1-2")
     assert (part.status, part.body, part.get(b"content-range")) == (206, b"bc", b"bytes 1-2/6")
@@ -378,28 +378,28 @@ async def test_followers_share_the_stale_answer_when_the_origin_errs(
 async def test_a_connection_on_which_somebody_logged_in_is_nobody_elses(
     edge: Any, origin: Any, scheme: bytes
 ) -> None:
-    """Windows logs in connections, not requests (RFC 4559 section 6)."""
+    """Windows authenticates connections, not requests (RFC 4559 section 6)."""
     names: dict[int, bytes] = {}
 
     @origin.on(b"/")
     async def answer(request: Any) -> None:
         if request.get(b"authorization") is not None:
             names[id(request.writer)] = b"ann"
-        name = names.get(id(request.writer), b"stranger")
+        name = names.get(id(request.writer), b"anonymous")
         await request.answer(name, b"Cache-Control: no-store")
 
     credentials = b"Authorization: " + scheme + b" TlRMTVNTUAAD"
     assert (await edge.get(b"/", credentials)).body == b"ann"
     for _ in range(3):
-        assert (await edge.get(b"/")).body == b"stranger"
+        assert (await edge.get(b"/")).body == b"anonymous"
     assert origin.connection_count == 2
 
 
-# -- Large responses that an origin confirms: new dates, and not one byte of the body copied.
+# -- Revalidating a large response updates its dates without copying the body.
 
 
 class Dated:
-    """A path whose clock the test sets; `lines` come with each answer."""
+    """An origin path with a test-controlled clock. `lines` are added to each response."""
 
     def __init__(self, origin: Any, now_s: int, lifetime_s: int = 0) -> None:
         self.now_s = now_s
@@ -444,7 +444,7 @@ async def test_section_4_3_4_dates_move_and_the_body_stays(
     assert handle_of(edge) == handle
     dated.control = b"max-age=600"
     fresh = await edge.get(b"/a")
-    assert handle_of(edge) != handle  # other fields: the head is written anew
+    assert handle_of(edge) != handle  # The headers changed, so the object head is rewritten.
     assert fresh.get(b"cache-control") == b"max-age=600"
 
 
@@ -471,7 +471,7 @@ async def test_a_confirmed_head_says_when_it_was_confirmed_to_everybody(
             assert parse_date_s(reply.get(b"expires"), now_s) == date_s + 300
 
 
-# -- Where nobody said how long a response is fresh, a client's wish for a validation is heeded.
+# -- Without explicit freshness, a client's request for revalidation is honored.
 
 
 @pytest.mark.parametrize(

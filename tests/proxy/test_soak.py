@@ -1,4 +1,4 @@
-"""The soak of the cache, tiny, so that the long one never rots; and it fails where it has to."""
+"""A tiny run of the cache soak test, and checks that it detects failures."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.soak.cache_record import Record, Sample
 @pytest.mark.slow
 def test_a_short_soak_passes(capsys: pytest.CaptureFixture[str]) -> None:
     words = ["--minutes", "0.06", "--clients", "8", "--seed", "5"]
-    # How soon the slab fills depends on the machine: its pages alone must not look like a leak.
+    # How fast the slab fills depends on the host, so its pages must not count as a leak.
     assert cache.main([*words, "--memory", "16MiB"]) == 0
     assert "PASSED" in capsys.readouterr().out
 

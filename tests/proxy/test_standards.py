@@ -1,4 +1,4 @@
-"""What newer standards ask of a cache, over real sockets: interim answers, targeted control, more."""
+"""Newer caching standards over real sockets: interim responses, targeted cache control and more."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ async def test_9211_2_what_caches_before_this_one_say_is_kept_for_the_request_th
     lines = (await edge.get(b"/chain")).lines
     told = [value.partition(b";")[0] for name, value in lines if name.lower() == b"cache-status"]
     assert told == [b"Shield", b"NeuroCache"]
-    if rule == FAR:  # on a hit no other cache was asked
+    if rule == FAR:  # On a hit, no upstream cache was contacted.
         assert (await edge.get(b"/chain")).cache_status.startswith(b"NeuroCache; hit")
 
 
@@ -162,7 +162,7 @@ async def test_9112_3_a_url_with_letters_beyond_ascii_is_asked_for_again_encoded
     assert origin.requests == []
 
 
-# -- Fields that an origin speaks to caches with, through a real engine: groups, digests, targets.
+# -- Origin headers for caches, through a real engine: cache groups, digests and targeted control.
 
 
 def digest_line(name: bytes, body: bytes, algorithm: str = "sha-256") -> bytes:

@@ -1,4 +1,4 @@
-"""WebSocket through a site, spoken by a client and a server that share no code with the node."""
+"""WebSocket proxying, tested with an independent client and server."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ACCEPTS = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: 
 
 
 class Chat:
-    """A server that echoes; some paths refuse, close or die."""
+    """Echo server. Some paths reject, close or crash."""
 
     def __init__(self) -> None:
         self.requests: list[Request] = []
@@ -192,7 +192,7 @@ async def test_silence_ends_a_connection_and_a_full_node_says_so(
 async def test_who_has_most_gives_way_when_all_places_are_taken(
     chat: Chat, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
 ) -> None:
-    """One client could keep all others out for as long as it stays."""
+    """Otherwise one client could lock out all others for as long as it stays connected."""
     async with (
         start_edge(chat.url, listen=listen_settings(tunnels_max=2)) as edge,
         enter(edge) as first,
@@ -252,7 +252,7 @@ async def test_an_origin_behind_tls_is_reached_the_same_way(
                 await client.wait_closed()
 
 
-# ------------------------------------------------------- what no library would say
+# ------------------------------------------------------- invalid handshakes
 
 
 async def ask(edge: Edge, path: bytes, early: bytes = b"") -> Client:
@@ -265,7 +265,7 @@ async def ask(edge: Edge, path: bytes, early: bytes = b"") -> Client:
 async def test_bytes_behind_a_request_that_is_not_upgraded_go_nowhere(
     edge: Edge, origin: Origin
 ) -> None:
-    """CVE-2026-2833: they would be the origin's next request, past every rule."""
+    """CVE-2026-2833: the origin would parse them as the next request, bypassing all rules."""
 
     @origin.on(b"/ws")
     async def answer(request: OriginRequest) -> None:

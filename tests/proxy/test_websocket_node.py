@@ -1,4 +1,4 @@
-"""WebSocket through a whole node: its rules, its reload, its stop, and what it says afterwards."""
+"""WebSocket on a complete node: rules, reload, shutdown and logging."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ origins = ["http://127.0.0.1:{port}"]
 client_in_flight_max = {in_flight_max}
 
 [site.signed]
-paths = ["/film/*"]
+paths = ["/clip/*"]
 
 [[site.signed.key]]
 id = "one"
@@ -79,7 +79,7 @@ def test_rules_hold_and_a_reload_keeps_what_a_stop_ends(tmp_path: Path, origin_p
         with enter(node):
             assert refusal(node, "/chat") == 429
         wait_until(lambda: node.get_json("/api/v1/status")[1]["edge"]["tunnels_open"] == 1, "one")
-        assert refusal(node, "/film/chat") == 403
+        assert refusal(node, "/clip/chat") == 403
         file.write_text(SITE.format(port=origin_port, in_flight_max=9))
         node.signal(signal.SIGHUP)
         wait_until(lambda: node.find("configuration reloaded"), "the reload")

@@ -1,4 +1,4 @@
-"""The bench of purges runs, tiny."""
+"""Smoke test of the purge benchmark."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from neuro.purge import purger
 
 
 def test_the_bench_of_purges_runs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(purger, "SWEEP_WAIT_S", 60)  # the count must be in the answer
+    monkeypatch.setattr(purger, "SWEEP_WAIT_S", 60)  # The response must include the count.
     rows = asyncio.run(measure(2_000))
     assert [row[4] for row in rows[:3]] == [1, 100, 1_000 - 100]
     assert all(in_force <= answered <= swept for _, in_force, answered, swept, _ in rows)

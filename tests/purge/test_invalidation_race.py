@@ -1,4 +1,4 @@
-"""A page that changes while somebody is asking for it. Source: RFC 9111 section 4.4."""
+"""Invalidation that races with a fetch. Source: RFC 9111 section 4.4."""
 
 from __future__ import annotations
 
@@ -38,10 +38,11 @@ async def test_an_answer_from_before_a_change_is_not_kept(
     before = asyncio.create_task(edge.get(b"/page", *reader))
     await until(lambda: origin.counts[b"/page"] == 1)
     assert (await edge.ask(b"POST", b"/page", body=b"second")).status == 200
-    # The author's own question must not wait for the old answer, nor get it later.
+    # The author's next request must neither wait for the old response nor get it later.
     assert (await edge.get(b"/page")).body == b"first, second"
     go_on.set()
-    assert (await before).body in (b"first", b"first, second")  # its own, or what is stored by now
+    # Its own response, or the one stored since.
+    assert (await before).body in (b"first", b"first, second")
     assert (await edge.get(b"/page")).body == b"first, second"
 
 
@@ -57,7 +58,7 @@ async def test_an_answer_from_before_a_change_is_not_kept(
 async def test_a_file_that_another_was_moved_over_is_fetched_anew(
     edge: Any, origin: Any, method: bytes, status: bytes, expected: bytes
 ) -> None:
-    """So programs save by WebDAV. Source: RFC 4918 section 10.3."""
+    """WebDAV clients save files this way. Source: RFC 4918 section 10.3."""
     versions = iter((b"old", b"new"))
 
     @origin.on(b"/file")
@@ -77,12 +78,13 @@ async def test_a_file_that_another_was_moved_over_is_fetched_anew(
 async def test_what_is_confirmed_while_its_purge_waits_for_the_disk_is_purged_too(
     start_edge: Any, origin: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, check_every: int
 ) -> None:
-    """People purge what has changed under the same tag."""
+    """Operators purge content that has changed under the same ETag."""
     text = [b"old"]
 
     @origin.on(b"/page")
     async def answer(request: Any) -> None:
-        date = b"Date: " + format_date(int(time.time()) - len(origin.requests))  # always another
+        # Different each time.
+        date = b"Date: " + format_date(int(time.time()) - len(origin.requests))
         lines = (b"Cache-Control: no-cache", b'ETag: "same"', date)
         is_known = request.get(b"if-none-match") is not None
         await request.answer(

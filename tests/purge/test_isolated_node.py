@@ -1,4 +1,4 @@
-"""A machine that comes back alone, or was removed: nothing that was purged is there again."""
+"""Purged objects stay purged on a node that restarts in isolation or was removed."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ def origin() -> Iterator[TaggingOrigin]:
 
 
 def start(group: SharingGroup, *nodes: int) -> None:
-    """Starts them one after the other: on a busy machine each has its own deadline."""
+    """Start the nodes in sequence, so that each has its own deadline on a busy host."""
     for node in nodes:
         wait_until(functools.partial(group.spawn(node).find, "ready"), f"node {node} has started")
 
 
 def serves_without(node: ServedNode, fault: str) -> None:
-    """Returns when the node is ready; `/readyz` must name what is missing."""
+    """Wait until the node is ready, and check that `/readyz` names what is missing."""
     node.wait_until_ready()
     _, readiness = node.get_json("/readyz")
     assert readiness == {"ready": True, "reasons": [], "warnings": [fault]}
@@ -66,12 +66,12 @@ def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_a
         assert (node["level"], "start the members" in node["fix"]) == ("warn", True), node
         assert group.shared(2)["purge_catchup"]
         assert group.get(2, "/a") == "/a 2"
-        assert group.get(2, "/b") == "/b 2", "it may have been purged: nobody here knows"
+        assert group.get(2, "/b") == "/b 2", "it may have been purged without this node knowing"
         start(group, 1)
         wait_until(lambda: not group.shared(2)["purge_catchup"], "the purges are known")
         assert group.nodes[2].get_json("/readyz") == (200, {"ready": True, "reasons": []})
         assert group.get(2, "/b") == "/b 2"
-        assert group.get(2, "/c") == "/c 1", "what nobody purged is there again"
+        assert group.get(2, "/c") == "/c 1", "unpurged objects are restored"
     finally:
         for node in list(group.nodes):
             group.kill(node)
@@ -113,7 +113,7 @@ def test_a_node_starts_and_serves_while_etcd_is_down(origin: TaggingOrigin, tmp_
         server.kill()
 
 
-# -- A member that was removed: nobody waits for it any more, and it says that it is out.
+# -- A removed member is no longer awaited and reports its removal.
 
 
 def remove(group: SharingGroup, node: int, *, by: int) -> None:
@@ -146,7 +146,7 @@ def test_purges_name_no_removed_member_and_one_that_runs_sends_its_clients_away(
         left = group.nodes[2]
         wait_until(lambda: left.get_json("/readyz")[0] != HTTPStatus.OK, "node 2 is unready")
         assert left.get_json("/readyz")[1]["reasons"] == ["store_removed"]
-        wait_until(lambda: len(group.shared(1)["nodes"]) == 1, "node 2 is not asked for objects")
+        wait_until(lambda: len(group.shared(1)["nodes"]) == 1, "node 2 is no longer a peer")
         before = group.get(2, "/a")
         assert purge_everywhere(group.nodes[1], [1], all=True) == ([], [])
         wait_until(lambda: group.get(2, "/a") != before, "node 2 keeps nothing that may be purged")

@@ -1,4 +1,4 @@
-"""Log and journal of purges: what was acknowledged comes back, whatever happens to a file."""
+"""Purge log and journal: acknowledged purges survive truncation and corruption."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from neuro.purge.log import LocalPurgeLog, LoggedPurge
 from neuro.storage import purge_journal
 from neuro.storage.purge_journal import PAYLOAD_BYTES_MAX, PurgeJournal, PurgeRecord
 
-RULES = [(1, b"tag:news"), (2, b"http://a/"), (3, b""), (1, b"tag:" + bytes(40))]
+RULES = [(1, b"tag:blog"), (2, b"http://a/"), (3, b""), (1, b"tag:" + bytes(40))]
 
 
 def entry(number: int) -> LoggedPurge:
@@ -103,7 +103,7 @@ def test_a_new_file_takes_the_place_of_one_that_the_disk_refused(
     again.close()
 
 
-# -- The purge journal: what was flushed is there again, whatever happened to the file.
+# -- The purge journal: flushed records survive any damage to the file.
 
 
 @pytest.fixture
@@ -141,7 +141,7 @@ def test_a_file_cut_anywhere_gives_the_records_before_the_cut(path: Path) -> Non
         path.write_bytes(content[:length])
         journal = reopen(path)
         assert journal.records == records[: len(journal.records)]
-        # Only a file without its head is suspicious; a missing end is what a crash leaves.
+        # Only a missing file header is suspicious. A crash normally leaves a truncated end.
         assert journal.is_damaged == (0 < length < 20)
         assert reopen(path).records == journal.records
 

@@ -1,4 +1,4 @@
-"""Purges on a real node: what is gone, what stays, what survives kill -9, who may."""
+"""Purges on a real node: scope, durability across kill -9, and authorization."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ TOKEN = "a-token-for-purges-only"
 
 
 class TaggingOrigin:
-    """An origin whose answers are numbered; `/held` waits for `gate` before it answers."""
+    """Origin with numbered responses. `/held` waits for `gate` before it responds."""
 
     def __init__(self) -> None:
         self.asked: Counter[str] = Counter()
@@ -53,7 +53,7 @@ class TaggingOrigin:
                 self.wfile.write(body)
 
             def log_message(self, *_: object) -> None:
-                """Silent."""
+                """Suppress request logging."""
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self._server.daemon_threads = True
@@ -81,7 +81,7 @@ def words(origin: TaggingOrigin, tmp_path: Path) -> list[str]:
 
 
 def curl(url: str, *more: str) -> tuple[int, str, str]:
-    """Status, Cache-Status and body, from curl."""
+    """Run curl and return status, Cache-Status and body."""
     command = ["curl", "-sS", "-m", "60", "-w", "\n%{http_code}\n%header{cache-status}", url, *more]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     body, status, said = done.stdout.rsplit("\n", 2)
@@ -95,7 +95,7 @@ def get(node: ServedNode, path: str, *more: str) -> str:
 
 
 def purge(node: ServedNode, token: str = TOKEN, **document: Any) -> tuple[int, dict[str, Any]]:
-    """A POST to the admin port."""
+    """Send a purge request to the admin API."""
     url = f"http://{node.admin}/api/v1/purge"
     fields = ("-H", f"Authorization: Bearer {token}", "--data-binary", json.dumps(document))
     status, _, body = curl(url, *fields)
@@ -214,18 +214,18 @@ def test_named_addresses_purge_without_a_token_and_nobody_does_in_their_name(
     cases: tuple[tuple[str, dict[str, str], bool], ...] = (
         (application, {}, True),
         (application, {"NeuroCache-Purge": "prefix"}, True),
-        (proxy, {}, True),  # an application on the proxy's machine
+        (proxy, {}, True),  # An application on the proxy's host.
         (proxy, {"X-Forwarded-For": "10.0.0.5"}, True),
         (proxy, {"Forwarded": "for=10.0.0.5"}, True),
         ("127.0.0.1", {}, False),
         (stranger, {"X-Forwarded-For": application}, False),
         (proxy, {"X-Forwarded-For": "192.0.2.1"}, False),
         (proxy, {"X-Forwarded-For": "10.0.0.5, 192.0.2.1"}, False),
-        # Proxies that do not say for whom they ask, or whose word stands beside a client's.
+        # Proxies that omit the client address, or whose header conflicts with a client's.
         (proxy, {"X-Forwarded-Proto": "https"}, False),
         (proxy, {"X-Forwarded-For": "unknown, 10.9.9.9"}, False),
         (proxy, {"X-Forwarded-For": "10.0.0.5", "Forwarded": "for=192.0.2.1"}, False),
-        # A proxy that nobody has named, and a page in a browser.
+        # An untrusted proxy, and a web page in a browser.
         (application, {"X-Real-IP": "192.0.2.1"}, False),
         (application, {"Via": "1.1 proxy"}, False),
         (application, {"Origin": "http://evil.example"}, False),
@@ -287,17 +287,18 @@ def test_what_was_asked_for_before_a_purge_is_not_served_after_it(
         assert origin.held.wait(60)
         assert purge(node, tags=["page-held"])[0] == 200
         assert purge(node, urls=[f"http://{node.edge}/held"])[0] == 200
-        # Who comes after the purge does not join the old fetch either.
+        # A request after the purge does not join the old fetch either.
         assert get(node, "/held") == "/held 2"
         origin.gate.set()
         early.join()
-        assert answers in (["/held 1"], ["/held 2"])  # its own, or what is stored by now
+        assert answers in (["/held 1"], ["/held 2"])  # Its own response, or the one stored since.
         assert {get(node, "/held") for _ in range(20)} == {"/held 2"}
 
 
 @pytest.mark.slow
 def test_purges_survive_kill_9(origin: TaggingOrigin, words: list[str], tmp_path: Path) -> None:
-    words += ["--edge", f"127.0.0.1:{reserve_port()}"]  # in the keys, so the same both times
+    # The address is part of the keys, so it must be the same in both runs.
+    words += ["--edge", f"127.0.0.1:{reserve_port()}"]
     with served(tmp_path, *words) as node:
         paths = [f"/p/{number}" for number in range(40)]
         for path in paths:
@@ -325,7 +326,7 @@ def test_purges_go_on_once_a_full_disk_has_room_again(
             return status == 200
 
         def fill_disk(is_full: bool) -> None:
-            """No file can grow any more, as on a full disk."""
+            """Prevent files from growing, as on a full disk."""
             limit = 64 if is_full else resource.RLIM_INFINITY
             resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (limit, -1))
 

@@ -1,4 +1,4 @@
-"""RFC 9875: cache groups. One test a sentence; through a real engine: test_standards.py."""
+"""Cache groups (RFC 9875), one test per requirement. See test_standards.py for engine tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What selectors mean, and how an operator writes them."""
+"""Purge selectors: their syntax and what they match."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_documents_that_say_nothing_clear_are_refused(document: object) -> None:
         parse_document(document)
 
 
-# -- What `neurocache ctl purge` says was done, and where.
+# -- Output of `neurocache ctl purge`.
 
 
 @pytest.mark.parametrize(
@@ -120,7 +120,7 @@ def test_documents_that_say_nothing_clear_are_refused(document: object) -> None:
 def test_a_purge_in_a_group_is_not_taken_for_nothing(
     nodes: object, told: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Others may have held what the node that was asked had not."""
+    """Other nodes may have held objects that the queried node did not."""
     _print_result("plain", ANSWER | {"nodes": nodes})
     assert capsys.readouterr().out == told
 
@@ -135,7 +135,7 @@ REGEX = ((b"X-Purge-Method", b"regex"),)
         ("/index.php/tag/a-b/.*", REGEX, "prefix", "/index.php/tag/a-b/"),
         (r"/a\.b/(.*)$", REGEX, "prefix", "/a.b/"),
         ("/.*", (), "prefix", "/"),
-        ("/news/*", (), "prefix", "/news/"),
+        ("/blog/*", (), "prefix", "/blog/"),
         ("/?p=1", ((b"X-Purge-Method", b"default"),), "url", "/?p=1"),
         ("/a*", ((b"X-Purge-Method", b"exact"),), "url", "/a*"),
         ("/a*", ((b"NeuroCache-Purge", b"url"),), "url", "/a*"),

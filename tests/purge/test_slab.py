@@ -1,4 +1,4 @@
-"""Purges in the slab: the rules in force and the sweep agree with the definition, also under fills."""
+"""Purge rules and the sweep in the slab match the definition, including during fills."""
 
 from __future__ import annotations
 

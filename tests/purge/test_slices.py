@@ -1,4 +1,4 @@
-"""Purges and restarts of what is kept in slices, on a real node."""
+"""Purges and restarts of sliced objects on a real node."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ SLICE = 65_536
 
 
 class Film:
-    """A path of a recording origin that answers ranges with its version in every byte."""
+    """An origin path that serves ranges whose bytes all encode the version."""
 
     def __init__(self, origin: RecordingOrigin) -> None:
         self.version = b"a"
         self.asked = 0
-        origin.answers[b"/v/film"] = self.answer
+        origin.answers[b"/v/clip"] = self.answer
 
     def answer(self, request: RecordedRequest) -> None:
         self.asked += 1
@@ -36,7 +36,7 @@ class Film:
         span = parse_range(request.get(b"Range") or b"bytes=0-", SIZE)
         assert isinstance(span, Span)
         lines = [b"HTTP/1.1 206 Partial Content", b"Cache-Control: max-age=600"]
-        lines += [b'ETag: "same"', b"Surrogate-Key: films", b"Accept-Ranges: bytes"]
+        lines += [b'ETag: "same"', b"Surrogate-Key: clips", b"Accept-Ranges: bytes"]
         lines += [b"Content-Range: " + span.content_range(SIZE)]
         lines += [b"Content-Length: %d" % span.length, b"", b""]
         request.send(b"\r\n".join(lines) + self.version * span.length)
@@ -61,7 +61,7 @@ def words(origin: RecordingOrigin, tmp_path: Path) -> list[str]:
 
 def read(node: ServedNode, offset: int, *more: str) -> bytes:
     where = f"{offset}-{offset + 9}"
-    status, _, body = curl(f"http://{node.edge}/v/film", "-r", where, *more)
+    status, _, body = curl(f"http://{node.edge}/v/clip", "-r", where, *more)
     assert status == 206
     return body.encode()
 
@@ -73,10 +73,10 @@ def test_a_purge_of_any_kind_takes_the_slices_with_their_manifest(
     places = (0, 10 * SLICE, SIZE - 10)
     with served(tmp_path, *words) as node:
         documents: tuple[dict[str, Any], ...] = (
-            {"urls": [f"http://{node.edge}/v/film"]},
+            {"urls": [f"http://{node.edge}/v/clip"]},
             {"prefixes": [f"http://{node.edge}/v/"]},
             {"hosts": [str(node.edge)]},
-            {"tags": ["films"]},
+            {"tags": ["clips"]},
             {"all": True},
         )
         for version, document in enumerate(documents):
@@ -97,7 +97,7 @@ def test_a_soft_purge_lets_the_manifest_be_validated_and_keeps_the_slices(
     film = Film(origin)
     with served(tmp_path, *words) as node:
         assert read(node, 0) == read(node, 10 * SLICE) == b"a" * 10
-        assert purge(node, urls=[f"http://{node.edge}/v/film"], soft=True)[0] == 200
+        assert purge(node, urls=[f"http://{node.edge}/v/clip"], soft=True)[0] == 200
         assert (read(node, 0), film.asked) == (b"a" * 10, 3)
         assert origin.requests[-1].get(b"if-none-match") == b'"same"'
         assert (read(node, 10 * SLICE), film.asked) == (b"a" * 10, 3)
@@ -110,6 +110,6 @@ def test_slices_are_there_after_a_restart(
     film = Film(origin)
     for _ in range(2):
         with served(tmp_path, *words) as node:
-            # The edge listens on another port each time, which would be another key.
+            # The edge's port changes on each start, which would change the key.
             assert read(node, 5 * SLICE, "-H", "Host: site.test") == b"a" * 10
     assert film.asked == 1

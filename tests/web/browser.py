@@ -1,7 +1,7 @@
-"""A real browser for the dashboard: Debian's Chromium, driven by Playwright.
+"""Drives Debian's Chromium with Playwright for the dashboard tests.
 
-Owns how it is started. `python -m tests.web.browser URL DIRECTORY [PAGE...]` takes pictures of
-pages in both colour schemes, wide and narrow, and says what keeps people out of them.
+`python -m tests.web.browser URL DIRECTORY [PAGE...]` takes screenshots in both color schemes and
+widths, and reports accessibility violations.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 View = tuple[int, Literal["light", "dark"]]
 VIEWS: Final[tuple[View, ...]] = ((1_400, "light"), (390, "dark"), (390, "light"), (1_400, "dark"))
-"""Widths and colour schemes; the first two show each of them once."""
+"""Widths and color schemes. The first two entries cover each value once."""
 SETTLE_S: Final = 0.8
 AXE: Final = Path(__file__).parents[2] / "web/node_modules/axe-core/axe.min.js"
 _TIMEOUT_MS: Final = 60_000
@@ -30,7 +30,7 @@ _TIMEOUT_MS: Final = 60_000
 
 @contextlib.asynccontextmanager
 async def open_browser(*flags: str) -> AsyncIterator[Browser]:
-    """Chromium without a window."""
+    """Launch headless Chromium."""
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(
             executable_path=shutil.which("chromium"), args=["--no-sandbox", "--disable-gpu", *flags]
@@ -42,7 +42,7 @@ async def open_browser(*flags: str) -> AsyncIterator[Browser]:
 async def open_page(
     browser: Browser, url: str, *, width: int = 1_400, scheme: str = "light"
 ) -> Page:
-    """A page that has shown the node's figures; faults of its scripts are in `page.faults`."""
+    """Open a page and wait for the node's metrics. Script errors are collected in `page.faults`."""
     page = await browser.new_page(
         viewport={"width": width, "height": 900},
         color_scheme=scheme,  # type: ignore[arg-type]
@@ -54,8 +54,8 @@ async def open_page(
 
 
 async def find_barriers(page: Page) -> list[str]:
-    """What axe finds against WCAG 2.2 AA: rule and first place of each."""
-    # By the page's own policy no script may be added; the browser's developer tools may.
+    """Return axe's WCAG 2.2 AA violations, each with its rule and first location."""
+    # The page's CSP forbids adding scripts, but the developer tools are exempt.
     if not await page.evaluate("'axe' in window"):
         await page.evaluate(AXE.read_text(encoding="utf-8"))
     found = await page.evaluate(
@@ -73,7 +73,7 @@ async def find_barriers(page: Page) -> list[str]:
 async def walk(
     page: Page, root: str, names: Sequence[str], views: Sequence[View] = VIEWS
 ) -> AsyncIterator[str]:
-    """Shows each page in each way; gives what to call it."""
+    """Show each page in each width and color scheme, and yield a name for it."""
     for name in names:
         await page.goto(f"{root}#/{name}")
         await page.get_by_role("heading", level=1).wait_for()
@@ -84,7 +84,7 @@ async def walk(
 
 
 async def _take_pictures(url: str, directory: Path, names: Sequence[str]) -> int:
-    """`url` may be a link of `neurocache ctl dashboard`: then the pages show what it permits."""
+    """Take screenshots. If `url` is a `neurocache ctl dashboard` link, its permissions apply."""
     count = 0
     async with open_browser() as browser:
         page = await open_page(browser, url)

@@ -1,7 +1,7 @@
-"""Somebody to look at: a small shop as origin, and visitors who ask a node for it.
+"""Demo traffic for the dashboard's tests and screenshots: a small shop origin and its clients.
 
-Owns the traffic of the dashboard's tests and pictures. `python -m tests.web.demo_traffic PORT...` asks
-the nodes on these ports until Ctrl-C; the origin listens on port 9000.
+`python -m tests.web.demo_traffic PORT...` sends requests to the nodes on these ports until Ctrl-C.
+The origin listens on port 9000.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _BROWSER = "User-Agent: Mozilla/5.0\r\nAccept: text/html,*/*\r\n"
 
 
 async def serve_shop(port: int) -> asyncio.Server:
-    """An origin with pages, pictures, a search that is never stored, and a dead link."""
+    """Start an origin with pages, images, an uncacheable search and a dead link."""
     return await asyncio.start_server(_answer, "127.0.0.1", port)
 
 
@@ -64,7 +64,7 @@ def _describe(path: str) -> tuple[str, str, str, int]:
 
 
 def wander() -> Iterator[tuple[str, str]]:
-    """What one visitor asks for: some things are popular, and some lead on to others."""
+    """Yield the requests of one session, with skewed popularity and common sequences."""
     yield from ((WWW, path) for path in ("/", "/assets/app.css", "/assets/app.js"))
     if random.random() < 0.3:
         yield WWW, random.choice(("/sale", "/sale", "/old-page"))
@@ -85,14 +85,14 @@ def _choose_product() -> int:
 
 
 async def visit(ports: list[int], *, worker_count: int = WORKERS) -> None:
-    """Asks until it is cancelled."""
+    """Send requests until cancelled."""
     async with asyncio.TaskGroup() as group:
         for index in range(worker_count):
             group.create_task(_browse(ports[index % len(ports)]))
 
 
 async def _browse(port: int) -> None:
-    """One visitor after another, each from an address of his own."""
+    """Run sessions in sequence, each from a different address."""
     while True:
         own = f"127.1.{random.randrange(256)}.{random.randrange(1, 255)}"
         try:

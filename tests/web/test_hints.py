@@ -1,4 +1,4 @@
-"""What a node hints at, a real browser uses: parts before their page, and the next page at once."""
+"""A real browser uses the node's hints: early subresources and a prefetched next page."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ DELIVERY = "performance.getEntriesByType('navigation')[0].deliveryType"
 @pytest.fixture
 def origin() -> Any:
     def answer_slowly(asked: RecordedRequest) -> None:
-        time.sleep(THINKS_S)  # an origin that thinks: what is hinted at comes meanwhile
+        time.sleep(THINKS_S)  # Simulate origin think time, during which the hinted resources load.
         asked.send(whole(PAGE, b"Content-Type: text/html", b"Cache-Control: s-maxage=1"))
 
     with RecordingOrigin() as running:
@@ -56,11 +56,11 @@ def origin() -> Any:
 
 
 async def _open_hinted(browser: Browser, node: ServedNode, url: str, headers: Any) -> Page:
-    """A page that fetched a part because of a hint, while it was waited for."""
+    """Return a page that fetched a hinted subresource while waiting for the document."""
     while True:
-        # A page seen so often is renewed before it expires: nobody would wait.
+        # Refresh-ahead would keep such a popular page fresh, leaving no wait for hints.
         assert request(node.edge, "PURGE", "/page", headers=headers)[0] == HTTPStatus.OK
-        page = await browser.new_page()  # without what the last one has stored
+        page = await browser.new_page()  # Start with an empty browser cache.
         await page.goto(url)
         if await page.evaluate(EARLY):
             return page

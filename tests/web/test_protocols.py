@@ -1,6 +1,6 @@
-"""A page with many assets in a real browser, over each protocol of the one port.
+"""A real browser loads a page with many assets over each protocol on one port.
 
-What was spoken is the browser's own word: `nextHopProtocol` of the Resource Timing specification.
+The browser reports the protocol through `nextHopProtocol` (Resource Timing).
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ PAGE = "<!doctype html><title>assets</title>" + "".join(
 )
 SPOKEN = """performance.getEntriesByType('resource')
     .filter(each => each.initiatorType === 'script').map(each => each.nextHopProtocol)"""
-# Over UDP nothing tells the browser that nobody listens at ::1.
+# Over UDP the browser cannot detect that nothing listens on ::1.
 NEAR = "--host-resolver-rules=MAP localhost 127.0.0.1"
-# Scheme, flags of the browser, and what it has to say.
+# Scheme, browser flags and the expected protocol.
 WAYS = (
     ("http", (), "http/1.1"),
     ("https", ("--disable-http2",), "http/1.1"),
@@ -43,7 +43,7 @@ WAYS = (
 
 
 def find_key_digest(edge: Address) -> str:
-    """Names the node's certificate to the browser, which then trusts it alone."""
+    """Return the digest that makes the browser trust only the node's certificate."""
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     with (

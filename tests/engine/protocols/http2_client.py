@@ -1,7 +1,7 @@
-"""A client that says exactly the HTTP/2 frames it is told to (RFC 9113), also wrong ones.
+"""Raw HTTP/2 client that sends exactly the given frames (RFC 9113), including invalid ones.
 
-Owns: frames, and field blocks without compression (RFC 7541 section 6.2.3). Of the server's field blocks it reads
-the status and nothing else: curl and nghttp look at the rest.
+Header blocks are uncompressed (RFC 7541 section 6.2.3). Only the status of responses is decoded;
+the curl and nghttp tests cover the rest.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ END_STREAM, ACK, END_HEADERS = 1, 1, 4
 NO_ERROR, PROTOCOL_ERROR, REFUSED_STREAM, ENHANCE_YOUR_CALM = 0, 1, 7, 11
 WINDOW_BYTES = 65535
 
-# The first byte of a field block of ours: an indexed field of the static table (RFC 7541 appendix A).
+# The server's header blocks start with an index into the static table (RFC 7541 appendix A).
 _STATUS = {0x88: 200, 0x89: 204, 0x8A: 206, 0x8B: 304, 0x8C: 400, 0x8D: 404, 0x8E: 500}
 
 
 @dataclass(frozen=True)
 class Frame:
-    """One frame of the server."""
+    """One frame received from the server."""
 
     kind: int
     flags: int
@@ -34,7 +34,7 @@ class Frame:
 
 @dataclass
 class Answer:
-    """What came for a stream until its end; `reset` is the code of a RST_STREAM."""
+    """The response received on one stream. `reset` is the RST_STREAM error code."""
 
     status: int = 0
     body: bytes = b""
@@ -48,7 +48,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 
 def _integer(value: int) -> bytes:
-    """With a prefix of 7 bits (RFC 7541 section 5.1)."""
+    """Encode an integer with a 7-bit prefix (RFC 7541 section 5.1)."""
     if value < 127:
         return bytes((value,))
     value -= 127
@@ -60,7 +60,7 @@ def _integer(value: int) -> bytes:
 
 
 def block(*fields: tuple[str | bytes, str | bytes]) -> bytes:
-    """A field block of literals that are never indexed."""
+    """Encode a header block of never-indexed literals."""
     texts = [text.encode() if isinstance(text, str) else text for pair in fields for text in pair]
     parts = [_integer(len(text)) + text for text in texts]
     return b"".join(
@@ -73,7 +73,7 @@ def request_fields(path: str = "/a", method: str = "GET") -> tuple[tuple[str, st
 
 
 class Http2Client(Client):
-    """Speaks at once: the preface and empty settings."""
+    """HTTP/2 client that sends the preface and empty settings on connect."""
 
     def __init__(
         self, port: int, *, settings: dict[int, int] | None = None, address: str = ""
@@ -90,7 +90,7 @@ class Http2Client(Client):
     def ask(
         self, path: str = "/a", *fields: tuple[str, str], method: str = "GET", is_end: bool = True
     ) -> int:
-        """Sends the head of a request and gives its stream."""
+        """Send request headers and return the stream ID."""
         payload = block(*request_fields(path, method), *fields)
         return self.ask_raw(payload, is_end=is_end)
 
@@ -102,13 +102,13 @@ class Http2Client(Client):
         return stream
 
     def ask_raw(self, payload: bytes, *, is_end: bool = True) -> int:
-        """Sends a field block that fits into one frame as a request."""
+        """Send a header block that fits in one frame as a request."""
         stream = self.open_stream()
         self.send(frame(HEADERS, END_HEADERS | (END_STREAM if is_end else 0), stream, payload))
         return stream
 
     def read_frame(self) -> Frame:
-        """The next frame; keeps books about answers and windows."""
+        """Read the next frame, and update the responses and flow control windows."""
         head = self.read_exactly(9)
         length = int.from_bytes(head[:3], "big")
         kind, flags, stream = struct.unpack(">BBI", head[3:])
@@ -119,7 +119,7 @@ class Http2Client(Client):
     def _note(self, found: Frame) -> None:
         answer = self.answers.get(found.stream, Answer())
         if found.kind == HEADERS:
-            # A change of the table's size may come first.
+            # A dynamic table size update may come first.
             first = found.payload.lstrip(b"\x20")[0]
             answer.heads.append(found.payload)
             answer.status = _STATUS.get(first, -1)
@@ -145,7 +145,7 @@ class Http2Client(Client):
             answer.is_whole = True
 
     def read_answer(self, stream: int) -> Answer:
-        """Until the stream has ended."""
+        """Read until the stream ends, and return its response."""
         answer = self.answers[stream]
         while not answer.is_whole and answer.reset is None:
             self.read_frame()
@@ -155,13 +155,13 @@ class Http2Client(Client):
         return self.read_answer(self.ask(path, *fields, method=method))
 
     def read_goaway(self) -> int:
-        """The code with which the server ends the connection."""
+        """Read until GOAWAY, and return its error code."""
         while self.goaway is None:
             self.read_frame()
         return self.goaway
 
     def ping(self) -> None:
-        """Until the server has answered everything that was sent before."""
+        """Wait until the server has processed all frames sent so far."""
         self.send(frame(PING, 0, 0, b"01234567"))
         while True:
             found = self.read_frame()

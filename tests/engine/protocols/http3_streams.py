@@ -1,6 +1,6 @@
-"""Random streams of HTTP/3: frames and instructions in any order, most of them well formed.
+"""Seeded generator of HTTP/3 stream bytes (RFC 9114, RFC 9204).
 
-Owns: bytes of streams (RFC 9114, RFC 9204), drawn from a seed. Never: the streams themselves, sockets.
+Frames and instructions come in any order, and most are well formed.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from tests.engine.protocols.quic_client import LARGEST, TELLING, varint
 DATA, HEADERS, SETTINGS, GOAWAY, MAX_PUSH_ID, PRIORITY_UPDATE, UNKNOWN = 0, 1, 4, 7, 13, 0xF0700, 33
 PRIORITIES = (b"", b"u=0, i", b"u=7", b"u=3, i=?0", b"u=9", b"x" * 300)
 BEGIN = b"\0\0\xd1\xd7\x50" + bytes((len(HOST),)) + HOST.encode()
-"""GET, https and the authority (RFC 9204 appendix A)."""
+"""Encoded GET method, https scheme and authority (RFC 9204 appendix A)."""
 INSERTS = (b"\x20", b"\x3f\x01", b"\0", b"\xc0\1a", b"\x41a\1b")
-"""What fills a dynamic table; the server has none."""
+"""Instructions that fill a dynamic table, which the server does not have."""
 
 
 class Streams:
-    """Streams of one seed."""
+    """Stream generator for one seed."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
 
     def settings(self) -> bytes:
-        """Often with a dynamic table for the server's heads, and streams that may wait for it."""
+        """Return settings that often allow a dynamic table and blocked streams."""
         draw = self.random
         pairs = (varint(draw.choice((1, 1, 7, 7, 6, 8, 33))) + self._number() for _ in range(2))
         return encode_frame(SETTINGS, b"".join(pairs) if draw.random() < 0.5 else b"\1\x60\0\7\x10")
@@ -39,7 +39,7 @@ class Streams:
         return encode_frame(kind, self._number() + value) if kind or draw.random() < 0.1 else b""
 
     def decoder(self) -> bytes:
-        """Acknowledges a head, gives one up, or counts what was inserted."""
+        """Return a section acknowledgment, a stream cancellation or an insert count increment."""
         small = self.random.choice((0, 0, 4, 8, 12, 1, 2, 20))
         return bytes((self.random.choice((0x80, 0x80, 0x40, 0)) | small,))
 
@@ -47,7 +47,7 @@ class Streams:
         return self.random.choice(INSERTS) if self.random.random() < 0.1 else b""
 
     def request(self) -> bytes:
-        """Some frames, perhaps cut short."""
+        """Return a few request frames, possibly truncated."""
         draw = self.random
         frames = b"".join(self._frame() for _ in range(draw.choice((1, 1, 1, 2, 4))))
         return frames[: draw.randrange(len(frames) + 1)] if draw.random() < 0.2 else frames

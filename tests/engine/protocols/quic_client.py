@@ -1,7 +1,6 @@
-"""An HTTP/3 client for tests: aioquic's protocol code on a plain socket.
+"""Synchronous HTTP/3 test client: aioquic's protocol code on a plain socket.
 
-Owns: datagrams, deadlines, and reading answers whole. No event loop: a test says what is sent, and may say what no
-honest client would.
+It has no event loop. The test decides what is sent, including protocol violations.
 """
 
 from __future__ import annotations
@@ -27,18 +26,18 @@ from aioquic.tls import ClientHello, Epoch, SessionTicket
 from tests.engine.engine_driver import HOST, WAIT_S
 
 SILENCE_S = 0.02
-"""How long one wait for a datagram lasts, so that aioquic's own timers are kept."""
+"""Timeout of one wait for a datagram, short enough for aioquic's timers."""
 PRIORITY_UPDATE = 0xF0700
 TAG_BYTES = 16
 BATCH_COUNT = 32
 """Datagrams between two acknowledgements."""
 TELLING = (0, 1, 2, 3, 4, 5, 7, 8, 10, 16, 63, 100, 400, 1000, 65535, 1 << 20, 1 << 31, 1 << 60)
-"""Numbers at which something begins or ends."""
+"""Boundary values."""
 LARGEST = (1 << 62) - 1
 ACK, ACK_ECN, RESET_STREAM, STOP_SENDING, CRYPTO, NEW_TOKEN = 2, 3, 4, 5, 6, 7
 STREAM = range(8, 16)
 NUMBERED = (0x10, 0x12, 0x13, 0x14, 0x16, 0x17, 0x19)
-"""MAX_DATA to RETIRE_CONNECTION_ID: the type and one number."""
+"""Frame types from MAX_DATA to RETIRE_CONNECTION_ID, which hold one number."""
 OF_STREAM = (0x11, 0x15)
 NEW_CONNECTION_ID = 0x18
 CHALLENGES = (0x1A, 0x1B)
@@ -50,12 +49,12 @@ WEIGHTED = (
     *(*CHALLENGES, DATAGRAM, 10, 14),
 )
 HTTP = (b"", b"", b"\x01\x03\x00\x00\xd1", b"\x00\x04\x00", b"\x02", b"\x07\x01\x00")
-"""Begins of HTTP/3 frames and streams."""
+"""Prefixes of HTTP/3 frames and streams."""
 
 
 @dataclass
 class Answer:
-    """What has arrived of one answer."""
+    """The part of a response that has arrived."""
 
     fields: list[tuple[bytes, bytes]] = field(default_factory=list)
     early: list[list[tuple[bytes, bytes]]] = field(default_factory=list)
@@ -73,14 +72,14 @@ class Answer:
         return int(self.get(b":status") or 0)
 
     def get(self, name: bytes) -> bytes | None:
-        """The value of the only field of that name; None when there is none."""
+        """Return the value of the only header with this name, or None."""
         values = [value for key, value in self.fields if key == name]
         assert len(values) <= 1, f"{name!r} stands {len(values)} times"
         return values[0] if values else None
 
 
 class Http(H3Connection):
-    """Knows that an answer to HEAD names the length of a body that does not come."""
+    """HTTP/3 layer that accepts `Content-Length` without a body in a HEAD response."""
 
     def __init__(self, quic: QuicConnection) -> None:
         super().__init__(quic)
@@ -92,7 +91,7 @@ class Http(H3Connection):
 
 
 class Mute(Http):
-    """Opens no stream and reads none: a test says everything by itself."""
+    """HTTP/3 layer that neither opens nor reads streams, so the test has full control."""
 
     def _init_connection(self) -> None:
         pass
@@ -103,7 +102,7 @@ class Mute(Http):
 
 @contextmanager
 def hello_changed(change: Callable[[ClientHello], None]) -> Iterator[None]:
-    """Clients that begin in here say something else than aioquic would."""
+    """Apply `change` to the ClientHello of clients that connect inside the block."""
     push = tls.push_client_hello
 
     def push_changed(buf: Buffer, hello: ClientHello) -> None:
@@ -118,7 +117,7 @@ def hello_changed(change: Callable[[ClientHello], None]) -> Iterator[None]:
 
 
 class QuicClient:
-    """One connection; `answers` by stream."""
+    """One QUIC connection, with its responses keyed by stream ID."""
 
     def __init__(
         self, port: int, *, name: str = HOST, http: type[Http] = Http, **options: object
@@ -131,7 +130,7 @@ class QuicClient:
         )
         self.tickets: list[SessionTicket] = []
         self.tokens: list[bytes] = []
-        """Each proves our address to the server the next time (RFC 9000 section 8.1.3)."""
+        """Address validation tokens for later connections (RFC 9000 section 8.1.3)."""
         self.quic = QuicConnection(
             configuration=configuration,
             session_ticket_handler=self.tickets.append,
@@ -143,13 +142,13 @@ class QuicClient:
         self.events: list[QuicEvent] = []
         self.closed: ConnectionTerminated | None = None
         self.loss = 0.0
-        """The share of datagrams that get lost on either way."""
+        """Fraction of datagrams dropped in each direction."""
         self._chance = random.Random(1)
         self.quic.connect(self.address, now=time.monotonic())
         self.http = http(self.quic)
 
     def open_socket(self, address: str = "") -> socket.socket:
-        """A new port of this client."""
+        """Open a socket on a new local port."""
         made = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         made.bind((address, 0))
         made.connect(self.address)
@@ -157,7 +156,7 @@ class QuicClient:
         return made
 
     def move(self) -> None:
-        """Goes on from another port, as behind a router that has forgotten us."""
+        """Continue from another port, as after NAT rebinding."""
         self.socket.close()
         self.socket = self.open_socket()
 
@@ -176,7 +175,7 @@ class QuicClient:
         authority: str = HOST,
         is_end: bool = True,
     ) -> int:
-        """Sends a request's head; gives the number of its stream."""
+        """Send request headers and return the stream ID."""
         stream = self.quic.get_next_available_stream_id()
         head = [
             (":method", method),
@@ -200,14 +199,14 @@ class QuicClient:
         self.send()
 
     def prioritize(self, stream: int, value: bytes) -> None:
-        """PRIORITY_UPDATE for a request that may come later."""
+        """Send PRIORITY_UPDATE for a request that may not exist yet."""
         payload = encode_uint_var(stream) + value
         control = self.http._local_control_stream_id
         assert control is not None
         self.quic.send_stream_data(control, encode_frame(PRIORITY_UPDATE, payload))
 
     def read(self, stream: int) -> Answer:
-        """The whole answer."""
+        """Read the complete response."""
         answer = self.answers[stream]
         self.pump(lambda: answer.is_over or answer.reset_code is not None)
         return answer
@@ -216,7 +215,7 @@ class QuicClient:
         return self.read(self.begin(path, *lines, method=method))
 
     def get_all(self, paths: Iterable[str]) -> list[Answer]:
-        """Many requests at a time."""
+        """Send concurrent requests and return their responses."""
         return [self.read(stream) for stream in [self.begin(path) for path in paths]]
 
     # ------------------------------------------------------------ datagrams
@@ -224,7 +223,7 @@ class QuicClient:
     def send_frames(
         self, frames: bytes, epoch: Epoch = Epoch.ONE_RTT, *, reserved_bits: int = 0
     ) -> None:
-        """A packet with exactly these frames (RFC 9000 section 17), outside of what aioquic knows."""
+        """Send a packet with exactly these frames (RFC 9000 section 17), bypassing aioquic."""
         quic = self.quic
         keys, peer = quic._cryptos[epoch], quic._peer_cid.cid
         number = quic._packet_number.to_bytes(4, "big")
@@ -240,7 +239,7 @@ class QuicClient:
         quic._packet_number += 1
 
     def read_close(self) -> int:
-        """The code with which the server ends the connection; says nothing meanwhile."""
+        """Return the server's connection close code, without sending anything."""
         self.listen(lambda: self.quic._close_event is not None)
         assert self.quic._close_event is not None
         return self.quic._close_event.error_code
@@ -254,28 +253,28 @@ class QuicClient:
         return self.loss > self._chance.random()
 
     def pump(self, is_done: Callable[[], bool], *, limit_s: float = WAIT_S) -> None:
-        """Sends and receives until something is the case."""
+        """Send and receive until `is_done` returns true."""
         deadline = time.monotonic() + limit_s
         while not is_done():
             assert self.closed is None, f"closed by the server: {self.closed}"
             self.turn()
-            assert time.monotonic() < deadline, "the server has not answered in time"
+            assert time.monotonic() < deadline, "the server has not responded in time"
 
     def listen(self, is_done: Callable[[], bool], *, limit_s: float = WAIT_S) -> None:
-        """Receives until something is the case, without a word to the server."""
+        """Receive without sending until `is_done` returns true."""
         deadline = time.monotonic() + limit_s
         while not is_done():
             self.receive()
-            assert time.monotonic() < deadline, "the server has not answered in time"
+            assert time.monotonic() < deadline, "the server has not responded in time"
 
     def turn(self) -> None:
-        """One wait for datagrams, and what follows from them."""
+        """Wait once for datagrams, process them and send any replies."""
         self.send()
         self.receive()
         self.send()
 
     def receive(self) -> None:
-        """The same, but nothing is sent."""
+        """Wait once for datagrams and process them, without sending."""
         try:
             data = self.socket.recv(65536)
             for _ in range(BATCH_COUNT):
@@ -312,11 +311,11 @@ class QuicClient:
                 answer.is_over = part.stream_ended
 
 
-# -- Random frames of QUIC: well formed, and false in what they say.
+# -- Random QUIC frames that are well formed but semantically invalid.
 
 
 def varint(value: int) -> bytes:
-    """RFC 9000 section 16."""
+    """Encode a variable-length integer (RFC 9000 section 16)."""
     for size, mark in ((1, 0), (2, 1), (4, 2)):
         if value < 1 << (8 * size - 2):
             return (value | mark << (8 * size - 2)).to_bytes(size, "big")
@@ -324,13 +323,13 @@ def varint(value: int) -> bytes:
 
 
 class Frames:
-    """Frames of one seed."""
+    """Frame generator for one seed."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
 
     def payload(self, packet_number: int) -> bytes:
-        """Some frames for one packet, which has this number."""
+        """Return random frames for the packet with this number."""
         count = self.random.choice((1, 1, 2, 4, 8))
         frames = b"".join(self.frame(packet_number) for _ in range(count))[:1150]
         return frames.ljust(8, b"\0")
@@ -372,7 +371,7 @@ class Frames:
         return head if kind in EMPTY else head + b"".join(number() for _ in range(count))
 
     def _acknowledgement(self, packet_number: int) -> bytes:
-        """Of packets that were sent, or never were; the ranges go down from the top."""
+        """Return an ACK frame, with descending ranges, for packets that may never have been sent."""
         draw = self.random
         top = draw.choice((packet_number, draw.randrange(120), draw.randrange(120)))
         left = top - (first := draw.randrange(top + 1))

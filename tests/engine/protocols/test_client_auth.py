@@ -1,4 +1,4 @@
-"""Clients that have to show a certificate: who is let in, who is told what, and that no ticket opens a back door."""
+"""Client certificate authentication: acceptance, alerts, and no bypass through session tickets."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def make_context(
 def get(
     driver: EngineDriver, context: ssl.SSLContext, session: ssl.SSLSession | None = None
 ) -> SecureClient:
-    """A client that has its answer; SSLError or ConnectionError: it was refused."""
+    """Return a client that got its response. A rejection raises SSLError or ConnectionError."""
     client = SecureClient(driver.engine.port, context=context, session=session)
     driver.clients.append(client)
     client.get("/a")
@@ -108,7 +108,7 @@ def test_a_ticket_is_good_for_the_authority_that_it_was_given_under(
     ask(driver, OTHER_ROOT)
     with pytest.raises(ssl.SSLError):
         get(driver, context, session)
-    # From a time when nobody was asked, or not everybody had to answer.
+    # The ticket dates from when certificates were not requested, or were optional.
     for is_asked in (False, True):
         driver.engine.set_certificates([OWN], ClientCheck(ROOT.pem, False) if is_asked else None)
         context = make_context(tmp_path, None, version)
@@ -130,7 +130,7 @@ def test_a_ticket_of_an_authority_that_proves_a_name_opens_nothing(
     driver.clients.append(client)
     client.socket.settimeout(0.2)
     with pytest.raises((TimeoutError, ssl.SSLError)):
-        client.socket.recv(1)  # TLS 1.3 sends its tickets behind the handshake
+        client.socket.recv(1)  # TLS 1.3 sends tickets after the handshake.
     session = client.socket.session
     assert session is not None
     assert session.has_ticket

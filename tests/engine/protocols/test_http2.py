@@ -1,4 +1,4 @@
-"""HTTP/2 through the engine: the same answers as HTTP/1.1, many at a time, at the client's pace."""
+"""HTTP/2 in the engine: parity with HTTP/1.1, multiplexing and flow control."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def test_an_upload_goes_at_the_pace_of_its_reader(driver: EngineDriver) -> None:
 
 
 def send_what_fits(client: Http2Client, stream: int, count: int) -> int:
-    """Sends body bytes until that many are sent or a window is shut; how many were."""
+    """Send up to `count` body bytes, as flow control allows, and return how many were sent."""
     sent = 0
     while room := min(client.credit[stream], client.credit[0], 16384, count - sent):
         client.send(frame(DATA, 0, stream, bytes(room)))
@@ -147,7 +147,7 @@ def test_uploads_that_nobody_takes_any_further_stop_no_other_one(driver: EngineD
 
 
 def test_the_end_of_an_upload_comes_however_many_pieces_wait(driver: EngineDriver) -> None:
-    """Eight pieces may wait for Python; the end stands in a frame of its own."""
+    """Eight chunks may be queued for Python. END_STREAM arrives in its own frame."""
     client = connect(driver)
     for count in range(6, 11):
         stream = client.ask("/up", method="PUT", is_end=False)
@@ -175,7 +175,7 @@ def test_an_answer_before_the_end_of_its_request(driver: EngineDriver) -> None:
     while answer.reset is None:
         client.read_frame()
     assert (answer.body, answer.reset) == (b"no", NO_ERROR)
-    # What was on its way is dropped, and its room in the connection's window comes back.
+    # Data in flight is discarded and credited back to the connection window.
     before = client.credit[0]
     for _ in range(40):
         client.send(frame(DATA, 0, stream, bytes(16384)))
@@ -200,7 +200,7 @@ def test_a_window_that_is_shut_holds_one_stream_and_no_other(driver: EngineDrive
 
 
 def test_urgent_answers_come_first(driver: EngineDriver) -> None:
-    """RFC 9218: of two answers that could be sent, the one for the more urgent request."""
+    """RFC 9218: of two ready responses, the more urgent one is sent first."""
     driver.put("/large", LARGE)
     client = connect(driver, settings={4: 1 << 24})
     client.opens_windows = False
@@ -303,7 +303,7 @@ def test_a_stopping_server_says_goodbye_and_finishes(driver: EngineDriver) -> No
 
 @pytest.mark.slow
 def test_a_stopping_server_waits_for_a_slow_download() -> None:
-    """More than the kernel holds, for a client that reads nothing for longer than the farewell."""
+    """The body exceeds the socket buffers, and the client pauses for longer than the GOAWAY delay."""
     with EngineDriver(arena_bytes=64 << 20) as driver:
         body = driver.put("/large", bytes(6 << 20))
         client = Http2Client(driver.engine.port, settings={4: 1 << 30})
@@ -313,7 +313,7 @@ def test_a_stopping_server_waits_for_a_slow_download() -> None:
         stream = client.ask("/large")
         sent: object = 0
         before: object = -1
-        while sent != before or not sent:  # until the kernel takes no more
+        while sent != before or not sent:  # Continue until the socket buffer is full.
             client.send(frame(PING, 0, 0, bytes(8)))
             select.select([], [], [], 0.1)
             sent, before = driver.engine.stats()["bytes_sent"], sent
@@ -334,7 +334,7 @@ def test_both_ends_of_a_connection_close_with_streams_open(driver: EngineDriver)
     request = driver.next_request()
     client.close()
     assert not driver.next_event(ClosedEvent, request.request).is_complete
-    # The driver's end checks that no pin is left.
+    # Closing the driver checks for leaked pins.
 
 
 def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver) -> None:
@@ -356,7 +356,7 @@ def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver) -> None:
         client.read_frame()
     assert answer.status == 200
     assert client.fetch("/a").body == b"hello"
-    # More than a window: it waits until the client has room.
+    # This exceeds one window, so it waits for a window update.
     sender = threading.Thread(target=far.sendall, args=(LARGE,))
     sender.start()
     while len(answer.body) < WINDOW_BYTES - len("hello"):

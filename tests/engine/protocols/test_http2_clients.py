@@ -1,4 +1,4 @@
-"""HTTP/2 as programs that people use see it: curl and h2load."""
+"""HTTP/2 and HTTP/3 with real clients: curl, h2load and Chromium."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_curl_sees_every_head(driver: EngineDriver, certificate_file: Path) -> N
 def test_curl_sees_what_came_of_a_body_that_broke_off(
     driver: EngineDriver, certificate_file: Path
 ) -> None:
-    """A reset in the packet of the answer would hide all of it, the status included."""
+    """A reset in the same packet as the response would hide all of it, including the status."""
     arguments = curl(driver, certificate_file, "/cut", "-w", "%{http_code}")
     for _ in range(4):
         with subprocess.Popen(
@@ -119,11 +119,11 @@ def test_h2load_gets_everything(driver: EngineDriver) -> None:
     assert f"{2000 * len(BODY)}) data" in done.stdout
 
 
-# -- A real browser loads a page with many parts, and says itself by which protocol.
+# -- A real browser loads a page with many subresources and reports the protocol.
 
 
 def key_digest(certificate: Certificate) -> str:
-    """What Chromium is told to trust; over QUIC it accepts no unknown authority else."""
+    """Return the key digest for Chromium to trust. Over QUIC it accepts no unknown CA otherwise."""
     key = x509.load_pem_x509_certificate(certificate.chain_pem).public_key()
     data = key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return base64.b64encode(hashlib.sha256(data).digest()).decode()
@@ -164,7 +164,7 @@ def test_chromium_loads_a_page_over_http3(tmp_path: Path) -> None:
             while browser.poll() is None and time.monotonic() < deadline:
                 select.select([driver.engine.event_fd], [], [], 0.1)
                 for event in driver.engine.poll():
-                    if isinstance(event, RequestEvent):  # the page's icon
+                    if isinstance(event, RequestEvent):  # The favicon request.
                         driver.answer_all(event.request, b"", 404)
             browser.kill()
             assert browser.stdout is not None

@@ -1,4 +1,4 @@
-"""Clients of HTTP/2 that attack: each is told off in the right words, and everybody else is served."""
+"""HTTP/2 attacks get the right error code and do not affect other clients."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def driver() -> Iterator[EngineDriver]:
         driver.put("/a", b"hello", lifetime_s=LIFETIME_S)
         driver.put("/large", bytes(3 << 20), lifetime_s=LIFETIME_S)
         yield driver
-        # Whatever came before, the next client is served.
+        # After any attack, the next client must be served.
         client = connect(driver)
         assert client.fetch("/a").body == b"hello"
 
@@ -51,7 +51,7 @@ def connect(driver: EngineDriver) -> Http2Client:
 
 
 def send_all(client: Http2Client, data: bytes) -> None:
-    """As much as the server takes before it closes."""
+    """Send as much as the server accepts before it closes."""
     try:
         client.send(data)
     except OSError:
@@ -92,7 +92,7 @@ def test_floods_are_told_to_calm_down(driver: EngineDriver, name: str) -> None:
     send_all(client, FLOODS[name](client))
     assert client.read_goaway() == ENHANCE_YOUR_CALM
     client.assert_cut()
-    # Work that nobody waits for any more has ended.
+    # Abandoned requests have been cancelled.
     driver.wait_for_stat("connections_open", 0)
     driver.waiting.extend(driver.poll())
     events = driver.waiting
@@ -102,7 +102,7 @@ def test_floods_are_told_to_calm_down(driver: EngineDriver, name: str) -> None:
 
 @pytest.mark.slow
 def test_who_asks_on_and_reads_no_refusal_is_cut() -> None:
-    """Streams beyond those that are allowed, 12 bytes each, while answers block the connection."""
+    """The client opens excess streams, 12 bytes each, while responses block the connection."""
     with EngineDriver(arena_bytes=64 << 20, client_bytes_per_s_min=500) as driver:
         driver.put("/large", bytes(16 << 20))
         client = driver.client(receive_bytes=4096)
@@ -114,7 +114,7 @@ def test_who_asks_on_and_reads_no_refusal_is_cut() -> None:
         driver.wait_for_stat("requests", 128)
         sent: object = 0
         before: object = -1
-        while sent != before:  # until the kernel takes no more
+        while sent != before:  # Continue until the socket buffer is full.
             client.send(frame(PING, 0, 0, bytes(8)))
             select.select([], [], [], 0.1)
             sent, before = driver.engine.stats()["bytes_sent"], sent
@@ -152,7 +152,7 @@ def test_a_head_that_is_too_long_is_refused(driver: EngineDriver) -> None:
 
 
 BOMB_FIELD = b"\x40\x01a" + b"\x7f\xa1\x1e" + b"b" * 4000
-"""Puts a field of 4 KB into the table, where one byte stands for it afterwards."""
+"""Inserts a 4 KB header into the dynamic table, after which one byte refers to it."""
 
 
 def test_a_compressed_bomb_is_refused(driver: EngineDriver) -> None:

@@ -1,4 +1,4 @@
-"""HTTP/3 on the UDP port of the same number: everything that HTTP/1.1 does, with aioquic as the client."""
+"""HTTP/3 in the engine, tested with aioquic for parity with HTTP/1.1."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def put(driver: EngineDriver, path: str, body: bytes) -> None:
 
 
 def wait_for(driver: EngineDriver, client: QuicClient, kind: type[E]) -> E:
-    """The next event, while the client goes on; it must be of that kind."""
+    """Drive the client until the next engine event, and assert its type."""
 
     def has_come() -> bool:
         driver.waiting.extend(driver.poll())
@@ -94,9 +94,9 @@ def test_hits_of_any_size_ranges_heads_and_validations(
 def test_field_lines_are_read_in_each_of_their_forms(
     driver: EngineDriver, client: QuicClient
 ) -> None:
-    """RFC 9204 section 4.5, without those that need a dynamic table: the server has none."""
+    """RFC 9204 section 4.5, except the forms that need a dynamic table, which the server lacks."""
     put(driver, "/a", b"hello")
-    coded = bytes.fromhex("18c6318c63")  # eight times "a" (RFC 7541 appendix B)
+    coded = bytes.fromhex("18c6318c63")  # The letter "a" 8 times (RFC 7541 appendix B).
     texts = [
         (0, b"abc", 3),
         (0, b"a" * 7, 7),
@@ -134,7 +134,7 @@ def test_hundreds_of_requests_on_one_connection(driver: EngineDriver, client: Qu
 def test_browsers_say_what_is_urgent_before_they_ask(
     driver: EngineDriver, client: QuicClient
 ) -> None:
-    """RFC 9218 section 7.2; as Chromium does, also for the last requests that it may send."""
+    """RFC 9218 section 7.2. Chromium does this even for the last streams that it may open."""
     put(driver, "/a", b"hello")
     for _ in range(120):
         client.prioritize(client.quic.get_next_available_stream_id(), b"u=0, i")
@@ -189,7 +189,7 @@ def test_a_request_that_nobody_reads_stops_the_client(
         client.turn()
     received = driver.engine.stats()["bytes_received"]
     assert isinstance(received, int) and received < 200_000
-    # Other requests go on meanwhile.
+    # Other requests continue meanwhile.
     put(driver, "/a", b"hello")
     assert client.get("/a").body == b"hello"
     driver.answer_all(request.request, b"no", 413)
@@ -204,7 +204,7 @@ def test_uploads_that_nobody_takes_any_further_stop_no_other_one(
         stalled = client.begin("/stalled", method="PUT", is_end=False)
         client.send_body(stalled, LARGE)
         request = next_request(driver, client)
-        driver.engine.read(request.request, 1)  # more could come in two events
+        driver.engine.read(request.request, 1)  # More data could arrive as two events.
         assert wait_for(driver, client, BodyEvent).data
     stream = client.begin("/up", method="PUT", is_end=False)
     client.send_body(stream, b"hello", is_end=True)
@@ -222,7 +222,7 @@ def test_an_answer_that_nobody_reads_stops_python(driver: EngineDriver, client: 
     assert engine.answer(request.request, 200, b"", length=len(LARGE), outcome=OUTCOME_MISS)
     for start in range(0, len(LARGE), 1 << 16):
         assert engine.write(request.request, LARGE[start : start + (1 << 16)])
-    # Nobody has taken anything: the node holds what the client's window does not let through.
+    # The client has read nothing, so the node buffers what exceeds the client's window.
     driver.assert_no_event()
     wait_for(driver, client, WritableEvent)
     engine.finish(request.request)
@@ -273,7 +273,7 @@ def test_a_stopping_node_answers_what_it_has_taken(
 
 
 def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver, client: QuicClient) -> None:
-    """RFC 9220; the origin is asked as by a client of HTTP/1.1."""
+    """RFC 9220. The origin sees an HTTP/1.1 upgrade request."""
     put(driver, "/a", b"hello")
     client.pump(lambda: client.http.received_settings is not None)
     assert (client.http.received_settings or {})[ENABLE_CONNECT_PROTOCOL] == 1
@@ -292,7 +292,7 @@ def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver, client: QuicCl
     assert (answer.status, answer.get(b"sec-websocket-protocol")) == (200, b"chat")
     assert far.recv(5) == b"early"
     assert client.get("/a").body == b"hello"
-    # More than a window, both ways.
+    # This exceeds one window in both directions.
     sender = threading.Thread(target=far.sendall, args=(LARGE,))
     sender.start()
     client.pump(lambda: len(answer.data) == 2 + len(LARGE))
@@ -327,7 +327,7 @@ def test_a_client_that_moves_is_followed(driver: EngineDriver, client: QuicClien
 
 
 def test_a_handshake_may_arrive_out_of_order(driver: EngineDriver) -> None:
-    """Chromium's first message takes two datagrams, and the one with its begin may be the second."""
+    """Chromium's ClientHello takes two datagrams, which may be reordered."""
     put(driver, "/a", b"hello")
     client = connect(driver, alpn_protocols=["h3", *(f"{number:030}" for number in range(40))])
     datagrams = [data for data, _ in client.quic.datagrams_to_send(now=time.monotonic())]

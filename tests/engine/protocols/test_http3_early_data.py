@@ -1,4 +1,4 @@
-"""Requests over HTTP/3 that come before the handshake's end (0-RTT): whose they are, and how often they count."""
+"""HTTP/3 early data (0-RTT): address validation and replay protection."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ HEAD = [
 ]
 CLOSE = b"\x1c\0\0\0"
 PADDING_BYTES = 1160
-"""A first packet fills its datagram (RFC 9000 section 14.1)."""
+"""An Initial packet is padded to fill its datagram (RFC 9000 section 14.1)."""
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def connect(driver: EngineDriver, **options: object) -> QuicClient:
 
 
 def come_again(driver: EngineDriver, *, is_known: bool = True, ahead_s: float = 0) -> QuicClient:
-    """A client with a ticket, so that its requests go out at once; with a proof of its address if it is known."""
+    """Return a client that resumes with a ticket, and with an address token if `is_known`."""
     first = connect(driver)
     first.pump(lambda: bool(first.tickets and first.tokens))
     ticket = first.tickets[0]
@@ -71,20 +71,20 @@ def next_request(driver: EngineDriver, client: QuicClient) -> RequestEvent:
 
 
 def assert_unheard(driver: EngineDriver) -> None:
-    """What was sent before is read once the same thread has answered somebody else."""
+    """Assert that no request arrived, after the same thread has served another client."""
     assert connect(driver).get("/a").body == b"hello"
     driver.assert_no_event()
 
 
 def ask_for_websocket(client: QuicClient) -> int:
-    """With a first message, which whoever has seen the datagram could send again (RFC 9220)."""
+    """Open a WebSocket (RFC 9220) with a first message, which an observer could replay."""
     stream = client.begin("/chat", (":protocol", "websocket"), method="CONNECT", is_end=False)
     client.send_body(stream, b"\x81\x85\0\0\0\0hello")
     return stream
 
 
 def test_a_known_client_asks_with_its_first_datagram(driver: EngineDriver) -> None:
-    """Safe requests only: whoever sees such a datagram can send it again (RFC 8470)."""
+    """Only safe methods are allowed, because an observer can replay the datagram (RFC 8470)."""
     client = come_again(driver)
     hit, miss, unsafe = client.begin("/a"), client.begin("/b"), client.begin("/c", method="POST")
     chat = ask_for_websocket(client)
@@ -97,14 +97,14 @@ def test_a_known_client_asks_with_its_first_datagram(driver: EngineDriver) -> No
     assert client.read(chat).status == TOO_EARLY
     assert client.quic.tls.early_data_accepted
     assert driver.next_event(ClosedEvent, request.request).is_complete
-    # After the handshake everything goes.
+    # After the handshake all methods are allowed.
     late = client.begin("/c", method="POST")
     driver.answer_all(next_request(driver, client).request, b"taken")
     assert client.read(late).body == b"taken"
 
 
 def test_nobody_asks_in_the_name_of_another_address(driver: EngineDriver) -> None:
-    """A datagram says where it comes from, and proves nothing (RFC 9000 section 8.1)."""
+    """A datagram's source address can be spoofed (RFC 9000 section 8.1)."""
     client = come_again(driver, is_known=False)
     stream = client.begin("/b")
     ended = client.begin("/a", is_end=False)
@@ -113,7 +113,7 @@ def test_nobody_asks_in_the_name_of_another_address(driver: EngineDriver) -> Non
     with_body = client.begin("/c", is_end=False)
     client.send_body(with_body, b"x", is_end=True)
     assert_unheard(driver)
-    # The handshake comes from where its answers went, and then it is a request like any other.
+    # Completing the handshake validates the address, and the request then proceeds normally.
     request = next_request(driver, client)
     assert client.quic.tls.early_data_accepted
     assert (request.target, (b"early-data", b"1") in request.fields) == (b"/b", False)
@@ -140,7 +140,7 @@ def test_waiting_requests_are_bounded(driver: EngineDriver) -> None:
 
 @pytest.mark.parametrize("ahead_s", [0.0, 0.9])
 def test_a_clients_clock_need_not_run_as_ours(driver: EngineDriver, ahead_s: float) -> None:
-    """Chrome counts whole seconds, and may be one ahead."""
+    """Chrome counts whole seconds and may be 1 s ahead."""
     client = come_again(driver, ahead_s=ahead_s)
     assert client.get("/a").body == b"hello"
     assert client.quic.tls.early_data_accepted
@@ -148,7 +148,7 @@ def test_a_clients_clock_need_not_run_as_ours(driver: EngineDriver, ahead_s: flo
 
 @pytest.mark.slow
 def test_one_client_after_the_other_comes_again(driver: EngineDriver) -> None:
-    """GnuTLS by itself takes one in ten seconds, and none with an older ticket."""
+    """By default GnuTLS accepts one per 10 s, and none with an older ticket."""
     guests = [come_again(driver) for _ in range(3)]
     time.sleep(GNUTLS_WINDOW_S)
     for client in guests:
@@ -158,7 +158,9 @@ def test_one_client_after_the_other_comes_again(driver: EngineDriver) -> None:
 
 @pytest.mark.slow
 def test_what_somebody_has_seen_on_its_way_counts_once(driver: EngineDriver) -> None:
-    """Also when the connection that it began is over, which anybody can see to, and after a restart."""
+    """This holds after the original connection closes, which an attacker can force, and after a
+    restart.
+    """
     client = come_again(driver)
     stream = client.quic.get_next_available_stream_id()
     client.http.send_headers(stream, HEAD, end_stream=True)

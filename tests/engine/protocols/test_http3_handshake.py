@@ -1,6 +1,7 @@
-"""What clients say in CRYPTO frames, at every level and time: a wrong word ends their connection and nothing else.
+"""Invalid TLS messages in CRYPTO frames close only their own connection.
 
-The libraries below count on a peer that keeps to TLS: a message at the wrong moment has them end the process.
+The underlying libraries assume a conforming peer, and would abort the process on an unexpected
+message.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ from tests.engine.protocols.tls_messages import (
 )
 
 RETRY = sha256(b"HelloRetryRequest").digest()
-"""In the place of the server's random number (RFC 8446 section 4.1.3)."""
+"""Replaces the server's random value (RFC 8446 section 4.1.3)."""
 UNEXPECTED_MESSAGE, HANDSHAKE_FAILURE = 0x10A, 0x128
 BEHIND_THE_HANDSHAKE = {
     "KeyUpdate": write(KEY_UPDATE, b"\0"),
-    "KeyUpdate that wants an answer": write(KEY_UPDATE, b"\1"),
+    "KeyUpdate that requests an update": write(KEY_UPDATE, b"\1"),
     "half of a KeyUpdate": write(KEY_UPDATE, b"\0")[:2],
     "ClientHello": write(CLIENT_HELLO, bytes(200)),
     "NewSessionTicket": write(4, bytes(30)),
@@ -52,13 +53,13 @@ def driver() -> Iterator[EngineDriver]:
         driver.engine.set_certificates([make_certificate(HOST)])
         driver.put(key=f"https://{HOST}/a".encode(), body=b"hello", lifetime_s=LIFETIME_S)
         yield driver
-        # Whatever came before, the next client is served.
+        # After any attack, the next client must be served.
         with closing(QuicClient(driver.engine.port)) as client:
             assert client.get("/a").body == b"hello"
 
 
 def say(client: QuicClient, epoch: Epoch, data: bytes) -> None:
-    """Behind what the client has said at this level; it leaves when there are keys for it."""
+    """Append CRYPTO data at this encryption level. It is sent once the keys are available."""
     client.quic._crypto_streams[epoch].sender.write(data)
 
 
@@ -69,7 +70,7 @@ def take_ticket(driver: EngineDriver) -> SessionTicket:
 
 
 def read_hello(port: int) -> bytes:
-    """As a client without a ticket begins."""
+    """Return the ClientHello of a client without a ticket."""
     client = QuicClient(port)
     with client.socket:
         return bytes(client.quic._crypto_streams[Epoch.INITIAL].sender._buffer)
@@ -80,7 +81,9 @@ def share_no_key(hello: ClientHello) -> None:
 
 
 def hello_again(client: QuicClient) -> None:
-    """Has aioquic answer a HelloRetryRequest, which it does not know (RFC 8446 section 4.4.1)."""
+    """Make aioquic respond to a HelloRetryRequest, which it does not support (RFC 8446 section
+    4.4.1).
+    """
     context = client.quic.tls
     first = bytes(client.quic._crypto_streams[Epoch.INITIAL].sender._buffer)
     handle = context._client_handle_hello
@@ -104,7 +107,7 @@ def hello_again(client: QuicClient) -> None:
 
 @pytest.mark.parametrize("name", BEHIND_THE_HANDSHAKE)
 def test_behind_its_handshake_a_client_has_nothing_to_say(driver: EngineDriver, name: str) -> None:
-    """RFC 9001 sections 4.4 and 6; keys change by a bit in the packets' heads."""
+    """RFC 9001 sections 4.4 and 6. QUIC signals key updates with a packet header bit."""
     with closing(QuicClient(driver.engine.port)) as client:
         client.pump(lambda: client.quic._handshake_confirmed)
         say(client, Epoch.ONE_RTT, BEHIND_THE_HANDSHAKE[name])
@@ -114,8 +117,9 @@ def test_behind_its_handshake_a_client_has_nothing_to_say(driver: EngineDriver, 
 
 @pytest.mark.parametrize("says_on", [False, True])
 def test_early_data_does_not_go_with_another_hello(driver: EngineDriver, says_on: bool) -> None:
-    """The server would ask for one, because the client has sent no key that it can use (RFC 8446
-    section 4.1.4), and has taken the early data by then."""
+    """Without a usable key share the server would send a HelloRetryRequest (RFC 8446 section
+    4.1.4), after it has already accepted the early data.
+    """
     ticket = take_ticket(driver)
     with hello_changed(share_no_key):
         client = QuicClient(driver.engine.port, session_ticket=ticket)
@@ -127,7 +131,7 @@ def test_early_data_does_not_go_with_another_hello(driver: EngineDriver, says_on
 
 
 def test_who_is_asked_for_another_hello_gets_no_ticket(driver: EngineDriver) -> None:
-    """With one he would come with early data the next time, and be refused."""
+    """With a ticket the client would send early data next time and be rejected."""
     with hello_changed(share_no_key):
         client = QuicClient(driver.engine.port)
     with closing(client):
@@ -138,7 +142,7 @@ def test_who_is_asked_for_another_hello_gets_no_ticket(driver: EngineDriver) -> 
 
 
 def attack(port: int, messages: Messages, ticket: SessionTicket) -> None:
-    """A handshake with messages that do not belong there, whole or in pieces."""
+    """Run a handshake with unexpected messages, complete or fragmented."""
     draw = messages.random
     options = {"session_ticket": ticket} if draw.random() < 0.6 else {}
     with hello_changed(messages.change):
@@ -166,7 +170,7 @@ def attack(port: int, messages: Messages, ticket: SessionTicket) -> None:
 
 
 def cut(client: QuicClient, epoch: Epoch, size: int) -> None:
-    """Frames of this level get so many bytes at most."""
+    """Limit the frames at this encryption level to `size` bytes."""
     sender = client.quic._crypto_streams[epoch].sender
     get = sender.get_frame
 
@@ -181,7 +185,7 @@ def cut(client: QuicClient, epoch: Epoch, size: int) -> None:
 def test_random_messages_end_their_connection_and_nothing_else(
     driver: EngineDriver, is_asked: bool
 ) -> None:
-    """Also where the client may show a certificate."""
+    """This also holds when client certificates are requested."""
     own = make_certificate(HOST)
     check = ClientCheck(own.chain_pem, is_required=False) if is_asked else None
     driver.engine.set_certificates([own], check)

@@ -1,4 +1,4 @@
-"""Clients of HTTP/3 that lie. An error of the transport would end the whole node, so it must never come to that."""
+"""HTTP/3 attacks must never cause a fatal transport error, which would stop the node."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def shake_hands(client: QuicClient) -> None:
 
 
 def attack(client: QuicClient, frames: Frames) -> None:
-    """A handshake, perhaps requests under way, then packets that say anything, from anywhere."""
+    """Complete a handshake, maybe start requests, then send random packets from any address."""
     draw = frames.random
     shake_hands(client)
     if draw.random() < 0.8:
@@ -67,7 +67,7 @@ def attack(client: QuicClient, frames: Frames) -> None:
 
 
 def go_on(quic: QuicConnection, streams: Streams, begun: list[int]) -> None:
-    """Begins a request, or one that was begun gets more, its end, or none."""
+    """Start a request, or send more data on an open one, or end it."""
     draw = streams.random
     step = draw.randrange(8)
     if step < 3 or not begun:
@@ -84,14 +84,14 @@ def go_on(quic: QuicConnection, streams: Streams, begun: list[int]) -> None:
 
 
 def converse(driver: EngineDriver, client: QuicClient, streams: Streams) -> None:
-    """Requests, what belongs to them and what does not, while some are answered."""
+    """Send valid and invalid stream data while some requests get responses."""
     draw, quic = streams.random, client.quic
     shake_hands(client)
     for stream, data in ((2, b"\0" + streams.settings()), (6, b"\2"), (10, b"\3")):
         quic.send_stream_data(stream, data)
     begun: list[int] = []
     for _ in range(draw.choice((2, 10, 30))):
-        # aioquic says so when the server has given the stream up.
+        # aioquic raises this if the server has reset the stream.
         with suppress(ValueError, RuntimeError):
             go_on(quic, streams, begun)
             quic.send_stream_data(2, streams.control())
@@ -127,7 +127,7 @@ def test_random_frames_end_their_connection_and_nothing_else(driver: EngineDrive
         if number == CONNECTION_COUNT // 4:
             before = resident_bytes()
     assert honest.get("/a").body == b"hello"
-    # 59 KB for each connection that is still open, and aioquic's own.
+    # Allow 59 KB per open connection, plus aioquic's memory.
     assert resident_bytes() - before < (8 << 20) + CONNECTION_COUNT * 100_000
 
 
@@ -145,7 +145,7 @@ def test_random_streams_end_their_connection_and_nothing_else(driver: EngineDriv
 @pytest.mark.slow
 @pytest.mark.parametrize("is_whole", [True, False])
 def test_who_cancels_request_after_request_is_cut(driver: EngineDriver, is_whole: bool) -> None:
-    """As in HTTP/2 (CVE-2023-44487): each has reached the origin before the client takes it back."""
+    """Rapid reset (CVE-2023-44487): each request reaches the origin before it is cancelled."""
     client = connect(driver)
     shake_hands(client)
     for number in range(1500):
@@ -167,18 +167,17 @@ def test_who_cancels_request_after_request_is_cut(driver: EngineDriver, is_whole
 
 
 def has_taken(client: QuicClient, upload: int, download: Answer, wanted: int) -> bool:
-    """Whether the server knows that the upload is over, and the client has so much of the other;
-    or the connection has ended."""
+    """Whether the upload is reset and `wanted` bytes are downloaded, or the connection has closed."""
     is_over = client.answers[upload].reset_code is not None and len(download.data) >= wanted
     return is_over or client.closed is not None
 
 
 @pytest.mark.slow
 def test_who_cancels_slowly_goes_on_by_another_connection(driver: EngineDriver) -> None:
-    """Thousands of uploads that are taken back beside a long download are nobody's fault.
+    """Thousands of cancelled uploads during a long download are legitimate.
 
-    It is told so once, whatever it asks then: a second goodbye, of a node that stops, would name
-    a later request, at which libnghttp3 ends the process.
+    The server sends GOAWAY only once. A second one, from a stopping node, would carry a higher
+    stream ID, which makes libnghttp3 abort the process.
     """
     body = os.urandom(6 << 20)
     driver.put(key=f"https://{HOST}/long".encode(), body=body)
@@ -190,7 +189,7 @@ def test_who_cancels_slowly_goes_on_by_another_connection(driver: EngineDriver) 
             break
         upload = client.begin("/miss", method="POST", is_end=False)
         client.quic.reset_stream(upload, REQUEST_CANCELLED)
-        if number % 20 == 0:  # patience grows with what the client takes
+        if number % 20 == 0:  # The frame budget grows as the client reads.
             wanted = min(len(download.data) + 90_000, len(body))
             client.pump(partial(has_taken, client, upload, download, wanted))
     assert connect(driver).get("/a").body == b"hello"
@@ -205,7 +204,7 @@ def test_who_cancels_slowly_goes_on_by_another_connection(driver: EngineDriver) 
 
 
 def test_noise_and_begun_handshakes_leave_room_for_clients(driver: EngineDriver) -> None:
-    """Beyond 64 half-open connections a client proves its address, and is served."""
+    """Beyond 64 half-open connections, a client is served after address validation."""
     frames = Frames(FIRST_SEED)
     begun = [QuicClient(driver.engine.port) for _ in range(70)]
     for client in begun:
@@ -226,7 +225,7 @@ def test_noise_and_begun_handshakes_leave_room_for_clients(driver: EngineDriver)
 def test_an_address_that_is_not_proven_gets_three_times_what_it_sent(
     driver: EngineDriver, token: bytes
 ) -> None:
-    """RFC 9000 section 8.1: whoever invents the sender of a datagram must not gain by it."""
+    """RFC 9000 section 8.1: spoofing the source address must not give amplification."""
     names = (f"{number:060}.test" for number in range(100))
     driver.engine.set_certificates([make_certificate(HOST, *names)])
     client = QuicClient(driver.engine.port, token=token)
@@ -254,7 +253,7 @@ def test_an_unknown_version_is_answered_with_ours(driver: EngineDriver) -> None:
 
 
 def test_clients_of_http3_leave_places_to_others() -> None:
-    """They can keep a connection awake for ever, and it gives way to nobody."""
+    """They can keep a connection alive indefinitely, and it is never evicted."""
     with EngineDriver(connections_max=4) as driver:
         driver.engine.set_certificates([make_certificate(HOST)])
         driver.put("/a", b"hello")
@@ -270,7 +269,7 @@ def test_clients_of_http3_leave_places_to_others() -> None:
 
 
 def test_names_of_any_length_hurt_nobody(driver: EngineDriver) -> None:
-    """RFC 8999 section 6: in version negotiation they may have 255 bytes, and only servers send it."""
+    """RFC 8999 section 6 allows 255 bytes in version negotiation, which only servers send."""
     client = connect(driver)
     assert client.get("/a").body == b"hello"
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as noise:
@@ -283,7 +282,7 @@ def test_names_of_any_length_hurt_nobody(driver: EngineDriver) -> None:
 
 
 def test_a_lost_connection_is_reset(driver: EngineDriver) -> None:
-    """As after a restart: the client learns at once that nobody knows it any more."""
+    """As after a restart, a stateless reset informs the client immediately."""
     client = connect(driver)
     assert client.get("/a").body == b"hello"
     known = client.quic._peer_cid

@@ -1,4 +1,4 @@
-"""One list of malformed requests for HTTP/1.1, 2 and 3: what one refuses, none takes.
+"""HTTP/1.1, HTTP/2 and HTTP/3 reject the same malformed requests.
 
 Source: RFC 9112 section 5; RFC 9113 sections 8.1 to 8.3; RFC 9114 sections 4.1 to 4.3 and 10.3.
 """
@@ -35,18 +35,20 @@ HOST_LINE = ("host", HOST)
 
 @dataclass(frozen=True)
 class Request:
-    """`lines` follow on a good head; `pseudo` stands in its place."""
+    """A test request. `lines` are appended to valid headers, and `pseudo` replaces the
+    pseudo-headers.
+    """
 
     lines: tuple[tuple[str, str], ...] = ()
     pseudo: tuple[tuple[str, str], ...] | None = None
     body: bytes = b""
     trailer: tuple[tuple[str, str], ...] = ()
     old_takes: bool = False
-    """HTTP/1.1 has another way to say it, and the same bytes mean something there."""
+    """The same bytes are valid in HTTP/1.1, where they have a different meaning."""
 
     @property
     def is_new(self) -> bool:
-        """HTTP/1.1 cannot say it."""
+        """Whether the request cannot be expressed in HTTP/1.1."""
         return self.old_takes or self.pseudo is not None
 
     def head(self, scheme: str) -> tuple[tuple[str, str], ...]:
@@ -102,7 +104,7 @@ MALFORMED: dict[str, Request] = {
     "two paths": pseudo(METHOD, SCHEME, AUTHORITY, PATH, PATH),
     "a pseudo-field behind a field": pseudo(METHOD, SCHEME, AUTHORITY, ("a", "b"), PATH),
     "a pseudo-field that does not exist": pseudo(METHOD, SCHEME, AUTHORITY, PATH, (":a", "b")),
-    "a pseudo-field of answers": pseudo(METHOD, SCHEME, AUTHORITY, PATH, (":status", "200")),
+    "a pseudo-header of responses": pseudo(METHOD, SCHEME, AUTHORITY, PATH, (":status", "200")),
     ":protocol without CONNECT": pseudo(
         METHOD, SCHEME, AUTHORITY, PATH, (":protocol", "websocket")
     ),
@@ -113,7 +115,7 @@ BROKEN_OFF: dict[str, Request] = {
     "a length of more than came": Request((("content-length", "9"),), body=b"hello"),
     "a pseudo-field in a trailer": Request(body=b"hello", trailer=(PATH,)),
 }
-"""Known to be malformed when the head has been answered to already."""
+"""Requests that turn out to be malformed only after the response has started."""
 
 
 @pytest.fixture(scope="module")
@@ -126,7 +128,7 @@ def driver() -> Iterator[EngineDriver]:
 
 
 def ask_by_http1(driver: EngineDriver, request: Request) -> int:
-    """The status."""
+    """Send the request and return the status."""
     names_host = any(name == "host" for name, _ in request.lines)
     lines = request.lines if names_host else (HOST_LINE, *request.lines)
     text = "".join(f"{name}: {value}\r\n" for name, value in lines)
@@ -138,7 +140,7 @@ def ask_by_http1(driver: EngineDriver, request: Request) -> int:
 
 
 def ask_by_http2(driver: EngineDriver, request: Request) -> int:
-    """The status, or the code of an error."""
+    """Send the request and return the status or the error code."""
     client = Http2Client(driver.engine.port)
     with closing(client):
         fields = [(a.encode("latin-1"), b.encode("latin-1")) for a, b in request.head("http")]
@@ -150,13 +152,13 @@ def ask_by_http2(driver: EngineDriver, request: Request) -> int:
         answer = client.answers[stream]
         while not answer.is_whole and answer.reset is None and client.goaway is None:
             client.read_frame()
-        if answer.status == -1:  # Not in HPACK's static table, which is all that the client knows.
+        if answer.status == -1:  # The client decodes only statuses in the HPACK static table.
             return REFUSALS.get(answer.body, -1)
         return answer.status or answer.reset or client.goaway or 0
 
 
 def ask_by_http3(driver: EngineDriver, request: Request) -> int:
-    """The same."""
+    """Send the request and return the status or the error code."""
     client = QuicClient(driver.engine.port)
     with closing(client):
         client.pump(lambda: client.quic._handshake_confirmed)
@@ -174,7 +176,7 @@ def ask_by_http3(driver: EngineDriver, request: Request) -> int:
 
 
 def section(lines: tuple[tuple[str, str], ...]) -> bytes:
-    """Literals with names of their own, uncompressed (RFC 9204 section 4.5.6)."""
+    """Encode uncompressed literals with literal names (RFC 9204 section 4.5.6)."""
     out = bytearray(2)
     for name, value in lines:
         for text, first, prefix in ((name, 0x20, 7), (value, 0, 127)):

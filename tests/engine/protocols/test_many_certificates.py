@@ -1,4 +1,4 @@
-"""Many certificates: each is read when a client first asks for it, and bad ones are still refused."""
+"""Certificates are loaded lazily on first use, but invalid ones are still rejected up front."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def make(name: str, key: Key | None = None, *issuers: Issued) -> Certificate:
 
 
 def ask(driver: EngineDriver, name: str, cipher: str = "ECDHE+AESGCM") -> bytes:
-    """The certificate that a client is shown."""
+    """Return the certificate that the server presents for `name`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=ROOT.pem.decode())
     context.maximum_version = ssl.TLSVersion.TLSv1_2

@@ -1,4 +1,4 @@
-"""Requests of HTTP/2 and HTTP/3 whose head does not tell whether a body follows."""
+"""HTTP/2 and HTTP/3 requests whose headers do not indicate whether a body follows."""
 
 from __future__ import annotations
 
@@ -87,9 +87,9 @@ def test_a_get_whose_end_never_comes_is_refused_or_cancelled() -> None:
 
 
 def test_an_end_that_comes_behind_the_refusal_is_not_answered_again() -> None:
-    """A second answer would have no stream to go by, and reach whoever is served next."""
+    """A second response would have no stream and could reach the next client."""
     with EngineDriver(header_timeout_ms=300) as driver:
-        # The window is shut, so that the stream outlives the head of its refusal.
+        # The window is closed, so the stream outlives the headers of its error response.
         client = Http2Client(driver.engine.port, settings={INITIAL_WINDOW_SIZE: 0})
         driver.clients.append(client)
         stream = client.ask("/a", is_end=False)

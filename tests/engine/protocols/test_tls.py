@@ -1,4 +1,4 @@
-"""TLS on the port of clear HTTP: everything that HTTP/1.1 does, through Python's own client and curl."""
+"""TLS on the plaintext HTTP port, tested with Python's client and curl for parity with HTTP/1.1."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ OTHER = make_certificate("other.test")
 
 
 class SecureClient(Client):
-    """The client of the other tests, behind a handshake."""
+    """The raw test client, wrapped in TLS."""
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ def test_a_miss_with_an_upload_passes_both_ways(driver: EngineDriver) -> None:
 def test_a_slow_reader_gets_every_byte(driver: EngineDriver) -> None:
     driver.put(key=f"https://{HOST}/large".encode(), body=LARGE)
     client = connect(driver)
-    # More than the kernel takes: the rest waits until somebody reads.
+    # This exceeds the socket buffers, so the rest waits for the client to read.
     for _ in range(4):
         client.get("/large")
     assert [client.read_response().body for _ in range(4)] == [LARGE] * 4
@@ -302,7 +302,7 @@ def test_curl_takes_both_from_one_port(driver: EngineDriver, tmp_path: Path) -> 
 @pytest.mark.needs("openssl")
 @pytest.mark.parametrize("version", ["-tls1_2", "-tls1_3"])
 def test_who_asks_is_shown_what_the_authority_says(driver: EngineDriver, version: str) -> None:
-    unauthorized = b"0\x03\x0a\x01\x06"  # the shortest OCSP response
+    unauthorized = b"0\x03\x0a\x01\x06"  # The shortest OCSP response.
     driver.engine.set_certificates([replace(OWN, staple=unauthorized), OTHER])
     for name, shown in ((HOST, "Status: unauthorized"), ("other.test", "no response sent")):
         address = f"127.0.0.1:{driver.engine.port}"
@@ -356,5 +356,5 @@ def test_the_end_of_a_closing_answer_is_told(driver: EngineDriver) -> None:
     driver.engine.answer(request.request, 200, b"", length=None, outcome=1)
     driver.engine.write(request.request, b"until the end")
     driver.engine.finish(request.request)
-    # Without a close_notify this raises: an end that nobody has told may be an attacker's.
+    # This raises without a close_notify, because the truncation could be an attack.
     assert client.read_response().body == b"until the end"

@@ -1,7 +1,4 @@
-"""Random messages of TLS: what a client may say in a handshake of QUIC, and what it may not.
-
-Owns: messages (RFC 8446 section 4) and changes of hellos, drawn from a seed. Never: packets, sockets.
-"""
+"""Seeded generator of valid and invalid TLS messages (RFC 8446 section 4) for QUIC handshakes."""
 
 from __future__ import annotations
 
@@ -29,13 +26,13 @@ BODIES = {
 
 
 def write(kind: int, body: bytes, length: int | None = None) -> bytes:
-    """A message; `length` is what it says of itself."""
+    """Encode a message. `length` overrides its length prefix."""
     told = len(body) if length is None else length
     return bytes((kind,)) + told.to_bytes(3, "big") + body
 
 
 class Messages:
-    """Messages of one seed."""
+    """Message generator for one seed."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -51,12 +48,12 @@ class Messages:
         return write(kind, body, draw.choice(false) if draw.random() < 0.2 else None)
 
     def change(self, hello: ClientHello) -> None:
-        """Mostly a little, so that the rest of the hello still counts."""
+        """Mutate the ClientHello, usually slightly, so that the rest is still processed."""
         draw = self.random
         x25519, secp256r1, secp521r1 = Group.X25519, Group.SECP256R1, 25
         shares = hello.key_share or []
         changes = {
-            # None that the server likes, or a wrong one: it asks for another hello.
+            # An unsupported or invalid key share triggers a HelloRetryRequest.
             "key_share": ([], [(Group.GREASE, b"\0")], [(x25519, bytes(32))], shares[:1]),
             "supported_groups": ([], [x25519], [secp256r1, x25519], [secp521r1, x25519]),
             "cipher_suites": ([], [0x1301], [0x1303], [0xC02F]),

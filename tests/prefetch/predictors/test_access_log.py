@@ -1,4 +1,4 @@
-"""Old access logs become records, whoever wrote them; what is no request is counted, not fatal."""
+"""Parsing access logs of various servers. Invalid lines are counted and skipped."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_escapes_of_nginx_and_apache_are_undone() -> None:
 @pytest.mark.parametrize(
     "fields",
     [
-        {  # nginx, by a log_format of somebody's own
+        {  # nginx with a custom log_format.
             "remote_addr": "127.0.0.1",
             "time_iso8601": "2000-10-10T13:55:36-07:00",
             "request": "GET /apache_pb.gif HTTP/1.0",

@@ -1,4 +1,4 @@
-"""Whatever a file holds, reading it as an access log ends, and gives only what a request can be."""
+"""Fuzz test: parsing any file as an access log terminates and yields only valid requests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ JSON = b'{"ts":971211336.5,"client":"::1","method":"GET","target":"/a","status":
 
 @st.composite
 def damaged(draw: st.DrawFn) -> bytes:
-    """A good line in which a few bytes were replaced, removed or repeated."""
+    """Draw a valid line with a few bytes replaced, removed or repeated."""
     line = bytearray(draw(st.sampled_from([GOOD, JSON])))
     for _ in range(draw(st.integers(0, 4))):
         at = draw(st.integers(0, len(line) - 1))

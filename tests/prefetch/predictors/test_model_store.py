@@ -1,4 +1,4 @@
-"""Trained models lie under the hash of their bytes, and what is in use can be taken back."""
+"""Trained models are stored by content hash, and activation can be rolled back."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from neuro.train.gpt.onnx_export import Message
 
 
 def make_model(url: str) -> bytes:
-    """A file with a card, and nothing that computes."""
+    """Return a model file with a model card and no graph."""
     entry = Message()
     entry.add_text(1, CARD_NAME)
     entry.add_text(2, write_card(ModelCard((url,), 32, {})))
@@ -50,7 +50,7 @@ def test_a_model_is_put_in_use_and_old_files_go(tmp_path: Path) -> None:
 
 
 def test_a_directory_that_cannot_be_read_is_a_fault_and_no_failure(tmp_path: Path) -> None:
-    """As one that root has made for himself; prediction goes on without a model."""
+    """For example, one created by root. Prediction continues without a model."""
     directory = tmp_path / "models"
     directory.write_bytes(b"")
     used = ModelInUse(ModelFolder(directory))
@@ -94,11 +94,11 @@ def test_any_damage_to_a_card_is_found_or_harmless(data: st.DataObject) -> None:
     assert 0 < card.context <= 1_024
 
 
-# -- What stands beside a trained model stays small, whatever clients send.
+# -- The state kept for a trained model is bounded, whatever clients send.
 
 
 class PathsOnly:
-    """A model from logs that name no host: it knows `/` of every one."""
+    """Fake model trained on logs without hosts, so it knows `/` on every host."""
 
     card = ModelCard(("/",), 32, {})
 

@@ -1,4 +1,4 @@
-"""What the predictor learns from visits, and what nobody can make it learn."""
+"""What the predictor learns from sessions, and its resistance to poisoning."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_session_ends_after_half_an_hour_of_silence() -> None:
 
 
 def test_client_that_repeats_a_sequence_has_one_voice() -> None:
-    """100,000 requests of one client change no more than the first three do."""
+    """100,000 requests from one client have no more effect than its first three."""
     predictor = Predictor()
     for client in range(1, 6):
         visit(predictor, client, ["/a.html", "/b.html"], client * 10.0)
@@ -62,7 +62,7 @@ def test_client_that_repeats_a_sequence_has_one_voice() -> None:
 
 
 def test_habit_of_one_client_is_foreseen_for_it_alone() -> None:
-    """It goes back and forth between two pages; others go elsewhere, once each."""
+    """The client alternates between two pages, while other clients each go elsewhere once."""
     predictor = Predictor()
     for client in range(1, 30):
         visit(predictor, client, ["/a.html", f"/{client % 7}.html"], client * 5.0)
@@ -75,7 +75,7 @@ def test_habit_of_one_client_is_foreseen_for_it_alone() -> None:
 
 
 def test_client_that_works_through_a_list_is_followed_by_name() -> None:
-    """What it has already is left out, however long ago the list was seen."""
+    """URLs that it already fetched are excluded, however old the list is."""
     predictor = Predictor()
     names = [f"/list/{chr(97 + index)}.tar" for index in range(20)]
     for client, name in enumerate(reversed(names), 1):
@@ -90,7 +90,7 @@ def test_client_that_works_through_a_list_is_followed_by_name() -> None:
 
 
 def test_robot_teaches_nothing() -> None:
-    """From the 600th request in a minute on; what it asks for is known all the same."""
+    """This applies from the 600th request in a minute. The bot's URLs are still recorded."""
     predictor = Predictor()
     urls = [f"/{number}.html" for number in range(2_000)]
     for step, url in enumerate(urls):
@@ -107,7 +107,7 @@ def test_unknown_client_has_no_session() -> None:
 
 @pytest.mark.parametrize("seed", range(2))
 def test_bounds_hold_whatever_comes(seed: int) -> None:
-    """Few places and many strangers: every URL that is named is one that is known."""
+    """With small tables and many new clients, every predicted URL must be a known one."""
     rng = random.Random(seed)
     predictor = Predictor(SMALL)
     now_s = 0.0
@@ -149,6 +149,7 @@ def test_gradient_agrees_with_finite_differences() -> None:
         above, _ = run_weights(moved, inputs)
         moved[place] -= 2 * step
         below, _ = run_weights(moved, inputs)
-        # Where a hidden unit passes 0 in between, the two sides differ: then one of them is right.
+        # If a hidden unit crosses 0 in between, the one-sided differences disagree and one is
+        # right.
         sides = [(above - below) / 2 / step, (above - output) / step, (output - below) / step]
         assert min(abs(side - slopes[place]) for side in sides) < 5e-3

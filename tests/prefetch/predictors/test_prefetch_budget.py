@@ -1,4 +1,4 @@
-"""One price and its budgets, whatever clients do."""
+"""The prefetch admission threshold and its budgets hold for any client behavior."""
 
 import random
 
@@ -23,7 +23,9 @@ def _spend(
     size_bytes: int = 1_000,
     seed: int = 1,
 ) -> tuple[int, int]:
-    """What was fetched in vain, where copies are used with `p_true`; every round has a request."""
+    """Return the wasted prefetches if each is used with probability `p_true`. Each round has a
+    request.
+    """
     luck, wasted, bought = random.Random(seed), 0, 0
     for now_s in range(rounds):
         price.note_requests(1, 1_000, 1)
@@ -69,7 +71,7 @@ def test_no_more_than_the_purses_is_out_before_anything_is_known() -> None:
 
 
 def test_hits_alone_let_an_origin_grow_by_nothing() -> None:
-    """A site whose visitors never miss: a tenth of their requests would be a flood for its origin."""
+    """On a site without misses, 10% of the client requests would flood the origin."""
     price = Price()
     wasted = 0
     for _ in range(5_000):

@@ -1,4 +1,4 @@
-"""The queue of own fetches steps aside for everybody else."""
+"""The background request queue yields to client traffic."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def want(name: int, *, worth: float = 1, origin: str = "o", client: int = 0) -> 
 
 
 def run(queue: OwnFetches, now_s: float, taken_s: float, status: int = 200) -> int:
-    """One round of whatever the origin takes; how many."""
+    """Run one round with an origin latency of `taken_s`, and return the number of fetches."""
     begun, _ = queue.take(now_s)
     for wanted in begun:
         queue.end(wanted, now_s, status=status, taken_s=taken_s)
@@ -79,7 +79,7 @@ def test_an_origin_that_stays_slow_is_hardly_asked_and_then_as_before() -> None:
     for _ in range(5):
         run(queue, 0, taken_s=0.02)
     while_slow = sum(run(queue, now_s / 4, taken_s=0.5) for now_s in range(1, 241))
-    assert while_slow < 0.15 * 60 / 0.5  # of what one after the other would be
+    assert while_slow < 0.15 * 60 / 0.5  # Relative to back-to-back fetches.
     after = [run(queue, 60 + now_s / 4, taken_s=0.02) for now_s in range(1, 121)]
     assert max(after) > 4
 

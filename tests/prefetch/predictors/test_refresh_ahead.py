@@ -1,4 +1,4 @@
-"""When popular objects are renewed, and what is learned from it."""
+"""When refresh-ahead revalidates popular objects, and what it learns from the outcome."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TTL_S = 60.0
 
 
 class Site:
-    """A cache with lifetimes, and clients; the naive twin of a node."""
+    """Simplified model of a node: a cache with TTLs, and its clients."""
 
     def __init__(self, budgets: Budgets | None = None, *, grace_s: float = 0) -> None:
         self.price = Price(budgets)
@@ -47,7 +47,7 @@ class Site:
         self.seen.discard(handle)
 
     def ask(self, key: bytes) -> bool:
-        """A client's request; whether it was a hit."""
+        """Simulate a client request and return whether it was a hit."""
         handle = self.handles.get(key, 0)
         life = self.stored.get(handle)
         is_hit = life is not None and life.expires_s > self.now_s
@@ -65,7 +65,7 @@ class Site:
         return is_hit
 
     def run(self, until_s: float, rates: dict[bytes, float], seed: int = 1) -> None:
-        """Half a second at a time; `rates` are requests a second."""
+        """Simulate in steps of 0.5 s. `rates` are in requests per second."""
         luck = random.Random(seed)
         while self.now_s < until_s:
             self.now_s += 0.5

@@ -1,4 +1,4 @@
-"""What follows a URL by its number, or because a page or a manifest says so."""
+"""Predicting the next URL from a sequence number, a page link or a media manifest."""
 
 from __future__ import annotations
 
@@ -79,19 +79,19 @@ def test_a_playlist_names_what_follows_on_its_own_host() -> None:
 
 
 def test_dash_names_segments_by_time_number_and_list_and_not_without_end() -> None:
-    chains = read_manifest(f"{SITE}/film.mpd", DASH % b"1")
+    chains = read_manifest(f"{SITE}/clip.mpd", DASH % b"1")
     assert [[url.removeprefix(f"{SITE}/media/") for url in chain] for chain in chains] == [
         ["hd.mp4", "100.m4s", "150.m4s", "200.m4s"],
         ["s009.m4s", "s010.m4s"],
         ["i.mp4", "x.m4s"],
     ]
-    endless = read_manifest(f"{SITE}/film.mpd", DASH % b"99999999999")
+    endless = read_manifest(f"{SITE}/clip.mpd", DASH % b"99999999999")
     assert 100 < sum(map(len, endless)) <= SEGMENTS_MAX
-    assert not read_manifest(f"{SITE}/film.mpd", b'<!DOCTYPE MPD [<!ENTITY a "b">]>' + DASH[21:])
+    assert not read_manifest(f"{SITE}/clip.mpd", b'<!DOCTYPE MPD [<!ENTITY a "b">]>' + DASH[21:])
 
 
 def test_a_hostile_manifest_costs_little() -> None:
-    url, whole = f"{SITE}/film.mpd", (DASH % b"1").decode()
+    url, whole = f"{SITE}/clip.mpd", (DASH % b"1").decode()
     declared = '<!DOCTYPE MPD [<!ENTITY a "b">]>' + whole[21:]
     for coding in ("utf-16", "utf-16-le", "utf-16-be"):
         assert not read_manifest(url, declared.encode(coding)), coding
@@ -110,7 +110,7 @@ def test_a_hostile_manifest_costs_little() -> None:
 @given(st.integers(0, len(DASH)), st.integers(0, 9), st.binary(max_size=9))
 def test_a_damaged_manifest_names_nothing_of_other_hosts(at: int, cut: int, put: bytes) -> None:
     whole = DASH % b"1"
-    chains = read_manifest(f"{SITE}/film.mpd", whole[:at] + put + whole[at + cut :])
+    chains = read_manifest(f"{SITE}/clip.mpd", whole[:at] + put + whole[at + cut :])
     assert all(url.startswith(f"{SITE}/") for chain in chains for url in chain)
 
 

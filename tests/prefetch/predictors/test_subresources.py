@@ -1,4 +1,4 @@
-"""What a page is made of."""
+"""Extracting subresources from HTML pages and Link headers."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_parts_of_the_same_host_are_found(html: str, part: str) -> None:
     ],
 )
 def test_what_browsers_read_as_text_has_no_parts(text: str) -> None:
-    """A comment of a stranger, say, which its page shows as he has written it."""
+    """For example, a user's comment that the page shows verbatim."""
     html = text % "<img src=/intern/report.txt>" + "<img src=/a.png>"
     assert find_parts(PAGE, [], html.encode()) == ["http://example.org/a.png"]
 
@@ -111,5 +111,5 @@ def test_a_tag_without_its_end_hides_no_other() -> None:
     ],
 )
 def test_a_page_made_to_be_slow_is_not(piece: bytes) -> None:
-    """Each took seconds, in which no client was answered: see `--durations`."""
+    """Each case used to block all clients for seconds. Check with `--durations`."""
     assert find_parts(PAGE, [], piece * (HTML_BYTES_MAX // len(piece))) == []

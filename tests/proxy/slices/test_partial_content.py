@@ -1,4 +1,4 @@
-"""Parts of representations through a real engine: stored, reused, joined, completed."""
+"""Partial responses through a real engine: storing, reusing, combining and completing them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ FRESH = b"Cache-Control: max-age=60"
 
 
 def serve_ranges(origin: Any, target: bytes, *lines: bytes) -> list[tuple[bytes | None, ...]]:
-    """An origin that knows ranges; gives the (Range, If-Range) of each request."""
+    """Serve ranges, and return a list that collects each request's (Range, If-Range)."""
     asked: list[tuple[bytes | None, ...]] = []
 
     @origin.on(target)
@@ -115,7 +115,7 @@ async def test_a_part_that_does_not_fit_is_asked_for_again_as_a_whole(
         seen.append(request.get(b"range"))
         if request.get(b"range") is None:
             await request.answer(WHOLE, FRESH, b'ETag: "two"')
-        else:  # against the rules: another representation in spite of If-Range
+        else:  # Violates the RFC by sending another representation despite If-Range.
             field = b"Content-Range: bytes 100-199/16384"
             await request.answer(
                 WHOLE[100:200], FRESH, field, b'ETag: "two"', status=b"206 Partial Content"

@@ -1,7 +1,7 @@
-"""Files behind nginx in every order of questions: plain and compressed, from one server and from two.
+"""Every order of plain, range and compressed requests, against one and two nginx origins.
 
-nginx compresses on the fly: without a length, without ranges, and under a weak tag. Its tags are made
-of a file's date, so that two servers call the same bytes by two names.
+nginx compresses on the fly, without a length or ranges and with a weak ETag. Its ETags derive from
+the file's mtime, so two servers give the same bytes different ETags.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ ASKS: tuple[tuple[bytes, ...], ...] = (
 
 @pytest_asyncio.fixture(params=[1, 2], ids=["one", "two"])
 async def edge(request: Any, tmp_path: Path, start_edge: Callable[..., Any]) -> AsyncIterator[Any]:
-    """A node before as many servers with the same files, each of its own date."""
+    """Yield a node in front of servers that have the same files with different mtimes."""
     folders = [tmp_path / str(number) for number in range(request.param)]
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(run_nginx(folder)) for folder in folders]
         for number, server in enumerate(servers):
-            for name, body in (("film.bin", BODY), ("film.txt", TEXT)):
+            for name, body in (("clip.bin", BODY), ("clip.txt", TEXT)):
                 path = server.folder / "www" / "fresh" / name
                 path.write_bytes(body)
                 os.utime(path, (1_700_000_000 + number, 1_700_000_000 + number))
@@ -64,7 +64,7 @@ async def edge(request: Any, tmp_path: Path, start_edge: Callable[..., Any]) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "body"), [(b"film.bin", BODY), (b"film.txt", TEXT)])
+@pytest.mark.parametrize(("name", "body"), [(b"clip.bin", BODY), (b"clip.txt", TEXT)])
 async def test_every_order_of_questions_is_answered_to_the_byte(
     edge: Any, name: bytes, body: bytes
 ) -> None:
@@ -76,7 +76,7 @@ async def test_every_order_of_questions_is_answered_to_the_byte(
             got = reply.body
             if reply.get(b"content-encoding") == b"gzip":
                 assert b"Accept-Encoding: gzip" in asked
-                # A part of compressed bytes: only what begins at their beginning can be read.
+                # A range of compressed bytes can only be decoded if it starts at offset 0.
                 got = gzip.decompress(got)
             assert got == find_right(body, asked, reply.status), (order, asked, reply.lines)
         head = await edge.ask(b"HEAD", target)
@@ -84,10 +84,10 @@ async def test_every_order_of_questions_is_answered_to_the_byte(
 
 
 def find_right(body: bytes, asked: tuple[bytes, ...], status: int) -> bytes:
-    """What an answer with this status has to hold."""
+    """Return the expected body for this status."""
     value = next((line for line in asked if line.startswith(b"Range")), b"")
     is_bound = any(line.startswith(b"If-Range") for line in asked)
-    is_free = b"Accept-Encoding: gzip" in asked  # without a length there are no parts
+    is_free = b"Accept-Encoding: gzip" in asked  # Ranges are not possible without a length.
     assert status == (206 if value and not is_bound else 200) or (status == 200 and is_free)
     if status == 200 or value.endswith(b"=0-"):
         return body

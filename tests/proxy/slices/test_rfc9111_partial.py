@@ -1,4 +1,4 @@
-"""RFC 9111 sections 3.3 and 3.4, RFC 9110 sections 14 and 15.3.7: parts. One test a sentence."""
+"""Partial responses (RFC 9111 sections 3.3 and 3.4, RFC 9110 sections 14 and 15.3.7)."""
 
 from __future__ import annotations
 
@@ -180,7 +180,7 @@ def test_3_4_the_rest_and_the_part_make_the_whole() -> None:
     assert (plan.status, plan.body_length) == (200, 10)
     assert plan.join is not None
     assert (plan.join.before, plan.join.after) == (Span(0, 5), Span(5, 0))
-    # The newer fields go before, what the newer response lacks is kept.
+    # Newer headers take precedence, and headers missing from the newer response are kept.
     assert (plan.fields.get(b"a"), plan.fields.get(b"b")) == (b"2", b"1")
     assert b"content-range" not in plan.fields
     assert plan.as_stored().flags & 1 == 0, "the engine may serve it by itself"
@@ -307,7 +307,7 @@ def test_15_3_7_who_did_not_ask_for_a_part_gets_none_that_we_have_asked_for(
     assert instead is None or instead.plan.fields == request.fields
 
 
-# ------------------------------------------------------------------ answers to POST
+# ------------------------------------------------------------------ responses to POST
 
 
 def post(*lines: tuple[str, str], status: int = 200) -> object:
@@ -354,7 +354,7 @@ def test_9110_9_3_3_errors_are_not_stored_for_get() -> None:
     assert isinstance(post(FRESH, ("Content-Location", "/x"), status=404), StreamOnly)
 
 
-# ------------------------------------------------------------------ guesses and cookies
+# ------------------------------------------------------------------ heuristics and cookies
 
 
 def lifetime_s(*lines: tuple[str, str], request: CacheRequest) -> int:

@@ -1,4 +1,4 @@
-"""Large representations in slices: fetched as they are asked for, once for everybody."""
+"""Large objects are fetched in slices on demand, once for all clients."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ MIB = 1 << 20
 
 @functools.lru_cache(maxsize=4)
 def make_body(version: int, length: int) -> bytes:
-    """Made once: an origin that makes it for each slice needs longer than clients wait."""
+    """Build the body once, because rebuilding it for each slice would exceed the client timeout."""
     seed = hashlib.blake2b(b"%d" % version).digest()
     return random.Random(seed).randbytes(length)
 
 
 class Film:
-    """A path of the origin that answers ranges of a long body, and counts what it sends."""
+    """An origin path that serves ranges of a large body and counts what it sends."""
 
-    def __init__(self, origin: Any, length: int, path: bytes = b"/film") -> None:
+    def __init__(self, origin: Any, length: int, path: bytes = b"/clip") -> None:
         self.version = 1
         self.length = length
         self.answers_ranges = True
@@ -83,12 +83,12 @@ async def edge(origin: Any, start_edge: Callable[..., Any]) -> AsyncIterator[Any
 
 async def test_a_range_pulls_its_slices_and_no_more(origin: Any, edge: Any) -> None:
     film = Film(origin, 40 * SLICE)
-    reply = await edge.get(b"/film", b"Range: bytes=1000000-1065535")
+    reply = await edge.get(b"/clip", b"Range: bytes=1000000-1065535")
     assert (reply.status, reply.body) == (206, film.body[1_000_000:1_065_536])
     assert reply.get(b"content-range") == b"bytes 1000000-1065535/%d" % film.length
     assert b"fwd=uri-miss" in reply.cache_status
     assert film.sent_bytes <= 2 * SLICE
-    again = await edge.get(b"/film", b"Range: bytes=1000000-1065535")
+    again = await edge.get(b"/clip", b"Range: bytes=1000000-1065535")
     assert (again.body, again.get(b"etag")) == (reply.body, film.etag)
     assert b"hit" in again.cache_status
     assert len(film.asked) == 2
@@ -109,46 +109,46 @@ async def test_ranges_of_every_form_are_right_cold_and_warm(
 ) -> None:
     film = Film(origin, 40 * SLICE)
     for _ in range(2):
-        reply = await edge.get(b"/film", b"Range: " + value)
+        reply = await edge.get(b"/clip", b"Range: " + value)
         assert (reply.status, reply.is_whole) == (206, True)
         assert reply.body == film.body[start:end]
-    # Of a long answer only as much is stored as one object may take.
+    # A large response is stored only up to the object size limit.
     assert film.sent_bytes <= 2 * (end - start) + 2 * SLICE
 
 
 async def test_what_lies_outside_is_not_satisfiable(origin: Any, edge: Any) -> None:
     film = Film(origin, 20 * SLICE)
     for _ in range(2):
-        reply = await edge.get(b"/film", b"Range: bytes=9999999-")
+        reply = await edge.get(b"/clip", b"Range: bytes=9999999-")
         assert reply.status == 416
         assert reply.get(b"content-range") == b"bytes */%d" % film.length
-        await edge.get(b"/film", b"Range: bytes=0-1")
+        await edge.get(b"/clip", b"Range: bytes=0-1")
 
 
 @pytest.mark.parametrize("tail", [b"bytes=-700", b"bytes=-1500000", b"bytes=1300000-"])
 async def test_the_whole_comes_after_its_last_bytes(origin: Any, edge: Any, tail: bytes) -> None:
-    film = Film(origin, 20 * SLICE)  # more than one object may be
+    film = Film(origin, 20 * SLICE)  # Larger than the object size limit.
     for _ in range(2):
-        last = await edge.get(b"/film", b"Range: " + tail)
+        last = await edge.get(b"/clip", b"Range: " + tail)
         assert last.status == 206
         assert film.body.endswith(last.body)
         for _ in range(2):
-            whole = await edge.get(b"/film")
+            whole = await edge.get(b"/clip")
             assert (whole.status, whole.body) == (200, film.body)
-        head = await edge.ask(b"HEAD", b"/film")
+        head = await edge.ask(b"HEAD", b"/clip")
         assert (head.status, head.get(b"content-length")) == (200, b"%d" % film.length)
 
 
 async def test_a_whole_body_is_put_together_and_kept(origin: Any, edge: Any) -> None:
     film = Film(origin, 20 * SLICE + 77)
     for _ in range(2):
-        reply = await edge.get(b"/film")
+        reply = await edge.get(b"/clip")
         assert (reply.status, reply.body) == (200, film.body)
         assert reply.get(b"content-range") is None
-    head = await edge.ask(b"HEAD", b"/film")
+    head = await edge.ask(b"HEAD", b"/clip")
     assert (head.status, head.get(b"content-length")) == (200, b"%d" % film.length)
-    assert (await edge.get(b"/film", b"If-None-Match: " + film.etag)).status == 304
-    # The first answer was the whole body, and the slices were cut from it.
+    assert (await edge.get(b"/clip", b"If-None-Match: " + film.etag)).status == 304
+    # The first response was the full body, which was then split into slices.
     assert film.asked[0] is None
     assert all(value is not None for value in film.asked[1:])
 
@@ -157,23 +157,23 @@ async def test_a_whole_body_is_put_together_and_kept(origin: Any, edge: Any) -> 
 async def test_a_download_costs_a_few_requests_however_many_slices_it_has(
     origin: Any, start_edge: Callable[..., Any], lines: tuple[bytes, ...]
 ) -> None:
-    film = Film(origin, 200 * SLICE)  # each request would cost the way to a far origin and back
+    film = Film(origin, 200 * SLICE)  # Each request would cost a round trip to a distant origin.
     async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=4 * MIB) as edge:
-        reply = await edge.get(b"/film", *lines)
+        reply = await edge.get(b"/clip", *lines)
         assert reply.body == film.body[1_000_000 if lines else 0 :]
         assert len(film.asked) <= 3
         count = len(film.asked)
-        assert (await edge.get(b"/film", b"Range: bytes=1000000-2000000")).is_whole
-        assert len(film.asked) == count  # what passed first was stored
+        assert (await edge.get(b"/clip", b"Range: bytes=1000000-2000000")).is_whole
+        assert len(film.asked) == count  # The first part was stored.
 
 
 async def test_many_clients_of_one_slice_make_one_request(origin: Any, edge: Any) -> None:
     film = Film(origin, 40 * SLICE)
-    await edge.get(b"/film", b"Range: bytes=0-1")
+    await edge.get(b"/clip", b"Range: bytes=0-1")
     film.gate.clear()
     offset = 10 * SLICE
     lines = (b"Range: bytes=%d-%d" % (offset, offset + 99),)
-    asking = [asyncio.create_task(edge.get(b"/film", *lines)) for _ in range(50)]
+    asking = [asyncio.create_task(edge.get(b"/clip", *lines)) for _ in range(50)]
     await asyncio.sleep(0.1)
     film.gate.set()
     for reply in await asyncio.gather(*asking):
@@ -185,7 +185,7 @@ async def test_cold_clients_collapse_too(origin: Any, edge: Any) -> None:
     film = Film(origin, 40 * SLICE)
     film.gate.clear()
     asking = [
-        asyncio.create_task(edge.get(b"/film", b"Range: bytes=%d-%d" % (n, n + 9)))
+        asyncio.create_task(edge.get(b"/clip", b"Range: bytes=%d-%d" % (n, n + 9)))
         for n in range(30)
     ]
     await asyncio.sleep(0.1)
@@ -197,19 +197,19 @@ async def test_cold_clients_collapse_too(origin: Any, edge: Any) -> None:
 
 async def test_a_changed_representation_is_never_mixed_with_the_old(origin: Any, edge: Any) -> None:
     film = Film(origin, 40 * SLICE)
-    await edge.get(b"/film", b"Range: bytes=0-1")
+    await edge.get(b"/clip", b"Range: bytes=0-1")
     film.version, film.length = 2, 30 * SLICE
-    # Nothing of it is stored, so the origin is asked, and says what it has now.
-    reply = await edge.get(b"/film", b"Range: bytes=700000-800000")
+    # Nothing is stored for this range, so the origin returns its current version.
+    reply = await edge.get(b"/clip", b"Range: bytes=700000-800000")
     assert (reply.get(b"etag"), reply.body) == (b'"v2"', film.body[700_000:800_001])
-    assert (await edge.get(b"/film", b"Range: bytes=0-9")).body == film.body[:10]
+    assert (await edge.get(b"/clip", b"Range: bytes=0-9")).body == film.body[:10]
 
 
 async def test_a_change_on_the_way_concerns_the_next_client(origin: Any, edge: Any) -> None:
     film = Film(origin, 200 * SLICE)
     first = film.body
     client = await edge.connect(limit=4_096)
-    client.send(b"GET", b"/film")
+    client.send(b"GET", b"/clip")
     reply = await client.read_head()
     assert reply.status == 200
     film.version = 2
@@ -217,7 +217,7 @@ async def test_a_change_on_the_way_concerns_the_next_client(origin: Any, edge: A
     client.close()
     assert (reply.is_whole, reply.body) == (True, first)
     assert len(film.asked) == 1
-    again = await edge.get(b"/film")
+    again = await edge.get(b"/clip")
     assert (again.get(b"etag"), again.body) == (b'"v2"', film.body)
 
 
@@ -226,9 +226,9 @@ async def test_an_origin_without_ranges_is_asked_for_the_whole_from_then_on(
 ) -> None:
     film = Film(origin, 10 * SLICE)
     film.answers_ranges = False
-    reply = await edge.get(b"/film", b"Range: bytes=100-199")
+    reply = await edge.get(b"/clip", b"Range: bytes=100-199")
     assert (reply.status, reply.body) == (206, film.body[100:200])
-    assert (await edge.get(b"/film", b"Range: bytes=300-399")).body == film.body[300:400]
+    assert (await edge.get(b"/clip", b"Range: bytes=300-399")).body == film.body[300:400]
     assert len(film.asked) == 1
     large = Film(origin, 30 * SLICE, b"/large")
     large.answers_ranges = False
@@ -241,9 +241,9 @@ async def test_an_origin_that_stops_answering_ranges_gets_the_plain_question(
     origin: Any, edge: Any
 ) -> None:
     film = Film(origin, 40 * SLICE)
-    await edge.get(b"/film", b"Range: bytes=0-1")
+    await edge.get(b"/clip", b"Range: bytes=0-1")
     film.answers_ranges = False
-    reply = await edge.get(b"/film", b"Range: bytes=700000-800000")
+    reply = await edge.get(b"/clip", b"Range: bytes=700000-800000")
     assert reply.is_whole
     assert reply.status in (200, 206)
     assert reply.body in (film.body, film.body[700_000:800_001])
@@ -251,10 +251,10 @@ async def test_an_origin_that_stops_answering_ranges_gets_the_plain_question(
 
 async def test_a_small_body_asked_for_in_a_range_is_stored_whole(origin: Any, edge: Any) -> None:
     film = Film(origin, 1_000)
-    reply = await edge.get(b"/film", b"Range: bytes=100-199")
+    reply = await edge.get(b"/clip", b"Range: bytes=100-199")
     assert (reply.status, reply.body) == (206, film.body[100:200])
     assert reply.get(b"content-range") == b"bytes 100-199/1000"
-    whole = await edge.get(b"/film")
+    whole = await edge.get(b"/clip")
     assert (whole.status, whole.body) == (200, film.body)
     assert b"hit" in whole.cache_status
     assert len(film.asked) == 1
@@ -284,14 +284,14 @@ async def test_without_a_strong_validator_the_own_range_is_asked_for(
 async def test_validation_concerns_the_whole_and_costs_no_body(origin: Any, edge: Any) -> None:
     film = Film(origin, 40 * SLICE)
     film.cache_control = b"max-age=0"
-    await edge.get(b"/film", b"Range: bytes=0-9")
+    await edge.get(b"/clip", b"Range: bytes=0-9")
     sent = film.sent_bytes
-    reply = await edge.get(b"/film", b"Range: bytes=10-19")
+    reply = await edge.get(b"/clip", b"Range: bytes=10-19")
     assert (reply.status, reply.body) == (206, film.body[10:20])
     assert b"fwd-status=304" in reply.cache_status
     assert film.sent_bytes == sent
     film.version = 2
-    changed = await edge.get(b"/film", b"Range: bytes=700000-700009")
+    changed = await edge.get(b"/clip", b"Range: bytes=700000-700009")
     assert (changed.get(b"etag"), changed.body) == (b'"v2"', film.body[700_000:700_010])
     assert film.sent_bytes <= sent + SLICE
 
@@ -300,36 +300,36 @@ async def test_a_failing_origin_is_told_before_the_head_and_cut_after_it(
     origin: Any, edge: Any
 ) -> None:
     film = Film(origin, 40 * SLICE)
-    await edge.get(b"/film", b"Range: bytes=0-9")
+    await edge.get(b"/clip", b"Range: bytes=0-9")
 
-    @origin.on(b"/film")
+    @origin.on(b"/clip")
     async def fail(request: Any) -> None:
         await may_fail.wait()
         await request.answer(b"no", status=b"500 Oh")
 
     may_fail = asyncio.Event()
     may_fail.set()
-    reply = await edge.get(b"/film", b"Range: bytes=700000-700009")
+    reply = await edge.get(b"/clip", b"Range: bytes=700000-700009")
     assert reply.status == 502
     may_fail.clear()
     client = await edge.connect()
-    client.send(b"GET", b"/film", [b"Range: bytes=0-700009"])
+    client.send(b"GET", b"/clip", [b"Range: bytes=0-700009"])
     cut = await client.read_head()
     may_fail.set()
     await client.read_body(cut)
     client.close()
     assert (cut.status, cut.is_whole) == (206, False)
-    assert (await edge.get(b"/film", b"Range: bytes=5-9")).body == film.body[5:10]
+    assert (await edge.get(b"/clip", b"Range: bytes=5-9")).body == film.body[5:10]
 
 
 async def test_invalidation_reaches_slices_through_their_manifest(origin: Any, edge: Any) -> None:
     film = Film(origin, 40 * SLICE)
-    await edge.get(b"/film", b"Range: bytes=0-9")
-    origin.gives(b"/film", b"done")
-    await edge.ask(b"POST", b"/film", body=b"x")
+    await edge.get(b"/clip", b"Range: bytes=0-9")
+    origin.gives(b"/clip", b"done")
+    await edge.ask(b"POST", b"/clip", body=b"x")
     film = Film(origin, 40 * SLICE)
     film.version = 2
-    reply = await edge.get(b"/film", b"Range: bytes=0-9")
+    reply = await edge.get(b"/clip", b"Range: bytes=0-9")
     assert reply.body == film.body[:10]
 
 
@@ -338,8 +338,8 @@ async def test_one_answer_does_not_store_more_than_one_object_may(
 ) -> None:
     film = Film(origin, 100 * SLICE)
     async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=8 * SLICE) as edge:
-        reply = await edge.get(b"/film")
+        reply = await edge.get(b"/clip")
         assert reply.body == film.body
-        # The rest came in one piece, past the slab.
+        # The rest arrived as one response that bypassed the slab.
         assert len(film.asked) < 15
         assert edge.slab.stats()["objects_live"] < 15

@@ -1,4 +1,4 @@
-"""A file of 10 GB behind nginx: what its origin sends is what somebody asked for."""
+"""With a 10 GB file behind nginx, the origin sends only what clients request."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MARK = bytes(range(256)) * 4_096  # 1 MiB
 
 @pytest_asyncio.fixture
 async def edge(nginx: Nginx, start_edge: Callable[..., Any]) -> AsyncIterator[Any]:
-    film = nginx.folder / "www" / "fresh" / "film.bin"
+    film = nginx.folder / "www" / "fresh" / "clip.bin"
     with film.open("wb") as file:
         file.truncate(SIZE)
         file.seek(MIDDLE)
@@ -41,15 +41,15 @@ async def edge(nginx: Nginx, start_edge: Callable[..., Any]) -> AsyncIterator[An
 
 
 def sent_bytes(nginx: Nginx) -> int:
-    """What nginx says that it has sent of bodies."""
+    """Return the body bytes sent, according to nginx's log."""
     lines = read_nginx_log(nginx.folder / "access.log", nginx.port)
     return sum(int(line.split('"')[2].split()[1]) for line in lines)
 
 
 async def curl(edge: Any, directory: Path, *words: str) -> bytes:
-    """The body that curl gets."""
+    """Run curl and return the body."""
     target = directory / "got"
-    url = f"http://127.0.0.1:{edge.service.port}/fresh/film.bin"
+    url = f"http://127.0.0.1:{edge.service.port}/fresh/clip.bin"
     process = await asyncio.create_subprocess_exec(
         "curl", "-sS", "-m", "60", "-H", "Host: site.test", "-o", str(target), *words, url
     )
@@ -76,7 +76,7 @@ async def test_a_film_is_found_as_one_object_that_is_as_fresh_as_its_origin_said
     await curl(edge, tmp_path, "-r", f"{MIDDLE}-{MIDDLE + MIB - 1}")
     store = ObjectStore(edge.slab)
     await poll_until(lambda: sum(1 for _ in store.scan()) == 3)  # the manifest and two slices
-    found = await search_objects(store, "film", int(time.time()))
+    found = await search_objects(store, "clip", int(time.time()))
     (row,) = found["rows"]
     assert (found["objects"], row["bytes"], row["is_variant"]) == (1, 2 * MIB, False)
     assert 0 < row["ttl_s"] <= 600
@@ -84,7 +84,7 @@ async def test_a_film_is_found_as_one_object_that_is_as_fresh_as_its_origin_said
 
 async def test_clients_of_one_slice_share_one_fetch(nginx: Nginx, edge: Any) -> None:
     lines = (b"Range: bytes=%d-%d" % (MIDDLE, MIDDLE + 99),)
-    replies = await asyncio.gather(*(edge.get(b"/fresh/film.bin", *lines) for _ in range(20)))
+    replies = await asyncio.gather(*(edge.get(b"/fresh/clip.bin", *lines) for _ in range(20)))
     assert {reply.body for reply in replies} == {MARK[:100]}
     assert sent_bytes(nginx) == MIB
 
@@ -93,19 +93,19 @@ async def test_a_reader_who_leaves_has_pulled_what_he_read_and_a_little_ahead(
     nginx: Nginx, edge: Any, until: Callable[..., Any]
 ) -> None:
     client = await edge.connect(limit=65_536)
-    client.send(b"GET", b"/fresh/film.bin")
+    client.send(b"GET", b"/fresh/clip.bin")
     reply = await client.read_head()
     assert (reply.status, reply.get(b"content-length")) == (200, b"%d" % SIZE)
     await client.reader.readexactly(3 * MIB)
     client.close()
     await until(lambda: edge.service.stats()["requests_in_flight"] == 0)
-    # The kernel's buffers hold some megabytes more than the reader took.
+    # The socket buffers hold a few MB more than the client read.
     assert edge.service.stats()["bytes_sent"] < 64 * MIB
 
 
 async def test_a_touched_file_is_another_version(nginx: Nginx, edge: Any, tmp_path: Path) -> None:
     assert await curl(edge, tmp_path, "-r", "0-9") == bytes(10)
-    film = nginx.folder / "www" / "fresh" / "film.bin"
+    film = nginx.folder / "www" / "fresh" / "clip.bin"
     with film.open("r+b") as file:
         file.seek(MIDDLE)
         file.write(MARK[::-1])

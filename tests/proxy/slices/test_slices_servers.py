@@ -1,6 +1,7 @@
-"""Servers of one site that call the same large file by other tags, or are a deploy apart.
+"""Slicing when the origins of one site have different ETags or versions of a large file.
 
-Tags are made of dates by most servers, and a deploy by git or Docker sets new ones on each machine.
+Most servers derive ETags from mtimes, and a deploy with git or Docker sets different ones on each
+host.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ from neuro.proxy.slices import sender, stream
 from tests.nodes.edge import CALM, Origin
 from tests.proxy.slices.test_slices import MIB, SLICE, Film
 
-WHOLE = (b"/film",)
-BY_RANGE = (b"/film", b"Range: bytes=0-")
+WHOLE = (b"/clip",)
+BY_RANGE = (b"/clip", b"Range: bytes=0-")
 
 
 class OtherFilm(Film):
-    """The same bytes under another tag."""
+    """The same bytes with a different ETag."""
 
     @property
     def etag(self) -> bytes:
@@ -31,10 +32,10 @@ class OtherFilm(Film):
 
 
 def take_turns(origin: Any, *films: Film) -> list[Film]:
-    """One address with several servers behind it; gives who has answered so far."""
+    """Serve `videos` round-robin at one address. Return a list of the servers that responded."""
     answered: list[Film] = []
 
-    @origin.on(b"/film")
+    @origin.on(b"/clip")
     async def answer(request: Any) -> None:
         answered.append(films[len(answered) % len(films)])
         await answered[-1].answer(request)
@@ -58,7 +59,7 @@ async def edge(origin: Any, start_edge: Callable[..., Any]) -> AsyncIterator[Any
 
 @pytest_asyncio.fixture
 async def balanced(origin: Any, second: Any, start_edge: Callable[..., Any]) -> AsyncIterator[Any]:
-    """A node with two origins."""
+    """Yield a node with two origins."""
     members = [OriginMember(OriginSettings(one.url, timeouts=CALM)) for one in (origin, second)]
     options = {"slice_bytes": SLICE, "object_bytes_max": MIB}
     async with start_edge(
@@ -75,7 +76,7 @@ async def test_two_origins_with_tags_of_their_own_give_whole_files(
     for _ in range(3):
         reply = await balanced.get(*asked)
         assert (reply.is_whole, reply.body) == (True, films[0].body)
-    # Slices stay worth while: who gave the file is asked for the rest of it.
+    # Slicing still works, because the remaining slices come from the same origin.
     counts = sorted(len(film.asked) for film in films)
     assert counts[0] == 0
     assert counts[1] <= 3
@@ -87,13 +88,13 @@ async def test_two_servers_behind_one_address_give_whole_files(
 ) -> None:
     films = Film(origin, 40 * SLICE), OtherFilm(origin, 40 * SLICE)
     answered = take_turns(origin, *films)
-    await edge.get(b"/film", b"Range: bytes=0-9")  # the rest is asked for by itself
+    await edge.get(b"/clip", b"Range: bytes=0-9")  # The rest needs a separate request.
     for _ in range(3):
         reply = await edge.get(*asked)
         assert (reply.is_whole, reply.body) == (True, films[0].body)
     count = len(answered)
     assert (await edge.get(*asked)).body == films[0].body
-    assert len(answered) == count + 1, "once it is known, one answer has all of it"
+    assert len(answered) == count + 1, "once it is known, one response has all of it"
 
 
 async def test_a_file_that_a_backup_has_given_is_the_first_origins_again_once_that_is_well(
@@ -101,7 +102,7 @@ async def test_a_file_that_a_backup_has_given_is_the_first_origins_again_once_th
 ) -> None:
     films = Film(origin, 40 * SLICE), OtherFilm(second, 40 * SLICE)
     for film in films:
-        film.cache_control = b"max-age=0"  # each use is asked for
+        film.cache_control = b"max-age=0"  # Every use is revalidated.
     first, backup = OriginSettings(origin.url, timeouts=CALM), OriginSettings(second.url)
     members = (OriginMember(first), OriginMember(backup, tier=1))
     settings = OriginsSettings(members, breaker=BreakerConfig(failures=1_000))
@@ -119,7 +120,7 @@ async def test_several_clients_of_two_servers_at_once_get_whole_files(
 ) -> None:
     films = Film(origin, 40 * SLICE), OtherFilm(origin, 40 * SLICE)
     take_turns(origin, *films)
-    asked = (WHOLE, BY_RANGE, (b"/film", b"Range: bytes=-700"), WHOLE, BY_RANGE)
+    asked = (WHOLE, BY_RANGE, (b"/clip", b"Range: bytes=-700"), WHOLE, BY_RANGE)
     replies = await asyncio.gather(*(edge.get(*lines) for lines in asked))
     assert [len(reply.body) for reply in replies] == [
         700 if b"Range: bytes=-700" in lines else 40 * SLICE for lines in asked
@@ -134,10 +135,10 @@ async def test_an_answer_waits_for_a_client_who_takes_its_time(
     films = Film(origin, 200 * SLICE), OtherFilm(origin, 200 * SLICE)
     answered = take_turns(origin, *films)
     slow = await edge.connect(limit=4_096)
-    slow.send(b"GET", b"/film")
+    slow.send(b"GET", b"/clip")
     reply = await slow.read_head()
     Film(origin, 10, b"/else")
-    for _ in range(20):  # what goes on meanwhile
+    for _ in range(20):  # Concurrent traffic.
         await edge.get(b"/else")
     await slow.read_body(reply)
     slow.close()
@@ -152,12 +153,12 @@ async def test_one_server_with_the_old_file_and_one_with_the_new_are_never_mixed
     new.version = 2
     bodies = {film.etag: film.body for film in (old, new)}
     for value in (b"0-9", b"1000000-", b"0-", b"-700", b"70000-700000"):
-        reply = await balanced.get(b"/film", b"Range: bytes=" + value)
+        reply = await balanced.get(b"/clip", b"Range: bytes=" + value)
         assert reply.is_whole
         first = int((reply.get(b"content-range") or b"")[6:].partition(b"-")[0])
         whole = bodies[reply.get(b"etag")]
         assert reply.body == whole[first : first + len(reply.body)]
-        whole = await balanced.get(b"/film")
+        whole = await balanced.get(b"/clip")
         assert (whole.status, whole.body) == (200, bodies[whole.get(b"etag")])
 
 
@@ -168,10 +169,10 @@ async def test_a_server_without_ranges_beside_one_with_them_costs_no_download(
     films[1].answers_ranges = False
     take_turns(origin, *films)
     for value in (b"bytes=0-9", b"bytes=0-", b"bytes=700000-"):
-        reply = await edge.get(b"/film", b"Range: " + value)
+        reply = await edge.get(b"/clip", b"Range: " + value)
         assert reply.is_whole
         assert films[0].body.endswith(reply.body) or reply.body == films[0].body[:10]
-        assert (await edge.get(b"/film")).body == films[0].body
+        assert (await edge.get(b"/clip")).body == films[0].body
 
 
 async def test_another_tag_in_each_answer_costs_no_download(origin: Any, edge: Any) -> None:
@@ -182,16 +183,16 @@ async def test_another_tag_in_each_answer_costs_no_download(origin: Any, edge: A
 
     film = Fickle(origin, 40 * SLICE)
     for value in (b"0-9", b"0-", b"700000-", b"1000000-1000009"):
-        reply = await edge.get(b"/film", b"Range: bytes=" + value)
+        reply = await edge.get(b"/clip", b"Range: bytes=" + value)
         assert (reply.status, reply.is_whole) == (206, True)
-        assert (await edge.get(b"/film")).body == film.body
+        assert (await edge.get(b"/clip")).body == film.body
 
 
 async def test_a_file_that_has_changed_within_its_lifetime_arrives_whole(
     origin: Any, edge: Any
 ) -> None:
     film = Film(origin, 40 * SLICE)
-    await edge.get(b"/film", b"Range: bytes=0-300000")
+    await edge.get(b"/clip", b"Range: bytes=0-300000")
     film.version = 2
     for asked in (WHOLE, BY_RANGE):
         reply = await edge.get(*asked)
@@ -204,7 +205,7 @@ async def test_who_has_begun_with_a_version_that_is_gone_is_cut(
     monkeypatch.setattr(sender, "HEAD_WAIT_S", 0.0)
     film = Film(origin, 40 * SLICE)
     old = film.body
-    await edge.get(b"/film", b"Range: bytes=0-9")
+    await edge.get(b"/clip", b"Range: bytes=0-9")
     film.gate.clear()
     client = await edge.connect()
     client.send(b"GET", *BY_RANGE[:1], BY_RANGE[1:])

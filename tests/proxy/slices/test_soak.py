@@ -1,6 +1,6 @@
-"""Files in parts, in every order: a few thousand of the visits of `make soak-parts`, always the same.
+"""A deterministic short run of `make soak-parts`: a few thousand range requests in random order.
 
-A failure prints its story and the one command that repeats it.
+A failure prints its history and the command that reproduces it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Slices and spans against naive twins: every byte once, in order, and no key for two purposes."""
+"""Slices and spans against naive references: each byte once, in order, with no key collisions."""
 
 from __future__ import annotations
 
