@@ -1,8 +1,8 @@
-"""`python -m tests.cluster.golden_formats`: what a build writes and sends, as text for a file.
+"""Generator of golden data for disk and wire formats: `python -m tests.cluster.golden_formats`.
 
-Run it in a checkout of the last release, before `VERSION` rises, and keep the output beside this
-file: the next build must read those bytes, do the same with those commands, and write the same
-while a member of that release may be there.
+Run it in a checkout of the last release, before `VERSION` is raised, and save the output next to
+this file. The next build must read those bytes and apply those commands identically. It must also
+write the same bytes while a member of that release may be in the cluster.
 """
 
 from __future__ import annotations
@@ -36,7 +36,9 @@ FILE: Final = Path(__file__).with_name("golden_formats.json")
 MEMBERS: Final = Configuration(voters=(1, 2, 3), addresses=((1, "a:1 a:2"),), group="g")
 META: Final = SnapshotMeta(8, 2, MEMBERS)
 MEMBER: Final = frames.Member("cluster", 1, 4)
-PURGE: Final = Purge(1, 1_800_000_000, True, "somebody", (Selector(Kind.URL, b"http://a/"),))
+PURGE: Final = Purge(
+    1, 1_800_000_000, True, "somebody", (Selector(Kind.URL, b"http://a/"),)
+)  # dialect: ok
 NOW_S: Final = 1_800_000_000
 META_BYTES: Final = EntryMeta(NOW_S, NOW_S, "max-age", True, tags=(b"tag",)).to_bytes()
 
@@ -73,7 +75,7 @@ def make_commands() -> list[bytes]:
 
 
 def make_refused() -> list[bytes]:
-    """Commands that are refused, each in other words, behind `make_commands`."""
+    """Return commands that are rejected after `make_commands`, each with a different text."""
     key, says, op, told = keys.make_payload, metadata.make_command, keys.Op, metadata.Op
     put, equal = ["put", "k", b"", 0], ["k", "version", "=", 0]
     joins = metadata.JOIN_HEAD.pack
@@ -108,7 +110,7 @@ def make_refused() -> list[bytes]:
 
 
 def run_refused() -> list[list[Any]]:
-    """What the members of a group hold against each other for each of these."""
+    """Return, for each rejected command, the values that members compare in a hash check."""
     state = run_commands(make_commands())[0]
     return [
         list(state.apply(index, 1, payload)) for index, payload in enumerate(make_refused(), 99)
@@ -116,14 +118,14 @@ def run_refused() -> list[list[Any]]:
 
 
 def run_commands(commands: list[bytes]) -> tuple[ReplicatedState, list[str]]:
-    """The state after these, and what became of each."""
+    """Apply the commands, and return the state and each result."""
     state = ReplicatedState()
     codes = [state.apply(index, 1, payload).code for index, payload in enumerate(commands, 1)]
     return state, codes
 
 
 def make_messages() -> list[kinds.Message]:
-    """One of each kind."""
+    """Return one Raft message of each kind."""
     entries = (Entry(6, 2, EntryKind.COMMAND, b"data"), Entry(7, 2, EntryKind.NO_OP, b""))
     return [
         kinds.PreVote(1, 2, 3, 5, 2),
@@ -143,7 +145,7 @@ def make_messages() -> list[kinds.Message]:
 
 
 def make_log() -> list[wal_format.Record]:
-    """One of each kind."""
+    """Return one WAL record of each kind."""
     return [
         wal_format.SegmentHead("disk", 1, META, HardState(2, 1, 8)),
         Entry(9, 2, EntryKind.COMMAND, b"data"),
@@ -162,7 +164,7 @@ def make_entry() -> Any:
 
 
 def write_samples(sealer: frames.Sealer) -> dict[str, bytes]:
-    """What is the same each time it is written."""
+    """Return the samples whose bytes are deterministic."""
     offer = SnapshotOffer(kinds.InstallSnapshot(1, 2, 3, META, 9), 100, b"digest")
     hello = frames.Hello(frames.PROTOCOL_VERSION, MEMBER, 2, frames.Lane.MESSAGES, "a:1", "g")
     return {
@@ -180,7 +182,7 @@ def write_samples(sealer: frames.Sealer) -> dict[str, bytes]:
 
 
 def write_files(directory: Path) -> dict[str, bytes]:
-    """What has a mark or a time of its own."""
+    """Return the samples that contain a random marker or a timestamp."""
     state = run_commands(make_commands())[0]
     log = LocalPurgeLog(directory / "purges")
     log.append([LoggedPurge(PURGE, 3)], (b"i" * 16, 1))

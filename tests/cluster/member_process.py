@@ -1,7 +1,7 @@
-"""A single member in a process of its own, told what to write on standard input.
+"""Single Raft member in its own process, controlled through standard input.
 
-For `test_kill.py`, which kills it at any moment. Prints `ready`, then `NUMBER` for every
-command that was acknowledged, in the order of acknowledgement.
+`test_kill.py` kills it at random moments. It prints `ready`, then `NUMBER` for every acknowledged
+command, in order of acknowledgment.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Real nodes that agree in a real etcd instead of a Raft of their own."""
+"""Tests of real nodes that use an external etcd as their control plane."""
 
 from __future__ import annotations
 
@@ -88,12 +88,12 @@ def test_nodes_share_and_purge_through_etcd_and_serve_on_without_it(
 
 
 def number_of(page: str) -> int:
-    """Which of the origin's answers it is."""
+    """Return the serial number of the origin response."""
     return int(page.split()[1])
 
 
 def purge_and_look(group: SharingGroup, origin: TaggingOrigin) -> None:
-    """No node may show what was asked for before; one that finds the other slow asks the origin."""
+    """Purge, and check that no node serves the old response. A slow peer causes an origin fetch."""
     before = origin.asked["/a"]
     assert purge_everywhere(group.nodes[2], [1, 2], tags=["page-a"]) == ([], [])
     assert all(number_of(group.get(node, "/a")) > before for node in NODES)
@@ -149,7 +149,7 @@ def test_a_new_authority_of_etcd_is_believed_without_a_restart(
 
 
 def copy_new_certificates(authority: Path, to: Path) -> None:
-    """Of an authority that nobody has seen before, for etcd and for its client."""
+    """Install certificates from a new CA, for etcd and for its client."""
     ca.init_authority(authority)
     ca.issue_node(authority, 1, hosts=["127.0.0.1"])
     ca.issue_client(authority, "edge")

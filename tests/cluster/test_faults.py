@@ -1,7 +1,7 @@
-"""A short version of `make soak`: partitions, failing disks and a damaged member, on real processes.
+"""Short version of `make soak`: partitions, disk faults and corruption on real processes.
 
-Partitions are packet filters in network namespaces; where those are not permitted, relays cut what
-they can, and the test's property `network` says which it was.
+Partitions use packet filters in network namespaces, or relays if namespaces are not permitted. The
+test property `network` records which was used.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ NODES = (1, 2, 3)
 DEADLINE_S = 60.0
 DISK_FAULTS = ("full disk", "failed sync", "slow disk", "wiped disk")
 CALM_CALL_COUNT = 15
-"""Calls answered between two faults."""
+"""The number of calls that complete between two faults."""
 
 
 @contextlib.asynccontextmanager
@@ -71,7 +71,7 @@ async def leader_among(cluster: Cluster, *nodes: int) -> int:
 
 
 async def work_on(history: History) -> None:
-    """Some more calls are answered."""
+    """Wait until more calls have completed."""
     done = sum(op.end != UNKNOWN_END for op in history.operations)
     await eventually(
         lambda: sum(op.end != UNKNOWN_END for op in history.operations) > done + CALM_CALL_COUNT
@@ -79,7 +79,7 @@ async def work_on(history: History) -> None:
 
 
 async def cut_in_turn(cluster: Cluster, history: History) -> None:
-    """Each cut is aimed at the leader, lasts until another leads, and is mended."""
+    """Partition the leader in each way until another member leads, then heal the network."""
     is_exact = cluster.network.is_exact
     for cut in ("both ways", "deaf", "mute") if is_exact else ("deaf",):
         victim = await cluster.wait_for_leader()
@@ -160,7 +160,7 @@ async def has_room(client: Client) -> bool:
 
 
 class Haste(random.Random):
-    """Chance that lets every fault last as short as it may."""
+    """A random generator that gives every fault its shortest duration."""
 
     def uniform(self, a: float, b: float) -> float:
         return min(a, b)

@@ -1,7 +1,7 @@
-"""What the last release has written and sent, this build reads, writes and understands alike.
+"""Tests that this build reads and writes the formats of the last release identically.
 
-Where a test fails because a form or a command was changed on purpose: write the old one until the
-group has the new version (`neuro.cluster.feature_versions`), and read both.
+If a test fails because a format or command changed on purpose, read both forms, and keep writing
+the old one until the cluster version allows the new one (`neuro.cluster.feature_versions`).
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def test_every_command_does_what_it_did() -> None:
 
 
 def test_every_refusal_has_the_words_that_it_had() -> None:
-    """They are part of the state: members with other words would be found corrupt."""
+    """The texts are part of the state, so members with other texts would be marked corrupt."""
     assert former.run_refused() == msgpack.unpackb(FORMER["refused"])
 
 

@@ -1,4 +1,4 @@
-"""A real process, a real disk and kill -9 at random moments: nothing acknowledged is lost."""
+"""Tests that acknowledged writes survive `kill -9` of a real process at random moments."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ACKNOWLEDGED_MAX = 400
 
 
 def run_once(directory: Path, random: Random) -> tuple[list[int], list[int]]:
-    """One life: what it remembered, and what it acknowledged before it was killed."""
+    """Run the process once, and return what it recovered and what it acknowledged."""
     process = subprocess.Popen(
         [sys.executable, "-m", "tests.cluster.member_process", str(directory), "16"],
         stdout=subprocess.PIPE,

@@ -1,5 +1,8 @@
-"""A rolling change: each of three nodes drains, stops, starts with another command and rejoins,
-while clients behind a load balancer go on. Not one request fails, nothing acknowledged is lost."""
+"""Rolling restart of three nodes behind a load balancer, under client load.
+
+Each node drains, stops, restarts with other flags and rejoins. No request may fail and no
+acknowledged write may be lost.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +25,9 @@ from tests.nodes.node_process import wait_until
 HOT = [Page(f"/hot/{number}", 2_000 + number) for number in range(20)]
 CLIENT_COUNT = 4
 DRAIN_DELAY = "2s"
-"""A node serves on for so long after it has said that it is not ready: the balancer looks each 50 ms,
-on a busy machine much less often."""
+"""How long a node keeps serving after it reports not ready. The load balancer checks every 50 ms,
+but much less often on a busy host.
+"""
 
 
 @pytest.fixture
@@ -34,7 +38,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 def next_pages(seed: int) -> Iterator[Page]:
-    """Mostly what is stored, also what nobody has yet: quick, slow, and a body of many pieces."""
+    """Yield mostly cached URLs, and some misses: fast, slow and with a chunked body."""
     chance = random.Random(seed)
     for number in itertools.count():
         kind = chance.random()
@@ -86,17 +90,17 @@ def test_each_node_is_changed_under_load_and_no_request_fails(cluster: LocalClus
 
 
 def wait_for_answers(seen: Seen, count: int, *nodes: int) -> None:
-    """Returns when these nodes have answered so many requests more."""
+    """Wait until these nodes have served `count` more requests."""
 
     def sum_up() -> int:
         return sum(seen.answered[node] for node in nodes)
 
     wanted = sum_up() + count
-    wait_until(lambda: sum_up() >= wanted, f"{count} answers of {nodes}")
+    wait_until(lambda: sum_up() >= wanted, f"{count} responses from {nodes}")
 
 
 def purge(cluster: LocalCluster, page: Page, *nodes: NodeState) -> None:
-    """Purges a page through the first of these, until all of them say that they have done so."""
+    """Purge a URL through the first node, and wait until all given nodes have applied it."""
     document = json.dumps({"urls": [f"http://{HOST}{page.target}"]}).encode()
     fields = {"Authorization": f"Bearer {cluster.purge_token()}", "X-NeuroCache-Action": "1"}
 

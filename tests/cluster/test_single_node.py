@@ -1,4 +1,4 @@
-"""A node by itself: closed to others until there are any, and deaf to who is none of them."""
+"""Tests that a single node keeps its cluster ports closed and ignores non-members."""
 
 from __future__ import annotations
 

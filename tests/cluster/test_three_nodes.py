@@ -1,4 +1,4 @@
-"""A group of three processes: founding, kill -9, pauses, one-way cuts, joining; on both carriers."""
+"""Tests of a three-process cluster on both transports: bootstrap, kills, partitions, joins."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ async def test_certificates_are_renewed_one_after_another_while_the_group_runs(
                 while "cluster certificates reloaded" not in group.log_of(node):
                     await client.put("k", b"meanwhile")
                     await asyncio.sleep(0.1)
-        # Everybody connects to it anew, and it to them.
+        # All connections to and from this member are reestablished.
         group.kill(3)
         group.spawn(3)
         await client.put("k", b"new")
@@ -155,7 +155,7 @@ async def test_a_fourth_member_joins_through_a_follower_and_catches_up(group: Gr
 async def test_a_node_with_a_store_of_its_own_is_no_member_until_it_is_emptied(
     group: Group,
 ) -> None:
-    """Started without `--join`, it has nobody to listen to: its port is closed to the group."""
+    """A node started without `--join` has no peers, so its Raft port is closed."""
     group.spawn(4, is_alone=True)
     async with group.client(4) as client:
         for number in range(30):

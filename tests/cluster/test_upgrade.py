@@ -32,9 +32,9 @@ from tests.nodes.node_process import wait_until
 OLD_PROGRAM = os.environ.get("NEUROCACHE_OLD_PROGRAM", "")
 OLDER = [OLD_PROGRAM] if OLD_PROGRAM else ["env", f"{VARIABLE}={VERSION - 1}", *program_words()]
 PAUSE_S = 0.02
-"""Between writes: the nodes that start need the processor, too."""
+"""Pause between writes, which leaves CPU time for starting nodes."""
 WRITES_COMPARED = 1_100
-"""After so many, members have held their states against each other."""
+"""The number of writes after which members have run a hash check."""
 RARE_COUNT = 8
 HOT = [Page(f"/hot/{number}", 2_000 + number) for number in range(20)]
 
@@ -49,8 +49,8 @@ origin_work = "precious"
 practice = false
 
 [site.key]
-harmless_headers = ["X-App-*"]
-harmless_cookies = ["theme"]
+harmless_headers = ["X-App-*"]  # dialect: ok
+harmless_cookies = ["theme"]  # dialect: ok
 
 [site.cache]
 profile = "careful"
@@ -65,7 +65,7 @@ counts = "misses"
 mode = "watch"
 first = ["/checkout*"]
 """
-OLD_FLAGS = ("--policy-own-requests-max", "50", "--no-policy-lifetimes")
+OLD_FLAGS = ("--policy-own-requests-max", "50", "--no-policy-lifetimes")  # dialect: ok
 
 
 @pytest.fixture
@@ -153,7 +153,9 @@ def restart(cluster: LocalCluster, node: NodeState, program: list[str]) -> None:
 
 
 def upgrade(cluster: LocalCluster, node: NodeState) -> list[str]:
-    """Restarts it as this build; gives pages of its own that were asked for once meanwhile."""
+    """Restart the node on this build, and return URLs it owns that were requested while it was
+    down.
+    """
     nodes = [each.id for each in cluster.state.nodes]
     others = [each for each in cluster.state.nodes if each is not node]
     pages = (f"/rare/{number}?bytes=700" for number in itertools.count())
@@ -173,7 +175,9 @@ def upgrade(cluster: LocalCluster, node: NodeState) -> list[str]:
 
 
 def check_inherited(node: NodeState, pages: list[str]) -> None:
-    """It gets them from who owned them before; one for which that was held up says nothing."""
+    """Check that the node fetches these URLs from their previous owner. Delayed fetches are
+    ignored.
+    """
     told = []
     for page in pages:
         began_s = time.monotonic()
@@ -184,7 +188,7 @@ def check_inherited(node: NodeState, pages: list[str]) -> None:
 
 
 def count_live(cluster: LocalCluster, node: NodeState) -> int:
-    """The nodes that share, as this one knows."""
+    """Return the number of live peers as this node sees it."""
     document = cluster.status(node.id)
     return len(document["shared"]["nodes"]) if document and document["shared"]["epoch"] else 0
 
@@ -197,13 +201,13 @@ def check_sharing(nodes: list[NodeState], path: str) -> None:
 
 
 def find_alarms(cluster: LocalCluster) -> list[object]:
-    """What any node holds against any."""
+    """Return the alarms of all nodes."""
     documents = [cluster.status(node.id) for node in cluster.state.nodes]
     return [alarm for found in documents if found for alarm in found["store"]["alarms"]]
 
 
 def find_versions(cluster: LocalCluster) -> dict[int, int]:
-    """What each member knows, as the first node has heard."""
+    """Return each member's protocol version as the first node sees it."""
     document = cluster.status(1)
     members = document["store"]["members"] if document else ()
     return {member["node"]: member["version"] for member in members}

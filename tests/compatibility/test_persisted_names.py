@@ -36,34 +36,34 @@ from tests.lint.repository import ROOT
 CONSTANTS = {
     # Headers between peers
     "edge.peer.wire:QUESTION": b"NeuroCache-Question",
-    "edge.peer.wire:ASKER": b"NeuroCache-Asker",
+    "edge.peer.wire:ASKER": b"NeuroCache-Asker",  # dialect: ok
     "edge.peer.wire:CLIENT": b"NeuroCache-Client",
     "edge.peer.wire:SCHEME": b"NeuroCache-Scheme",
     "edge.peer.wire:OTHERWISE": b"NeuroCache-Otherwise",
     "edge.peer.wire:POSITION": b"NeuroCache-Position",
     "edge.peer.wire:RULES": b"NeuroCache-Rules",
-    "edge.peer.wire:ANSWER": b"NeuroCache-Answer",
+    "edge.peer.wire:ANSWER": b"NeuroCache-Answer",  # dialect: ok
     "edge.peer.wire:HASH": b"NeuroCache-Hash",
     "cache.audience:RULE_FIELD": b"neurocache-control",
     "cache.audience:GRACE_FIELD": b"neurocache-grace",
     # Join protocol
-    "cluster.enrolment.knock:_ANSWER": b"neurocache answer\x00",
-    "cluster.enrolment.token:PREFIX": "nc1_",
+    "cluster.enrolment.knock:_ANSWER": b"neurocache answer\x00",  # dialect: ok
+    "cluster.enrolment.token:PREFIX": "nc1_",  # dialect: ok
     # Keys in the Raft log
-    "cluster.enrolment.doorkeeper:AUTHORITY": "enrolment/authority",
-    "cluster.enrolment.doorkeeper:INVITATIONS": "enrolment/invitations",
+    "cluster.enrolment.doorkeeper:AUTHORITY": "enrolment/authority",  # dialect: ok
+    "cluster.enrolment.doorkeeper:INVITATIONS": "enrolment/invitations",  # dialect: ok
     "server.https.proofs:PREFIX": "proof/",
     "server.https.proofs:_HTTP": "proof/http/",
     "server.https.proofs:_TLS": "proof/tls/",
     "server.https.tickets:_NAME": "tickets",
     "server.reports.numbers:PREFIX": "count/",
     "server.revisions.ledger:_PARTS": "config/part/",
-    "server.models.keeper:_KNOWN": "models/known/",
+    "server.models.keeper:_KNOWN": "models/known/",  # dialect: ok
     "server.models.forgetting:_NAME": "models/forgotten",
     # Files in the data directory
     "edge.line.lines:FILE_NAME": "quiet",
-    "server.revisions.tasting:NOTE_NAME": "in-doubt",
-    "server.policy:TRAINED_NAME": "adviser.json",
+    "server.revisions.tasting:NOTE_NAME": "in-doubt",  # dialect: ok
+    "server.policy:TRAINED_NAME": "adviser.json",  # dialect: ok
     "server.learning:NAME": "learned",
     "server.reports.watch:FILE_NAME": "history",
     "server.node_token:TOKEN_NAME": "token",
@@ -78,16 +78,16 @@ CONSTANTS = {
     "config.sizes:ARENA_FILE_NAME": "arena",
     "edge.purge.log:PURGE_LOG_NAME": "purges",
     "predict.model_folder:DIRECTORY_NAME": "models",
-    "cli.machine.join:_REDEEMED_FILE_NAME": "invitation",
+    "cli.machine.join:_REDEEMED_FILE_NAME": "invitation",  # dialect: ok
     # Format names
-    "policy.advisers:FORMAT": "neurocache-adviser-2",
+    "policy.advisers:FORMAT": "neurocache-adviser-2",  # dialect: ok
     "predict.model_card:CARD_NAME": "neurocache",
 }
 JOIN_FIELDS = {
     "cluster/join/join_server.py": (
         *("op", "look", "take", "renew", "raft", "client", "certificate", "witness", "seen"),
         *("node", "replaces", "members", "options", "error", "hint"),
-        *("invitation", "valid_s", "door", "authority", "ends_s", "withdrawn"),
+        *("invitation", "valid_s", "door", "authority", "ends_s", "withdrawn"),  # dialect: ok
     ),
     "cluster/join/join_protocol.py": ("now_s", "error", "hint"),
     "cluster/service/join_service.py": ("cluster.name", "cluster.transport"),
@@ -144,7 +144,7 @@ async def test_rollout_state_round_trips_with_its_stored_keys() -> None:
     store.values.clear()
     await Ledger(store).swap(version, state)
     assert store.values == {"config/state": stored}
-    assert (rollout.CHECK, rollout.TASTE) == ("check", "taste")
+    assert (rollout.CHECK, rollout.TASTE) == ("check", "taste")  # dialect: ok
 
 
 async def test_node_report_round_trips_with_its_stored_keys() -> None:
@@ -201,8 +201,9 @@ def test_join_request_is_unchanged() -> None:
     request = write_knock({"op": "look"}, key, secret)
     body, signature, _ = map(base64.b64decode, request[1:].split(b"."))
     assert request.startswith(b"K")
-    assert list(json.loads(body)) == ["op", "key", "nonce", "invitation"]
-    key.public_key().verify(signature, b"neurocache knock\0" + body, ec.ECDSA(hashes.SHA256()))
+    assert list(json.loads(body)) == ["op", "key", "nonce", "invitation"]  # dialect: ok
+    prefix = b"neurocache knock\0"  # dialect: ok
+    key.public_key().verify(signature, prefix + body, ec.ECDSA(hashes.SHA256()))
     assert name_invitation(secret) == (
         "643537200f89f543ebf2e54cae6db7f0609f5f17e9f1ab6d00129d4774b31aed"
     )

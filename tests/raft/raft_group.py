@@ -1,7 +1,7 @@
-"""A hand-driven Raft group for tests that say exactly what happens, step by step.
+"""Manually driven Raft cluster for step-by-step tests.
 
-Owns members, their disks and the messages between them. Nothing moves by itself: time,
-delivery, disks and crashes are the test's to command. Chance is a fixed seed.
+Holds the members, their disks and pending messages. The test controls time, delivery, disk writes
+and crashes. Randomness uses a fixed seed.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ SETTLE_ROUND_COUNT_MAX = 1_000
 
 @dataclass
 class Member:
-    """One member, its disk, and what it said to its clients."""
+    """One member, its disk and the results that it returned to clients."""
 
     image: Image
     node: Node | None = None
@@ -46,7 +46,7 @@ class Member:
 
 
 class Group:
-    """Members 1..n and whoever joins."""
+    """Members 1..n and any that join later."""
 
     def __init__(
         self,
@@ -157,7 +157,7 @@ class Group:
                 self.pending.append(message)
 
     def deliver(self, message: Message) -> None:
-        """Hands one message to its receiver, whatever the network thinks of it."""
+        """Deliver one message, even across a partition."""
         node = self.members[message.to].node
         if node is not None:
             violation = node.step(message, self.now)
@@ -182,7 +182,7 @@ class Group:
             batch, self.pending = self.pending, []
             for message in batch:
                 self.deliver(message)
-        raise AssertionError("the group never comes to rest")
+        raise AssertionError("the cluster never becomes idle")
 
     def isolate(self, member: int) -> None:
         """Cuts a member off, both ways."""
@@ -190,13 +190,13 @@ class Group:
             self.cut.update({(member, other), (other, member)})
 
     def heal(self) -> None:
-        """Reconnects everybody."""
+        """Reconnect all members."""
         self.cut.clear()
 
     # -- commands
 
     def elect(self, member: int) -> None:
-        """Makes a member campaign, after every stickiness has lapsed, and settles."""
+        """Make a member campaign after leader stickiness has expired, and deliver all messages."""
         self.now += self.options.election_timeout_ms_min
         self.node(member).campaign(self.now)
         self.settle()
@@ -239,11 +239,11 @@ class Group:
         return [(e.index, e.term, e.data) for e in entries if e.kind is EntryKind.COMMAND]
 
     def commands_of(self, member: int) -> list[bytes]:
-        """The commands a member has applied in this life."""
+        """Return the commands that a member has applied since it started."""
         return [e.data for e in self.members[member].applied if e.kind is EntryKind.COMMAND]
 
     def leaders(self) -> list[int]:
-        """Members that believe to lead."""
+        """Return the members that consider themselves leader."""
         return [
             member
             for member, place in self.members.items()

@@ -1,14 +1,14 @@
-"""Runs a Raft story: every command is followed by what it made the group do.
+"""Runner for data-driven Raft scenarios, in which each command is followed by its output.
 
     # a comment
     > propose 1 x
     1>2 Append t2 prev 2/2 entries 3 commit 2
 
-Owns the language. Output is compared word for word. To write it anew after a wanted
-change, run `python -m tests.raft.raft_script FILE...` and read the difference.
+Output is compared exactly. To regenerate it after an intended change, run
+`python -m tests.raft.raft_script FILE...` and review the diff.
 
-Commands: group, elect, campaign, tick, settle, deliver, copy, lose, cut, heal, propose, read, change,
-transfer, hold, write, crash, restart, compact, add, log, status.
+Commands: group, elect, campaign, tick, settle, deliver, copy, lose, cut, heal, propose, read,
+change, transfer, hold, write, crash, restart, compact, add, log, status.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _KINDS = {
 
 
 class Story:
-    """One group, driven by text."""
+    """One cluster, driven by text commands."""
 
     def __init__(self) -> None:
         self.group = Group()
@@ -237,7 +237,7 @@ def describe(message: Message) -> str:
 
 
 def replay(text: str) -> str:
-    """The story told again: comments and commands kept, output as it is now."""
+    """Run a scenario and return its text with the current output."""
     story = Story()
     lines: list[str] = []
     for line in text.splitlines():

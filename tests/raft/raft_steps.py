@@ -1,7 +1,4 @@
-"""Steps that the Raft paper tests share.
-
-Owns helpers only; the claims lie in the tests.
-"""
+"""Helpers shared by the tests of the Raft dissertation's claims."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ def append(
     commit: int = 0,
     sender: int = 1,
 ) -> m.AppendReply:
-    """Steps an append from an imagined leader; returns the answer."""
+    """Deliver an append from a fictitious leader and return the reply."""
     group.sent.clear()
     group.deliver(m.Append(sender, to, term, prev[0], prev[1], entries, commit, 0))
     (reply,) = sent(group, m.AppendReply)

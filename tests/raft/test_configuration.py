@@ -1,4 +1,4 @@
-"""The algebra of configurations: random walks keep every rule; each refusal has its reason."""
+"""Tests of configuration changes, learner promotion and quorum calculation."""
 
 from __future__ import annotations
 
@@ -174,7 +174,9 @@ def test_a_learner_is_judged_by_time_and_not_by_entries(way_ms: int, is_promoted
 
 @pytest.mark.parametrize("member", [3, 4])
 def test_a_witness_or_a_learner_learns_that_it_was_removed(member: int) -> None:
-    """It is sent nothing from then on, and may not campaign: it asks when it hears no leader."""
+    """A removed non-voter gets no messages and cannot campaign, so it polls when it hears no
+    leader.
+    """
     group = Group((1, 2, 3), witnesses=(3,), learners=(4,))
     group.elect(1)
     group.change(1, Change(ChangeKind.REMOVE, member))

@@ -1,4 +1,4 @@
-"""The node's contract with its shell: batches, bounds, errors, and what may be pending."""
+"""Tests of the Raft node's contract with its driver: batches, limits, errors, pending work."""
 
 from __future__ import annotations
 
@@ -276,7 +276,7 @@ def test_a_forwarded_read_brings_the_commit_it_waits_for() -> None:
 
 
 def test_appends_that_overtake_each_other_do_not_multiply() -> None:
-    """Each refusal that is overtaken by progress must not send the whole window again."""
+    """A stale rejection must not cause the whole window to be sent again."""
     group = Group((1, 2), options=Options(append_bytes_max=20))
     group.elect(1)
     group.isolate(2)
@@ -287,14 +287,14 @@ def test_appends_that_overtake_each_other_do_not_multiply() -> None:
     group.sent.clear()
     chance = Random(1)
     while group.node(2).last_index < group.node(1).last_index:
-        assert group.pending, "the group rests before everything is level"
+        assert group.pending, "the cluster is idle before all members caught up"
         group.deliver(group.pending.pop(chance.randrange(min(30, len(group.pending)))))
     appends = [message for message in group.sent if isinstance(message, m.Append)]
     assert len(appends) < 8 * 300
 
 
 def test_a_leaving_leader_gives_a_witness_only_what_an_heir_holds() -> None:
-    """Else the witness could keep the longest log, and nobody that is left would win its vote."""
+    """Otherwise the witness could have the longest log, and no remaining member could win its vote."""
     group = Group((1, 2, 3), witnesses=(2,))
     group.elect(1)
     group.sent.clear()
@@ -371,7 +371,7 @@ def test_a_peer_whose_snapshot_became_too_old_on_the_way_gets_the_next_one() -> 
     assert [(each.to, each.snapshot.index) for each in offered] == [(3, node.applied_index)]
 
 
-# -- What a leader concludes about one peer from its answers.
+# -- How a leader tracks one peer's progress from its replies.
 
 
 def make_progress() -> Progress:
@@ -385,7 +385,7 @@ def test_a_delivered_snapshot_that_the_peer_does_not_hold_is_looked_for_again() 
     assert not progress.reject(40, 3), "it is still on its way"
     assert progress.snapshot_index == 40
     progress.is_snapshot_delivered = True
-    assert not progress.reject(9, 3), "an answer to an append from before the snapshot"
+    assert not progress.reject(9, 3), "a reply to an append from before the snapshot"
     assert progress.reject(40, 3)
     assert progress.state is ProgressState.PROBE
     assert progress.next_index == progress.match_index + 1
@@ -399,7 +399,7 @@ def test_only_a_refusal_of_a_later_round_below_the_match_index_proves_a_lost_log
     progress.acknowledge(30)
     progress.match_round = 7
     assert not progress.has_lost_log(7, 3), "the append may have left before the acknowledgement"
-    assert not progress.has_lost_log(0, 3), "an answer about the term carries no round"
+    assert not progress.has_lost_log(0, 3), "a reply about the term carries no round"
     assert not progress.has_lost_log(8, 30)
     assert progress.has_lost_log(8, 29)
 

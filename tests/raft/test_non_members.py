@@ -1,4 +1,4 @@
-"""What a message of somebody who is no member does: nothing, unless its joining was missed."""
+"""Tests that messages from non-members are ignored, unless the receiver missed their join."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SNAPSHOT = SnapshotMeta(HIGHEST, HIGHEST, Configuration(voters=(9,)))
 
 
 def forge(term: int) -> list[Message]:
-    """Whatever node 9 could say to node 1."""
+    """Return every kind of message that node 9 could send to node 1."""
     return [
         m.Heartbeat(9, 1, term, 1, 1),
         m.Heartbeat(9, 1, term, HIGHEST, 1),

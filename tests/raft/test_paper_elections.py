@@ -206,7 +206,9 @@ class TestTransfer:
         assert group.leaders() == [2]
 
     def test_offer_of_leadership_does_not_make_its_target_stick_to_the_old_leader(self) -> None:
-        """Whoever offers leadership has ended its lease: nothing relies on this member."""
+        """A leader that transfers leadership has given up its lease, so nothing relies on this
+        member.
+        """
         group = Group()
         group.elect(1)
         group.settle()

@@ -95,7 +95,7 @@ class TestReplication:
         group = Group(range(1, 8))
         for member, log in enumerate(terms, 1):
             image = group.members[member].image
-            # The first entry is the founding one, which every member begins after.
+            # The first entry is the bootstrap entry, which every member starts after.
             image.entries = [command(index, log[index - 1]) for index in range(2, len(log) + 1)]
             image.hard_state = HardState(7, NOBODY, 1)
             group.restart(member)

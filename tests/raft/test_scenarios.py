@@ -1,4 +1,4 @@
-"""Every story under `scenarios/` goes as it is written."""
+"""Runs every scenario in `scenarios/` and compares its output."""
 
 from __future__ import annotations
 

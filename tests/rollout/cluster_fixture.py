@@ -1,4 +1,4 @@
-"""Real nodes with one configuration for all, in front of an origin that has only some paths."""
+"""Real nodes with a cluster configuration, in front of an origin that serves only some paths."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 HOST = "www.site.test"
 STATUSES = {"/wrong": 404, "/crash": 500}
-"""By the start of the path."""
+"""Response status by path prefix."""
 
 
 class PathOrigin(ThreadingHTTPServer):
-    """Answers with the path that it was asked for, good for an hour; see also `STATUSES`."""
+    """Origin that echoes the request path with a one-hour TTL. See also `STATUSES`."""
 
     daemon_threads = True
 
@@ -43,23 +43,23 @@ class PathOrigin(ThreadingHTTPServer):
                 self.wfile.write(self.path.encode())
 
             def log_message(self, *_: object) -> None:
-                """Silent."""
+                """Suppress request logging."""
 
         super().__init__(("127.0.0.1", 0), Handler)
         threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
 
     def handle_error(self, *_: object) -> None:
-        """Nodes are killed."""
+        """Ignore connection errors, because tests kill nodes."""
 
     def site(self, more: str = "", host: str = HOST) -> str:
-        """Its `[[site]]`."""
+        """Return the `[[site]]` table for this origin."""
         url = f"http://127.0.0.1:{self.server_address[1]}"
         return f'[[site]]\nhosts = ["{host}"]\norigins = ["{url}"]\n{more}'
 
 
 @contextlib.contextmanager
 def running_origin() -> Iterator[PathOrigin]:
-    """One for a test."""
+    """Run an origin for one test."""
     with PathOrigin() as origin:
         try:
             yield origin
@@ -68,7 +68,7 @@ def running_origin() -> Iterator[PathOrigin]:
 
 
 class RevisionGroup:
-    """Node 1 brings the first revision; the others have nothing but their own file."""
+    """Cluster in which node 1 supplies the first revision and the others have only a local file."""
 
     def __init__(self, directory: Path, origin: PathOrigin, count: int, *words: str) -> None:
         self.directory = directory
@@ -106,7 +106,7 @@ class RevisionGroup:
             )
 
     def find_door(self, node: int) -> str:
-        """Where it hears clients of the store."""
+        """Return the node's KV client address."""
         return f"127.0.0.1:{self._ports[node][1]}"
 
     def kill(self, node: int) -> None:
@@ -116,12 +116,12 @@ class RevisionGroup:
         process.wait()
 
     def ask(self, node: int, path: str, body: bytes | None = None) -> dict[str, Any]:
-        """Its admin port, below `/api/v1/config/`."""
+        """Send a request to the node's admin API, below `/api/v1/config/`."""
         address, timeout_ms = self.nodes[node].admin, int(DEADLINE_S * 1_000)
         return ask(address, f"/api/v1/config/{path}", timeout_ms=timeout_ms, body=body, token=None)
 
     def history(self, node: int) -> dict[str, Any]:
-        """As that node knows it."""
+        """Return the revision history as this node sees it."""
         return self.ask(node, "history")
 
     def ctl(self, node: int, *words: str) -> int:
@@ -136,14 +136,14 @@ class RevisionGroup:
         return self.ctl(node, "push", str(file), *words)
 
     def get(self, node: int, path: str, host: str = HOST) -> tuple[int, str]:
-        """Status and page."""
+        """Return the status and body."""
         status, _, body = request(self.nodes[node].edge, "GET", path, headers={"Host": host})
         return status, body.decode()
 
 
 @contextlib.contextmanager
 def revision_group(directory: Path, count: int, *words: str) -> Iterator[RevisionGroup]:
-    """One that is not started yet; all of it ends afterwards."""
+    """Yield a cluster that is not started yet, and stop it afterwards."""
     with running_origin() as origin:
         group = RevisionGroup(directory, origin, count, *words)
         try:

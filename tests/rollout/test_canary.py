@@ -1,4 +1,4 @@
-"""Two real nodes reject unreachable origins, and judge a revision by the sites that it changes."""
+"""Tests that two real nodes reject unreachable origins and evaluate only the changed sites."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One configuration for three real nodes: pushed, tasted, taken back, and kept without a majority."""
+"""Tests of cluster configuration on three real nodes: push, canary, rollback and quorum loss."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ Capture = pytest.CaptureFixture[str]
 
 @contextlib.contextmanager
 def visitors(group: RevisionGroup) -> Iterator[set[int]]:
-    """Up to 50 requests a second at each node; the nodes that have given a wrong page."""
+    """Send up to 50 requests/s to each node, and yield the nodes that served a wrong response."""
     wrong: set[int] = set()
     is_over = threading.Event()
 
@@ -139,14 +139,14 @@ def go_back_by_hand(group: RevisionGroup, capsys: Capture) -> None:
 
 
 def kill_the_taster(group: RevisionGroup) -> None:
-    """With a wrong page in its cache that no status gives away."""
+    """Kill the canary node while it caches a wrong response that has a normal status."""
     assert not find_wrong(group)
     rule = '[[site.rewrite]]\npath = "/q*"\nto = "/other"\n'
     number = order(group, 1, group.origin.site(rule), canary_s=3_600)
-    wait_until(lambda: group.history(1)["canary_node"], "a taster")
+    wait_until(lambda: group.history(1)["canary_node"], "a canary node")
     taster = group.history(1)["canary_node"]
     wait_until(lambda: group.get(taster, "/q0") == (200, "/other"), "the new rule")
-    # A reload of its own file leaves it what it tastes.
+    # Reloading the local file keeps the canary revision.
     assert not group.ask(taster, "reload", b"")["changes"]
     assert {node for node, _ in find_wrong(group)} == {taster}
     group.kill(taster)
@@ -189,7 +189,7 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
         https = f'[https]\ncertificates = "acme"\nnames = ["{name}"]\nacme_ca_file = "acme.pem"\n'
         https += f'acme_directory = "{pebble.directory_url}"\n'
         (tmp_path / "first.toml").write_text(https + group.origin.site())
-        # The authority asks the node that has nothing but its own file.
+        # The ACME server validates against the node that has only its local file.
         second = group.spawn(2, '[cache]\nnegative_ttl = "1s"\n', "--edge", f"127.0.0.1:{port}")
         second.wait_until_ready()
         group.spawn(1, 'initial_config = "../first.toml"\n').wait_until_ready()
@@ -204,7 +204,7 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
         both = "node 2: revision 2:2: cache.negative_ttl: also set in neurocache.toml:4"
         assert both in capsys.readouterr().err
 
-        # A group that has lost its log gets back what its nodes ran.
+        # A cluster that lost its log recovers the revision that its nodes were running.
         etcd.kill()
         shutil.rmtree(tmp_path / "etcd")
         etcd.start()

@@ -1,4 +1,4 @@
-"""A revision as a text with files: what it may say, where it leads, and how it differs."""
+"""Tests of configuration revisions: allowed content, attached files and diffs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The steps of a roll-out, in groups that exist only as their reports."""
+"""Tests of the rollout state machine, using simulated node reports."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ FIRST = rollout.end(push(State()), "", is_taken=True)
 def run(
     rates: dict[int, int], *, bad: float = 0.0, base: dict[int, float] | None = None, seed: int = 0
 ) -> tuple[State, int]:
-    """Revision 2 fails the share `bad`, a node anyway its `base`; the end, and after how long."""
+    """Simulate a rollout, and return its final state and duration.
+
+    Revision 2 fails the fraction `bad` of requests, in addition to each node's `base` error rate.
+    """
     draw, state, since_s = random.Random(seed), push(FIRST), 0
 
     def count(node: int, seconds: int, share: float) -> Counts:

@@ -1,4 +1,4 @@
-"""What other sites do to a running edge: thousands of them, tasted ones, and those of a replay."""
+"""Tests of site changes on a running edge: thousands of sites, canary rules and replays."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ async def test_what_is_still_fetched_by_rules_that_were_taken_back_is_not_stored
     old = make(origin.site(host=HOST) + origin.site(host="*"))
     new = make(origin.site(host="*"))
     async with run_edge(None) as edge:
-        # The site of all hosts has not changed, but answers for one more.
+        # The catch-all site is unchanged but now serves one more host.
         await edge.service.reload(canary.mark_tasted(canary.pair_changed(old, new), b"t")(new))
         assert [(await edge.get(b"/before")).body for _ in "12"] == [b"/before"] * 2
         edge.service._shelf.refused_rules = b"t"

@@ -1,8 +1,8 @@
-"""An application as Django's checklist for production wants it, in a process of its own.
+"""Django application with production settings, run in its own process.
 
-Arguments: its port, the port on which clients reach its https side, and a directory. Owns the
-settings that fail behind proxies which keep things to themselves: the redirect to https, secure
-cookies, and forms that only the site's own pages may send.
+Arguments: its port, the public HTTPS port and a directory. It enables the settings that break
+behind a proxy that does not forward client information: the HTTPS redirect, secure cookies and CSRF
+protection.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ FIELDS = ("username", "password")
 
 
 def configure(tls_port: str, directory: str) -> None:
-    """What `manage.py check --deploy` asks for."""
+    """Apply the settings that `manage.py check --deploy` requires."""
     settings.configure(
         SECRET_KEY="only for this test" * 4,
         ROOT_URLCONF=__name__,
@@ -79,13 +79,13 @@ def log_in(request: HttpRequest) -> HttpResponse:
 
 @login_required
 def show_account(request: HttpRequest) -> HttpResponse:
-    """What only the one who has logged in may see, and where the application thinks it is."""
+    """Show the logged-in user's private page and the URL that the application sees."""
     client = request.META["HTTP_X_FORWARDED_FOR"]
     return HttpResponse(f"{request.user} from {client} at {request.build_absolute_uri()}")
 
 
 class Server(ThreadingMixIn, WSGIServer):
-    """Browsers ask for several things at once."""
+    """Threaded server, because browsers send concurrent requests."""
 
     daemon_threads = True
 

@@ -1,6 +1,7 @@
-"""Django behind the node behind nginx with TLS, by the lines of the guide: a login works.
+"""Tests that a Django login works behind a node and a TLS-terminating nginx, as in the guide.
 
-A browser-like client: it keeps cookies, follows redirects, and says which page its forms come from.
+The client acts like a browser: it keeps cookies, follows redirects and sends the origin of its
+forms.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ def write_certificate(folder: Path) -> None:
 def write_configuration(
     folder: Path, node: ServedNode, *, port: int, tls_port: int, plain_port: int
 ) -> None:
-    """The server of the guide, on the test's ports, and its location once more in clear."""
+    """Write the guide's nginx server with the test's ports, plus a plaintext copy of its location."""
     guide = re.search(r"```nginx\n(server \{.*?\n\})\n```", GUIDE.read_text(), re.DOTALL)
     assert guide is not None
     text = guide[1]
@@ -105,7 +106,7 @@ def write_configuration(
 
 @contextlib.contextmanager
 def running(command: list[str], port: int) -> Iterator[None]:
-    """A server, from the moment at which it answers."""
+    """Run a server, and enter the block once it responds."""
 
     def answers() -> bool:
         assert process.poll() is None, command
@@ -116,7 +117,7 @@ def running(command: list[str], port: int) -> Iterator[None]:
 
     process = subprocess.Popen(command, env=clean_environment(), stderr=subprocess.DEVNULL)
     try:
-        wait_until(answers, f"{command[0]} answers")
+        wait_until(answers, f"{command[0]} responds")
         yield
     finally:
         process.terminate()
@@ -133,7 +134,8 @@ def test_a_login_works_behind_tls_and_the_node(tmp_path: Path) -> None:
     port, tls_port, plain_port, origin_port = (reserve_port() for _ in range(4))
     write_certificate(tmp_path)
     application = [sys.executable, str(APPLICATION), str(origin_port), str(tls_port), str(tmp_path)]
-    # Redirects without a word on caching are stored too: one to https must not meet who came by it.
+    # Redirects without caching headers are stored too. An HTTPS client must not get the redirect to
+    # HTTPS.
     words = ("--origin", f"http://127.0.0.1:{origin_port}", "--trusted-proxies", "127.0.0.1")
     nginx = [str(find_program("nginx")), "-e", str(tmp_path / "log"), "-c", str(tmp_path / "conf")]
     objects = ("--object-hosts", "127.0.0.1")
@@ -163,7 +165,7 @@ def test_a_login_works_behind_tls_and_the_node(tmp_path: Path) -> None:
             assert answer.text == f"alice from 127.0.0.1 at {site}/account/"
             with browser(tmp_path) as stranger:
                 assert stranger.get(f"{site}/account/").url.path == "/login/"
-                # A plain `proxy_pass` says nothing of whom it speaks for.
+                # A plain `proxy_pass` sends no forwarding headers.
                 stored = stranger.put(
                     f"http://localhost:{plain_port}/cache/login.html", content="x"
                 )

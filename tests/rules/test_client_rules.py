@@ -1,4 +1,4 @@
-"""Rules about clients by name, and the password of a site."""
+"""Tests of client rules and site passwords."""
 
 from __future__ import annotations
 

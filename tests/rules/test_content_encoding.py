@@ -1,4 +1,4 @@
-"""Browsers that name other codings share one copy, and nobody gets a coding that he refused."""
+"""Tests that browsers share one compressed variant and never get an encoding they do not accept."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def choose(codings: bytes, known: tuple[bytes, ...]) -> bytes | None:
 
 
 def compresses(origin: Any, known: tuple[bytes, ...], *lines: bytes) -> None:
-    """The body says what the origin was asked with."""
+    """Make the origin echo the request's `Accept-Encoding` in the body."""
 
     @origin.on(b"/page")
     async def answer(request: Any) -> None:

@@ -1,4 +1,4 @@
-"""Who may have signed in gets his own page, unless its origin has said that all may share it."""
+"""Tests that requests with a session cookie get shared responses only if the origin allows it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def greets(origin: Any, path: bytes, *lines: bytes) -> None:
     async def answer(request: Any) -> None:
         cookie = request.get(b"cookie") or b""
         _, _, name = cookie.partition(b"session=")
-        await request.answer(b"hello " + (name or b"stranger"), *lines)
+        await request.answer(b"hello " + (name or b"guest"), *lines)
 
 
 def ruled(mode: str = "default", **key: Any) -> SiteConfig:
@@ -60,8 +60,8 @@ async def test_a_lifetime_that_no_origin_stated_is_for_strangers(
         for _ in range(2):
             assert (await edge.get(b"/", BOB)).body == b"hello bob"
             assert (await edge.get(b"/", ALICE)).body == b"hello alice"
-            assert (await edge.get(b"/")).body == b"hello stranger"
-            assert (await edge.get(b"/", VISITOR)).body == b"hello stranger"
+            assert (await edge.get(b"/")).body == b"hello guest"
+            assert (await edge.get(b"/", VISITOR)).body == b"hello guest"
             mixed = await edge.get(b"/", b"Cookie: _ga=1; session=carol")
             assert mixed.body == b"hello carol"
             assert b"detail=cookie-without-freshness" in mixed.cache_status
@@ -101,7 +101,7 @@ OURS = b"Cookie: neurocache_ab12cd34=secret"
 async def test_nobody_is_sent_the_cookie_of_the_dashboard_beside_him(
     start_edge: Any, origin: Any
 ) -> None:
-    """Browsers send it to every port of a host. It makes nobody a person, and no page another."""
+    """Browsers send the dashboard cookie to every port of a host. It is not a session cookie."""
     greets(origin, b"/", HTML)
     greets(origin, b"/own", HTML, b"Vary: Cookie", b"Cache-Control: max-age=60")
     async with start_edge(origin.url, default_ttl_s=300) as edge:
@@ -164,7 +164,7 @@ async def test_the_operator_may_say_that_no_page_depends_on_a_cookie(
     greets(origin, b"/", HTML)
     async with start_edge(origin.url, rules=rules) as edge:
         await edge.get(b"/")
-        assert (await edge.get(b"/", BOB)).body == b"hello stranger"
+        assert (await edge.get(b"/", BOB)).body == b"hello guest"
 
 
 async def test_a_site_whose_server_sees_no_cookies_has_hits_for_who_sends_them(
@@ -174,7 +174,7 @@ async def test_a_site_whose_server_sees_no_cookies_has_hits_for_who_sends_them(
     rules = replace(ruled(), request_headers=(HeaderEdit(remove=("Cookie",)),))
     async with start_edge(origin.url, rules=rules) as edge:
         for name in (BOB, ALICE, BOB):
-            assert (await edge.get(b"/", name)).body == b"hello stranger"
+            assert (await edge.get(b"/", name)).body == b"hello guest"
         assert edge.service.stats()["hits_native"] == 2
 
 
@@ -188,7 +188,7 @@ async def test_other_nodes_know_what_is_for_all(
         owner, other = group.ranked(b"/")
         await owner.edge.get(b"/")
         for _ in range(3):
-            assert (await other.edge.get(b"/", BOB)).body == b"hello stranger"
+            assert (await other.edge.get(b"/", BOB)).body == b"hello guest"
         assert origin.counts[b"/"] == 1
 
 
@@ -200,7 +200,7 @@ async def test_another_nodes_copy_for_strangers_is_not_for_who_has_signed_in(
         owner, other = group.ranked(b"/")
         await owner.edge.get(b"/")
         for _ in range(3):
-            assert (await other.edge.get(b"/")).body == b"hello stranger"
+            assert (await other.edge.get(b"/")).body == b"hello guest"
             assert (await other.edge.get(b"/", BOB)).body == b"hello bob"
             assert (await owner.edge.get(b"/", ALICE)).body == b"hello alice"
 
@@ -209,14 +209,14 @@ async def test_another_nodes_copy_for_strangers_is_not_for_who_has_signed_in(
 async def test_a_cookie_in_the_key_says_nothing_of_the_others(
     start_edge: Any, origin: Any, counting: str
 ) -> None:
-    """A shop with prices in two currencies still has customers who sign in."""
+    """A shop that keys on a currency cookie still has customers who log in."""
     greets(origin, b"/", HTML)
     async with start_edge(origin.url, rules=ruled(cookies=(counting,))) as edge:
         for name in (b"bob", b"alice"):
             reply = await edge.get(b"/", b"Cookie: currency=eur; session=" + name)
             assert reply.body == b"hello " + name
         replies = [await edge.get(b"/", b"Cookie: currency=eur") for _ in range(2)]
-        assert {reply.body for reply in replies} == {b"hello stranger"}
+        assert {reply.body for reply in replies} == {b"hello guest"}
         assert b"; hit" in replies[1].cache_status
 
 
@@ -229,7 +229,7 @@ async def test_a_cookie_in_the_key_does_not_undo_an_origins_vary_for_who_has_sig
             reply = await edge.get(b"/", b"Cookie: currency=eur; session=" + name)
             assert reply.body == b"hello " + name
         replies = [await edge.get(b"/", VISITOR + b"; currency=eur") for _ in range(2)]
-        assert {reply.body for reply in replies} == {b"hello stranger"}
+        assert {reply.body for reply in replies} == {b"hello guest"}
         assert b"; hit" in replies[1].cache_status
 
 
@@ -261,11 +261,11 @@ async def test_a_cap_leaves_the_origins_word_that_all_may_share(
 async def test_a_page_chosen_by_cookie_stays_for_strangers_whoever_signs_in(
     start_edge: Any, origin: Any
 ) -> None:
-    """As Django has it: only what looks at the session says that it depends on the cookie."""
+    """As in Django, only responses that read the session send `Vary: Cookie`."""
     greets(origin, b"/", HTML, b"Vary: Cookie")
     async with start_edge(origin.url, default_ttl_s=300) as edge:
         await edge.get(b"/")
-        for number in range(20):  # more than there are places for one URL
+        for number in range(20):  # More than the variant limit of one URL.
             reply = await edge.get(b"/", b"Cookie: session=%d" % number)
             assert reply.body == b"hello %d" % number
         assert b"; hit" in (await edge.get(b"/")).cache_status
@@ -296,7 +296,7 @@ async def test_what_pages_are_made_of_is_kept_although_all_visitors_have_a_sessi
 async def test_a_lifetime_that_the_operator_writes_into_responses_is_his_word(
     start_edge: Any, origin: Any
 ) -> None:
-    """Browsers shall keep pages for a minute: that makes nobody's page everybody's."""
+    """A browser TTL of one minute does not make a private response shareable."""
     edit = HeaderEdit(set=(("Cache-Control", "max-age=60"),))
     rules = SiteConfig(
         hosts=("site.test",), origins=(OriginEntry("http://unused"),), response_headers=(edit,)
@@ -311,7 +311,7 @@ async def test_a_lifetime_that_the_operator_writes_into_responses_is_his_word(
             assert [reply.get(b"cache-control") for reply in replies] == expected
             if hits < 2:
                 names = [reply.body.removeprefix(b"hello ") for reply in replies]
-                assert names == [b"bob", b"stranger", b"alice", b"stranger"]
+                assert names == [b"bob", b"guest", b"alice", b"guest"]
             assert (b"; hit" in replies[-1].cache_status) == bool(hits)
 
 
@@ -352,7 +352,7 @@ async def test_what_is_said_to_one_person_takes_nothing_from_others(
 async def test_his_browsers_conditions_reach_the_origin_and_ours_do_not(
     start_edge: Any, origin: Any
 ) -> None:
-    """A sloppy origin compares the tag of a template, not of the page it makes for him."""
+    """A careless origin compares the ETag of the template, not of the personalized page."""
 
     @origin.on(b"/")
     async def answer(request: Any) -> None:
@@ -391,7 +391,7 @@ async def test_nobody_joins_the_page_of_somebody_else_while_it_arrives(
         release.set()
         for client, reply in zip(clients, replies, strict=True):
             await client.read_body(reply)
-            assert reply.body == b"stranger"
+            assert reply.body == b"guest"
             client.close()
         assert origin.counts[b"/"] == 2
 
@@ -423,19 +423,19 @@ async def test_people_wait_for_one_answer_where_all_may_share_it_and_for_none_wh
 async def test_who_has_signed_in_renews_a_stale_page_for_all_as_a_stranger(
     edge: Any, origin: Any, until: Any
 ) -> None:
-    """A lifetime that ends while its origin stops to state one leaves the stranger's page."""
+    """If the origin stops sending a TTL when the response expires, the anonymous copy stays."""
     lines = [HTML, b"Cache-Control: max-age=5, stale-while-revalidate=600", b"Age: 9"]
 
     @origin.on(b"/")
     async def answer(request: Any) -> None:
-        await request.answer(request.get(b"cookie") or b"stranger", *lines)
+        await request.answer(request.get(b"cookie") or b"guest", *lines)
 
     await edge.get(b"/")
     lines[1:] = [DATED]
-    assert (await edge.get(b"/", BOB)).body == b"stranger"
+    assert (await edge.get(b"/", BOB)).body == b"guest"
     await until(lambda: origin.counts[b"/"] == 2)
     assert origin.requests[-1].get(b"cookie") is None
-    assert (await edge.get(b"/")).body == b"stranger"
+    assert (await edge.get(b"/")).body == b"guest"
     assert (await edge.get(b"/", BOB)).body == b"session=bob"
 
 
@@ -451,11 +451,11 @@ async def test_who_may_have_signed_in_can_pass_the_cache_whatever_his_cookie_is_
     async with start_edge(origin.url, rules=replace(ruled(), bypass=(rule,))) as edge:
         for path in (b"/members", b"/avatar", b"/static/..%2fmembers"):
             assert (await edge.get(path, BOB)).body == b"hello bob"
-            assert (await edge.get(path, VISITOR)).body == b"hello stranger"
+            assert (await edge.get(path, VISITOR)).body == b"hello guest"
             assert b"; hit" in (await edge.get(path, VISITOR)).cache_status
             assert (await edge.get(path, VISITOR + b"; session=al")).body == b"hello al"
         assert (
             edge.service.stats()["hits_native"] == 3
-        )  # cookies of analytics cost no hit its speed
+        )  # Analytics cookies do not take hits off the fast path.
         await edge.get(b"/static/a.css", BOB)
         assert b"; hit" in (await edge.get(b"/static/a.css", ALICE)).cache_status

@@ -38,7 +38,7 @@ async def test_safe_methods_do_not_invalidate(edge: Any, origin: Any) -> None:
         (301, b"/page", True),
         (307, b"/page", True),
         (308, b"/page", True),
-        (302, b"/film.mp4", True),
+        (302, b"/clip.mp4", True),
         (303, b"/page", False),
     ],
 )

@@ -1,4 +1,4 @@
-"""What a rule says of stale answers holds whoever gives the lifetime."""
+"""Tests that stale-serving rules apply whether the origin or a rule sets the TTL."""
 
 from __future__ import annotations
 
@@ -84,10 +84,10 @@ async def test_what_a_person_got_for_no_time_reaches_nobody_else(
 ) -> None:
     lines = (b"Cache-Control: public, max-age=0", b"Content-Type: image/png")
     async with start_edge(origin.url, rules=rule(stale_while_revalidate_ms=HOUR_MS)) as edge:
-        origin.gives(b"/me", b"his", *lines, b'ETag: "his"')
+        origin.gives(b"/me", b"own", *lines, b'ETag: "own"')
         await edge.get(b"/me", person)
-        origin.gives(b"/me", b"anybody's", *lines)
-        assert (await edge.get(b"/me")).body == b"anybody's"
+        origin.gives(b"/me", b"shared", *lines)
+        assert (await edge.get(b"/me")).body == b"shared"
 
 
 async def test_an_origin_cannot_speak_for_the_operator(edge: Any, origin: Any) -> None:

@@ -1,4 +1,4 @@
-"""Origins that answer by how they are asked and say no Vary: nobody gets what another way of asking got."""
+"""Tests of implicit Vary, for origins that respond by request type without sending `Vary`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ APART = [
     (b"Purpose: prefetch",),
     (b"X-Moz: prefetch",),
 ]
-"""Ways of asking whose answers are kept, each for those who ask so."""
+"""Request types whose responses are cached under their own key."""
 DISGUISED = [
     (b"Accept: text/html;q=0.1, */*",),
     (b"Accept: image/png, text/html",),
@@ -55,7 +55,7 @@ ALIKE = [
     (b"Accept: text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2",),
     (b"X-Requested-With: com.example.browser", PAGE),
 ]
-"""How browsers, their web views and tools ask for what a URL stands for."""
+"""Headers of ordinary requests from browsers, web views and tools."""
 READERS = [
     b"Accept: application/rss+xml, application/rdf+xml;q=0.8, application/atom+xml;q=0.6, */*;q=0.1",
     b"Accept: application/atom+xml, application/rss+xml, text/html;q=0.7, unknown/unknown, */*",
@@ -80,11 +80,11 @@ OF_FRAMEWORKS = [
     b"X-Up-Target: .main",
     b"X-Livewire: true",
 ]
-"""Their answers are for whoever asked, where the origin says no Vary."""
+"""Requests whose responses are not shared unless the origin sends `Vary`."""
 
 
 def answers_by_request(origin: Any, path: bytes = b"/", *more: bytes) -> None:
-    """An origin that answers with how it was asked, and says no Vary."""
+    """Make the origin echo the request headers without sending `Vary`."""
 
     @origin.on(path)
     async def answer(request: Any) -> None:

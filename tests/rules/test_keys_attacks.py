@@ -1,4 +1,4 @@
-"""The cache key and what may poison it: lines 13 to 17, 19 and 20."""
+"""Cache key poisoning attacks (scenarios 13 to 17, 19 and 20)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.nodes.recording_origin import RecordedRequest, whole
 
 
 def echo_everything(request: RecordedRequest) -> None:
-    """An answer that may be stored and says which request caused it."""
+    """Send a cacheable response that identifies the request."""
     host = request.get(b"X-Forwarded-Host") or b""
     request.send(whole(host + b" " + request.target, FRESH))
 
@@ -21,7 +21,7 @@ def host(name: bytes) -> bytes:
 
 
 def test_hosts_and_queries_never_share_an_answer(target: Target) -> None:
-    """Line 13 (CVE-2026-2836)."""
+    """Scenario 13 (CVE-2026-2836)."""
     path = target.fresh_path("key")
     target.origin.answers[path] = echo_everything
     names = (b"a.test", b"b.test", b"a.test:81")
@@ -42,7 +42,7 @@ CLAIMS = [
 
 @pytest.mark.parametrize("name", CLAIMS)
 def test_claim_of_a_client_never_reaches_the_origin(target: Target, name: bytes) -> None:
-    """Line 14."""
+    """Scenario 14."""
     path = target.fresh_path("claim")
     target.get(path, name + b": evil.test")
     recorded = next(r for r in target.origin.requests if r.target == path)
@@ -56,7 +56,7 @@ def test_claim_of_a_client_never_reaches_the_origin(target: Target, name: bytes)
 def test_get_with_a_body_neither_stores_nor_uses_a_hit_of_others(
     target: Target, framing: bytes
 ) -> None:
-    """Line 15: fat GET."""
+    """Scenario 15: fat GET."""
     path = target.fresh_path("fat")
     body = b"evil" if b"Length" in framing else b"4\r\nevil\r\n0\r\n\r\n"
     target.origin.answers[path] = whole(b"made for evil", FRESH)
@@ -78,7 +78,7 @@ def test_get_with_a_body_neither_stores_nor_uses_a_hit_of_others(
     ],
 )
 def test_query_reaches_the_origin_as_it_stands_in_the_key(target: Target, query: bytes) -> None:
-    """Line 16: nothing is split, sorted or dropped on one side only."""
+    """Scenario 16: nothing is split, sorted or dropped on one side only."""
     path = b"/query"
     target.origin.answers[path] = echo_everything
     assert target.get(path + b"?" + query).body == b"site.test " + path + b"?" + query
@@ -86,7 +86,7 @@ def test_query_reaches_the_origin_as_it_stands_in_the_key(target: Target, query:
 
 
 def test_no_two_different_requests_have_one_key(target: Target) -> None:
-    """Line 17: delimiters, encodings and borders between host and path."""
+    """Scenario 17: delimiters, encodings and borders between host and path."""
     paths = [
         *(
             b"/d/b?c",
@@ -131,7 +131,7 @@ def test_no_two_different_requests_have_one_key(target: Target) -> None:
 
 
 def test_object_api_and_site_never_share_a_key(target: Target) -> None:
-    """Line 17: an object below /cache/ is found by its path only, a page only by a path elsewhere."""
+    """Scenario 17: an object below /cache/ is found by its path only, a page only by a path elsewhere."""
     target.origin.default, usual = echo_everything, target.origin.default
     try:
         put = b"PUT /cache/shared HTTP/1.1\r\n" + LOCAL + b"Content-Length: 6\r\n\r\nobject"
@@ -150,7 +150,7 @@ def test_object_api_and_site_never_share_a_key(target: Target) -> None:
 
 
 def test_flood_of_variants_is_bounded_and_the_node_goes_on(target: Target) -> None:
-    """Line 19."""
+    """Scenario 19."""
     path = target.fresh_path("vary")
     target.origin.answers[path] = whole(b"variant" * 100, FRESH, b"Vary: Accept")
     _, before = target.node.get_json("/api/v1/status")
@@ -182,7 +182,7 @@ def test_flood_of_variants_is_bounded_and_the_node_goes_on(target: Target) -> No
     ],
 )
 def test_spellings_of_one_host_share_an_answer(target: Target, name: bytes) -> None:
-    """Line 20."""
+    """Scenario 20."""
     path = target.fresh_path("host")
     target.origin.answers[path] = echo_everything
     target.get(path)
@@ -191,7 +191,7 @@ def test_spellings_of_one_host_share_an_answer(target: Target, name: bytes) -> N
 
 
 def test_absolute_form_is_the_same_resource_whatever_host_says(target: Target) -> None:
-    """Line 20. Source: RFC 9112 section 3.2.2."""
+    """Scenario 20. Source: RFC 9112 section 3.2.2."""
     path = target.fresh_path("absolute")
     target.origin.answers[path] = echo_everything
     target.get(path)
@@ -225,5 +225,5 @@ def test_absolute_form_is_the_same_resource_whatever_host_says(target: Target) -
     ],
 )
 def test_doubtful_host_is_refused(target: Target, name: bytes) -> None:
-    """Line 20. Source: RFC 9112 section 3.2."""
+    """Scenario 20. Source: RFC 9112 section 3.2."""
     target.assert_refused(b"GET /a HTTP/1.1\r\n" + host(name) + b"\r\n", 400)

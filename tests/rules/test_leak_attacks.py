@@ -1,4 +1,4 @@
-"""What the cache may not give away or be talked into: lines 21, 25, 35, 36 and 42."""
+"""Information leak and cache deception attacks (scenarios 21, 25, 35, 36 and 42)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ DEBUG_FIELDS = (
 
 
 def test_no_client_is_told_the_key(target: Target) -> None:
-    """Line 21: nobody is trusted yet, so nobody gets `key`, whatever it asks with."""
+    """Scenario 21: no client is trusted, so none gets `key`, whatever headers it sends."""
     path = target.fresh_path("key")
     target.origin.answers[path] = whole(b"page", FRESH)
     for lines in ((), *((line,) for line in DEBUG_FIELDS)):
@@ -49,7 +49,7 @@ PROMISES = (
 def test_type_that_the_path_does_not_promise_is_not_stored_where_told_so(
     start_target: Start,
 ) -> None:
-    """Line 25, with `--check-content-type`."""
+    """Scenario 25, with `--check-content-type`."""
     with start_target("--check-content-type") as target:
         for number, (tail, media_type, is_stored) in enumerate(PROMISES):
             path = b"/account/%d%b" % (number, tail)
@@ -62,7 +62,7 @@ def test_type_that_the_path_does_not_promise_is_not_stored_where_told_so(
 
 @pytest.mark.parametrize("name", [b".*", b"a|b", b"(", b"[a-z]+", b"", b"*"])
 def test_group_name_is_never_a_pattern(target: Target, name: bytes) -> None:
-    """Line 35, for cache groups: exactly the named group goes."""
+    """Scenario 35, for cache groups: exactly the named group goes."""
     stays, goes, change = (target.fresh_path(word) for word in ("stays", "goes", "change"))
     target.origin.answers[stays] = whole(b"1", FRESH, b'Cache-Groups: "abc"')
     target.origin.answers[goes] = whole(b"2", FRESH, b'Cache-Groups: "%b"' % name)
@@ -86,7 +86,7 @@ FRAMES = [
 def test_public_port_speaks_neither_raft_nor_the_client_protocol(
     target: Target, data: bytes
 ) -> None:
-    """Line 36: frames get 400 or nothing, what is no TLS an alert, and the connection ends."""
+    """Scenario 36: frames get 400 or nothing, what is no TLS an alert, and the connection ends."""
     with (
         target.nothing_arrives(),
         socket.create_connection(("127.0.0.1", target.node.edge.port), timeout=20) as connection,
@@ -99,7 +99,7 @@ def test_public_port_speaks_neither_raft_nor_the_client_protocol(
 
 
 def test_encoded_body_is_never_decoded(target: Target) -> None:
-    """Line 42: 32 MiB of zeros travel and are stored as the 32 KiB that came."""
+    """Scenario 42: 32 MiB of zeros travel and are stored as the 32 KiB that came."""
     path = target.fresh_path("bomb")
     packed = gzip.compress(bytes(32 << 20), mtime=0)
     target.origin.answers[path] = whole(packed, FRESH, b"Content-Encoding: gzip")

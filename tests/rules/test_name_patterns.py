@@ -163,8 +163,8 @@ def test_values_that_only_resemble_patterns_are_accepted() -> None:
 @pytest.mark.parametrize("member", ["urls", "prefixes"])
 @pytest.mark.parametrize("ending", ["*", ".*"])
 def test_purge_with_a_trailing_star_selects_the_prefix(member: str, ending: str) -> None:
-    url = "http://a.test/news/" + ending
-    expected = parse_document({"prefixes": ["http://a.test/news/"]})
+    url = "http://a.test/blog/" + ending
+    expected = parse_document({"prefixes": ["http://a.test/blog/"]})
     assert parse_document({member: [url]}) == expected
     assert parse_method(url, Fields([(b"NeuroCache-Purge", b"prefix")])) == expected
 
@@ -175,7 +175,7 @@ def test_purge_with_a_trailing_star_selects_the_prefix(member: str, ending: str)
         {"urls": ["http://a.test/*.css"]},
         {"urls": ["http://*.a.test/"]},
         {"urls": ["http://a.test*"]},
-        {"prefixes": ["http://a.test/*/news/"]},
+        {"prefixes": ["http://a.test/*/blog/"]},
         {"hosts": ["*.a.test"]},
         {"hosts": ["*"]},
         {"tags": ["product-*"]},

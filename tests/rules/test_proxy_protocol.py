@@ -1,4 +1,4 @@
-"""HAProxy speaks the PROXY protocol to a node: its clients are known everywhere."""
+"""Tests that the client address and scheme from HAProxy's PROXY header are used throughout."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ listen secure
 
 
 class Teller(BaseHTTPRequestHandler):
-    """Answers with what it was told of the client."""
+    """Origin handler that echoes the forwarded client information."""
 
     protocol_version = "HTTP/1.1"
 

@@ -1,4 +1,4 @@
-"""Hop-by-hop fields and the choice of the origin: lines 28 to 31."""
+"""Attacks on hop-by-hop headers and origin selection (scenarios 28 to 31)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ OURS = [
 
 
 def test_connection_cannot_drop_what_identifies_and_protects(target: Target) -> None:
-    """Line 28."""
+    """Scenario 28."""
     path = target.fresh_path("hop")
     lines = [b"Connection: " + b", ".join(OURS), b"Authorization: Bearer x", b"Cookie: a=b"]
     lines += [b"Cache-Control: max-age=0", b"Origin: http://site.test", b"X-Private: 1"]
@@ -38,7 +38,7 @@ def test_connection_cannot_drop_what_identifies_and_protects(target: Target) -> 
 
 
 def test_connection_of_the_origin_cannot_drop_the_caching_rules(target: Target) -> None:
-    """Line 28: a private answer stays private, a cookie stays a reason not to store."""
+    """Scenario 28: `private` and `Set-Cookie` still prevent storing."""
     for line in (b"Cache-Control: private", b"Set-Cookie: a=b"):
         path = target.fresh_path("hop")
         name = line.partition(b":")[0]
@@ -51,7 +51,7 @@ def test_connection_of_the_origin_cannot_drop_the_caching_rules(target: Target) 
 
 
 def test_node_without_an_origin_is_no_proxy(tmp_path: Path) -> None:
-    """Line 29."""
+    """Scenario 29."""
     with served(tmp_path) as node:
         for path in ("/", "http://127.0.0.1:1/x", f"http://{node.admin}/healthz"):
             status, _, _ = request(node.edge, "GET", path)
@@ -59,7 +59,7 @@ def test_node_without_an_origin_is_no_proxy(tmp_path: Path) -> None:
 
 
 def test_origin_is_never_chosen_by_a_request(target: Target) -> None:
-    """Lines 29 and 30: neither by Host, nor by the target, nor by what proxies say."""
+    """Scenarios 29 and 30: neither by Host, nor by the target, nor by what proxies say."""
     with socket.create_server(("127.0.0.1", 0)) as trap:
         trap.settimeout(0.2)
         address = b"127.0.0.1:%d" % trap.getsockname()[1]
@@ -79,14 +79,14 @@ def test_origin_is_never_chosen_by_a_request(target: Target) -> None:
             assert target.get(path, line + address).body == b"origin: " + path
         for bad in (b"CONNECT " + address, b"GET file:///etc/passwd"):
             target.assert_refused(bad + b" HTTP/1.1\r\n" + HOST + b"\r\n", 400, 501)
-        # Host is told to the origin, and chooses nothing.
+        # `Host` is forwarded to the origin but does not select it.
         assert target.origin.requests[-1].get(b"Host") == b"site.test"
         with pytest.raises(TimeoutError):
             trap.accept()
 
 
 def test_redirect_of_the_origin_goes_to_the_client(target: Target) -> None:
-    """Line 30: it is not followed, wherever it points."""
+    """Scenario 30: it is not followed, wherever it points."""
     with socket.create_server(("127.0.0.1", 0)) as trap:
         trap.settimeout(0.2)
         for place in (
@@ -106,14 +106,14 @@ def test_redirect_of_the_origin_goes_to_the_client(target: Target) -> None:
 
 
 def test_trace_does_not_show_what_is_added_on_the_way(target: Target) -> None:
-    """Line 29."""
+    """Scenario 29."""
     with target.nothing_arrives():
         assert target.get(b"/", method=b"TRACE").status == 405
 
 
 @pytest.mark.slow
 def test_two_nodes_that_point_at_each_other_stop(tmp_path: Path) -> None:
-    """Line 31. Source: RFC 8586 section 2."""
+    """Scenario 31. Source: RFC 8586 section 2."""
     port = reserve_port()
     (tmp_path / "a").mkdir()
     (tmp_path / "b").mkdir()
@@ -149,7 +149,7 @@ def test_two_installations_in_a_row_are_no_loop(target: Target, tmp_path: Path) 
 def test_node_that_is_its_own_origin_stops(
     start_target: Callable[..., contextlib.AbstractContextManager[Target]], target: Target
 ) -> None:
-    """Line 31: also where Via alone tells."""
+    """Scenario 31: also where Via alone tells."""
     assert target.get(target.fresh_path("loop")).status == 200
     (name,) = target.origin.requests[-1].get_all(b"CDN-Loop")
     for line in (

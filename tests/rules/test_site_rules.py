@@ -1,4 +1,4 @@
-"""The rules of sites over real sockets: keys, lifetimes, edits, redirects, bypasses, access."""
+"""Tests of site rules over real sockets: keys, TTLs, headers, redirects, bypasses, access."""
 
 # mypy: disable-error-code="possibly-undefined"
 # (a loop over constants always runs)
@@ -152,7 +152,7 @@ async def test_what_was_stored_before_a_key_got_a_header_is_not_used(
 
 
 async def reload_site(edge: Any, rules: SiteConfig) -> None:
-    """Puts other rules in force, as a reload does."""
+    """Activate other rules, as a reload does."""
 
     settings = edge.service._settings
     sites = (replace(settings.sites[0], rules=rules),)
@@ -480,14 +480,14 @@ async def test_requests_in_flight_of_a_client_are_bounded_and_given_back(
 async def test_only_a_valid_signature_opens_a_signed_path(
     start_edge: Any, origin: Any, tmp_path: Path
 ) -> None:
-    for path in (b"/film/a", b"/film/b", b"/free"):
+    for path in (b"/clip/a", b"/clip/b", b"/free"):
         origin.gives(path, path, FRESH)
     keys = []
     for name in ("old", "new"):
         file = tmp_path / name
         file.write_text(f"secret-of-{name}-0123456789")
         keys.append(SigningKey(id=name, file=file))
-    rules = site(signed=SignedConfig(paths=("/film/*",), key=tuple(keys)))
+    rules = site(signed=SignedConfig(paths=("/clip/*",), key=tuple(keys)))
 
     def sign(target: bytes, name: str = "new", expires_s: int = 1 << 33, **more: Any) -> bytes:
         secret = f"secret-of-{name}-0123456789".encode()
@@ -495,37 +495,37 @@ async def test_only_a_valid_signature_opens_a_signed_path(
 
     async with start_edge(origin.url, rules=rules) as edge:
         for name in ("old", "new"):
-            reply = await edge.get(sign(b"/film/a?q=1", name))
-            assert (reply.status, reply.body) == (200, b"/film/a")
+            reply = await edge.get(sign(b"/clip/a?q=1", name))
+            assert (reply.status, reply.body) == (200, b"/clip/a")
         assert b"hit" in reply.cache_status
-        prefix = sign(b"/film/a", prefix=b"/film/").partition(b"?")[2]
-        assert (await edge.get(b"/film/b?" + prefix)).status == 200
-        good = sign(b"/film/a?q=1")
+        prefix = sign(b"/clip/a", prefix=b"/clip/").partition(b"?")[2]
+        assert (await edge.get(b"/clip/b?" + prefix)).status == 200
+        good = sign(b"/clip/a?q=1")
         for bad in (
-            b"/film/a?q=1",
+            b"/clip/a?q=1",
             good.replace(b"q=1", b"q=2"),
-            good.replace(b"/film/a", b"/film/b"),
+            good.replace(b"/clip/a", b"/clip/b"),
             good[:-1] + (b"A" if good[-1:] != b"A" else b"B"),
             good + b"&nc_expires=99999999999",
-            sign(b"/film/a?q=1", expires_s=1),
-            sign(b"/film/a", "gone"),
+            sign(b"/clip/a?q=1", expires_s=1),
+            sign(b"/clip/a", "gone"),
             b"/%66ilm/a?q=1",
-            b"//film/a?q=1",
-            b"/film/../film/a?q=1",
-            b"/film/x/..%2f..%2fother/a?" + prefix,
-            b"/film/x/%252e%252e/%252e%252e/other/a?" + prefix,
-            b"/FILM/a",
-            b"/Film/a?q=1",
+            b"//clip/a?q=1",
+            b"/clip/../clip/a?q=1",
+            b"/clip/x/..%2f..%2fother/a?" + prefix,
+            b"/clip/x/%252e%252e/%252e%252e/other/a?" + prefix,
+            b"/CLIP/a",
+            b"/Clip/a?q=1",
             b"/%2566ilm/a",
             b"/%252566ilm/a",
-            b"/x/%252e%252e/film/a",
+            b"/x/%252e%252e/clip/a",
             b"/x%253b/..%255cfilm/a",
         ):
             assert (await edge.get(bad)).status == 403, bad
         assert (await edge.get(b"/free")).status == 200
     assert {request.target for request in origin.requests} == {
-        b"/film/a?q=1",
-        b"/film/b",
+        b"/clip/a?q=1",
+        b"/clip/b",
         b"/free",
     }
 

@@ -1,4 +1,4 @@
-"""The shipped example in front of a real nginx, asked with curl: each kind of rule, once."""
+"""Tests each kind of rule in the shipped example, with curl in front and a real nginx behind."""
 
 # mypy: disable-error-code="possibly-undefined"
 # (a loop over constants always runs)
@@ -50,7 +50,7 @@ FILES = {
     "api/list.html": "[]",
     "account/me.html": "<p>me</p>",
     "public/assets/app.css": "a{}" * 2_000,
-    "video/a.mp4": "film",
+    "video/a.mp4": "clip",
 }
 
 
@@ -96,7 +96,7 @@ class Shop:
         return int(first.split(" ")[1]), fields, body.decode("latin-1")
 
     def asked(self) -> list[str]:
-        """What reached nginx."""
+        """Return the requests that reached nginx."""
         return read_nginx_log(self.folder / "origin.log", self.port)
 
 
@@ -242,7 +242,7 @@ def test_films_need_a_signature_that_the_program_makes(shop: Shop) -> None:
     ).stdout.strip()
     for _ in range(2):
         status, fields, body = shop.curl(signed)
-        assert (status, body) == (200, "film")
+        assert (status, body) == (200, "clip")
     assert "hit" in fields["cache-status"]
     assert shop.curl(signed.replace("a.mp4", "b.mp4"))[0] == 403
     assert "GET videos.example.org /video/a.mp4 - http" in [

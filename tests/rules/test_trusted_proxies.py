@@ -1,4 +1,4 @@
-"""Who the client is, and by which scheme and host it came, where a proxy stands before the node."""
+"""Tests of client address, scheme and host when a proxy is in front of the node."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ HOUR_MS = 3_600_000
 
 
 def redirects_to_https(origin: Any) -> None:
-    """As SECURE_SSL_REDIRECT of Django does, with answers that a cache may keep."""
+    """Make the origin act like Django's SECURE_SSL_REDIRECT, with cacheable responses."""
 
     @origin.on(b"/page")
     async def answer(request: Any) -> None:
@@ -189,8 +189,7 @@ async def test_a_proxy_that_is_not_trusted_is_named_once(
     assert sum("--trusted-proxies 127.0.0.1" in fix for fix in fixes) == 1
 
 
-# -- An application behind the node sees the host and the client that a browser sees, and no
-# inventions.
+# -- An application behind the node sees the real host and client, not forged ones.
 
 
 async def test_an_origin_on_this_machine_is_told_the_host_that_the_client_asked_for(
@@ -249,7 +248,7 @@ async def test_what_only_a_proxy_knows_is_passed_on_from_trusted_ones(
     assert [seen.get(name) for name in NEVER] == [None] * len(NEVER)
 
 
-# -- Who counts as one client: an address, a customer's network, and what lies around it.
+# -- What counts as one client: an address, a customer's network and its neighbors.
 
 
 def test_names_of_one_client_are_the_same_and_those_of_others_differ() -> None:

@@ -1,4 +1,4 @@
-"""What the origin saw and the key does not have: the answer is for its own client alone."""
+"""Tests that a response to a request with unkeyed headers is served only to that client."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def site(**rules: Any) -> SiteConfig:
 
 
 def reflects(origin: Any, path: bytes, *lines: bytes, name: bytes = b"x-evil") -> None:
-    """An origin that writes a request field into its page, as careless ones do."""
+    """Make the origin reflect a request header into its response."""
 
     @origin.on(path)
     async def answer(request: Any) -> None:
@@ -34,7 +34,7 @@ async def test_an_answer_to_an_unknown_field_is_not_kept_for_others(edge: Any, o
     assert own.body == b"<script>"
     assert b"detail=unkeyed-header" in own.cache_status
     assert (await edge.get(b"/a")).body == b"clean"
-    hit = await edge.get(b"/a", EVIL)  # what others get is good enough for him too
+    hit = await edge.get(b"/a", EVIL)  # This client may still get the shared response.
     assert hit.body == b"clean"
     assert b"hit" in hit.cache_status
 

@@ -1,4 +1,4 @@
-"""Vary is matched against the fields that the origin saw, not against those that the client sent."""
+"""Tests that `Vary` matches the headers that the origin saw, not those the client sent."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def site(**rules: Any) -> SiteConfig:
 
 
 def varies(origin: Any, path: bytes, name: bytes) -> None:
-    """An origin that chooses by a field and says so."""
+    """Make the origin select by a header and list it in `Vary`."""
 
     @origin.on(path)
     async def answer(request: Any) -> None:
@@ -116,16 +116,16 @@ async def test_a_site_may_ask_for_plain_bytes_and_compress_them(
 
 
 def changes_its_mind(origin: Any, *later: bytes, first: tuple[bytes, ...] = ()) -> None:
-    """A page that was everybody's until the origin, asked again, says otherwise."""
+    """Make the origin serve a public response, then send other headers on revalidation."""
 
     @origin.on(b"/n")
     async def answer(request: Any) -> None:
-        who = request.get(b"cookie") or b"nobody"
+        who = request.get(b"cookie") or b"guest"
         tag = b'ETag: "v1"'
         if request.get(b"if-none-match") == b'"v1"' and who != b"carol":
             await request.answer(b"", tag, *later, status=b"304 Not Modified")
         elif origin.counts[b"/n"] == 1:
-            static = b"Content-Type: text/css"  # which is kept whoever asked for it
+            static = b"Content-Type: text/css"  # This type is stored for any client.
             await request.answer(who, tag, b"Cache-Control: max-age=0", static, *first)
         else:
             await request.answer(who, b'ETag: "%b"' % who, *later)
@@ -136,7 +136,7 @@ async def test_a_304_may_add_what_selects(edge: Any, origin: Any) -> None:
     await edge.get(b"/n", b"Cookie: bob")
     assert (await edge.get(b"/n", b"Cookie: bob")).get(b"vary") == b"Cookie"
     assert (await edge.get(b"/n", b"Cookie: carol")).body == b"carol"
-    assert (await edge.get(b"/n")).body == b"nobody"
+    assert (await edge.get(b"/n")).body == b"guest"
     for _ in range(2):
         again = await edge.get(b"/n", b"Cookie: bob")
         assert again.body == b"bob"
@@ -251,7 +251,7 @@ async def test_access_for_one_web_origin_is_not_given_to_another(edge: Any, orig
 async def test_an_answer_that_blames_the_request_is_not_kept(
     edge: Any, origin: Any, status: bytes
 ) -> None:
-    """Cache-poisoned denial of service: a field that is harmless but for its value."""
+    """Cache-poisoned denial of service, through an ignored header with a bad value."""
 
     @origin.on(b"/n")
     async def answer(request: Any) -> None:

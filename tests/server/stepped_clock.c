@@ -1,7 +1,8 @@
-/* Clocks that a test sets: loaded in front of libc in a node under test.
+/*
+ * Test-controlled clocks, preloaded in front of libc in a node under test.
  *
- * The file named by STEPPED_CLOCK holds two 64-bit numbers, in seconds: how far the wall clock is off,
- * and how much time has passed that nobody has waited for, which moves every clock.
+ * The file named by STEPPED_CLOCK holds two 64-bit numbers, in seconds: the offset of the wall
+ * clock, and simulated elapsed time, which advances every clock.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>

@@ -1,4 +1,4 @@
-"""Certificates that change under a running node."""
+"""Tests of cluster certificate reloading and expiry warnings on a running node."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ async def test_a_certificate_that_ends_is_told_with_the_command_that_renews_it(
     assert find_warnings() == ["renew it"]
 
 
-# -- Who is told that certificates end, and how often.
+# -- Expiry warnings and their frequency.
 
 
 def test_each_certificate_is_named_once_a_day_also_one_that_lives_no_longer(

@@ -1,4 +1,4 @@
-"""A wall clock that somebody sets while the node runs: what is stored ages by the second all the same."""
+"""Tests that cached responses age correctly when the wall clock is stepped."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The member of the store in a node gets what the configuration says."""
+"""Tests that the node configures its Raft member from its settings."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ async def test_reads_need_no_round_where_the_lease_is_asked_for(
 
 
 async def refuse_start(directory: Path, **flags: str) -> StartError:
-    """Why a node with these flags does not start on what is in the directory."""
+    """Return the error with which a node fails to start on this directory with these flags."""
     with pytest.raises(StartError) as caught:
         await start_member(directory, data=str(directory), **flags)
     return caught.value

@@ -1,4 +1,4 @@
-"""A node whose own work fails does not call itself healthy."""
+"""Tests that a node with failed background tasks does not report itself healthy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node that may open few files, as in many containers, and clients that take what they can get."""
+"""Tests that idle clients cannot exhaust a low file descriptor limit, as in many containers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Start and stop of a real process: order, signals, and failures that name the way out."""
+"""Tests of starting and stopping a real process: order, signals and error hints."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The node's own token: whoever runs the node may purge and write, and nobody else on the machine."""
+"""Tests that only the user who runs the node can use its local token to purge and write."""
 
 from __future__ import annotations
 
@@ -47,13 +47,13 @@ def test_who_runs_a_node_purges_without_setting_anything_up(tmp_path: Path) -> N
         assert run_ctl(node, "purge", url) == (0, "purge 1: 1 object purged\n")
         file = tmp_path / "data" / "token"
         assert file.stat().st_mode & 0o777 == 0o600
-        # The same token wherever one is asked for.
+        # The same token works for every endpoint that needs one.
         fields = {"Authorization": f"Bearer {file.read_text().strip()}"}
         far = {**fields, "X-Forwarded-For": "192.0.2.1"}
         assert request(node.edge, "PUT", "/cache/a", b"x", far)[0] == 201
         assert request(node.edge, "PURGE", "/fresh", headers=fields)[0] == 200
         assert run_ctl(node, "purge", url, token_file=str(file))[0] == 0
-        # A page in a browser is not even told where it lies.
+        # A browser is not even given the token's path.
         status, _, body = request(node.admin, "POST", "/api/v1/purge", b'{"all": true}')
         assert status == 403
         assert b"token_file" not in body
@@ -124,4 +124,4 @@ def test_a_file_of_another_user_is_not_shown_to_who_listens(tmp_path: Path) -> N
                 assert read_own_token(Address(host, address.port)) is None
             os.chown(file, NOBODY, NOBODY)
         assert read_from_impostor(address) is None
-    assert read_own_token(address) is None, "nobody listens there"
+    assert read_own_token(address) is None, "the port has no listener"

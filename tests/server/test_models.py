@@ -1,4 +1,4 @@
-"""A node follows its group's models, and nothing that is wrong with a file stops it."""
+"""Tests that a node syncs the cluster's models and survives missing or corrupt files."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ async def test_a_missing_or_damaged_file_changes_nothing_but_a_log_line(
                 await asyncio.sleep(0.01)
             await giver.stop()
             files.lost = True
-            await giver.add(new, is_for_use=True)  # and is gone before anybody has the file
+            await giver.add(new, is_for_use=True)  # The node leaves before any peer has the file.
             while not caplog.records:
                 vault._on_change()
                 await asyncio.sleep(0.01)
@@ -123,4 +123,4 @@ async def test_long_urls_never_keep_later_ones_from_being_forgotten(tmp_path: Pa
         await forgetting.forget_urls("http://site/" + letter * 25_000)
     (told,) = vault.items("models/forgotten").values()
     assert b"/ddd" in told
-    assert len(told) <= SECRET_BYTES_MAX, "the group refuses more, now and ever after"
+    assert len(told) <= SECRET_BYTES_MAX, "the cluster would permanently reject a larger value"

@@ -1,4 +1,4 @@
-"""A running node: what it serves, and what it says about itself."""
+"""Tests of a running node: serving, metrics, status and logs."""
 
 from __future__ import annotations
 

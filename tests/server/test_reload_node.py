@@ -1,4 +1,4 @@
-"""A node's configuration changes while it serves: live, all or nothing; its log file is rotated."""
+"""Tests of atomic configuration reloads and log rotation on a running node."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_a_file_with_faults_changes_nothing(node: ServedNode, file: Path) -> Non
     assert node.get("/fresh")[0] == HTTPStatus.OK
     node.signal(signal.SIGHUP)
     event = "configuration reload failed"
-    wait_until(lambda: count_reloads(node, event) == 2, "the refusal of SIGHUP")
+    wait_until(lambda: count_reloads(node, event) == 2, "the rejected reload")
     assert node.get("/fresh")[0] == HTTPStatus.OK
     file.write_text(good + REDIRECT)
     node.signal(signal.SIGHUP)
@@ -139,7 +139,7 @@ def test_requests_in_flight_finish_by_the_old_rules(
     slow = threading.Thread(target=lambda: answers.append(request(node.edge, "GET", "/slow")))
     slow.start()
     try:
-        wait_until(origin.slow_started.is_set, "the slow answer")
+        wait_until(origin.slow_started.is_set, "the slow response")
         with running_origin() as other:
             file.write_text(SITE.format(url=other.url) + '[site.access]\ndeny = ["0.0.0.0/0"]\n')
             assert ctl(node, "reload").returncode == 0
@@ -229,7 +229,7 @@ def test_a_reload_keeps_what_was_set_while_the_node_ran(node: ServedNode, file: 
     assert find_goal() == 0
 
 
-# -- What a node tells of its configuration.
+# -- How a node reports its configuration.
 
 
 async def _apply_nothing(_: Config) -> None:

@@ -1,4 +1,4 @@
-"""What a node takes from the machine, and how conflicts are named."""
+"""Tests of claiming ports and the data directory, and of the errors on conflicts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node still has after it was stopped, killed, or started with something else."""
+"""Tests of which cached objects survive a stop, a kill or a configuration change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How long a node that starts waits for its group."""
+"""Tests of how long a starting node waits for its cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node says about itself."""
+"""Tests of the node's status document, alerts, object search and top URLs."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ def test_slab_map_says_where_to_go_on() -> None:
     assert status.describe_slab_pages(9, 1)["pages"] == []
 
 
-# -- What the dashboard asks an operator to look at.
+# -- Alerts on the dashboard.
 
 
 def status(**changes: Any) -> dict[str, Any]:
@@ -251,7 +251,7 @@ async def test_what_never_grows_stale_is_not_fresh_for_decades() -> None:
     store.close()
 
 
-# -- What is asked for most, from a sample of access events.
+# -- Most requested URLs, from a sample of access events.
 
 
 def record(handle: int, outcome: str = "hit", size: int = 10) -> bytes:

@@ -1,4 +1,4 @@
-"""`python -m tests.sim`: runs seeds, prints what failed and how to repeat it."""
+"""Command line of the simulator: runs seeds, and prints failures and how to reproduce them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SPEED_SEED_COUNT = 20
 
 
 def measure_speed(first_seed: int, count: int) -> int:
-    """Prints simulated seconds for each CPU second: five voters, the seeds' own faults."""
+    """Print simulated seconds per CPU second, for five voters with each seed's own faults."""
     simulated_ms = event_count = 0
     started = time.process_time()
     for seed in range(first_seed, first_seed + count):
@@ -47,7 +47,7 @@ def main() -> int:
     parser.add_argument("--shrink", action="store_true", help="make a failing seed small")
     parser.add_argument("--speed", action="store_true", help="measure groups of five instead")
     arguments = parser.parse_args()
-    # Imported to stay: no run's collection of garbage need walk through it.
+    # Imported objects are permanent, so garbage collection need not scan them.
     gc.freeze()
     if arguments.speed:
         return measure_speed(arguments.seed, max(SPEED_SEED_COUNT, arguments.count))

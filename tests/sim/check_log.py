@@ -1,7 +1,4 @@
-"""Invariants of logs, configurations, snapshots and state machines.
-
-Owns the checks of what is appended, applied and restored. Never changes anything.
-"""
+"""Read-only invariant checks of log entries, configurations, snapshots and applied state."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ STATE_INTERVAL: Final = 8
 
 
 def check_entries(ledger: Ledger, process: Shell, entries: tuple[Entry, ...], log: RaftLog) -> None:
-    """New entries reach the log of a member."""
+    """Check entries that are appended to a member's log."""
     previous = log.store.term_at(entries[0].index - 1)
     for entry in entries:
         key = (entry.index, entry.term)
@@ -56,7 +53,8 @@ def _check_new_configuration(ledger: Ledger, entry: Entry, log: RaftLog) -> None
         f"{entry.index} before anything of term {entry.term} is committed",
     )
     require(_is_legal_step(old, new), "configuration_step", "{} -> {}", old, new)
-    # By this log: a deposed leader may not know of a removal, and what it appends is taken back.
+    # Check against this log only: a deposed leader may not know of a removal, and its entries are
+    # truncated later.
     back = set(new.members()).intersection(old.removed)
     require(not back, "removed_stays_out", f"{sorted(back)} came back")
     ledger.configurations[entry.index, entry.term] = new
@@ -73,7 +71,7 @@ def _is_legal_step(old: Configuration, new: Configuration) -> bool:
 
 
 def check_boot(ledger: Ledger, process: Shell) -> None:
-    """A member boots: its configuration is the one on its disk, and that is the group's."""
+    """Check that a starting member uses the configuration on its disk, and that the cluster had it."""
     node = process.node
     assert node is not None
     image = process.disk.image
@@ -96,7 +94,7 @@ def check_boot(ledger: Ledger, process: Shell) -> None:
 
 
 def check_snapshot_configuration(ledger: Ledger, process: Shell, meta: SnapshotMeta) -> None:
-    """The configuration that goes with a position is the one committed there."""
+    """Check that a snapshot has the configuration that was committed at its position."""
     known = ledger.configuration_at(meta.index)
     if meta.index and known is not None:
         require(
@@ -111,7 +109,7 @@ def check_snapshot_configuration(ledger: Ledger, process: Shell, meta: SnapshotM
 
 
 def check_configuration(ledger: Ledger, process: Shell, log: RaftLog) -> None:
-    """The configuration in force is the latest in the log."""
+    """Check that the active configuration is the latest one in the log."""
     index = log.configuration_index
     require(
         index <= log.last_index,
@@ -145,7 +143,7 @@ def check_configuration(ledger: Ledger, process: Shell, log: RaftLog) -> None:
 def check_applied(
     ledger: Ledger, oracle: Oracle, process: Shell, entry: Entry, outcome: Outcome | None
 ) -> None:
-    """A member applied an entry."""
+    """Check an entry that a member applied."""
     machine = process.machine
     known = ledger.applied.get(entry.index)
     is_whole = entry.kind is not EntryKind.WITHHELD
@@ -177,7 +175,7 @@ def check_applied(
 
 
 def check_restored(ledger: Ledger, process: Shell, meta: SnapshotMeta) -> None:
-    """A member's state was replaced by a snapshot."""
+    """Check a member's state after it restored a snapshot."""
     machine = process.machine
     require(
         machine.applied_index == meta.index,

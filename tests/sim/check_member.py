@@ -1,7 +1,4 @@
-"""Invariants of one member after an event: watermarks, terms, leadership, commitment.
-
-Owns the checks of state. Never changes anything.
-"""
+"""Read-only invariant checks of one member after an event: indexes, terms, leadership, commits."""
 
 from __future__ import annotations
 
@@ -18,16 +15,18 @@ if TYPE_CHECKING:
     from tests.sim.shell import Shell
 
 STABLE_AFTER_MS: Final = 1_500
-"""Whoever led a healed group that long, past the longest election timeout, keeps leading."""
+"""A leader that has led a healed cluster this long, more than the longest election timeout, must
+stay.
+"""
 
 HEALED_LOSS_COUNT_MAX: Final = 5
 """Stale leaders that meet the new one, and members whose term ran ahead, count here."""
 
 
 def check_member(ledger: Ledger, process: Shell) -> None:
-    """Everything that can be seen of one member.
+    """Check all observable state of one member.
 
-    Most events change nothing of what is compared here, and then what held still holds.
+    Most events change none of the compared values, and then the checks are skipped.
     """
     node = process.node
     assert node is not None
@@ -57,7 +56,7 @@ def check_member(ledger: Ledger, process: Shell) -> None:
 def _check_change(
     ledger: Ledger, process: Shell, core: Core, view: MemberView, *, has_merged: bool
 ) -> None:
-    """A watermark, the term, the role or the configuration is another one than before."""
+    """Check a change of an index watermark, the term, the role or the configuration."""
     log = core.log
     require(core.term >= view.term, "term_monotonic", "a term went back")
     view.term = core.term
@@ -82,7 +81,7 @@ def _check_change(
     if view.configuration is not log.configuration:
         check_configuration(ledger, process, log)
         for peer in set(log.configuration.members()).difference(view.configuration.members()):
-            # Whoever is new gets the same patience as everybody at the start of a term.
+            # A new member gets the same grace period as all members at the start of a term.
             ledger.heard[process.id, peer] = process.local_now
         view.configuration = log.configuration
     elif log.configuration_index > last or has_merged:
@@ -91,7 +90,7 @@ def _check_change(
 
 
 def check_ticked(ledger: Ledger, process: Shell) -> None:
-    """After a tick: a leader has a quorum and a disk that answer."""
+    """Check after a tick that a leader has a responsive quorum and disk."""
     node = process.node
     if node is None or not process.is_leader:
         return
@@ -247,7 +246,7 @@ def _note_removed(ledger: Ledger, log: RaftLog) -> None:
 
 def _check_quorum(ledger: Ledger, process: Shell, index: int, term: int) -> None:
     processes = process.simulation.processes
-    # In force when the event began: what the leader does on this commit comes after it.
+    # Use the configuration from the start of the event: the leader reacts to this commit later.
     configuration = ledger.views[process.id].configuration
     holders = {
         node

@@ -1,7 +1,4 @@
-"""Invariants of messages: what is promised is on the disk, and goes to the right nodes.
-
-Owns the checks of what is sent. Never changes anything.
-"""
+"""Read-only invariant checks of sent messages: promises are durable and recipients are valid."""
 
 from __future__ import annotations
 
@@ -44,14 +41,14 @@ _ANSWERS = (PreVoteReply, VoteReply, AppendReply)
 
 
 def note_request(ledger: Ledger, process: Shell, message: Message) -> None:
-    """A message arrives; nobody may be left to believe in an old term."""
+    """Record an incoming request of an older term, which must get a reply."""
     node = process.node
     if node is not None and message.term < node._core.term and isinstance(message, _REQUESTS):
         ledger.behind[process.id] = message.sender
 
 
 def note_answers(ledger: Ledger, process: Shell, ready: Ready) -> None:
-    """Messages are about to leave, some of them once the disk has what they promise."""
+    """Record the replies in a Ready, including those that wait for a disk sync."""
     sender = ledger.behind.get(process.id)
     for message in (*ready.messages, *ready.messages_after_persist):
         if message.to == sender and isinstance(message, _ANSWERS):
@@ -60,11 +57,11 @@ def note_answers(ledger: Ledger, process: Shell, ready: Ready) -> None:
 
 
 def check_answered(ledger: Ledger, process: Shell) -> None:
-    """The event is over, and with it the patience of who asked."""
+    """Check at the end of an event that every stale request got a reply."""
     sender = ledger.behind.get(process.id)
     require(
         sender is None,
-        "stale_term_answered",
+        "stale_term_gets_reply",
         "{} does not tell {} of a newer term",
         process.id,
         sender,
@@ -72,7 +69,7 @@ def check_answered(ledger: Ledger, process: Shell) -> None:
 
 
 def check_sent(ledger: Ledger, process: Shell, message: Message) -> None:
-    """A message leaves."""
+    """Check an outgoing message."""
     kind = type(message)
     if kind is Heartbeat or kind is HeartbeatReply:
         pass
@@ -158,11 +155,11 @@ def _check_pre_vote(ledger: Ledger, process: Shell, message: RequestVote) -> Non
     if message.transfer or not process.options.pre_vote or node.term != message.term:
         return
     granted = ledger.pre_votes.get((process.id, message.term), set()) | {process.id}
-    # The configuration may have grown by entries since, never while a candidate asks.
+    # New entries may have grown the configuration since, but never during a campaign.
     require(
         has_quorum(node.configuration, granted),
         "pre_vote_won",
-        f"{process.id} campaigns in {message.term}, asked for by {sorted(granted)}",
+        f"{process.id} campaigns in {message.term}, with pre-votes from {sorted(granted)}",
     )
 
 

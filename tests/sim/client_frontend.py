@@ -1,8 +1,7 @@
-"""Where one process answers its clients.
+"""Client request handling of one simulated process.
 
-Owns the calls that wait: for a place in the log, for an entry to be applied, for a read
-index. Never decides an outcome it does not know: "refused" means that the command can
-never take effect, "unknown" that it may have.
+Tracks calls that wait for a log index, for an entry to be applied or for a read index. The status
+"refused" means that a command can never take effect, and "unknown" that it may have.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ if TYPE_CHECKING:
     from tests.sim.shell import Shell
 
 Reply: TypeAlias = Callable[[str, Any], None]
-"""Called with a word ("ok", "refused", "unknown") and a value: an `Outcome`, or what was read."""
+"""Callback with a status ("ok", "refused", "unknown") and an `Outcome` or the value read."""
 RECENT_COUNT_MAX: Final = 256
 
 
 class Desk:
-    """The waiting clients of one process, in one life."""
+    """The pending client calls of one process, until it restarts."""
 
     def __init__(self, process: Shell, monitor: Monitor) -> None:
         self._process = process
@@ -37,7 +36,7 @@ class Desk:
 
     @property
     def owes_answers(self) -> bool:
-        """True when some client still waits for an answer."""
+        """Whether any client call is pending."""
         return bool(self._asked or self._waiting or self._reads or self._ripe)
 
     def write(self, node: Node, command: Command, reply: Reply) -> None:
@@ -55,7 +54,7 @@ class Desk:
         self._asked[request] = (is_local, reply)
 
     def expect_nothing(self, request: int) -> None:
-        """A command of the shell's own; whoever needs it proposes it again."""
+        """Register an internal command whose result is ignored. Its proposer retries if needed."""
         self._asked[request] = (False, _ignore)
 
     def read(self, node: Node, key: str, reply: Reply) -> None:
@@ -68,10 +67,10 @@ class Desk:
         self._reads[request] = (key, self._monitor.ledger.acknowledged_index, reply)
 
     def on_proposal(self, state: ProposalState, machine: Machine) -> None:
-        """A command has a place in the log, or none."""
+        """Handle the result of a proposal: a log index or a rejection."""
         is_local, reply = self._asked.pop(state.request)
         if state.code is not Code.OK:
-            # The network may have delivered the forwarded command twice: nobody knows.
+            # The outcome is unknown, because the network may have duplicated the forwarded command.
             reply("unknown", "")
         elif state.first_index > machine.applied_index:
             waiting = self._waiting.setdefault(state.first_index, [])
@@ -96,7 +95,7 @@ class Desk:
                 reply("unknown", "")
 
     def on_leadership_lost(self) -> None:
-        """Nobody may be left waiting in silence; the commands may still take effect."""
+        """Complete all pending calls with an unknown outcome, since they may still take effect."""
         for index in sorted(self._waiting):
             for _, _, reply in self._waiting[index]:
                 reply("unknown", "")
@@ -112,7 +111,7 @@ class Desk:
         self._ripe.append((state.index, key, reply))
 
     def serve_reads(self, machine: Machine) -> None:
-        """Answers the reads that the state machine has reached."""
+        """Complete the reads whose index the state machine has reached."""
         if not self._ripe:
             return
         waiting = []
@@ -138,4 +137,4 @@ class Desk:
 
 
 def _ignore(word: str, value: object) -> None:
-    """Nobody waits for this answer."""
+    """Discard the result."""

@@ -1,8 +1,8 @@
-"""Simulated clients: sessions that retry, and the history they leave.
+"""Simulated clients with retrying sessions, and the history of their calls.
 
-Owns one call at a time per client. Never gives up a command early: it repeats it under
-the same sequence number, at any member, until it has an answer; after many attempts the
-outcome stays unknown for good and a new client takes its place.
+Each client has one call at a time. It retries a command with the same sequence number, at any
+member, until it gets a response. After many attempts the outcome is recorded as unknown and a new
+client replaces it.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ class Client:
         )
 
     def _open_session(self) -> None:
-        """Asks for a session until there is one; some that nobody uses may be left behind."""
+        """Request a session until one opens. Retries may leave unused sessions behind."""
         ids = self.simulation.running_ids()
         if ids:
             process = self.simulation.processes[self.random.choice(ids)]
@@ -182,10 +182,9 @@ class Client:
         self.world.after(1 + self.random.randrange(think), self._invoke)
 
 
-# -- Simulated watchers and lease holders, beside the clients that leave a history. A watcher goes
-# from member to member, asks for the revision after the last it saw, and must get every change of
-# what it watches once, in order and whole. A holder grants a lease, keeps it alive for a while, and
-# lets it go.
+# -- Simulated watchers and lease holders. A watcher moves between members, resumes after the last
+# revision it saw, and must get every change once, in order and complete. A holder grants a lease,
+# keeps it alive for a while and releases it.
 
 
 class Watcher:
@@ -201,14 +200,14 @@ class Watcher:
         self.process: Process | None = None
 
     def start(self) -> None:
-        """Plans the first look."""
+        """Schedule the first poll."""
         pause_ms = POLL_MS_MAX if self.simulation.is_healed else self.pause_ms_max
         self.simulation.world.after(1 + self.random.randrange(pause_ms), self._poll)
 
     def _poll(self) -> None:
         ids = self.simulation.running_ids()
         if self.simulation.is_healed:
-            # Whoever was never added, or was removed, would leave it behind for ever.
+            # A member that was never added, or was removed, would never catch up.
             ids = [id_ for id_ in ids if self.simulation.processes[id_].is_leader]
         if ids and (self.process is None or self.process.node is None or not self._stays()):
             self.process = self.simulation.processes[self.random.choice(ids)]
@@ -311,4 +310,4 @@ class Holder:
 
 
 def _ignore(word: str, outcome: object) -> None:
-    """The answer does not matter."""
+    """Discard the result."""

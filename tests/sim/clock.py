@@ -1,7 +1,4 @@
-"""The simulated monotonic clock of one process: drifts, jumps forward, freezes.
-
-Owns the map between true time and local time. Never goes back.
-"""
+"""Simulated monotonic clock of one process, which can drift, jump forward and freeze."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The simulated disk of one process: what is durable, and what a crash leaves of the rest.
+"""Model of one process's disk: the durable image and the batch that is being written.
 
-Owns the durable image and the batch under way. Never decides when to write.
+The caller decides when to write.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ Record: TypeAlias = SnapshotFile | ResetLog | CompactLog | Entry | HardState
 
 @dataclass
 class Image:
-    """What is on the platter."""
+    """The durable contents of the disk."""
 
     base: SnapshotMeta
     hard_state: HardState = field(default_factory=HardState)
@@ -121,13 +121,13 @@ class Image:
         return (self.base, tuple(self.entries), self.hard_state, snapshot)
 
     def copy(self) -> Image:
-        """An image that goes its own way."""
+        """Return an independent copy."""
         return Image(self.base, self.hard_state, list(self.entries), self.snapshot)
 
 
 @dataclass
 class Batch:
-    """One group commit: own snapshots, those from a leader, and what goes into the log."""
+    """A batch for one sync: local snapshots, received snapshots and log records."""
 
     snapshots: list[SnapshotFile] = field(default_factory=list)
     installs: list[tuple[SnapshotFile, SnapshotOffer]] = field(default_factory=list)
@@ -166,11 +166,11 @@ class Disk:
         self._base: SnapshotMeta | None = None
 
     def sync(self) -> list[SnapshotMeta]:
-        """The batch becomes durable; returns which own snapshots found room.
+        """Make the batch durable, and return the local snapshots that fit on the disk.
 
         Raises:
-            DiskFull: the log has nothing of it; to be tried again.
-            OSError: the member is over.
+            DiskFull: Nothing was written to the log; the caller may retry.
+            OSError: The member must stop.
         """
         try:
             stored = self._write()
@@ -252,7 +252,7 @@ class Disk:
         """The durable image, then with more and more of the batch that was under way."""
         batch = self.batch
         files = [*batch.snapshots, *(file for file, _ in batch.installs)]
-        # A snapshot of its own that finds no room is left out, and the log goes on without it.
+        # A local snapshot that does not fit is skipped, and the log continues without it.
         for count in range(len(files) + 1):
             image = self.image.copy()
             for file in files[:count]:

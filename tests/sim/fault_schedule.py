@@ -1,7 +1,7 @@
-"""When which fault strikes, drawn before a run begins.
+"""Schedule of the faults of a run, generated before the run starts.
 
-Owns the schedule. Each strike has a stream of chance of its own, so that a run without it leaves the
-others as they were: that is what makes a failing run small.
+Each fault has its own random stream, so removing one leaves the others unchanged. Shrinking a
+failing run relies on this.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ FIRST_MS_MAX: Final = 2_000
 
 @dataclass(frozen=True)
 class Strike:
-    """One fault at its time; the number names its stream of chance."""
+    """One fault and its time. The number selects its random stream."""
 
     number: int
     at_ms: int
@@ -25,7 +25,7 @@ class Strike:
 
 
 def draw_strikes(chance: Chance, swarm: Swarm, fault_ms: int) -> tuple[Strike, ...]:
-    """All strikes of a run whose faults end at `fault_ms`."""
+    """Return all faults of a run whose fault phase ends at `fault_ms`."""
     strikes: list[Strike] = []
     at_ms = chance.randrange(FIRST_MS_MAX)
     while swarm.faults and at_ms < fault_ms:

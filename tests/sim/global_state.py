@@ -1,7 +1,6 @@
-"""What is known of a run by looking at everything at once.
+"""Global view of a run, which the invariant checks read.
 
-Owns the god's view that the invariants are judged by: who led when, what was appended,
-committed, applied, promised. Never judges.
+Records who led in which term, and what was appended, committed, applied and promised.
 """
 
 from __future__ import annotations
@@ -23,16 +22,16 @@ class Violation(AssertionError):
 
 
 def require(condition: object, name: str, detail: str, *facts: object) -> None:
-    """Raises Violation unless the condition is true; the facts fill the braces of `detail`.
+    """Raise Violation unless the condition is true. The remaining arguments format `detail`.
 
-    They are made into text only then: most checks hold, millions of times.
+    Formatting is deferred because checks run millions of times and mostly pass.
     """
     if not condition:
         raise Violation(name, detail.format(*facts) if facts else detail)
 
 
 class MemberView:
-    """What was last seen of one member in this life."""
+    """The last observed state of one member since its start."""
 
     def __init__(self, configuration: Configuration) -> None:
         self.commit = 0
@@ -67,7 +66,7 @@ class Ledger:
         self.pre_votes: dict[tuple[int, int], set[int]] = {}
         self.promised_term: dict[int, int] = {}
         self.behind: dict[int, int] = {}
-        """Whom a member has to tell that its term is old, while it handles that request."""
+        """Senders that a member must notify of their stale term while it handles their request."""
         self.committed: dict[int, tuple[int, int]] = {founding.index: (founding.term, 0)}
         self.commit_of_term: dict[int, tuple[int, int]] = {}
         self.acknowledged_index = 0

@@ -1,7 +1,7 @@
-"""The replicated state machine of one simulated member: the one that serves.
+"""Adapter between a simulated member and the production state machine.
 
-Owns what lies between the simulated shell and `neuro.cluster.member.applier`: commands by kind, what
-a client is told, and the state in its real snapshot form. Never decides what a command means.
+Builds commands, maps their results for clients and converts state to the real snapshot format. The
+semantics come from `neuro.cluster.member.applier`.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from neuro.raft import Entry
 FREES_SPACE = (Op.DELETE, Op.LEASE_REVOKE, Op.TICK, Op.COMPACT, Op.SESSION_CLOSE)
 """What is accepted while disks are full."""
 PIECE_BYTES: Final = 997
-"""Of a snapshot on its way back: none ends where a row does."""
+"""Chunk size for restoring a snapshot, chosen so that chunks do not end at row boundaries."""
 FLOOR_LAG: Final = 4
 """Results a client leaves unacknowledged, so that the table of a session has several."""
 
 
 @dataclass(frozen=True)
 class Command:
-    """What a client asks; session 0 has no memory."""
+    """A client command. Session 0 disables deduplication."""
 
     op: Op
     arguments: tuple[Any, ...]
@@ -71,7 +71,7 @@ def compare_and_set(key: str, expected: str, value: str, *, as_transaction: bool
 
 
 def judge(outcome: Outcome) -> str:
-    """What a client's history says of it: "ok", or "differs" when nothing was changed."""
+    """Return the result for the client history: "ok", or "differs" if nothing changed."""
     succeeded = outcome.is_ok and outcome.facts.get("succeeded", True)
     return "ok" if succeeded else "differs"
 

@@ -1,30 +1,30 @@
 """The invariants, checked after every event, each named after its claim.
 
-Owns the moments at which they are checked. Never changes anything. Every check is
-incremental, so its price is that of the event and not of the history. Sections are the
+The monitor decides when each check runs, and never changes the simulation. Every check is
+incremental, so its cost is that of the event and not of the history. Sections are the
 dissertation's.
 
     election_safety          at most one leader in a term                          3.2
-    leader_has_votes         a quorum voted for whoever leads                      3.4
+    leader_has_votes         a quorum voted for the leader                         3.4
     election_restriction     a vote goes to a log that is at least as up to date    3.6.1
     leader_is_eligible       only voters that are not witnesses lead               4.2.1
     leader_append_only       a leader never shortens its own log                   3.2
     leader_completeness      a leader holds what earlier terms committed           3.2
-    leader_hears_quorum      a leader without an answering quorum steps down       6.2
+    leader_hears_quorum      a leader without a responsive quorum steps down       6.2
     leader_disk_works        a leader that can make nothing durable steps down
-    leader_stickiness        nobody votes who has just heard a leader               4.2.3
+    leader_stickiness        no vote shortly after hearing from a leader           4.2.3
     transfer_bounded         a transfer ends within an election timeout             3.10
     leader_stability         without faults the leader stays                       9.6
-    pre_vote_won             nobody raises the term that a quorum did not ask to   9.6
+    pre_vote_won             a term is raised only after a quorum of pre-votes   9.6
     log_shrinks_by_conflict  a log loses its tail to a leader's append only         3.5
     log_matching             same index and term: same entry, same predecessor     3.2
     state_machine_safety     one entry per index that is committed or applied      3.2
     applied_in_order         no gap, no repetition in what is applied (the machine checks)
     state_equality           same applied index: same bytes of state
-    exactly_once             a repeated command gives its first answer, and does nothing  6.3
+    exactly_once             a repeated command only returns its first result  6.3
     meaning_of_commands      results, keys, revisions and leases are the oracle's
     watch_complete           a watch sees every change once, in order and whole
-    lease_not_early          a lease lasts its time, whoever leads, whatever clocks drift
+    lease_not_early          a lease lasts its time, despite leader changes and clock drift
     recovery_exact           a restart finds what was durable, or the whole write under way too
     recovery_refused         only a damaged disk is refused
     refused_never_executes   what a client was told to have failed does not happen
@@ -33,7 +33,7 @@ dissertation's.
     read_linearizability     a read index covers what was acknowledged before      6.4
     term_monotonic           a member's term never goes back, even by a crash
     single_vote              one vote per member and term, even by a crash         3.4
-    stale_term_answered      a request of an older term is answered: its sender is behind  3.3
+    stale_term_gets_reply    a request of an older term gets a reply  3.3
     durable_term             a message promises no term that a crash takes back    3.8
     durable_vote             a vote is on the disk before it is sent               3.8
     durable_acknowledgement  an entry is on the disk before it is acknowledged     3.8
@@ -44,23 +44,23 @@ dissertation's.
     watermark_order          applied <= commit <= last, applied <= stable <= last
     match_monotonic          a match index never goes back within a leadership
     progress_sane            match < next, window within its bounds
-    known_round              nobody acknowledges a round that was not begun
+    known_round              only rounds that have started are acknowledged
     configuration_step       successive configurations differ by one voter, or are joint  4.3
     witness_not_ahead        a witness gets only what the leader's disk holds
-    configuration_agreement  the configuration in force is the latest in the log   4.1
+    configuration_agreement  the active configuration is the latest in the log     4.1
     one_change_at_a_time     a configuration is committed before the next          4.1
     change_after_own_commit  no change before a commit of the leader's own term    4.1
     removed_stays_out        a removed id never comes back
     sends_to_members         entries go to members only                            4.1
     transfer_to_eligible     leadership is offered only to who may lead            3.10
-    lease_ends_with_offer    whoever offers leadership answers no more reads alone  6.4.1
-    forwarded_once           nobody passes on a proposal of somebody else
+    lease_ends_with_offer    a leader stops lease reads when it starts a transfer  6.4.1
+    forwarded_once           a forwarded proposal is not forwarded again
     snapshot_equality        a snapshot holds the state of its index               5.1
     bounded_tail             the leader's uncommitted tail is within its bound
     append_bounded           an append is within its byte budget
     bounded_work             a run ends
     transfer_completes       a healthy target takes over within an election timeout  3.10
-    liveness                 a healed group serves everybody again within a bound
+    liveness                 a healed cluster serves all clients again within a bound
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ class Monitor:
         self.ledger.behind.pop(process.id, None)
 
     def on_ready(self, process: Shell, ready: Ready) -> None:
-        """New entries reach the log of a member, or it answers somebody whose term is old."""
+        """Check the new entries and the stale-term replies in a Ready."""
         if self.ledger.behind:
             check_messages.note_answers(self.ledger, process, ready)
         if ready.entries and process.node is not None:
@@ -134,8 +134,8 @@ class Monitor:
             if process.node is not None and message.term == process.node.term:
                 self.ledger.heard[process.id, message.sender] = process.local_now
         elif isinstance(message, (Append, Heartbeat, InstallSnapshot)):
-            # Not TimeoutNow: it asks for another leader, and carries no round a lease could
-            # count on (3.10, 6.4.1); `lease_ends_with_offer` holds the sender to that.
+            # TimeoutNow is excluded: it requests another leader, and carries no round that a lease
+            # could rely on (3.10, 6.4.1). `lease_ends_with_offer` checks the sender.
             if process.node is not None and message.term >= process.node.term:
                 self.ledger.heard_leader[process.id] = process.local_now
         elif isinstance(message, (PreVote, RequestVote)):
@@ -143,7 +143,7 @@ class Monitor:
             heard = self.ledger.heard_leader.get(process.id, -(1 << 40))
             is_fresh = process.local_now - heard < process.options.election_timeout_ms_min
             key = (process.id, message.sender, message.term, type(message))
-            # Granted once rightly, the answer may wait for the disk while a leader is heard.
+            # A correctly granted vote may wait for the disk while a leader is heard.
             asked = self.ledger.asked_while_fresh
             asked[key] = asked.get(key, True) and is_fresh and not is_forced
 
@@ -160,7 +160,7 @@ class Monitor:
         self.ledger.acknowledged_index = max(self.ledger.acknowledged_index, index)
 
     def on_refused(self, client: int, sequence: int) -> None:
-        """A client believes that its command failed for good, and forgets it."""
+        """Record that a client was given a definite failure for a command."""
         key = (client, sequence)
         require(
             key not in self.oracle.executed,

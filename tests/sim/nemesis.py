@@ -1,6 +1,6 @@
-"""What goes wrong: applies the strikes of a run, each counted.
+"""Fault injector: applies and counts the scheduled faults of a run.
 
-Owns what a fault does. Never breaks what no protocol survives: a quorum's disks.
+It never destroys a quorum's disks, which no protocol survives.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 LOSSES = ("wipe", "disk_flip", "disk_stale")
 LOSS_TRY_COUNT: Final = 12
-"""Disks may be lost only while the others hold everything: it takes a few looks."""
+"""Attempts to wipe a disk, which is allowed only while the other members hold everything."""
 
 
 class Nemesis(Operators):
@@ -34,7 +34,7 @@ class Nemesis(Operators):
         }
 
     def start(self) -> None:
-        """Plans every strike."""
+        """Schedule every fault."""
         for strike in self._strikes:
             self.world.at(strike.at_ms, self._strike, strike)
 
@@ -59,7 +59,7 @@ class Nemesis(Operators):
         self._try_fault(strike.fault, LOSS_TRY_COUNT if strike.fault in LOSSES else 1)
 
     def _try_fault(self, name: str, tries_left: int) -> None:
-        """Does it now, or a little later when the others can bear the loss."""
+        """Inject the fault now, or retry later when the other members can tolerate it."""
         if not self.is_on:
             return
         if self._faults[name]():
@@ -97,7 +97,7 @@ class Nemesis(Operators):
             self._later(self._duration(), self._restart_and_cut_power, process)
 
     def on_install(self, member: int, epoch: int) -> None:
-        """A snapshot is being installed: a bad moment for the power to go, or for another one."""
+        """Cut the power or offer another snapshot while a snapshot is being installed."""
         if not self.is_on:
             return
         self._draw_for(f"install {self.world.now}")
@@ -288,7 +288,7 @@ class Nemesis(Operators):
             self._later(self._duration(), self._restart, victim)
 
     def _do_disk_full(self) -> bool:
-        """Somebody else fills the disk, and clears it up later."""
+        """Fill the disk with unrelated data, and free it later."""
         victim = self._victim()
         if victim is None or not victim.disk.platter.has_room:
             return False
@@ -300,7 +300,7 @@ class Nemesis(Operators):
         return True
 
     def _do_disk_flip(self) -> bool:
-        """A bit changes on the platter; it is found at the next start, at the latest."""
+        """Flip a bit on the disk. It is detected at the next start at the latest."""
         victim = self._damageable()
         if victim is None:
             return False

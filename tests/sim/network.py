@@ -1,7 +1,4 @@
-"""The simulated network: loses, repeats, delays, reorders and cuts.
-
-Owns what is under way between processes. Never looks into messages.
-"""
+"""Simulated network that loses, duplicates, delays, reorders and partitions messages."""
 
 from __future__ import annotations
 
@@ -72,9 +69,9 @@ class Network:
             world.after(latency_ms, self._arrive, link, connection, message, parcel)
 
     def _reset(self, link: tuple[int, int]) -> None:
-        """A bit changed on the way: the record's seal is broken, and ends the connection.
+        """Reset a connection after a flipped bit failed the integrity check of a record.
 
-        What was under way on it is lost with it, and the sender is told.
+        Messages in flight on it are lost, and the sender is notified.
         """
         self.world.counters["message_corrupt"] += 1
         self._connections[link] = self._connections.get(link, 0) + 1
@@ -89,7 +86,7 @@ class Network:
             self.world.counters["message_reset"] += 1
 
     def heal(self) -> None:
-        """Fair weather again."""
+        """End all network faults."""
         self.cut.clear()
         self.clogged.clear()
         self.weather = Weather()

@@ -1,7 +1,7 @@
-"""What operators and clients do to a group on purpose, at the worst of times.
+"""Simulated operator and client actions at the worst possible times.
 
-Owns transfers, changes of members, snapshots, bursts. Never a fault of a machine: those
-are the nemesis's own.
+Covers leadership transfers, membership changes, snapshots and write bursts. Host faults are in
+`nemesis`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ BIG_WRITE_CUT_COUNT: Final = 3
 
 
 class Operators:
-    """Commands to members, drawn by chance; the base of the nemesis."""
+    """Random commands to members. Base class of the nemesis."""
 
     def __init__(self, simulation: Simulation) -> None:
         self.simulation = simulation
@@ -40,11 +40,11 @@ class Operators:
         self._burst_sequence = 0
 
     def _draw_for(self, occasion: str) -> None:
-        """From now on chance is of that occasion's own: no other one shifts it."""
+        """Switch to this event's own random stream, so that other events do not shift it."""
         self.random = self.world.random(f"nemesis {occasion}")
 
     def _later(self, delay_ms: int, action: Callable[..., Any], *args: Any) -> None:
-        """Runs the action that much later, still with the chance of what happens now."""
+        """Run the action after a delay, with the current random stream."""
         self.world.after(delay_ms, self._go_on, self.random, action, args)
 
     def _go_on(self, chance: Chance, action: Callable[..., Any], args: tuple[Any, ...]) -> None:
@@ -74,7 +74,7 @@ class Operators:
         return self._draw_from(running) if running else None
 
     def _draw_from(self, processes: list[Process]) -> Process:
-        """One of them, which is the same one whoever else is among them."""
+        """Pick a process in a way that does not depend on which others are in the list."""
         by_id = {process.id: process for process in processes}
         while True:
             drawn = by_id.get(1 + self.random.randrange(PROCESS_COUNT_MAX))
@@ -103,7 +103,7 @@ class Operators:
             return False
         target = self.random.choice(leader.node.configuration.members() or (0,))
         if self.random.randrange(2):
-            # The target hears nothing of it, and somebody keeps asking.
+            # The target never receives the transfer, and the operator keeps retrying.
             links = [(leader.id, target)]
             self.simulation.network.cut.update(links)
             self._later(TRANSFER_AGAIN_COUNT * TRANSFER_AGAIN_MS, self._uncut, links)
@@ -139,7 +139,7 @@ class Operators:
         return True
 
     def _do_burst(self) -> bool:
-        """Many commands at once, at anybody who believes to lead: logs diverge."""
+        """Send many commands to every member that considers itself leader, so that logs diverge."""
         leaders = [p for p in self._running() if p.is_leader and not p.is_paused]
         if not leaders:
             return False
@@ -168,13 +168,13 @@ class Operators:
         leader.write(put("burst", text[:BIG_VALUE_BYTES]), lambda word, outcome: None)
 
     def propose_burst(self, leader: Process, count: int) -> None:
-        """Commands of a client that waits for no answer."""
+        """Propose commands without waiting for their results."""
         for _ in range(count):
             self._burst_sequence += 1
             leader.write(put("burst", str(self._burst_sequence)), lambda word, outcome: None)
 
     def _do_usurp(self) -> bool:
-        """A cut-off leader comes back with a long tail just as its successor dies."""
+        """Reconnect a partitioned leader with a long uncommitted tail just as its successor dies."""
         leader = self._leader()
         if leader is None or leader.is_paused:
             return False
@@ -185,7 +185,9 @@ class Operators:
         return True
 
     def _do_usurp_members(self) -> bool:
-        """A cut-off leader changes members; its successor's log takes that back."""
+        """Let a partitioned leader change the membership, which its successor's log then
+        overwrites.
+        """
         leader = self._leader()
         if leader is None or leader.is_paused or not self._may_change():
             return False
@@ -252,7 +254,7 @@ class Operators:
         )
 
     def _ask_learners_to_lead(self) -> None:
-        """Must be refused: nobody would vote for them."""
+        """Request transfers to learners, which must be rejected because they cannot win a vote."""
         leader = self._leader() if self.is_on else None
         if leader is not None and leader.node is not None:
             for node in leader.node.configuration.learners:
@@ -263,7 +265,7 @@ class Operators:
         return self._change(lambda: [Change(ChangeKind.ADD_WITNESS, self._new_process())])
 
     def _ask_for_witness_majority(self) -> None:
-        """Must be refused: what witnesses alone hold, nobody can read."""
+        """Request a witness majority, which must be rejected because witnesses store no data."""
         for leader in self._running():
             if leader.is_leader and not leader.is_paused and leader.node is not None:
                 count = len(leader.node.configuration.voters) + 1

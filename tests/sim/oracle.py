@@ -1,8 +1,8 @@
-"""What every committed command should come to, by a second and simpler statement of it.
+"""Reference model of the expected result of every committed command.
 
-Owns the expected state, one for the whole group: sessions, leases and revisions in plain
-dictionaries (`tests.cluster.kv.reference_machine` says what commands mean). Each entry is judged
-when the first member applies it; that the others agree is shown by the hashes of their states.
+Keeps the cluster's expected sessions, leases and revisions in plain dictionaries, with command
+semantics from `tests.cluster.kv.reference_machine`. Each entry is checked when the first member
+applies it. State hashes show that the other members agree.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ DRIFT_RATE_MAX: Final = 1_050
 
 
 class Oracle:
-    """The group's state as it should be; entries come in the order of the log, once."""
+    """The expected state of the cluster. Entries arrive once each, in log order."""
 
     def __init__(self, *, has_jumps: bool) -> None:
         self.naive = NaiveMachine()
@@ -47,7 +47,7 @@ class Oracle:
         return {**changed, **{key: None for key in before if key not in after}}
 
     def judge(self, ledger: Ledger, entry: Entry, outcome: Outcome | None) -> None:
-        """Holds what a member's machine said of a command against what it should say."""
+        """Compare a member's result for a command with the expected result."""
         if entry.kind is not EntryKind.COMMAND or entry.data[0] == CONTROL_MARK:
             return
         command = parse_payload(entry.data)

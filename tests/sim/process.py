@@ -1,7 +1,6 @@
-"""One simulated member: its life, its clock and what happens to it.
+"""Life cycle of one simulated member: starts, crashes, pauses, timers and client calls.
 
-Owns starts, crashes, pauses, timers, housekeeping and clients' calls of one member. Never performs
-a Ready: that is `shell`.
+`shell` performs the effects of each Ready.
 """
 
 from __future__ import annotations
@@ -150,7 +149,7 @@ class Process(Shell):
         return self.is_paused or self.node is None
 
     def receive(self, message: Message, parcel: Parcel | None) -> None:
-        """A message from the network: `run`, without its price for what happens most."""
+        """Handle a network message. This is an inlined `run` for the most frequent event."""
         if self.is_paused or self.node is None:
             self.hold_back(self._receive, message, parcel)
             return
@@ -180,7 +179,7 @@ class Process(Shell):
         except SnapshotCorrupt:
             self.world.counters["snapshot_damaged"] += 1
         except DiskFull:
-            self.world.counters["snapshot_no_room"] += 1
+            self.world.counters["snapshot_no_space"] += 1
         except OSError:
             self.world.counters["disk_eio_snapshot"] += 1
             self.crash()
@@ -194,7 +193,7 @@ class Process(Shell):
         return False
 
     def retime(self) -> None:
-        """The clock changed: plan the next tick anew."""
+        """Reschedule the next tick after the clock changed."""
         self._timer_at = None
         self._plan_timer()
 
@@ -232,7 +231,7 @@ class Process(Shell):
     # -- housekeeping
 
     def _keep_house(self, epoch: int) -> None:
-        """What `neuro.cluster.member.driver` does at intervals: the machine's time, and alarms."""
+        """Do the periodic work of `neuro.cluster.member.driver`: lease ticks and alarms."""
         if epoch != self.epoch or self.node is None:
             return
         self.world.after(HOUSE_MS, self._keep_house, epoch)
@@ -262,7 +261,7 @@ class Process(Shell):
     # -- clients
 
     def ask(self, action: Callable[..., None], *args: Any) -> None:
-        """A client's look at the state as it is here."""
+        """Run a client's read-only query against the local state."""
         if not self.is_paused and self.node is not None:
             action(*args)
 

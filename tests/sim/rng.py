@@ -1,7 +1,7 @@
-"""Seeded chance.
+"""Fast seeded random numbers for the simulator.
 
-Owns the few ways of `random.Random` that the simulator takes, with the same results: `random` draws
-a number below another in two calls of Python, and a simulated second takes hundreds.
+Reimplements a few methods of `random.Random` with identical results. `random` needs two Python
+calls to draw a bounded integer, and a simulated second draws hundreds.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ ItemT = TypeVar("ItemT")
 
 
 class Chance:
-    """A stream of chance of its own, so that one consumer does not disturb another."""
+    """An independent random stream, so that one consumer does not disturb another."""
 
     def __init__(self, seed: str | int) -> None:
         self.source = Random(seed)
-        """The same stream, for who needs all its ways."""
+        """The same stream, for callers that need other methods."""
         self.getrandbits = self.source.getrandbits
 
     def randrange(self, stop: int) -> int:
-        """A whole number from 0 on, below `stop`."""
+        """Return an integer from 0 up to but excluding `stop`."""
         bit_count = stop.bit_length()
         drawn: int = self.getrandbits(bit_count)
         while drawn >= stop:
@@ -30,7 +30,7 @@ class Chance:
         return drawn
 
     def choice(self, items: Sequence[ItemT]) -> ItemT:
-        """One of them."""
+        """Return a random item."""
         return items[self.randrange(len(items))]
 
     def shuffle(self, items: list[Any]) -> None:

@@ -1,7 +1,7 @@
-"""The effects of one simulated member, performed in the order `neuro.raft` prescribes.
+"""Performs the effects of one simulated member in the order that `neuro.raft` prescribes.
 
-Owns what a Ready touches: messages, the disk's queue, the state machine, snapshots. Never decides
-anything about consensus, nor when the member lives: `process` does.
+Handles messages, the disk queue, the state machine and snapshots. The member's life cycle is in
+`process`.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ if TYPE_CHECKING:
 FULL_RETRY_MS: Final = 250
 """As `neuro.cluster.log.wal_writer` does."""
 READY_COUNT_MAX: Final = 2_000
-"""More Readies than that after one event would be a member that never comes to rest."""
+"""More Readies than this after one event indicate a livelock."""
 
 
 class Shell:
-    """Everything of a member but its life and its events; `node` is None while it is down."""
+    """A member without its life cycle and event handling. `node` is None while it is down."""
 
     def __init__(self, simulation: Simulation, node_id: int, base: SnapshotMeta) -> None:
         self.simulation = simulation
@@ -75,7 +75,7 @@ class Shell:
         self.desk = Desk(self, simulation.monitor)
 
     def _make_disk(self, base: SnapshotMeta = EMPTY_BASE) -> Disk:
-        """A disk that was never used, or a founder's."""
+        """Create an empty disk, or that of an initial member."""
         founding: SnapshotFile | None = None
         if base is not EMPTY_BASE:
             founding = SnapshotFile(base, Machine().to_bytes())
@@ -109,12 +109,12 @@ class Shell:
 
     @property
     def is_running(self) -> bool:
-        """To ask again after a call that may have ended the member."""
+        """Whether the member still runs. Check again after a call that may have stopped it."""
         return self.node is not None
 
     @property
     def is_leader(self) -> bool:
-        """True when it runs and believes to lead."""
+        """Whether the member runs and considers itself leader."""
         return self.node is not None and self.node.role is Role.LEADER
 
     def stalled_ms(self) -> int:
@@ -262,7 +262,9 @@ class Shell:
             self.world.after(FULL_RETRY_MS, self._retry_spare, self.epoch)
 
     def _retry_spare(self, epoch: int) -> None:
-        """There may be room by now, and no write that would find out: puts are refused."""
+        """Retry the spare segment: space may be free now, and no write would notice while puts are
+        rejected.
+        """
         if epoch == self.epoch and self._is_short:
             self._is_short = False
             self._prepare_spare()
@@ -338,7 +340,7 @@ class Shell:
 
     @property
     def lacks_space(self) -> bool:
-        """True while this member's disk is short of room."""
+        """Whether this member's disk is low on space."""
         return self.disk.is_full or self._is_short
 
     @property

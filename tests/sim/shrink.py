@@ -1,7 +1,7 @@
-"""Makes a failing seed small: fewer faults, fewer clients, a shorter run.
+"""Shrinks a failing seed to fewer faults, fewer clients and a shorter run.
 
-Owns the search. It takes strikes away one by one, each of which has its own stream of chance, and
-keeps a step when the run still breaks the same invariant.
+It removes faults, each of which has its own random stream, and keeps a step if the run still
+violates the same invariant.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""The bytes under one simulated member: the storage that serves, on a disk that fails.
+"""Production storage of one simulated member, on a disk with fault injection.
 
-Owns the files of one member and their real form: identity, log segments and snapshot files,
-written and recovered by `neuro.cluster.log.storage`. Never knows what should be there: `disk`
-holds that, and compares.
+`neuro.cluster.log.storage` writes and recovers the identity, log segments and snapshot files.
+`disk` holds the expected contents and compares them.
 """
 
 from __future__ import annotations
@@ -42,12 +41,12 @@ BIG_SECTOR_COUNT: Final = 5
 PART_BYTES: Final = 1_000
 """Snapshots arrive in parts; small, so that even small states take several."""
 DAMAGE = (WalCorrupt, SnapshotCorrupt, IdentityError)
-"""What a member says that refuses to start from a damaged disk."""
+"""The errors with which a member declines to start from a corrupt disk."""
 
 
 @contextmanager
 def known_secrets(chance: Chance) -> Iterator[None]:
-    """Nonces and ids are drawn from the run's seed meanwhile, so that it writes the same bytes again."""
+    """Derive nonces and IDs from the seed within the block, so that a run writes the same bytes."""
     with patch.multiple(
         secrets,
         randbits=chance.getrandbits,
@@ -66,7 +65,7 @@ class Parcel:
 
 
 class PowerCut(Exception):
-    """Nothing after this moment happens; not an error that anybody could handle."""
+    """Simulated power loss. It is not an error that the product could handle."""
 
 
 class Files(FaultDisk):
@@ -79,7 +78,7 @@ class Files(FaultDisk):
         self.fails_next = ""
 
     def step(self, name: str) -> None:
-        """Fails what was asked to fail once, and ends everything when the power goes."""
+        """Inject a scheduled one-time failure, or raise `PowerCut` when the power fails."""
         if self.steps_left == 0:
             raise PowerCut
         if self.steps_left > 0:
@@ -102,7 +101,7 @@ class Files(FaultDisk):
         return any(len(i.dirty_sectors) >= BIG_SECTOR_COUNT for i in self._names.values())
 
     def damage(self, name: str, offset: int, data: bytes) -> None:
-        """The platter now holds other bytes there, and so does the page cache."""
+        """Overwrite bytes both on the disk and in the page cache."""
         inode = self._names[name]
         inode.data[offset : offset + len(data)] = data
         inode.durable[offset : offset + len(data)] = data
@@ -177,7 +176,7 @@ class Platter:
         self._opened.commit(records, installs)
 
     def prepare_spare(self) -> bool:
-        """Makes the next segment ready; False while there is no room for it."""
+        """Prepare the next segment. Return False if there is no space for it."""
         if not self._opened.wal.needs_spare:
             return True
         try:
@@ -217,7 +216,7 @@ class Platter:
         return offer
 
     def discard_verified(self) -> None:
-        """What arrived is old news."""
+        """Discard a received snapshot that has become obsolete."""
         self._opened.snapshots.discard_verified()
 
     # -- damage
@@ -232,11 +231,11 @@ class Platter:
         return self.files.capacity_bytes == ROOM_BYTES
 
     def fill_up(self, left_bytes: int) -> None:
-        """Leaves only that much room."""
+        """Leave only `left_bytes` free."""
         self.files.capacity_bytes = self.used_bytes() + left_bytes
 
     def clear_up(self) -> None:
-        """There is room again."""
+        """Restore the disk's full capacity."""
         self.files.capacity_bytes = ROOM_BYTES
 
     def flip_bit(self, chance: Chance) -> str:
@@ -263,10 +262,10 @@ class Platter:
         return "batch" if self.turn_back_batch(chance) else ""
 
     def turn_back_batch(self, chance: Chance) -> bool:
-        """A whole batch comes back that a crash had cut, and that another of its length replaced.
+        """Bring back a batch that a crash had truncated and another of equal length replaced.
 
-        It follows the batch before it, and its checksums hold: only the chain from the next batch
-        to it tells. Which entries it had is made up, as such crashes are too rare to wait for.
+        It follows the previous batch and its checksums are valid, so only the chain from the next
+        batch reveals it. Its entries are synthetic, because such crashes are too rare to wait for.
         """
         found: list[tuple[str, int, bytes]] = []
         for sequence in segment_sequences(self.files):

@@ -1,7 +1,4 @@
-"""One run: members, network, clients and faults, then healing, then the verdict.
-
-Owns the phases and the end conditions. Never decides anything for the members.
-"""
+"""One simulated run: a fault phase under client load, then healing, then the final checks."""
 
 from __future__ import annotations
 
@@ -32,7 +29,7 @@ from tests.sim.world import World
 FAULT_MS: Final = 15_000
 LOAD_AFTER_HEAL_MS: Final = 3_000
 HEAL_MS_MAX: Final = 20_000
-"""Twenty of the longest election timeouts: a healed group that needs more is stuck."""
+"""Twenty of the longest election timeouts. A healed cluster that needs more is stuck."""
 STEP_COUNT_MAX: Final = 400_000
 LOST_MS: Final = 90
 """Until the commit of the lost entry was told, `commit_delay_ms` included; shorter than a beat."""
@@ -108,7 +105,7 @@ class Simulation:
         self.nemesis = Nemesis(self, strikes)
 
     def run(self) -> Report:
-        """Runs to the verdict."""
+        """Run all phases and return the report."""
         report = Report(self.world.seed)
         try:
             with known_secrets(self._secrets), _no_collections():
@@ -118,7 +115,7 @@ class Simulation:
             report.violation, report.detail = error.name, str(error)
         except InvariantError as failure:
             report.violation, report.detail = "internal_check", str(failure)
-        except Exception as crash:  # of the core: a finding like any other
+        except Exception as crash:  # An exception in the Raft core is a failure like any other.
             report.violation, report.detail = "crash", "".join(format_exception(crash))
         world = self.world
         report.digest = world.digest
@@ -177,9 +174,9 @@ class Simulation:
         self.world.after(100, self._look_for_end)
 
     def _lose_an_append(self) -> None:
-        """The group is at rest: one more entry does not reach a member, and nothing follows it.
+        """Drop one last append to a member of the idle cluster.
 
-        Nobody is told of the loss, and no later append shows the gap: a heartbeat has to.
+        The loss is not reported and no later append reveals the gap, so a heartbeat has to.
         """
         self.has_lost_append = True
         self.world.after(LOST_MS + 100, self._look_for_end)
@@ -193,7 +190,7 @@ class Simulation:
         self.nemesis.propose_burst(leader, 1)
 
     def _exercise_transfer(self) -> None:
-        """The group is at rest: leadership must move when it is asked to."""
+        """Check that a leadership transfer succeeds in the idle cluster."""
         self.is_exercising = True
         leader = next(p for p in self.processes.values() if p.is_leader)
         assert leader.node is not None
@@ -220,7 +217,7 @@ class Simulation:
         self._look_for_end()
 
     def _what_is_missing(self) -> str:
-        """Why the healed group is not at rest yet, empty when it is."""
+        """Return why the healed cluster is not idle yet, or an empty string if it is."""
         leaders = [p for p in self.processes.values() if p.is_leader]
         if not leaders:
             return "no leader"
@@ -251,11 +248,11 @@ class Simulation:
             if process.machine.applied_index != leader.node.last_index:
                 return f"member {node_id} applied {process.machine.applied_index}"
             if process.desk.owes_answers:
-                return f"member {node_id} owes answers"
+                return f"member {node_id} has pending calls"
         return ""
 
     def _judge(self) -> None:
-        """What only the end can show."""
+        """Run the checks that need the complete history."""
         machines = [
             self.processes[node].machine
             for process in self.processes.values()
@@ -289,7 +286,7 @@ class Simulation:
         return self._next_id
 
     def on_new_leader(self, leader: int) -> None:
-        """Clients write to it, and read also from whoever has not noticed its election."""
+        """Send writes to the new leader, and reads also to members that missed its election."""
         if self.is_healed:
             return
         self.world.after(1, self.nemesis.propose_burst, self.processes[leader], 1)
@@ -312,7 +309,7 @@ class Simulation:
         del history[next(i for i in reversed(range(len(history))) if history[i] is operation)]
 
     def running_ids(self) -> list[int]:
-        """Members a client may ask."""
+        """Return the members that a client may contact."""
         return [p.id for p in self.processes.values() if p.node is not None]
 
     def wiped_members(self) -> list[int]:

@@ -1,7 +1,7 @@
-"""The shape of a run, drawn from its seed: size, limits, faults switched on.
+"""Parameters of a run, derived from its seed: cluster size, limits and enabled faults.
 
-Owns the draw. Never changes during a run. Leaving some faults out of some runs finds more
-than having all in every run (Groce et al., "Swarm Testing", 2012).
+Omitting some faults from some runs finds more bugs than enabling all of them in every run (Groce et
+al., "Swarm Testing", 2012).
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ EFFECTS = (
     "watch_change",
     "watch_compacted",
 )
-"""What faults must have done to somebody; counted where it happens."""
+"""Effects that the faults must have caused. Each is counted where it occurs."""
 
 
 @dataclass(frozen=True)
@@ -110,7 +110,7 @@ class Swarm:
 
 
 def draw_swarm(chance: Chance) -> Swarm:
-    """The shape of the run whose stream of chance this is."""
+    """Draw the parameters of a run from its random stream."""
     lease_reads = chance.randrange(4) == 0
     early = [name for name in FAULTS if name not in LATE_FAULTS]
     faults = tuple(name for name in early if chance.randrange(100) < 55)

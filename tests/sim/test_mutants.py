@@ -1,4 +1,4 @@
-"""The planted bugs still fit the source, and each is caught by the seed that the table names."""
+"""Tests that each mutant still applies to the source and is caught by its recorded seed."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ assert all(strike.fault in describe(search) for strike in search.shape.strikes)
 
 
 def test_shrinking_keeps_what_breaks_and_drops_the_rest() -> None:
-    """In a process of its own: a planted bug can not be taken back."""
+    """Runs in a subprocess, because a mutant cannot be undone."""
     command = [sys.executable, "-c", SHRINKING]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stderr

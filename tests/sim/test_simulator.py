@@ -34,7 +34,7 @@ from tests.sim.world import World
 SEED_COUNT = 10
 ALL_FAULTS_SEED_COUNT = 16
 RARE = {"disk_stale_sector"}
-"""What more runs than a test has may not bring about: a log is seldom written twice in one place."""
+"""Effects too rare to expect in a test's sample: a log position is seldom written twice."""
 
 
 def run_seed(seed: int) -> Counter[str]:

@@ -1,7 +1,7 @@
-"""The event queue, the seed and the counters: everything else in the simulator hangs here.
+"""Event queue, seed and counters of one simulated run.
 
-Owns true time (milliseconds), the order of events and the digest that two runs of one
-seed must share. Never uses wall clock, hashing order or an unseeded generator.
+Defines true time (in milliseconds), the order of events and a digest that two runs of one seed must
+share. Nothing may depend on the wall clock, hash order or an unseeded generator.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from tests.sim.rng import Chance
 
 MASK: Final = (1 << 32) - 1
 DIGEST_PRIME: Final = 16_777_619
-"""Fowler, Noll and Vo's, for 32 bits."""
+"""The 32-bit FNV hash constant."""
 TIME_MAX: Final = 10 * 60_000
 """No run lasts that long: what is planned for later never happens."""
 
@@ -38,7 +38,7 @@ class World:
         """The moment of the next event, or one before it, and how many of its events are over."""
 
     def random(self, name: str) -> Chance:
-        """The stream of chance of that name."""
+        """Return the random stream with this name."""
         return Chance(f"{self.seed}/{name}")
 
     def at(self, time: int, action: Callable[..., None], *args: Any) -> None:
@@ -98,7 +98,7 @@ class World:
         return self._cursor
 
     def note_message(self, sender: int, to: int, kind: str, term: int) -> None:
-        """As `note`, for what happens most: the line is written only where somebody reads it."""
+        """Like `note`, but for messages: the line is formatted only if tracing is on."""
         number = self._kinds.setdefault(kind, len(self._kinds))
         word = (((self.now << 6) + sender << 6) + to << 5) + number
         self.digest = (self.digest * DIGEST_PRIME + word ^ term) & MASK

@@ -1,7 +1,4 @@
-"""An arena file as tests use it: opened, filled, left by a process that died, changed behind its back.
-
-Owns the helpers of the tests of restarts and of damage.
-"""
+"""Helpers that open, fill, crash and corrupt an arena file, for restart and corruption tests."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ LENGTHS = (0, 1, 700, 9_000, 100_000, 300_000, 1_500_000)
 
 
 def open_slab(path: str, mib: int = 16, scrub_bytes_per_s: int = 0) -> Slab:
-    """A slab whose scan has ended."""
+    """Open a slab and wait for its recovery scan."""
     slab = Slab(mib * MIB, path=path, hash_key=(3, 4), scrub_bytes_per_s=scrub_bytes_per_s)
     wait_until(lambda: not slab.attachment()["is_scanning"], "the scan ends")
     return slab
@@ -79,7 +76,7 @@ def change_in_memory(path: str, needle: bytes) -> None:
 
 
 def die_by_machine(slab: Slab, path: str) -> None:
-    """Ends; the file says that its machine died before."""
+    """Close the slab, and mark the file as left by a host crash."""
     slab.flush()
     content = Path(path).read_bytes()
     slab.close()

@@ -1,7 +1,7 @@
-"""Naive twins of the eviction policies: lists and searches instead of links and tournaments.
+"""Reference implementations of the eviction policies, using plain lists and linear search.
 
-Owns: what each policy does, said as plainly as possible. Never: speed. A twin sees one request at a
-time and tells whether it was a hit; the native simulator must say the same of every request.
+Each processes one request at a time and returns whether it was a hit. The native simulator must
+agree on every request.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ REMEMBERED_MIN = 64
 
 
 class Twin:
-    """Capacity in bytes, `sizes` of what is stored, and hits not yet looked at."""
+    """Base class with a capacity in bytes, the `sizes` of stored objects and unprocessed hits."""
 
     def __init__(self, capacity: int) -> None:
         self.capacity = capacity
@@ -129,7 +129,7 @@ class S3FifoTwin(Twin):
 
 @dataclass
 class Place:
-    """Where a ranked object stands."""
+    """The queue position of a ranked object."""
 
     queue: int
     rank: int
@@ -145,7 +145,7 @@ def queue_of(worth: int) -> int:
 
 
 def worth_of(queue: int) -> int:
-    """The least worth of a queue."""
+    """Return the lowest GDSF priority in a queue."""
     if queue < 2 * STEPS:
         return queue
     return (STEPS + queue % STEPS) << (queue // STEPS - 1)

@@ -1,7 +1,4 @@
-"""Self-describing bodies and short calls for the slab's tests.
-
-Owns: how a body tells which key and version it belongs to. Never: expectations.
-"""
+"""Helpers for the slab tests, with bodies that identify their key and version."""
 
 from __future__ import annotations
 

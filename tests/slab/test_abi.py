@@ -1,4 +1,4 @@
-"""The C ABI as a C program sees it: layouts by static asserts, one round through the archive."""
+"""Tests of the C ABI from a C program: static layout asserts and a round trip through the library."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def zig_archive(monkeypatch: pytest.MonkeyPatch) -> object:
 
 
 def c_compiler(zig_archive: object) -> list[str]:
-    """The system's, for it is the one that judges the header elsewhere; else Zig's."""
+    """Return the system's C compiler, which other users of the header have, or else Zig's."""
     system = shutil.which("cc")
     return [system] if system else [*zig_archive.zig_command(), "cc"]  # type: ignore[attr-defined]
 

@@ -1,4 +1,4 @@
-"""What a slab tells of itself: changes, and the map of its pages."""
+"""Tests of the slab's change feed, page map and page rebalancing."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ def test_map_agrees_with_the_counters_of_the_classes() -> None:
 
 
 def fill_up(slab: Slab, sizes: list[int], total: int, version: int) -> tuple[int, int]:
-    """Stores that many bytes; gives how many objects were kept of how many."""
+    """Store this many bytes, and return how many objects remain and how many were stored."""
     stored = 0
     keys: list[tuple[bytes, int]] = []
     while stored < total:
@@ -153,7 +153,7 @@ def fill_up(slab: Slab, sizes: list[int], total: int, version: int) -> tuple[int
         try:
             put(slab, key, body_of(key, version, length)).release()
         except SlabFull:
-            pytest.fail(f"no room for {length} bytes after {stored} in phase {version}")
+            pytest.fail(f"no space for {length} bytes after {stored} in phase {version}")
         keys.append((key, length))
         stored += length
     kept = 0

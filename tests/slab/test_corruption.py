@@ -1,4 +1,4 @@
-"""Bytes of an arena file that changed: nothing wrong is served, nothing removed comes back."""
+"""Tests that a corrupt arena file never serves wrong bytes or resurrects a deleted object."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_bodies_are_checked_before_they_are_served_after_a_crash(crashed: str) -
 
 
 def test_doubt_outlives_an_early_end(crashed: str) -> None:
-    """Stopped before all was checked: what was not checked is still checked first."""
+    """Objects that were not verified before the stop are still verified before they are served."""
     slab = Slab(16 * MIB, path=crashed)
     slab.close()
 
@@ -96,7 +96,7 @@ def test_a_flipped_bit_in_a_header_drops_the_object(path: str) -> None:
 
 @pytest.mark.slow
 def test_no_single_bit_brings_a_removed_object_back(path: str) -> None:
-    """Somebody still read it when the process died, and its record has left the journal."""
+    """A reader held the object when the process died, and its record has left the journal."""
     held = []
 
     def work(slab: Slab) -> None:
@@ -202,7 +202,7 @@ def test_a_damaged_journal_lets_nothing_come_back(path: str, place: int | None) 
     slab.close()
 
 
-# -- CRC-32C: the published vectors, and a table in Python as twin.
+# -- CRC-32C: published test vectors and a Python reference implementation.
 
 
 def crc32c_portable(data: bytes | bytearray | memoryview, value: int = 0) -> int:

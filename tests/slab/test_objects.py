@@ -1,4 +1,4 @@
-"""What one object does: head, body of known and unknown length, life, refusals."""
+"""Tests of single slab objects: head, known and unknown length, life cycle and invalid use."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The native simulator against naive twins, request by request, and what it must refuse."""
+"""Differential tests of the native eviction simulator against reference implementations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A full arena: eviction, exchange between small and large, pins, failing allocations, a naive twin."""
+"""Tests of a full arena: eviction, rebalancing, pins, allocation failures, a reference model."""
 
 from __future__ import annotations
 

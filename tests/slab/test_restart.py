@@ -1,4 +1,4 @@
-"""An arena file and the processes that come after each other to it."""
+"""Tests of reopening an arena file after a clean stop or a crash."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_what_was_filling_pinned_or_unindexed_leaves_no_trace(path: str) -> None
     assert read(slab, b"pinned") == b"p"
     assert slab.stats()["objects_live"] == 1
     assert slab.delete(b"pinned")
-    slab.close()  # nothing is pinned by those who died
+    slab.close()  # Pins of the dead process are gone.
 
 
 def test_deleted_and_replaced_objects_do_not_come_back(path: str) -> None:

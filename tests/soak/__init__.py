@@ -1,14 +1,15 @@
-"""A real cluster under random faults, for minutes or hours: `make soak`.
+"""Soak tests: real processes, disks and sockets under random faults, for minutes or hours.
 
-Real processes, real disks, real sockets. What happens is chosen from a seed, but the order of
-events is the machine's: the seed repeats the faults, not the run (`tests/sim` replays).
+A seed selects the faults, but the host decides the order of events, so a run is not exactly
+reproducible. `tests/sim` is the deterministic counterpart.
 
-Owns nothing itself: `networks` lays cables and cuts them, `cluster` runs members, `faults` breaks
-things and mends them, `rounds` works on keys and judges what clients saw.
+`make soak` tests the KV store: `cluster` runs the members, `networks` connects and partitions them,
+`faults` injects faults, and `rounds` runs clients and checks their history.
 
-Beside it, for the cache: `cache` replays logs against a node whose origin errs, stalls, truncates
-and lies (`make soak-cache`), with `cache_origin`, `cache_node`, `cache_visitor` and `cache_record`.
-`parts` asks for files in parts, in every order, behind servers that disagree (`make soak-parts`),
-with `parts_files`. `disk` keeps a cache of ten times its memory busy and kills it (`make soak-disk`),
-with `disk_site` and `disk_visitor`. `crowd` is a flood of unique URLs, a stampede for one cold page, and slow clients and origins.
+Other entry points:
+- `cache` replays logs against a node with a faulty origin (`make soak-cache`).
+- `ranges` sends range requests in every order to origins that disagree.
+- `disk` loads and kills a node whose cache is ten times its memory (`make soak-disk`).
+- `stampede` tests a flood of unique URLs, a cache stampede, and slow clients and origins.
+- `sharing`, `join` and `zone` test peer fetches, node joins and DNS in network namespaces.
 """

@@ -1,4 +1,4 @@
-"""`python -m tests.soak`: rounds of faults until time is up, with progress and a plain verdict."""
+"""Command that runs rounds of faults until time is up: `python -m tests.soak`."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ async def _run_rounds(options: argparse.Namespace, cluster: Cluster) -> int:
             reports.append(report)
             say(
                 f"{_clock(started_s)} round {number}: {report.call_count} calls, "
-                f"{report.unknown_count} without an answer, level after {report.settle_ms} ms, "
+                f"{report.unknown_count} without a response, caught up after {report.settle_ms} ms, "
                 f"longest silence {report.longest_gap_ms} ms; {', '.join(report.faults)}"
             )
         for report in reports:

@@ -1,9 +1,9 @@
-"""`python -m tests.soak.cache`: logs replayed against a node whose origin is not to be trusted.
+"""Replays logs against a node with a faulty origin: `python -m tests.soak.cache`.
 
-Every answer is checked to the byte: what is framed as whole must be a whole page in a version that
-the origin has sent, and no more stale than its Cache-Status says. The node's memory must be flat, and
-at the end it must stop cleanly with nothing wrong in its log. Ctrl-C ends the run before its time, with
-the verdict on what it was until then.
+Every response is checked byte for byte. A response framed as complete must be a complete version
+that the origin has sent, and no staler than its Cache-Status states. The node's memory must stay
+flat, and the node must stop cleanly without errors in its log. Ctrl-C ends the run early and
+reports the result so far.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument(
         "--traces",
         type=Path,
-        help="a log, or a directory of logs; without: 50,000 made-up requests",
+        help="a log, or a directory of logs; without: 50,000 synthetic requests",
     )
     parser.add_argument("--clients", type=int, default=24)
-    parser.add_argument("--faults", type=float, default=0.15, help="share of the origin's answers")
+    parser.add_argument("--faults", type=float, default=0.15, help="fraction of faulty responses")
     parser.add_argument("--memory", default="32MiB", help="of the slab; smaller than the pages")
     parser.add_argument("--seed", type=int, default=0, help="of the choice of faults (0: any)")
     parser.add_argument(
@@ -50,11 +50,11 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
 
 
 def read_targets(path: Path | None, seed: int) -> tuple[list[bytes], list[str]]:
-    """What is asked for, in order, each path behind the number of its page; and the logs' names."""
+    """Return the request targets in order, each prefixed with its object number, and the log names."""
     if path is None:
         chance = random.Random(seed)
         pages = [int(chance.paretovariate(0.7)) % 20_000 for _ in range(50_000)]
-        return [b"/%d/" % page for page in pages], ["nobody"]
+        return [b"/%d/" % page for page in pages], ["synthetic"]
     logs = [path]
     if path.is_dir():
         logs = sorted(file for file in path.rglob("*") if file.is_file() and file.suffix != ".md")
@@ -70,7 +70,7 @@ def read_targets(path: Path | None, seed: int) -> tuple[list[bytes], list[str]]:
 
 
 class Soak:
-    """One run: a node, its origin and the visitors."""
+    """One run, with a node, its origin and the clients."""
 
     def __init__(self, options: argparse.Namespace, directory: Path) -> None:
         seed = options.seed or random.SystemRandom().randrange(1, 1 << 31)
@@ -120,7 +120,7 @@ class Soak:
         if self._options.write:
             PAGE.write_text(page, encoding="utf-8")
         resident = self.record.samples[-1].resident_bytes >> 20
-        print(f"PASSED: {self._position} answers right to the byte, memory flat at {resident} MiB")
+        print(f"PASSED: {self._position} responses correct, memory flat at {resident} MiB")
         return 0
 
     def _stop(self) -> None:
@@ -136,7 +136,7 @@ class Soak:
             await visitor.ask(self._targets[self._position % len(self._targets)])
 
     async def _watch(self, node: CacheNode, visitors: list[Visitor]) -> None:
-        """Lets the visitors ask until their time is up; ten samples, in a long run one a minute."""
+        """Run the clients until time is up. Take ten samples, or one a minute in a long run."""
         run_s = 60 * self._options.minutes
         period_s = min(60.0, run_s / 10)
         asked_s, last_s = 0.0, time.monotonic()

@@ -1,7 +1,7 @@
-"""A client that believes nothing: every answer of a node is checked against what the origin may send.
+"""Soak client that checks every response against what the origin may have sent.
 
-Owns: the choice of requests (plain, conditional, ranges, HEAD, purges) and the judging. Never: when
-to ask, or for which page.
+It picks the kind of request (plain, conditional, range, HEAD or purge). The caller picks the URL
+and the time.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ _ERRORS: Final = (500, 502, 503, 504)
 
 
 class Broken(Exception):
-    """The answer ended before its framing said so, which is how a cut is shown."""
+    """The response ended before its framing did, which is how a node signals truncation."""
 
 
 class Visitor:
-    """One client: a connection that is opened anew when it breaks."""
+    """One client with one connection, which it reopens after a failure."""
 
     def __init__(self, node: CacheNode, origin: FaultyOrigin, seed: int) -> None:
         self._node = node
@@ -43,17 +43,17 @@ class Visitor:
         self._chance = random.Random(seed)
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self.words: Counter[str] = Counter()
-        """How answers were made, as `X-Cache` says."""
+        """Response counts by `X-Cache` value."""
         self.answers: Counter[str] = Counter()
-        """Statuses, multipart answers, cuts, purges."""
+        """Counts of statuses, multipart responses, truncations and purges."""
         self.errors: Counter[str] = Counter()
-        """Answers above 499: the status, and why as `Proxy-Status` has it."""
+        """Counts of 5xx responses, by status and `Proxy-Status` reason."""
 
     async def ask(self, target: bytes) -> None:
-        """One request, checked.
+        """Send one request and check the response.
 
         Raises:
-            AssertionError: the answer is wrong.
+            AssertionError: The response is wrong.
         """
         kind, page = self._chance.random(), page_of(target)
         lines, method = [], "GET"
@@ -87,7 +87,7 @@ class Visitor:
             raise AssertionError(f"no end within 30 s: {request!r}") from None
 
     async def _purge(self, target: bytes) -> None:
-        """A purge of one page, hard or soft; what it strikes is not served fresh any more."""
+        """Hard- or soft-purge one URL, which must not be served as fresh afterwards."""
         line = self._chance.choice((b"", b"NeuroCache-Purge-Soft: 1\r\n"))
         request = b"PURGE %b HTTP/1.1\r\nHost: a\r\n" % target
         request += b"Authorization: Bearer %b\r\n" % PURGE_TOKEN.encode()
@@ -152,7 +152,7 @@ class Visitor:
             return
         assert status in (200, 206, 304), told
         match = _ETAG.fullmatch(fields.get(b"etag", b""))
-        if match is None:  # a liar's 304 that was asked for by the client itself
+        if match is None:  # A bogus 304 from the origin, to the client's own conditional request.
             assert status == 304, told
             return
         assert int(match[2]) == page and int(match[3]) <= self._origin.version_of(page), told
@@ -182,9 +182,11 @@ class Visitor:
             assert is_weak, told
             return
         if total == 10 and body == b"pa":
-            self.answers["unasked part"] += 1  # a client that asked for a part believes the origin
+            # A client that sent a range request trusts the origin.
+            self.answers["unasked part"] += 1
             return
-        # While a body arrives its length is what the origin announced, and a liar says 10 more.
+        # While a body streams, its length is the announced one, which a faulty origin overstates by
+        # 10.
         assert total in (len(right), len(right) + 10), f"wrong length: {told}"
         assert body == right[first : last + 1], f"wrong part: {told}"
 
@@ -228,7 +230,7 @@ async def read_body(reader: asyncio.StreamReader, fields: dict[bytes, bytes]) ->
 
 
 def check_age(fields: dict[bytes, bytes], told: str) -> None:
-    """What is called a fresh hit is younger than its lifetime."""
+    """Check that a response labeled as a fresh hit is younger than its TTL."""
     status = fields.get(b"cache-status", b"")
     lifetime = re.search(rb"(?:s-maxage|max-age)=(\d+)", fields.get(b"cache-control", b""))
     if b"; hit" in status and b"detail" not in status and lifetime is not None:

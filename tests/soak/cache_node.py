@@ -1,7 +1,4 @@
-"""The node under test: a real `neurocache serve` in front of one origin.
-
-Owns: its configuration, its process, its memory as the kernel counts it, its log.
-"""
+"""A real `neurocache serve` process in front of one origin, with access to its memory and log."""
 
 from __future__ import annotations
 
@@ -93,7 +90,7 @@ class CacheNode:
         return self._log.read_text(encoding="utf-8", errors="replace")
 
     async def stop(self) -> list[str]:
-        """Ends it as an operator would; lines of the log that should not be there."""
+        """Stop the node gracefully, and return unexpected log lines."""
         assert self._process is not None
         self._process.send_signal(signal.SIGTERM)
         status = await asyncio.to_thread(self._process.wait, _STOP_S)
@@ -108,7 +105,7 @@ class CacheNode:
 
 
 def is_fault(line: str) -> bool:
-    """Errors of the node itself; what its origin does is a warning at most."""
+    """Whether a log line is an error of the node. Origin failures are warnings at most."""
     return any(
         word in line for word in ('"level": "error"', '"level":"error"', "Traceback", "panic")
     )

@@ -1,8 +1,7 @@
-"""An origin that errs, stalls, truncates and lies, and whose bodies anybody can check.
+"""Faulty origin that fails, stalls, truncates and sends wrong headers.
 
-Owns: what a page's body is (`content`), and the faults. Never: judging answers. A body is made of its
-page and version alone, and the version stands in the ETag, so that a client can tell whether each
-byte is right without asking anybody.
+A body depends only on its object number and version (`content`), and the ETag contains the version.
+A client can therefore verify every byte on its own.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ def page_of(target: bytes) -> int:
 
 
 def is_film(page: int) -> bool:
-    """Whether the origin answers ranges of a page, so that the node may keep it in slices."""
+    """Whether the origin serves ranges of this object, so that the node may store it in slices."""
     return page % 5 == 2 and page % 17 != 0
 
 
@@ -56,7 +55,7 @@ def etag_of(page: int, version: int) -> bytes:
 
 
 class FaultyOrigin:
-    """Serves `/<page>/...`; `faults` is the share of requests that meet one."""
+    """Origin that serves `/<page>/...`. `faults` is the fraction of requests that get a fault."""
 
     def __init__(self, seed: int, faults: float) -> None:
         self._chance = random.Random(seed)
@@ -102,7 +101,7 @@ class FaultyOrigin:
                 self._writers.discard(writer)
 
     async def _answer(self, head: bytes, writer: asyncio.StreamWriter) -> bool:
-        """One answer; False: the connection ends."""
+        """Send one response. Return False if the connection must close."""
         first, *rest = head[:-4].split(b"\r\n")
         method, target, _ = first.split(b" ")
         asked = {name.lower(): value for name, _, value in (line.partition(b": ") for line in rest)}
@@ -138,7 +137,7 @@ class FaultyOrigin:
         return True
 
     def _send_part(self, page: int, version: int, span: Span, writer: asyncio.StreamWriter) -> bool:
-        """A range of a film; now and then it ends early, which only its length shows."""
+        """Send a range of a video, occasionally truncated so that only its length shows it."""
         body = content(page, version)
         part = body[span.offset : span.end]
         writer.write(b"HTTP/1.1 206 Partial Content\r\n")
@@ -219,7 +218,7 @@ FAULTS: Final = (
 
 
 def asked_span(asked: dict[bytes, bytes], etag: bytes, total: int) -> Span | None:
-    """The range of a request that is to be answered in a part."""
+    """Return the range to serve, or None for a full response."""
     if asked.get(b"if-range", etag) != etag or b"range" not in asked:
         return None
     span = parse_range(asked[b"range"], total)

@@ -1,7 +1,4 @@
-"""What a soak of the cache has seen: memory over time, counts, the verdict on growth, the page.
-
-Owns: samples and how they read. Never: asking or judging answers.
-"""
+"""Measurements of a cache soak: memory samples, counts, the leak check and the report."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from tests.soak.cache_client import Visitor
 
 PAGE: Final = Path(__file__).parents[2] / "docs" / "benchmarks" / "soak.md"
 _GROWTH_BYTES_MAX: Final = 24 << 20
-"""What the second half may add: pools of the C library, not of ours."""
+"""Allowed memory growth in the second half of the run, for the C library's pools."""
 _ROWS_MAX: Final = 13
 _PAGE: Final = """\
 # Soak test with a faulty origin
@@ -62,7 +59,7 @@ class Sample:
 
 @dataclass
 class Record:
-    """The run so far; `bouts` is how often the clients were let go."""
+    """The run so far. `bouts` counts the load phases."""
 
     trace_names: list[str]
     memory: str
@@ -96,7 +93,7 @@ def tell(counts: Counter[str]) -> str:
 
 
 def render(record: Record, visitors: list[Visitor], met: Counter[str]) -> str:
-    """The page of a run that has passed."""
+    """Return the report of a successful run."""
     last = record.samples[-1]
     step = -(-len(record.samples) // _ROWS_MAX)
     rows = [*record.samples[:-1:step], last]

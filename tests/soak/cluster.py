@@ -1,6 +1,6 @@
-"""The members under test: real processes with certificates, on cables and disks that can fail.
+"""Cluster under test: real processes with certificates, on networks and disks that can fail.
 
-Owns processes, directories and small disks. Waiting is polling with a deadline.
+All waits poll with a deadline.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from tests.nodes.program import SOURCES
 from tests.soak.networks import Network
 
 SMALL_DISK_BYTES = 192 << 20
-"""Room for the log's segments, a snapshot and the reserve, and soon full."""
+"""Enough for the log segments, a snapshot and the reserve, but quick to fill."""
 SETTLE_S = 60.0
-"""How long a healed cluster may take to be level again, on a loaded machine."""
+"""How long a healed cluster may take to catch up on a loaded host."""
 _BALLAST = "ballast"
 
 
 class Cluster:
-    """Members 1..n of one group."""
+    """Members 1..n of one cluster."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class Cluster:
         self._preload = _build_slow_sync(directory)
 
     async def start(self) -> None:
-        """Founds the group."""
+        """Bootstrap the cluster."""
         for node in self.nodes:
             data = self.raft_directory(node)
             data.mkdir(parents=True)
@@ -77,7 +77,7 @@ class Cluster:
         await self.wait_for_leader(is_new=True)
 
     async def close(self) -> None:
-        """Ends everything by force and gives the disks back."""
+        """Kill all members and unmount their disks."""
         for process in self.processes.values():
             process.kill()
             process.wait()
@@ -116,7 +116,7 @@ class Cluster:
                 stderr=log,
             )
 
-    # -- what is done to members
+    # -- Fault injection
 
     def is_running(self, node: int) -> bool:
         """Whether the process lives, paused or not."""
@@ -130,7 +130,7 @@ class Cluster:
         self.processes[node].wait()
 
     def pause(self, node: int) -> None:
-        """SIGSTOP: connections stay, nothing is answered."""
+        """Send SIGSTOP: connections stay open but get no responses."""
         self.paused.add(node)
         self.processes[node].send_signal(signal.SIGSTOP)
 
@@ -140,13 +140,13 @@ class Cluster:
         self.processes[node].send_signal(signal.SIGCONT)
 
     def wipe(self, node: int) -> None:
-        """An exchanged disk: kill -9, and nothing is left of its files."""
+        """Simulate a disk replacement: kill the member and delete its files."""
         self.kill(node)
         for item in self.raft_directory(node).iterdir():
             item.unlink()
 
     def fill_disk(self, node: int, free_bytes: int) -> None:
-        """Leaves so much room on a small disk."""
+        """Leave only `free_bytes` free on a small disk."""
         data = self.raft_directory(node)
         stat = os.statvfs(data)
         size = stat.f_bavail * stat.f_frsize - free_bytes
@@ -155,7 +155,7 @@ class Cluster:
                 os.posix_fallocate(file.fileno(), file.tell(), size)
 
     def free_disk(self, node: int) -> None:
-        """Gives the room back."""
+        """Free the space that `fill_disk` took."""
         (self.raft_directory(node) / _BALLAST).unlink(missing_ok=True)
 
     def slow_disk(self, node: int, delay_us: int, *, next_errno: int = 0) -> None:
@@ -169,7 +169,7 @@ class Cluster:
         return self._preload is not None
 
     def heal(self) -> None:
-        """Ends every fault: cables, disks, pauses, and members that are not there."""
+        """End all network and disk faults, resume paused members and restart dead ones."""
         self.network.mend()
         for node in self.nodes:
             if self.has_small_disks:
@@ -180,7 +180,7 @@ class Cluster:
             if not self.is_running(node):
                 self.spawn(node)
 
-    # -- what members say
+    # -- Member status
 
     def client(self, *nodes: int, timeout_ms: int = 5_000) -> Client:
         """A client of these members, or of all."""
@@ -189,7 +189,7 @@ class Cluster:
         return Client(endpoints, timeout_ms=timeout_ms, tls=context)
 
     async def status(self, node: int) -> dict[str, Any] | None:
-        """A member's own view; None while it does not answer."""
+        """Return a member's own status, or None if it does not respond."""
         async with self.client(node, timeout_ms=1_000) as client:
             try:
                 return await client.call("status")
@@ -197,19 +197,19 @@ class Cluster:
                 return None
 
     async def find_leader(self) -> int:
-        """Who says that it leads, in the latest term; 0 when nobody does."""
+        """Return the member that claims leadership in the latest term, or 0 if none does."""
         found = [await self.status(node) for node in self.nodes if node not in self.paused]
         leaders = [s for s in found if s is not None and s["role"] == "leader"]
         return max(leaders, key=lambda s: s["term"])["node"] if leaders else 0
 
     async def wait_for_leader(self, *, is_new: bool = False) -> int:
-        """The leader, once there is one.
+        """Wait for a leader and return its ID.
 
         Args:
-            is_new: nobody has tampered with the members yet, so none may have ended.
+            is_new: No fault has been injected yet, so no member may have exited.
 
         Raises:
-            AssertionError: a member of a new group has ended, or the deadline has passed.
+            AssertionError: A member of a new cluster exited, or the deadline passed.
         """
         deadline_s = time.monotonic() + SETTLE_S
         while time.monotonic() < deadline_s and not (is_new and find_ended(self.processes)):
@@ -222,7 +222,7 @@ class Cluster:
         raise AssertionError(f"no leader\n{describe_group(self.processes, logs, statuses)}")
 
     async def wait_until_level(self) -> list[dict[str, Any]]:
-        """Every member's status once all have applied the same; their states must be equal."""
+        """Wait until all members have applied the same log, check equal states and return statuses."""
         found: list[dict[str, Any] | None] = []
         try:
             async with asyncio.timeout(SETTLE_S):
@@ -237,7 +237,7 @@ class Cluster:
             raise AssertionError(f"not level within {SETTLE_S:.0f} s: {found}") from None
 
     async def wait_until_level_enough(self) -> None:
-        """All members answer, have a vote, and are hardly behind; writing may go on."""
+        """Wait until all members respond, may vote and are nearly caught up. Writes may continue."""
         async with asyncio.timeout(SETTLE_S):
             while True:
                 found = [await self.status(node) for node in self.nodes]
@@ -248,7 +248,7 @@ class Cluster:
                 await asyncio.sleep(0.1)
 
     async def wait_until_voting(self, node: int) -> None:
-        """An emptied member has caught up with some leader."""
+        """Wait until a wiped member has caught up with a leader."""
         found = None
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_S):

@@ -1,8 +1,8 @@
-"""`python -m tests.soak.disk`: a cache of ten times its memory, under mixed traffic and kills.
+"""Soak of a cache ten times the size of memory, with kills: `python -m tests.soak.disk`.
 
-The node lives in a control group (as root). It is filled until it evicts, then asked at a fixed
-rate; every byte is checked. After each `kill -9` its file is dropped from the kernel's cache, and the
-time to its first hit is taken. Nothing but a kill may break a request or end the process.
+The node runs in a cgroup (as root). It is filled until it evicts and then loaded at a fixed rate,
+and every byte is checked. After each `kill -9`, its file is dropped from the page cache and the
+time to the first hit is measured. Only a kill may break a request or end the process.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--rate", type=float, default=20.0, help="requests a second")
     parser.add_argument("--kills", type=int, default=4)
     parser.add_argument("--seed", type=int, default=0, help="of files and requests (0: any)")
-    parser.add_argument("--folder", default="/var/tmp", help="on a disk with room for the cache")
+    parser.add_argument("--folder", default="/var/tmp", help="on a disk with space for the cache")
     parser.add_argument(
         "--check", dest="judge", action="store_true", help="a first hit after 5 s is a failure"
     )
@@ -55,7 +55,7 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
 
 
 class Soak:
-    """One run: a node with its lives, the site and the visitors."""
+    """One run, with a node that is restarted, the site and the clients."""
 
     def __init__(
         self, options: argparse.Namespace, folder: Path, group: MemoryGroup, origin: RecordingOrigin
@@ -127,7 +127,7 @@ class Soak:
         self._faults.clear()
         for visitor in self._visitors:
             visitor.counts.clear()
-        self._say("the cache is full; clock and figures begin anew")
+        self._say("the cache is full; resetting the clock and the counters")
         self._begun_s = time.monotonic()
 
     def _visit(self, number: int) -> None:
@@ -154,7 +154,7 @@ class Soak:
                     visitor.counts["cut by kills"] += 1
 
     def _watch(self) -> None:
-        """Kills part the time evenly; a line each minute, or more often."""
+        """Kill the node at even intervals, and print progress at least once a minute."""
         life_s = 60 * self._options.minutes / (self._options.kills + 1)
         for life in range(self._options.kills + 1):
             if life:
@@ -194,7 +194,7 @@ class Soak:
         self._is_up.set()
 
     def _wait_for_hit(self) -> int:
-        """Asks for the latest pictures, each once, since a miss is stored; how many missed."""
+        """Request the latest images once each, since a miss is stored. Return the number of misses."""
         pictures = [file for file in self._site.files[PICTURE] if file.asked_count]
         with contextlib.closing(Visitor(self._site, self._edge, 0)) as visitor:
 

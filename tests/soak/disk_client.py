@@ -1,7 +1,7 @@
-"""A client of the site of `disk_site`, which compares every byte as it arrives.
+"""Client for `disk_site` that verifies every byte as it arrives.
 
-Owns: the ways to ask (HTTP/1.1 and HTTP/2, slowly, leaving, purges) and the judging. Never: when to
-ask, or whether a kill excuses a broken connection.
+It uses HTTP/1.1 and HTTP/2, reads slowly, disconnects early and purges. The caller decides whether
+a kill explains a broken connection.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _SLOW_PAUSE_S: Final = 0.1
 
 
 class Wrong(Exception):
-    """An answer that nothing excuses."""
+    """An incorrect response that no injected fault explains."""
 
 
 class Visitor:
@@ -40,7 +40,7 @@ class Visitor:
         self._connection = http.client.HTTPConnection(edge.host, edge.port, timeout=DEADLINE_S)
         self.counts: Counter[str] = Counter()
         self.unpurged: File | None = None
-        """It has changed, and no purge of it has been answered."""
+        """A file that has changed and whose purge is not yet acknowledged."""
 
     def close(self) -> None:
         """The next request opens a new connection."""
@@ -71,7 +71,7 @@ class Visitor:
                 file.reader_count -= 1
 
     def read(self, file: File, first: int, length: int, way: str = "HTTP/1.1") -> None:
-        """All of it has to be of one version, which was not purged when it was asked for."""
+        """Read a range, which must come from one version that was not purged at request time."""
         version_min, asked_count, at = file.version_min, file.asked_count, first
         told = f"{file.path}, {length} bytes from {first}, {way}"
         fields = {"range": f"bytes={first}-{first + length - 1}"} if file.kind is FILM else {}
@@ -121,7 +121,9 @@ class Visitor:
         yield answer.body
 
     def _purge(self, file: File) -> None:
-        """A film changes only while nobody reads it: a node rightly cuts what would mix versions."""
+        """Change and purge a file. A video changes only while unread, since a node aborts mixed
+        versions.
+        """
         if self.unpurged is None:
             with file.lock:
                 if file.is_changing or (file.kind is FILM and file.reader_count):
@@ -132,7 +134,7 @@ class Visitor:
         fields = {"Host": HOST, "Authorization": f"Bearer {PURGE_TOKEN}"}
         status, _, body = request(self._edge, "PURGE", file.path, headers=fields)
         if status != 200:
-            raise Wrong(f"the purge of {file.path} is answered with {status}: {body!r}")
+            raise Wrong(f"the purge of {file.path} returned {status}: {body!r}")
         file.version_min = len(file.places) - 1
         self.unpurged, file.is_changing = None, False
         self.counts["purges"] += 1

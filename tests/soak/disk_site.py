@@ -1,7 +1,7 @@
-"""A site of any size that costs no disk: each body is a piece of one pool of noise.
+"""Synthetic site of any size whose bodies are slices of one pool of random bytes.
 
-Owns: what the files are, their versions, and the origin's answers. Each version of each file begins
-at a place of its own in the pool, so bytes of another file, version or offset are other bytes.
+Each version of each file starts at its own offset in the pool, so bytes from the wrong file,
+version or offset are detected.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ class Kind:
 PAGE: Final = Kind("page", b"text/html", KIB, 80 * KIB, 0.02, 0.35)
 PICTURE: Final = Kind("picture", b"image/jpeg", 20 * KIB, 400 * KIB, 0.18, 0.40)
 STREAM: Final = Kind("stream", b"application/x-tar", 10 * KIB, 2 * MIB, 0.05, 0.08)
-"""Its length is not told."""
+"""Sent without a Content-Length."""
 DOWNLOAD: Final = Kind("download", b"application/zip", MIB, 12 * MIB, 0.40, 0.05)
-FILM: Final = Kind("film", b"video/mp4", 16 * MIB, 80 * MIB, 0.35, 0.12)
-"""It is asked for in ranges."""
+FILM: Final = Kind("clip", b"video/mp4", 16 * MIB, 80 * MIB, 0.35, 0.12)
+"""Requested in ranges."""
 KINDS: Final = (PAGE, PICTURE, STREAM, DOWNLOAD, FILM)
 
 
@@ -74,7 +74,7 @@ class Site:
         self._first_counts = {kind: len(files) for kind, files in self.files.items()}
 
     def add(self, kind: Kind) -> File:
-        """A file that nobody has asked for."""
+        """Add a file that has not been requested yet."""
         most = min(kind.bytes_max, self._length_max)
         length = self._chance.randint(min(kind.bytes_min, most // 2), most)
         file = File(kind, f"/{kind.name}/{next(self._numbers)}", length, [])
@@ -98,7 +98,7 @@ class Site:
         return self.files[kind][-1 - chance.randrange(count)]
 
     def answer(self, asked: RecordedRequest) -> None:
-        """As the origin."""
+        """Respond to a request as the origin."""
         file = self._by_path[asked.target]
         file.asked_count += 1
         version = len(file.places) - 1

@@ -1,7 +1,7 @@
-"""What can go wrong with a real cluster, each fault with its own end.
+"""Faults for a real cluster, each with its own duration and recovery.
 
-Owns the list and how long each lasts. At most a minority fails for good at once, save where all
-members are killed together: what is promised then is only that nothing acknowledged is lost.
+At most a minority fails permanently at a time, except when all members are killed together. The
+only guarantee then is that no acknowledged write is lost.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ SLOW_SYNC_US = 150_000
 
 @dataclass(frozen=True)
 class Fault:
-    """`run` breaks something and mends it, or leaves that to the end of the round."""
+    """A fault. `run` injects it, and either heals it or leaves that to the end of the round."""
 
     name: str
     run: Callable[[Cluster, random.Random], Awaitable[None]]
@@ -29,7 +29,7 @@ class Fault:
 
 
 async def _pick_victim(cluster: Cluster, chance: random.Random) -> int:
-    """The leader half of the time: it has most to lose."""
+    """Pick a member, the leader half of the time."""
     if chance.random() < 0.5:
         leader = await cluster.find_leader()
         if leader:
@@ -76,7 +76,7 @@ async def isolate_one(cluster: Cluster, chance: random.Random) -> None:
 
 
 async def deafen_one(cluster: Cluster, chance: random.Random) -> None:
-    """It sends and hears nothing."""
+    """Drop all packets to one member."""
     node = await _pick_victim(cluster, chance)
     for other in cluster.nodes:
         if other != node:
@@ -86,7 +86,7 @@ async def deafen_one(cluster: Cluster, chance: random.Random) -> None:
 
 
 async def silence_one(cluster: Cluster, chance: random.Random) -> None:
-    """It hears everybody, and nobody hears it."""
+    """Drop all packets from one member."""
     node = await _pick_victim(cluster, chance)
     for other in cluster.nodes:
         if other != node:
@@ -154,7 +154,7 @@ async def fail_sync(cluster: Cluster, chance: random.Random) -> None:
 
 
 async def wipe_one(cluster: Cluster, chance: random.Random) -> None:
-    """An exchanged disk, while all others are well: what only this member had is nowhere else."""
+    """Replace one member's disk while all others are healthy."""
     cluster.heal()
     await cluster.wait_until_level_enough()
     node = await _pick_victim(cluster, chance)

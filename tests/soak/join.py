@@ -1,8 +1,8 @@
-"""Three rented machines, three commands, https on all: `python -m tests.soak.join`, as root.
+"""End-to-end test of a three-host HTTPS setup: `python -m tests.soak.join`, as root.
 
-Machines are network namespaces with a home each, the authority is pebble, and nothing passes
-between them but the lines that are printed. The name leads to the third machine alone, which is the
-worst case: every order fails until that one has joined. Then the drills, each timed.
+Hosts are network namespaces with separate home directories, and the ACME server is pebble. Only the
+printed join commands are passed between hosts. The domain resolves to the third host only, which is
+the worst case: every ACME order fails until that host has joined. Timed failure drills follow.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ HTTPS_S_MAX = 60.0
 
 
 class Site(BaseHTTPRequestHandler):
-    """Each answer is another one."""
+    """Origin handler whose responses are all different."""
 
     protocol_version = "HTTP/1.1"
 
@@ -53,7 +53,7 @@ class Site(BaseHTTPRequestHandler):
 
 
 class Machines:
-    """And whoever visits them, trusting nothing but the authority's root."""
+    """The hosts, and a client that trusts only the ACME server's root certificate."""
 
     def __init__(self, place: Path, network: NamespaceNetwork, root: bytes) -> None:
         self._place, self._network = place, network
@@ -80,7 +80,7 @@ class Machines:
         return ran.stdout
 
     def visit(self, machine: int, path: str) -> tuple[bytes, str] | None:
-        """The certificate and the whole answer; None without valid https."""
+        """Return the certificate and the full response, or None without valid HTTPS."""
         try:
             with (
                 socket.create_connection((self._network.hosts(machine)[0], 443), 20) as plain,
@@ -141,7 +141,7 @@ def drill(machines: Machines, third: str) -> dict[str, Any]:
     machines.kill(3)
     machines.kill(4)
     machines.read(2, "/page/1")
-    machines.type(3, third)  # the same line starts a node again
+    machines.type(3, third)  # The same join command restarts a node.
     machines.type(2, "neurocache ctl members remove 4 --timeout 30s")
     (line,) = find_lines(machines.type(3, "neurocache ctl join-token create --witness"))
     machines.type(5, line)
@@ -175,7 +175,7 @@ def main() -> int:
         )
         machines = Machines(place, network, pebble.read_root())
         stack.callback(machines.kill)
-        # On the first machine alone: the others learn it from the group.
+        # Set on the first host only. The others get it from the cluster.
         authority = {"NEUROCACHE_ACME_DIRECTORY": pebble.directory_url}
         authority["NEUROCACHE_ACME_CA"] = str(pebble.ca_file)
         try:

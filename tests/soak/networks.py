@@ -1,7 +1,7 @@
-"""Cables between members that can be cut: network namespaces, or a relay where those are refused.
+"""Partitionable networks between members: network namespaces, or relays as a fallback.
 
-Owns addresses and what passes between members. Clients are never cut off: what they see is what
-the members do. Everything made is named after this process and removed again.
+Clients are never cut off, so they observe the members' behavior. All resources are named after this
+process and removed afterwards.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ class Network(Protocol):
     name: str
 
     async def start(self, nodes: tuple[int, ...], *, is_udp: bool) -> None:
-        """Makes the cables."""
+        """Create the links."""
 
     async def close(self) -> None:
         """Removes them."""
 
     def command(self, node: int) -> list[str]:
-        """Words before a member's own command."""
+        """Return the prefix for a member's command line."""
 
     def binds(self, node: int) -> tuple[str, str]:
         """Where a member listens for peers and for clients."""
@@ -52,7 +52,7 @@ class Network(Protocol):
         """A member loses a share of what its peers send it."""
 
     def mend(self) -> None:
-        """Everything passes again."""
+        """End all partitions and packet loss."""
 
     @property
     def is_exact(self) -> bool:
@@ -68,7 +68,7 @@ def _run(*words: str, text: str = "") -> None:
 
 
 class NamespaceNetwork:
-    """One network namespace a member, a bridge between them, and packet filters as scissors."""
+    """One network namespace per member, joined by a bridge and partitioned by packet filters."""
 
     name = "network namespaces"
     is_exact = True
@@ -222,12 +222,12 @@ class RelayNetwork:
 async def lay_cables(
     nodes: tuple[int, ...], *, is_udp: bool, kind: str = "auto"
 ) -> tuple[Network, str]:
-    """The best network there is, and why it is not namespaces where it is not.
+    """Start the best available network, and return it with the reason for any fallback.
 
     Raises:
-        NotPermitted: namespaces were asked for, and can not be made.
+        NotPermitted: Namespaces were required but cannot be created.
     """
-    why = "asked for"
+    why = "requested"
     if kind in ("auto", "namespaces"):
         spaces = NamespaceNetwork()
         try:

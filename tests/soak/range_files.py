@@ -1,8 +1,7 @@
-"""Files behind servers that do not agree: what each copy holds, and how it is served.
+"""Test files on origin servers that disagree about versions and validators.
 
-Owns: the bytes of every version, the validators under which each server gives them, and the servers'
-answers. Never: asking, or judging what a node makes of it (ranges.py). All about a file is drawn
-from one number, so that a failure can be had again.
+Everything about a file derives from one number, so a failure is reproducible. `ranges` sends the
+requests and checks the responses.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ OBJECT_BYTES_MAX: Final = 10 * SLICE_BYTES
 VERSIONS_MAX: Final = 4
 
 STRONG, WEAK, DATE, NONE, FICKLE = "strong", "weak", "date", "none", "fickle"
-"""What names a version: a tag, a weak one, the date alone, nothing, or another tag in each answer."""
+"""Validator kinds: strong ETag, weak ETag, date only, none, or a new ETag in each response."""
 
 _FIRST_DATE_S: Final = 1_700_000_000
 _DAY_S: Final = 86_400
@@ -108,7 +107,7 @@ class File:
         return Copy(self.versions[server], server if self.has_own_tags else 0)
 
     def forget(self) -> None:
-        """After a purge nobody may see what was there before."""
+        """Forget older copies, which no client may see after a purge."""
         self.served = self.copies()
 
     def deploy(self, server: int) -> None:
@@ -121,7 +120,7 @@ class File:
         return make_bytes(self.number * VERSIONS_MAX + copy.version, self.lengths[copy.version])
 
     def etag(self, copy: Copy, *, is_packed: bool) -> bytes | None:
-        """What a server calls a copy."""
+        """Return the ETag of a copy."""
         if self.validator in (DATE, NONE):
             return None
         name = b'"%d-%d%b"' % (copy.version, copy.server, b"-gzip" if is_packed else b"")
@@ -129,7 +128,7 @@ class File:
         return b"W/" + name if is_weak else name
 
     def modified(self, copy: Copy) -> bytes | None:
-        """And how old."""
+        """Return the Last-Modified value of a copy."""
         if self.validator in (NONE, FICKLE):
             return None
         return format_date(_FIRST_DATE_S + _DAY_S * (10 * copy.version + copy.server))
@@ -137,7 +136,7 @@ class File:
     # ------------------------------------------------------------------- the servers
 
     async def answer(self, request: Any, server: int) -> None:
-        """What one of them says."""
+        """Respond to a request as one of the servers."""
         self.answer_count += 1
         if request.method == b"POST":
             await request.answer(b"", status=b"204 No Content")
@@ -166,7 +165,7 @@ class File:
 
 
 def is_held(request: Any, etag: bytes | None, modified: bytes | None) -> bool:
-    """Whether whoever asks has this copy already."""
+    """Whether the request's conditions match this copy."""
     held = request.get(b"if-none-match")
     if held is not None:
         return etag is not None and etag.removeprefix(b"W/") in held
@@ -202,7 +201,7 @@ async def send_range(
 
 
 async def send_in_chunks(request: Any, lines: list[bytes], body: bytes) -> None:
-    """A body whose length nobody knows before its end."""
+    """Send a chunked body without a Content-Length."""
     head = b"".join(line + b"\r\n" for line in (*lines, b"Transfer-Encoding: chunked"))
     await request.send(b"HTTP/1.1 200 OK\r\n" + head + b"\r\n")
     if request.method != b"HEAD":

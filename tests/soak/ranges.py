@@ -1,10 +1,9 @@
-"""`python -m tests.soak.ranges`: large and small files asked for in parts, in every order.
+"""Soak of range requests for large and small files: `python -m tests.soak.ranges`.
 
-Each visit is a file of its own behind one server, behind two that one address hides, or behind two
-origins, which may call the same bytes by other tags. It is asked for as a whole, in ranges of every
-form, by several clients at once, by some who leave; in between it is purged or deployed anew. Each
-answer must be the bytes that were asked for, of one version of the file. The same number is the same
-visit again.
+Each case is one file behind one server, two servers sharing an address, or two origins, which may
+use different ETags for the same bytes. Clients request it in full and in ranges of every form,
+concurrently, and some disconnect early. In between, it is purged or redeployed. Each response must
+contain the requested bytes of a single version. The case number reproduces the case.
 """
 
 from __future__ import annotations
@@ -37,9 +36,9 @@ if TYPE_CHECKING:
 
 VISIT_S_MAX: Final = 60.0
 TOLD_MAX: Final = 20
-"""Last words of the nodes, for people who read of a failure."""
+"""The number of recent node log lines to show with a failure."""
 FILES_MAX: Final = 1_000
-"""That stay behind the node when their visit is over: it may still renew what it has."""
+"""The number of files that stay available after their case, since the node may still revalidate."""
 BROKEN: Final = "it broke off"
 
 
@@ -60,7 +59,7 @@ SETUPS: Final = (
     Setup("two servers behind one address", server_count=2),
     Setup("two origins", server_count=2, origin_count=2),
     Setup("a node that compresses", compresses=True),
-    Setup("a node without room", server_count=2, has_room=False),
+    Setup("a node without space", server_count=2, has_room=False),
     Setup("a node without slices", server_count=2, has_slices=False),
 )
 
@@ -158,10 +157,10 @@ def draw_ask(file: File, chance: random.Random) -> Ask:
 
 
 async def visit(world: World, number: int, told: list[str]) -> None:
-    """Everything that happens to one file; `told` is the story so far.
+    """Run all steps for one file, appending a description of each to `told`.
 
     Raises:
-        AssertionError: an answer was not what it must be.
+        AssertionError: A response was wrong.
     """
     chance = random.Random(number + 1)
     file = world.place(number)
@@ -185,7 +184,7 @@ async def visit(world: World, number: int, told: list[str]) -> None:
 
 
 async def ask_and_judge(world: World, file: File, ask: Ask) -> None:
-    """One request, and what is wrong with its answer."""
+    """Send one request and check its response."""
     client = await world.edge.connect()
     try:
         client.send(ask.method, file.path, ask.lines)
@@ -194,13 +193,14 @@ async def ask_and_judge(world: World, file: File, ask: Ask) -> None:
             return
         reply = await client.read(ask.method)
     except (asyncio.IncompleteReadError, ConnectionError) as error:
-        raise AssertionError(f"{ask}: no answer, {error!r}") from None
+        raise AssertionError(f"{ask}: no response, {error!r}") from None
     finally:
         client.close()
     fault = find_fault(file, ask, reply, is_packed_here=world.setup.compresses)
     if fault == BROKEN and not world.setup.has_room:
-        # Without room for what several read at once only one of them gets the rest of an answer;
-        # who has begun with a version that no server has any more cannot get it elsewhere.
+        # If concurrent reads do not fit in the cache, only one reader gets the rest of the
+        # response. A reader that started on a version that no server has any more cannot get it
+        # elsewhere.
         is_gone = not any(is_named(file, copy, reply) for copy in file.copies())
         fault = None if is_gone or file.validator == "fickle" else fault
     assert fault is None, f"{ask}: {fault}: {reply.status}, {len(reply.body)}, {reply.lines}"
@@ -219,7 +219,7 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
 
 
 class LastWords(logging.Handler):
-    """What the nodes have logged of late."""
+    """Log handler that keeps the most recent records."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -230,7 +230,7 @@ class LastWords(logging.Handler):
 
 
 async def soak(options: argparse.Namespace) -> int:
-    """1 when an answer was wrong."""
+    """Run the cases. Return 1 if a response was wrong."""
     first = options.seed or random.SystemRandom().randrange(1, 1 << 31)
     ends_s = time.monotonic() + 60 * options.minutes
     number = first
@@ -249,24 +249,24 @@ async def soak(options: argparse.Namespace) -> int:
                 print(f"the same again: python -m tests.soak.ranges --seed {number} --count 1")
                 return 1
             number += 1
-    print(f"PASSED: {number - first} files, every answer right to the byte")
+    print(f"PASSED: {number - first} files, all responses correct")
     return 0
 
 
 def main(words: list[str] | None = None) -> int:
-    """Runs; exit code 1 when an answer was wrong."""
+    """Run the soak. Return exit code 1 if a response was wrong."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(soak(parse(words)))
 
 
-# -- What is right: whether an answer is what was asked for, of one version of a file, byte by byte.
-# They say what RFC 9110 allows, and more: no answer may break off, and who asks for a part of what
-# has a length gets that part and not all.
+# -- Response checks: the bytes must be the requested ones, from one version of the file. The checks
+# are stricter than RFC 9110: no response may be truncated, and a range request for a body of known
+# length must get that range.
 
 
 @dataclass(frozen=True)
 class Ask:
-    """One request; `kind` is for people."""
+    """One request. `kind` is a label for failure messages."""
 
     kind: str
     lines: tuple[bytes, ...] = ()
@@ -274,16 +274,16 @@ class Ask:
     reads: int | None = None  # leaves after so many bytes of the body
 
     def get(self, name: bytes) -> bytes | None:
-        """A field's value."""
+        """Return the value of a request header."""
         found = (line.partition(b": ") for line in self.lines)
         return next((value for key, _, value in found if key.lower() == name), None)
 
 
 def find_fault(file: File, ask: Ask, reply: Reply, *, is_packed_here: bool) -> str | None:
-    """What is wrong with an answer; None: nothing.
+    """Return what is wrong with a response, or None if it is correct.
 
     Args:
-        is_packed_here: the node may compress what the servers send plain.
+        is_packed_here: The node may compress what the servers send uncompressed.
     """
     if not reply.is_whole:
         return None if has_outgrown(reply) else BROKEN
@@ -291,14 +291,14 @@ def find_fault(file: File, ask: Ask, reply: Reply, *, is_packed_here: bool) -> s
         return "an error"
     if reply.status == 304:
         is_right = name_of(ask.get(b"if-none-match")) == name_of(reply.get(b"etag")) != b""
-        return None if is_right else "not modified, for somebody who has another"
+        return None if is_right else "304 for a client with another version"
     is_packed = reply.get(b"content-encoding") is not None
     if is_packed and ask.get(b"accept-encoding") is None:
-        return "compressed for somebody who cannot read it"
+        return "compressed without Accept-Encoding"
     copies = [copy for copy in file.served if is_named(file, copy, reply)]
     if is_packed and is_packed_here and not file.coding:
         return find_packed_fault(file, copies, ask, reply)
-    fault: str | None = "a version that nobody has"
+    fault: str | None = "an unknown version"
     for copy in copies:
         body = file.content(copy)
         fault = find_body_fault(file, ask, reply, pack(body) if is_packed else body)
@@ -318,7 +318,7 @@ def has_outgrown(reply: Reply) -> bool:
 
 
 def is_named(file: File, copy: Copy, reply: Reply) -> bool:
-    """Whether the validators of an answer are those of a copy."""
+    """Whether the response's validators belong to this copy."""
     if reply.status == 416:
         return True
     is_packed = reply.get(b"content-encoding") is not None and bool(file.coding)
@@ -332,7 +332,7 @@ def name_of(etag: bytes | None) -> bytes:
 
 
 def find_packed_fault(file: File, copies: list[Copy], ask: Ask, reply: Reply) -> str | None:
-    """Of what the node has compressed nobody knows a part, but the whole can be read."""
+    """Check a response that the node compressed. Only a full response can be decoded and compared."""
     if ask.method == b"HEAD":
         return None
     if reply.status == 206:
@@ -343,7 +343,7 @@ def find_packed_fault(file: File, copies: list[Copy], ask: Ask, reply: Reply) ->
 
 
 def find_body_fault(file: File, ask: Ask, reply: Reply, right: bytes) -> str | None:
-    """Whether an answer is what was asked for of these bytes."""
+    """Check that the response contains the requested part of these bytes."""
     total = len(right)
     if ask.method == b"HEAD":
         told = reply.get(b"content-length")
@@ -371,8 +371,7 @@ def find_body_fault(file: File, ask: Ask, reply: Reply, right: bytes) -> str | N
 
 
 def may_be_whole(file: File, ask: Ask, reply: Reply) -> bool:
-    """Whether somebody who asked for a part may get all: where a server did not do better, or the
-    client's condition does not hold."""
+    """Whether a range request may get a full response, due to the server or a failed condition."""
     is_plain = reply.get(b"content-encoding") is None
     is_one = b"," not in (ask.get(b"range") or b"")
     return not (all(file.answers_ranges) and is_plain and is_one and not ask.get(b"if-range"))

@@ -1,7 +1,7 @@
-"""One round: clients work on fresh keys while things break, then all is healed and judged.
+"""One soak round: clients use new keys during faults, then the cluster is healed and checked.
 
-Owns the order of a round and its judgement. Fresh keys keep the search for an order of calls small;
-what a round ended with is looked at again at the very end, so a write lost later is found as well.
+New keys keep the linearizability search small. Each round's final values are read again at the end
+of the run, to detect writes that were lost later.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ QUIET_S_MAX = 1.5
 
 @dataclass
 class Report:
-    """What a round was like."""
+    """Summary of one round."""
 
     number: int
     faults: list[str] = field(default_factory=list)
@@ -40,7 +40,7 @@ class Report:
 
 
 class Filler:
-    """Writes without looking, as fast as one client may."""
+    """Background writer that writes as fast as one client can, without checking results."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -60,10 +60,10 @@ class Filler:
 
 
 async def run_round(cluster: Cluster, number: int, chance: random.Random, fault_s: float) -> Report:
-    """Breaks things for so long, heals, and judges.
+    """Inject faults for `fault_s` seconds, heal the cluster and check the history.
 
     Raises:
-        AssertionError, HistoryImpossible: the cluster broke a promise, or did not come back.
+        AssertionError, HistoryImpossible: The cluster violated a guarantee or did not recover.
     """
     report = Report(number)
     history = History(number, prefix=f"round-{number}/", pause_s_max=PAUSE_S_MAX)
@@ -95,7 +95,7 @@ async def run_round(cluster: Cluster, number: int, chance: random.Random, fault_
     done = [op for op in history.operations if op.end != UNKNOWN_END]
     report.call_count, report.unknown_count = len(done), history.unknown_count
     report.longest_gap_ms = _find_longest_gap_ms([op.end for op in done])
-    assert done, "no call was answered in the whole round"
+    assert done, "no call completed in the whole round"
     return report
 
 

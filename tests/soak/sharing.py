@@ -1,9 +1,9 @@
-"""Five nodes that share content on a network that fails: `python -m tests.soak.sharing`.
+"""Soak of five nodes that share content on a faulty network: `python -m tests.soak.sharing`.
 
-Each round breaks one thing under load, purges pages meanwhile, heals, and looks at every page on
-every node. No client may see a wrong byte, a page older than a purge that its node has carried out,
-or a failed request: its node, another one or the origin could have answered. Needs root, for
-network namespaces.
+Each round injects one fault under load, purges URLs, heals the network and fetches every URL from
+every node. No client may see a wrong byte, a version older than a purge that its node has applied,
+or a failed request, since the node, a peer or the origin can always respond. Needs root for network
+namespaces.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class Run:
             await asyncio.sleep(PURGE_PAUSE_S)
 
     async def watch_positions(self) -> None:
-        """What nodes say about purges binds them from then on."""
+        """Poll each node's purge position, which its later responses must respect."""
         for node in itertools.cycle(self.nodes.nodes):
             if node in self.world.serving:
                 found = await self.nodes.shared(node)
@@ -89,7 +89,7 @@ class Run:
             await asyncio.sleep(POLL_S / 2)
 
     async def bring_back(self, node: int) -> None:
-        """Starts a node that was killed; from its first answer on it must know every purge."""
+        """Restart a killed node, which must know every purge before its first response."""
         self.world.positions[node] = max((s for s, _, _ in self.world.purges), default=0)
         self.nodes.spawn(node)
         await self.nodes.wait_until_ready(node)
@@ -110,7 +110,7 @@ async def partition(run: Run) -> str:
 
 
 async def one_way(run: Run) -> str:
-    """The leader hears nobody, and everybody hears it; one pair of others hears one way."""
+    """Drop all packets to the leader, and one direction between two other nodes."""
     deaf = await run.nodes.find_leader() or 1
     for speaker in NODES:
         if speaker != deaf:
@@ -163,10 +163,10 @@ FAULTS: dict[str, Callable[[Run], Awaitable[str]]] = {
 
 
 async def run_round(run: Run, name: str) -> None:
-    """One fault under load, then peace, then a look at everything.
+    """Inject one fault under load, heal it and check every URL.
 
     Raises:
-        AssertionError: the group did not become level again.
+        AssertionError: The cluster did not catch up.
     """
     world, started_s = run.world, time.monotonic()
     before, purged, refused = sum(world.answered.values()), run.purged, run.refused
@@ -201,11 +201,11 @@ async def run_round(run: Run, name: str) -> None:
 async def soak(
     directory: Path, names: list[str], *, seed: int, seconds: float, fault_s: float
 ) -> Run:
-    """Rounds until each name was there and the time is up; what came of it.
+    """Run rounds until every fault has occurred and time is up.
 
     Raises:
-        NotPermitted: no namespaces can be made here.
-        AssertionError: a node ended, or the group did not become level again.
+        NotPermitted: Network namespaces cannot be created.
+        AssertionError: A node exited, or the cluster did not catch up.
     """
     network = NamespaceNetwork()
     await network.start(NODES, is_udp=False)
@@ -280,7 +280,7 @@ def main() -> int:
 
 
 class SharingNodes:
-    """Nodes 1..n of one group."""
+    """Nodes 1..n of one cluster."""
 
     def __init__(
         self, directory: Path, network: NamespaceNetwork, nodes: tuple[int, ...], origin: str
@@ -342,7 +342,7 @@ class SharingNodes:
             process.wait()
 
     async def admin(self, node: int, method: str, path: str, body: bytes = b"") -> Reply | None:
-        """An answer of a node's admin port; None when there is none."""
+        """Send a request to a node's admin port. Return None if it does not respond."""
         lines = [f"{method} {path} HTTP/1.1", f"Host: {self.host(node)}:{ADMIN_PORT}"]
         lines += [f"Authorization: Bearer {TOKEN}", "X-NeuroCache-Action: 1"]
         lines += [f"Content-Length: {len(body)}", "Connection: close", "", ""]
@@ -369,7 +369,7 @@ class SharingNodes:
         raise AssertionError(f"node {node} is not ready: {self.tail(node)}")
 
     async def shared(self, node: int) -> dict[str, Any] | None:
-        """What a node knows of the others; None while it does not answer."""
+        """Return a node's view of its peers, or None if it does not respond."""
         answer = await self.admin(node, "GET", "/api/v1/status")
         if answer is None or answer.status != 200:
             return None
@@ -377,7 +377,7 @@ class SharingNodes:
         return {**document["shared"], "role": document["store"]["role"]}
 
     async def find_leader(self) -> int:
-        """The node that leads; 0 when nobody says so."""
+        """Return the leader's ID, or 0 if no node claims leadership."""
         for node in self.nodes:
             found = await self.shared(node)
             if found is not None and found["role"] == "leader":
@@ -385,7 +385,7 @@ class SharingNodes:
         return 0
 
     async def purge(self, node: int, path: str) -> tuple[int, dict[str, Any]]:
-        """Purges a page through a node: status (0: no answer) and document."""
+        """Purge a URL through a node. Return the status (0 for no response) and the body."""
         body = json.dumps({"urls": [f"http://{HOST}{path}"]}).encode()
         answer = await self.admin(node, "POST", "/api/v1/purge", body)
         return (0, {}) if answer is None else (answer.status, json.loads(answer.body))

@@ -1,8 +1,7 @@
-"""What is asked for while a network fails, and what may come of it.
+"""Workload of the sharing soak: a versioned origin and clients that verify every byte.
 
-Owns an origin whose pages have versions, clients that compare every byte, and the rule of what is
-right: a version that the origin has given, and none older than the last purge that the asked node
-is known to have carried out. Never breaks anything, and never repeats a request.
+A correct response is a version that the origin has served, and no older than the last purge that
+the node is known to have applied. Requests are never retried.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from dataclasses import dataclass, field
 PAGE_COUNT = 60
 CLIENT_COUNT = 6
 CLIENT_TIMEOUT_S = 20.0
-"""As long as people wait at most; a node that finds no peer has asked the origin long before."""
+"""The longest that a user would wait. A node without peers falls back to the origin much sooner."""
 LARGE_EVERY = 12
 LARGE_BYTES = 400_000
 """More than a node reads whole before it goes on (neuro.peers.fetch)."""
@@ -40,7 +39,7 @@ def make_body(path: str, version: int) -> bytes:
 
 @dataclass
 class Reply:
-    """A whole answer."""
+    """A complete response."""
 
     status: int
     fields: dict[str, str]
@@ -48,10 +47,10 @@ class Reply:
 
 
 async def fetch(host: str, port: int, request: bytes) -> Reply:
-    """One request on a connection of its own.
+    """Send one request on a new connection.
 
     Raises:
-        OSError, EOFError, ValueError: no whole answer.
+        OSError, EOFError, ValueError: No complete response arrived.
     """
     reader, writer = await asyncio.open_connection(host, port)
     try:
@@ -92,9 +91,9 @@ class World:
     serving: set[int] = field(default_factory=set)
     versions: Counter[str] = field(default_factory=Counter)
     purges: list[tuple[int, str, int]] = field(default_factory=list)
-    """Acknowledged: sequence, path and the version that holds since."""
+    """Acknowledged purges: sequence number, path and the oldest valid version."""
     positions: Counter[int] = field(default_factory=Counter)
-    """Up to which purge a node is known to be."""
+    """The last purge that each node is known to have applied."""
     origin_count: int = 0
     answered: Counter[str] = field(default_factory=Counter)
     faults: list[str] = field(default_factory=list)
@@ -158,12 +157,14 @@ class World:
         return f"/page/{min(int(self._chance.expovariate(0.1)), PAGE_COUNT - 1)}"
 
     def oldest_allowed(self, node: int, path: str) -> int:
-        """The version that a node must not go behind."""
+        """Return the oldest version that a node may serve."""
         known = self.positions[node]
         return max((v for s, p, v in self.purges if p == path and s <= known), default=0)
 
     async def ask(self, node: int, path: str) -> bool:
-        """Asks, and judges the answer unless the node went down meanwhile; whether all is well."""
+        """Fetch a URL and return whether the response is correct. It is ignored if the node went
+        down.
+        """
         oldest, started_s = self.oldest_allowed(node, path), time.monotonic()
         host, port = self.addresses[node]
         request = f"GET {path} HTTP/1.1\r\nHost: {HOST}\r\nConnection: close\r\n\r\n".encode()
@@ -172,7 +173,7 @@ class World:
             async with asyncio.timeout(CLIENT_TIMEOUT_S):
                 reply = await fetch(host, port, request)
         except (OSError, EOFError, ValueError, TimeoutError) as error:
-            told = f"no whole answer: {error!r}"
+            told = f"no complete response: {error!r}"
         took_s = time.monotonic() - started_s
         if node not in self.serving:
             return True
@@ -189,7 +190,9 @@ class World:
         return not told
 
     def judge(self, path: str, reply: Reply, oldest: int) -> str:
-        """What is wrong with an answer, if anything; `oldest` is the version it may not precede."""
+        """Return what is wrong with a response, if anything. `oldest` is the oldest allowed
+        version.
+        """
         if reply.status != 200:
             return f"status {reply.status}: {reply.body[:100]!r}, {reply.fields}"
         name, _, number = reply.body.partition(b"\n")[0].decode("latin-1").partition(" ")

@@ -1,7 +1,8 @@
-/* A disk that is slow to sync, or fails to: loaded in front of libc in a member under test.
+/*
+ * Slow or failing fdatasync, preloaded in front of libc in a member under test.
  *
- * The file named by SOAK_SYNC_CONTROL holds two little-endian 32-bit numbers: how many microseconds
- * each fdatasync takes longer, and the errno of the next one (0: none), which is taken once.
+ * The file named by SOAK_SYNC_CONTROL holds two little-endian 32-bit numbers: the delay of each
+ * fdatasync in microseconds, and the errno for the next call only (0 for none).
  */
 #include <errno.h>
 #include <fcntl.h>

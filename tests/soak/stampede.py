@@ -1,10 +1,11 @@
-"""`python -m tests.soak.stampede flood|stampede|slow`: many at once, each answer checked.
+"""Concurrency soaks that check every response: `python -m tests.soak.stampede MODE`.
 
-`flood`: unique URLs pour in on a full slab while others read what is stored; nothing may fail, and
-the rate of the readers is compared with their rate before. `stampede`: clients that all want one cold
-page at the same moment; the origin must see one request, and every client the whole page. `slow`:
-clients that hardly read what is not stored, and an origin that hardly sends what is; the node's memory
-beside the slab must stay below what is promised for each.
+- `flood`: unique URLs hit a full slab while other clients read cached ones. Nothing may fail, and
+  the readers' rate is compared with their earlier rate.
+- `stampede`: all clients request one uncached URL at once. The origin must see one request, and
+  every client the complete body.
+- `slow`: clients barely read uncacheable responses, and the origin barely sends cacheable ones.
+  Memory outside the slab must stay below the documented bound per request.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _CONNECTING_MAX: Final = 256
 _PIECE_BYTES: Final = 1 << 18
 _ARRIVAL_S: Final = 30.0
 _PATIENCE: Final = ("--origin-first-byte-timeout=5m", "--origin-between-bytes-timeout=5m")
-"""These origins share processors with their clients: one that is late is no fault of the node."""
+"""The origins share CPUs with the clients, so a slow origin is not the node's fault."""
 SLOW_BYTES_MAX: Final = 1536 << 10
 """What one slow exchange may cost beside the slab (docs/development/internals/edge-engine.md, Memory)."""
 
@@ -43,9 +44,9 @@ def body_of(target: bytes, length: int) -> bytes:
 
 
 class PlainOrigin:
-    """Answers each target with its body, after `delay_s`; counts who asked for what.
+    """Origin that serves each target's body after `delay_s` and counts the requests.
 
-    Below `/private/` nothing may be stored; what is below `/drip/` stops after its first KiB.
+    Responses below `/private/` are uncacheable. Those below `/drip/` stall after the first KiB.
     """
 
     def __init__(self, length: int, delay_s: float = 0.0) -> None:
@@ -107,7 +108,7 @@ async def ask(
 
 
 def wanted_of(target: bytes, length: int) -> tuple[int, int]:
-    """What `ask` checks."""
+    """Return the expected length and checksum of a target's body."""
     return length, zlib.crc32(body_of(target, length))
 
 
@@ -116,7 +117,7 @@ async def clear_up(
     node: CacheNode,
     origin: PlainOrigin,
 ) -> None:
-    """Leaves nothing behind, whatever became of the run."""
+    """Release all resources, however the run ended."""
     await hang_up([writer for _, writer in streams])
     await node.kill()
     await origin.close()
@@ -187,7 +188,7 @@ async def flood(options: argparse.Namespace, directory: Path) -> str:
 
 
 async def stampede(options: argparse.Namespace, directory: Path) -> str:
-    """All connect, then all ask, then all are checked."""
+    """Connect all clients, send all requests, then check all responses."""
     ceiling = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (ceiling, ceiling))
     room = ceiling - _DESCRIPTORS_KEPT
@@ -216,7 +217,7 @@ async def stampede(options: argparse.Namespace, directory: Path) -> str:
                 group.create_task(ask(*pair, target, wanted))
         took_s = time.monotonic() - started_s
         growth = node.resident_bytes() - resident
-        assert origin.counts[target] == 1, f"the origin was asked {origin.counts[target]} times"
+        assert origin.counts[target] == 1, f"the origin got {origin.counts[target]} requests"
         faults = await node.stop()
         assert not faults, faults[:20]
     finally:
@@ -284,13 +285,13 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
     kinds = parser.add_subparsers(dest="kind", required=True)
     one = kinds.add_parser("flood")
     one.add_argument("--seconds", type=float, default=20.0)
-    one.add_argument("--clients", type=int, default=32, help="that ask for unique URLs")
+    one.add_argument("--clients", type=int, default=32, help="that request unique URLs")
     one.add_argument("--bytes", type=int, default=16_000, help="of each body")
     one.add_argument("--memory", default="32MiB")
     other = kinds.add_parser("stampede")
     other.add_argument("--clients", type=int, default=10_000)
     other.add_argument("--bytes", type=int, default=1_000_000, help="of the cold page")
-    other.add_argument("--delay", type=float, default=3.0, help="seconds before the origin answers")
+    other.add_argument("--delay", type=float, default=3.0, help="seconds of origin latency")
     other.add_argument("--memory", default="64MiB")
     last = kinds.add_parser("slow")
     last.add_argument("--clients", type=int, default=200)

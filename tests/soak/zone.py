@@ -1,9 +1,9 @@
-"""A CDN that is found by name: `python -m tests.soak.zone`, as root; `make soak-dns`.
+"""End-to-end test of the DNS zone: `python -m tests.soak.zone` as root, or `make soak-dns`.
 
-Three machines, a root with the parent zone (Knot), two resolvers at their strictest (unbound,
-BIND) and the name servers to compare with are network namespaces; the authority is pebble. After
-`up --zone`, `join`, `join` others judge the zone, a browser opens the site, the leader is silenced
-under load, and replaced.
+Network namespaces hold three hosts, a root server with the parent zone (Knot), two strict resolvers
+(unbound, BIND) and reference name servers. The ACME server is pebble. After `up --zone` and two
+joins, external tools check the zone and a browser opens the site. The leader is then cut off under
+load and replaced.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def browse(world: World, certificate: bytes) -> None:
 
 
 def judge(world: World) -> dict[str, Any]:
-    """What other programs say of the zone."""
+    """Check the zone with external tools."""
     for resolver in (UNBOUND, BIND):
         for name in (WWW, ZONE, f"deep.below.shop.{ZONE}"):
             said = world.run(PEERS, "dig", "+short", f"@{world.address(resolver)}", name)
@@ -125,7 +125,7 @@ def judge(world: World) -> dict[str, Any]:
 
 
 def measure(world: World, pid: int, server: tuple[str, int]) -> float:
-    """Microseconds of CPU for an answer with a client subnet."""
+    """Return the CPU microseconds per query with a client subnet."""
 
     def read_ticks() -> int:
         return sum(

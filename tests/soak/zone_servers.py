@@ -1,6 +1,6 @@
-"""The DNS around a zone, each server in a namespace: root and parent, resolvers, and peers.
+"""DNS servers for the zone test: root and parent, resolvers and reference servers.
 
-Owns their files and processes. Nothing of it leads beyond the bridge.
+Each runs in a network namespace, with no route beyond the bridge.
 """
 
 from __future__ import annotations
@@ -152,7 +152,7 @@ class World:
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
     def silence(self, space: int) -> None:
-        """Nothing comes back, not even that nobody is there."""
+        """Drop all traffic of a namespace, without ICMP errors."""
         chains = (
             f"chain {way} {{ type filter hook {way} priority -1; policy drop; }};"
             for way in ("input", "output")

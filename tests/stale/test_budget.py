@@ -1,4 +1,4 @@
-"""The budget of outdated answers is kept whatever happens, and spent where the risk is small."""
+"""Tests that the staleness budget is never exceeded and is spent where the risk is low."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PAGES = 100
 
 
 class Site:
-    """Each page is asked for once a round, after its lifetime; beside it come 50 hits."""
+    """Simulated site. Each round requests every object once after it expired, plus 50 hits."""
 
     def __init__(self, one_in: int = 1_000) -> None:
         self.budget = Budget(Staleness())
@@ -29,7 +29,7 @@ class Site:
         return Held(page, kind, self.born_s[page], self.born_s[page] + LIFETIME_S)
 
     def go_round(self, changed: Container[int] = ()) -> list[int]:
-        """The pages for which nobody waited."""
+        """Run one round, and return the objects that were served stale."""
         self.now_s += LIFETIME_S
         lent = []
         for page in range(PAGES):

@@ -1,4 +1,4 @@
-"""By a budget of outdated answers a client gets an expired copy at once, and never beyond it."""
+"""Tests that expired responses are served immediately, but only within the staleness budget."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
 LENT = b"detail=stale-by-budget"
 ONE_IN = 10
 UNCOUNTED_MAX = 20
-"""The first answer may come from another node, and stands for some others where many are."""
+"""The first response may come from a peer, and under load one response represents several."""
 RENEWALS = 40
-"""Without a change: then the risk of one answer is small enough for any budget here."""
+"""Unchanged revalidations after which the risk of one stale response fits any budget here."""
 
 
 class Page:
-    """Expired when it arrives; its origin answers when `gate` is open."""
+    """A resource that is expired on arrival. Its origin responds when `gate` is open."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ async def fill_purse(edge: Edge, origin: Origin, requests: int, account: str = "
 
 @contextlib.asynccontextmanager
 async def trusting(origin: Origin, **options: Any) -> AsyncIterator[Edge]:
-    """An edge with a full purse, whose site has never changed."""
+    """An edge with a full budget whose site has never changed."""
     Page(origin, b"/steady")
     async with run_edge(origin.url, **{"outdated_one_in": ONE_IN, **options}) as edge:
         await fill_purse(edge, origin, 10 * ONE_IN)

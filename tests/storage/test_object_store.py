@@ -1,4 +1,4 @@
-"""The store over a real slab."""
+"""Tests of the object store on a real slab."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_each_store_hashes_with_a_key_of_its_own() -> None:
     other.close()
 
 
-# -- What the store asks of the disk before it writes.
+# -- The free space check before the arena file is created.
 
 
 def free_bytes(directory: Path) -> int:

@@ -1,6 +1,6 @@
-"""Stats as the native code and the origin pool give them, for tests that need no engine.
+"""Sample stats for tests that need no engine.
 
-Owns plain mappings with every key of `EdgeService.stats`, `Slab.stats` and `UpstreamStats`.
+These are plain mappings with every key of `EdgeService.stats`, `Slab.stats` and `UpstreamStats`.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ def upstream_stats(**changes: Any) -> dict[str, Any]:
 
 
 def store_stats() -> dict[str, Any]:
-    """Two members, this one leads, the other is behind and short of room."""
+    """Return stats of two members: this one leads, and the other lags and is low on space."""
     peer = {"lag": 5, "silent_s": 0.1, "queue_messages": 2, "queue_bytes": 90}
     alone = {"lag": 0, "silent_s": None, "queue_messages": 0, "queue_bytes": 0}
     names = "commands reads leader_changes restores messages_sent messages_lost channels_refused"
@@ -118,7 +118,7 @@ def store_stats() -> dict[str, Any]:
 
 
 def peer_stats() -> dict[str, dict[str, int]]:
-    """What the edge counts of content between nodes, each figure another one."""
+    """Return peer fetch stats in which every value is different."""
     asked = ("entry", "plain", "miss", "failed", "wrong", "skipped", "entry_bytes")
     given = ("entry", "plain", "miss", "entry_bytes", "connections")
     return {
@@ -138,7 +138,7 @@ def prediction_stats() -> dict[str, Any]:
 
 
 def pattern_stats() -> dict[str, Any]:
-    """What a node knows of access patterns, each figure another one."""
+    """Return access pattern stats in which every value is different."""
     watch = {"sampled": 0.5, "clients": 1, "visits": 2, "published": 3}
     left_out = {reason: number for number, reason in enumerate(REASONS, 6)}
     return {"batches": 4, "bytes": 5, "lost": 6, "watch": {**watch, "excluded": left_out}}
@@ -165,7 +165,7 @@ def https_state() -> dict[str, Any]:
 
 
 def line_state() -> dict[str, Any]:
-    """What a node says of one origin that suffers."""
+    """Return the overload protection state of one overloaded origin."""
     origin = {
         "url": "http://o",
         "overloaded_for_s": 9.0,

@@ -1,4 +1,4 @@
-"""The access log reads the engine's records as the header lays them out, and writes what it promises."""
+"""Tests of decoding the engine's access records, and of writing and following the log."""
 
 from __future__ import annotations
 
@@ -79,9 +79,9 @@ def test_no_client_writes_lines_or_quotes_of_its_own() -> None:
 
 
 def test_signatures_are_not_logged() -> None:
-    target = b"/film?nc_key=k&nc_signature=secret"
+    target = b"/clip?nc_key=k&nc_signature=secret"
     (line,) = AccessJoiner().join(record(1), text(1, target=target), {})
-    assert line.target == "/film?nc_key=k&nc_signature=..."
+    assert line.target == "/clip?nc_key=k&nc_signature=..."
 
 
 def test_texts_wait_for_their_records_in_any_number_of_batches() -> None:

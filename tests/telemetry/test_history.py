@@ -1,4 +1,4 @@
-"""Rates of a day in bounded memory, also over a restart."""
+"""Tests of the in-memory history of request rates, which covers a day and survives restarts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Metrics: valid exposition, right figures, bounded labels."""
+"""Tests of Prometheus metrics: valid exposition, correct values and bounded labels."""
 
 from __future__ import annotations
 
@@ -128,7 +128,7 @@ def test_every_counter_says_what_it_counts() -> None:
         assert family.documentation, family.name
 
 
-# -- What alerts hear of certificates.
+# -- Certificate expiry metrics.
 
 
 def test_a_certificate_for_a_day_ends_soon_when_a_sixth_of_it_is_left() -> None:
@@ -157,7 +157,7 @@ def test_a_certificate_for_a_day_ends_soon_when_a_sixth_of_it_is_left() -> None:
         assert found["neurocache_certificate_expiring_soon", f"{host}.test"] == is_soon
 
 
-# -- The families of content between nodes show what was counted.
+# -- Peer fetch metrics.
 
 
 def test_each_answer_has_its_own_count() -> None:
@@ -178,7 +178,7 @@ def test_they_are_part_of_a_scrape() -> None:
     assert b'neurocache_peer_requests_sent_total{result="entry"} 1.0' in make_metrics().render()
 
 
-# -- The families of the store.
+# -- KV store metrics.
 
 
 def sample(name: str, **labels: str) -> float | None:

@@ -1,4 +1,4 @@
-"""Numbers by site: a book against plain sums, and real nodes against their access logs."""
+"""Tests of per-site rollups against plain sums, and of real nodes against their access logs."""
 
 from __future__ import annotations
 
@@ -149,7 +149,7 @@ def test_each_node_has_the_sums_of_all_access_logs(
         for running in group.nodes.values():
             running.wait_until_ready()
         group.wait_for(1)
-        chance, asked = random.Random(1), (hosts[0], *hosts[-2:], "a.wild.test", "nobody.test")
+        chance, asked = random.Random(1), (hosts[0], *hosts[-2:], "a.wild.test", "absent.test")
         for turn in range(120):
             path = chance.choice(("/a", "/bb", "/wrong"))
             request(

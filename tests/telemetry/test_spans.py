@@ -1,4 +1,4 @@
-"""Who is traced, and how a span is told to others. Source: W3C Trace Context, sections 3.2, 4.3."""
+"""Tests of trace sampling and span export. Source: W3C Trace Context, sections 3.2 and 4.3."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ VALUE = f"00-{TRACE}-{PARENT}-01".encode()
 
 
 class Shelf:
-    """Keeps spans that are over."""
+    """Collects finished spans."""
 
     def __init__(self, every: int = 0) -> None:
         self.every = every
@@ -80,7 +80,7 @@ def test_a_part_is_told_on_and_ends_once() -> None:
     part.end({"kept": True})
     part.end({}, failure="late")
     assert [(each.parent, each.failure) for each in shelf.spans] == [(span.id, "")]
-    assert begin_request("GET", [(b"traceparent", VALUE)]) is None  # nobody takes them any more
+    assert begin_request("GET", [(b"traceparent", VALUE)]) is None  # Tracing is off again.
 
 
 def test_a_span_that_waits_for_its_collector_is_small() -> None:
@@ -116,7 +116,7 @@ def test_a_traced_miss_names_its_origin_and_the_store(tmp_path: Path) -> None:
         with served(tmp_path, *words, *urls) as node:
             fields = {"traceparent": f"00-{TRACE}-{PARENT}-01"}
             assert request(node.edge, "GET", "/page?a=1", headers=fields)[0] == 200
-            node.get("/page?a=2")  # nobody traces it
+            node.get("/page?a=2")  # This request is not traced.
             wait_until(lambda: "store" in read_spans(collector), "the collector has the spans")
             node.signal(signal.SIGTERM)
             node.wait()

@@ -1,4 +1,4 @@
-"""What came most in the last minutes, in bounded memory."""
+"""Tests of top-k counting over recent time windows in bounded memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The load generator counts what servers really answer: right, wrong, late, cut, refused."""
+"""Tests that the load generator counts correct, wrong, late, truncated and refused requests."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SHORT_NS = 400_000_000
 
 @contextlib.contextmanager
 def answering(answer: bytes) -> Iterator[int]:
-    """A native server that always says the same; its port."""
+    """Run a native server that always sends the same response, and yield its port."""
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen(128)
@@ -85,7 +85,7 @@ def test_answers_hits_and_bytes_are_counted_for_each_target() -> None:
 
 @pytest.mark.slow
 def test_a_rate_is_kept_and_latency_counts_from_when_a_request_was_due() -> None:
-    """One connection and answers that take 20 ms, asked for 100 a second: each waits longer."""
+    """With one connection, 20 ms responses and 100 requests/s, each request waits longer."""
 
     def answer_slowly(connection: socket.socket) -> None:
         while connection.recv(1_000):

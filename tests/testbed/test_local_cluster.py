@@ -1,4 +1,4 @@
-"""A real small cluster through the command line: started, asked, broken, mended, measured, stopped."""
+"""End-to-end tests of a local cluster through the CLI: start, faults, measurements and stop."""
 
 from __future__ import annotations
 
@@ -160,7 +160,7 @@ def test_what_a_crash_left_behind_makes_room_for_a_new_start(shell: Shell) -> No
 
 
 def _find_status(port: int) -> int:
-    """What the dashboard's address answers; 0 where nobody does."""
+    """Return the dashboard's HTTP status, or 0 if it is unreachable."""
     connection = http.client.HTTPConnection("localhost", port, timeout=5)
     try:
         connection.request("GET", "/")
@@ -172,7 +172,7 @@ def _find_status(port: int) -> int:
 
 
 def _count_scraped(port: int) -> int:
-    """Nodes that Prometheus has asked and got metrics from."""
+    """Return the number of nodes that Prometheus has scraped successfully."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE_S)
     try:
         connection.request("GET", "/api/v1/query?query=sum(up)")

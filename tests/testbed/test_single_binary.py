@@ -1,4 +1,4 @@
-"""The one file alone starts, checks, measures and stops a cluster."""
+"""Tests that the single binary can start, check, measure and stop a cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a local cluster writes down, and the replay of a log."""
+"""Tests of a local cluster's state file and of access log replay."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Loads: what they ask for, how they are counted, and what they must reach."""
+"""Tests of workloads, latency histograms, trace parsing and measurement targets."""
 
 from __future__ import annotations
 
@@ -158,7 +158,7 @@ def test_nothing_recorded_is_all_zeros() -> None:
     assert set(Histogram().describe_ms().values()) == {0.0}
 
 
-# -- Logs of many forms become lists of what was asked for.
+# -- Access logs in several formats are parsed into request lists.
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Certificates that are asked for: what a reload must not lose, and whose account it is."""
+"""Tests of ACME issuance: reloads during an order, account binding and retry timing."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ END = START + timedelta(days=90)
 
 
 class SlowServer:
-    """Issues what it is asked for when it is let go."""
+    """Fake ACME server that issues the requested certificate once it is released."""
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
@@ -84,7 +84,7 @@ def test_a_file_that_binds_nothing_is_told_so(tmp_path: Path, text: str) -> None
         _read_binding(file)
 
 
-# -- When an ACME server is asked, and how rarely after failures.
+# -- When certificates are requested, and the backoff after failures.
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -1,4 +1,4 @@
-"""Certificates from Let's Encrypt's own test server, for real nodes."""
+"""Tests of ACME issuance for real nodes against pebble, Let's Encrypt's test server."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def resumes(first: Address, second: Address, name: str, root: Path) -> bool:
 def test_a_name_is_proven_by_http_or_by_tls_and_its_certificate_kept(tmp_path: Path) -> None:
     port, nobody = reserve_ports(2)
     words = ["--edge", f"127.0.0.1:{port}", "--config", "neurocache.toml"]
-    # This authority wants to know its customers.
+    # This ACME server requires external account binding.
     key = base64.urlsafe_b64encode(b"a secret of 32 bytes, or of more").rstrip(b"=")
     write(tmp_path / "account.eab", b"customer-7 " + key + b"\n")
     with running_pebble(
@@ -87,7 +87,7 @@ def test_a_name_is_proven_by_http_or_by_tls_and_its_certificate_kept(tmp_path: P
                 ("a.example.org", "http-01"),
                 ("a.example.org", "tls-alpn-01"),
             ]
-        # After a restart nobody is asked again.
+        # No certificate is requested after a restart.
         with served(tmp_path, *words) as node:
             wait_for_certificate(node, "a.example.org", root)
             assert not read_asked(node)
@@ -114,7 +114,7 @@ def test_in_a_group_one_node_asks_another_gives_the_proof_and_all_serve(tmp_path
     nodes: list[ServedNode] = []
     with running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble:
         root = write(tmp_path / "root.pem", pebble.read_root())
-        # The server finds node 2 alone, and only node 1 wants a certificate.
+        # The ACME server reaches only node 2, and only node 1 wants a certificate.
         for node, source in ((1, "acme"), (2, "auto")):
             directory = tmp_path / str(node)
             write_config(directory, pebble, source, "a.example.org")
@@ -132,7 +132,7 @@ def test_in_a_group_one_node_asks_another_gives_the_proof_and_all_serve(tmp_path
             wait_for_certificate(nodes[1], "a.example.org", root)
             assert not read_asked(nodes[1])
             one, other = nodes[0].edge, nodes[1].edge
-            # Each has keys of its own until the group has had a leader for some seconds.
+            # Each node has its own keys until the cluster has had a leader for a few seconds.
             wait_until(lambda: resumes(one, other, "a.example.org", root), "common ticket keys")
         finally:
             for each in nodes:

@@ -1,4 +1,4 @@
-"""Certificates and ticket keys of a running node: renewed, refused, and told about."""
+"""Tests of reloading, validating and reporting a node's certificates and session ticket keys."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ async def test_whoever_ends_soon_is_named_once_a_day(
 async def test_an_expired_certificate_does_not_count_as_one_of_an_acme_server(
     tmp_path: Path,
 ) -> None:
-    """A node that was off for months waits for what its group has."""
+    """A node that was off for months waits for the cluster's certificates."""
     keeper = CertificateKeeper(RecordingEngine(tmp_path), tmp_path)
     for days, is_valid in ((-1, False), (30, True)):
         issued = issue("a", names=("a.test",), days=days)
@@ -236,11 +236,11 @@ async def test_an_expired_certificate_is_not_offered_beside_a_valid_one(tmp_path
     assert [each.chain_pem for each in engine.served] == [valid.pem, alone.pem]
 
 
-# -- Keys of session tickets: the same everywhere, replaced in time, also when nobody can keep them.
+# -- Session ticket keys are shared and rotated on time, even if they cannot be stored.
 
 
 class KeyEngine:
-    """Remembers the keys in force."""
+    """Fake engine that records the active ticket keys."""
 
     def __init__(self) -> None:
         self.keys: list[bytes] = []
@@ -259,7 +259,7 @@ class KeyEngine:
 
 
 class StartingGroup(FileVault):
-    """A group without a leader, until there is one."""
+    """Secret store of a cluster that has no leader at first."""
 
     has_leader = False
 

@@ -1,4 +1,4 @@
-"""https as an operator sets it up: a real node, real handshakes, on the port that speaks http."""
+"""End-to-end tests of HTTPS on a real node, on the same port as plaintext HTTP."""
 
 from __future__ import annotations
 
@@ -42,11 +42,11 @@ redirect = true
 hsts = "5m"
 """
 REFUSED = 56
-"""curl: failure in receiving network data, which is where TLS 1.3 tells of a refusal."""
+"""curl's exit code for a receive failure, which is how a TLS 1.3 rejection appears."""
 
 
 class NamedConnection(http.client.HTTPSConnection):
-    """Goes to the node, whatever name it asks for."""
+    """Connection to the node with any server name."""
 
     def __init__(self, edge: Address, name: str, authority: Path) -> None:
         context = ssl.create_default_context(cafile=str(authority))
@@ -97,7 +97,7 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
             status, fields = get(node.edge, "localhost", own)
             assert (status, "hit" in fields["cache-status"]) == (200, False)
             assert fields["alt-svc"] == 'h3=":443"; ma=86400'
-            # One port, and here one stored answer, for both schemes.
+            # Both schemes share one port, and here one cached response.
             localhost = f"localhost:{node.edge.port}"
             status, fields, _ = request(node.edge, "GET", "/fresh", headers={"Host": localhost})
             assert (status, "hit" in fields["cache-status"]) == (200, True)
@@ -127,7 +127,7 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
             wait_until(lambda: node.find(refused), "refused")
             assert get(node.edge, "b.example", authority)[0] == 200
 
-            # Nor does one that OpenSSL finds too weak when the new sites are in force already.
+            # Neither does a key that OpenSSL finds too weak after the new sites are already active.
             weak = issue("a.example", names=("a.example",), key=ec.generate_private_key(SHORT))
             write(tmp_path / "weak.pem", weak.pem, weak.key_pem())
             changed = HTTPS.replace('"certificates"', '"weak.pem"').replace("5m", "9m")

@@ -1,4 +1,4 @@
-"""What an authority says of a certificate, asked of OpenSSL's own responder."""
+"""Tests of OCSP stapling against OpenSSL's responder."""
 
 from __future__ import annotations
 

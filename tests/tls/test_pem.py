@@ -1,4 +1,4 @@
-"""Certificates from files: what is served, and what an operator is told."""
+"""Tests of loading certificates from PEM files, and of the errors and warnings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Secrets of a node alone, and of one that becomes one of several."""
+"""Tests of the secret store on a single node and when it joins a cluster."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ OTHER = "certificate/acme.test/b.test"
 
 
 class NoEngine:
-    """Shows nothing to anybody."""
+    """Fake engine that discards everything."""
 
     def set_certificates(
         self, certificates: Sequence[Certificate], clients: ClientCheck | None = None
@@ -85,7 +85,7 @@ async def test_what_is_read_ahead_is_handed_over_by_the_start(tmp_path: Path) ->
 
 
 class OthersTurn(FileVault):
-    """That of a node whose turn it is not, in the same group."""
+    """Secret store of a node while another node of the cluster holds the lock."""
 
     async def take_turn(self, seconds: int) -> bool:
         return seconds < 0
@@ -122,7 +122,7 @@ async def test_nodes_of_a_group_share_the_patience_of_the_server(
 
 
 class Joining(FileVault):
-    """That of a node which hears only after its start what the group knows."""
+    """Secret store of a node that receives the cluster's state only after it starts."""
 
     async def wait_current(self) -> None:
         await self.put("failure/127.0.0.1-1/a.test", b"2 4000000000 connection refused")
@@ -136,7 +136,8 @@ async def test_a_machine_that_joins_asks_at_once_for_what_was_refused_without_it
     keeper = AcmeKeeper(config, ["a.test"], vault, Proofs(vault, NoEngine()), lambda _: None)
     keeper.start()
     await vault.wait_current()
-    await wait_for(lambda: keeper.describe()[0]["failures"] == 1)  # its own: nobody listens there
+    # Its own failure: the port is closed.
+    await wait_for(lambda: keeper.describe()[0]["failures"] == 1)
     await keeper.close()
 
 
@@ -186,7 +187,7 @@ async def test_what_a_node_had_alone_is_the_groups_and_stays_with_the_node(
     company.set()
     await first.wait_current()
     assert first.items("proof/") == {"proof/http/x": b"text"}
-    # The order goes on: nobody else may ask.
+    # The order is still running, so no other node may start one.
     assert secrets.items("turn")["turn"].startswith(b"1 ")
     await first.end_turn()
     assert not secrets.items("turn")
@@ -212,7 +213,7 @@ async def test_what_a_node_had_alone_is_the_groups_and_stays_with_the_node(
 async def test_a_node_alone_takes_back_what_a_group_or_a_backup_left_in_its_log(
     group: PlaneGroup, tmp_path: Path
 ) -> None:
-    """Else it would ask for all of it again, and whoever reads its log one day had the keys."""
+    """Otherwise the node would request everything again, and the keys would stay in its log."""
     secrets, own = group.planes[1].secrets, FileVault(tmp_path / "a")
     await own.put(OTHER, b"renewed since")
     for name, value in ((CERTIFICATE, b"pem"), (OTHER, b"old"), ("account/acme.test", b"key")):
@@ -220,12 +221,12 @@ async def test_a_node_alone_takes_back_what_a_group_or_a_backup_left_in_its_log(
     expected = {CERTIFICATE: b"pem", OTHER: b"renewed since", "account/acme.test": b"key"}
     vault = CommonVault(own, secrets, asyncio.Event())
     vault.start()
-    # Whoever asks an ACME server does so in its turn, and looks once more what there is.
+    # A node contacts the ACME server only under the lock, after checking the store again.
     assert await vault.take_turn(60)
     assert vault.items("") == FileVault(tmp_path / "a").items("") == expected
     await wait_for(lambda: not secrets.items(""))
     if isinstance(group, RaftGroup):
-        # Who is added to the group now is not sent what was there before, either.
+        # A node that joins now does not receive the earlier secrets either.
         log, record = group._drivers[1].node, group.states[1].metadata.secrets
         await wait_for(lambda: log.first_index > record.revision)
     await vault.close()
@@ -303,7 +304,7 @@ async def test_without_a_quorum_what_was_known_is_served_and_nothing_kept(
 async def test_a_founder_waits_for_what_another_one_brings(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else it would ask for certificates that are on their way."""
+    """Otherwise the node would order certificates that another node is about to supply."""
     monkeypatch.setattr(replicated_store, "_FOUNDING_S", 4.0)
     own = FileVault(tmp_path / "a")
     await own.put(CERTIFICATE, b"pem")

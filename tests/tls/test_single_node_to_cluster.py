@@ -1,4 +1,4 @@
-"""A node alone that becomes a group, and a group that becomes a node alone: https goes on."""
+"""Tests that HTTPS keeps working while a single node grows into a cluster and back."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ NAME = "a.example.org"
 
 
 class Place:
-    """Where one node is, and how it is started."""
+    """A node's directory, ports and command line."""
 
     def __init__(self, directory: Path, node: int) -> None:
         self.directory = directory / str(node)
@@ -152,7 +152,7 @@ def test_https_goes_on_while_a_group_is_made_and_when_it_ends(tmp_path: Path) ->
                 nodes.append(joined := place.start("--join", "--peers", peers))
                 clients.follow(place)
                 joined.wait_until_ready()
-                # Whoever was at another node goes on here.
+                # A session from another node resumes here.
                 assert all(resumes(each.edge, joined.edge, NAME, root) for each in nodes)
                 assert not read_asked(joined)
             wait_until(lambda: all(clients.certificates.values()), "handshakes with all nodes")
@@ -166,7 +166,8 @@ def test_https_goes_on_while_a_group_is_made_and_when_it_ends(tmp_path: Path) ->
             for place in others:
                 change(one, kind="remove", node=place.node)
             assert gives_keys(one)
-            # Its files are gone, as after `snapshot restore`, and strangers reach its store.
+            # Its files are gone, as after `snapshot restore`, and its KV store is open to any
+            # client.
             first.signal(signal.SIGTERM)
             first.wait()
             shutil.rmtree(one.directory / "data" / DIRECTORY_NAME)

@@ -1,7 +1,7 @@
-"""Makes gpt2_reference.json: logits of Hugging Face's own GPT-2 for weights that anybody can repeat.
+"""Generates gpt2_reference.json: logits of Hugging Face's GPT-2 for reproducible weights.
 
-Run with `transformers` installed: `python tests/train/gpt2_reference.py`. Not part of the tests,
-which only read the file.
+Run `python tests/train/gpt2_reference.py` with `transformers` installed. The tests only read the
+file.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Only requests that many people make teach, and none that names somebody."""
+"""Tests that training data has only URLs that several clients request, and no personal data."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The environment of advisers: gymnasium's rules, the same numbers again, and an honest reward."""
+"""Tests of the RL environment: gymnasium conformance, determinism and the reward."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def test_answers_that_take_more_than_twice_as_long_make_an_origin_busy() -> None
     assert busy == [False, True, False]
 
 
-# -- The command that makes the shipped adviser again, tiny.
+# -- A tiny run of the command that trains the shipped policy.
 
 
 @pytest.mark.slow

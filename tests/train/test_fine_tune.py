@@ -1,4 +1,4 @@
-"""An adviser learns on from a site's own log: near where it began, or not at all."""
+"""Tests of fine-tuning the learned policy on a site's log, within a bound on its drift."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ FEW = PpoSettings(steps=512, horizon=16, epochs=4, minibatch_size=32, learning_r
 
 
 class Bribe:
-    """Pays for one choice alone, whatever is seen."""
+    """Environment that rewards one action regardless of the observation."""
 
     def reset(self, *, seed: int | None = None) -> tuple[Any, dict[str, Any]]:
         self._random = np.random.default_rng(seed)
@@ -94,7 +94,7 @@ def test_a_policy_goes_no_further_than_it_may() -> None:
 
 
 def test_at_first_only_the_value_function_learns() -> None:
-    """What a new one says of a good policy is wrong, and would spoil it."""
+    """An untrained value function misjudges a good policy and would degrade it."""
     policy = read_network(read_adviser(path_of("ppo").read_bytes()))
     before = [value.clone() for value in policy.actor.parameters()]
     shares: list[float] = []
@@ -130,7 +130,7 @@ def test_a_log_becomes_an_adviser_that_is_judged(
 
 
 def test_what_can_not_be_learned_from_says_why(tmp_path: Path) -> None:
-    log, start = tmp_path / "access.log", tmp_path / "adviser.json"
+    log, start = tmp_path / "access.log", tmp_path / "weights.json"
     write_log(log, 50)
     with log.open("ab") as file:
         file.write(b"\x1f\x8b no log \x00\n" * 5)

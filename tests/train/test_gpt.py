@@ -27,7 +27,7 @@ TINY = GptConfig(**REFERENCE["config"], dropout=0.0)
 
 
 def make_weights(shapes: dict[str, list[int]]) -> dict[str, torch.Tensor]:
-    """The same numbers for everybody, from names and places alone."""
+    """Return deterministic weights, derived from parameter names and indexes."""
     found = {}
     for at, name in enumerate(sorted(shapes)):
         size = int(np.prod(shapes[name]))
@@ -91,7 +91,7 @@ def test_a_node_hears_of_urls_that_it_knows() -> None:
     assert all(
         each.size_bytes == 7 or each.url.endswith(str(each.size_bytes - 100)) for _, each in found
     )
-    assert expert.candidates() == [], "nobody has asked since"
+    assert expert.candidates() == [], "there was no request since"
 
 
 def test_a_damaged_file_is_refused_by_name() -> None:
@@ -138,7 +138,7 @@ def test_a_model_has_to_spare_waits_beyond_chance(gains: list[float], is_won: bo
 
 @pytest.mark.slow
 def test_a_model_that_knows_what_counting_cannot_wins_by_hits() -> None:
-    """The exit is the one of the door, with three rooms between them that say nothing."""
+    """The last URL depends on the first, with three uninformative requests in between."""
     random = np.random.default_rng(1)
     ways = []
     for _ in range(900):

@@ -1,4 +1,4 @@
-"""What learns is found beside a frozen program, also the rest of packages that it has in part."""
+"""Tests that ML packages next to the frozen binary are importable, even if partly bundled."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What nodes have seen of their visitors becomes a log that training reads."""
+"""Tests of exporting recorded sessions as a training log."""
 
 from __future__ import annotations
 

@@ -20,9 +20,9 @@ pytest.importorskip("torch", reason="the extra `train` is not installed")
 
 
 class Corridor:
-    """Five rooms in a row; the reward lies in the last one, time ends after 40 steps.
+    """Environment of five cells in a row, with the reward in the last and a 40-step limit.
 
-    Two knobs, both of which have to be right to move on: the second wants what the observation says.
+    Both action components must be right to advance. The second must match the observation.
     """
 
     def __init__(self) -> None:
@@ -60,14 +60,14 @@ def test_it_learns_to_walk_a_corridor_with_two_knobs() -> None:
         settings=settings,
         on_progress=lambda _, returns: seen.append(sum(returns) / max(1, len(returns))),
     )
-    assert seen[0] < 0.6, "whoever tries at random often does not get there in time"
+    assert seen[0] < 0.6, "a random policy often runs out of time"
     assert seen[-1] > 0.9
     assert policy.choose([200.0, 0.0]) == [2, 0]
     assert policy.choose([200.0, 1.0]) == [2, 1]
 
 
 def test_a_saved_policy_decides_alike() -> None:
-    """The scale of what it saw is part of it: without, it would be another policy."""
+    """The observation scale is saved too. Without it, the policy would behave differently."""
     policy = ActorCritic(2, (4,), 8)
     torch.nn.init.normal_(policy.actor[-1].weight)
     policy.moments.update(torch.tensor([[1e3, 1.0], [3e3, 2.0]]))
@@ -82,7 +82,7 @@ def test_a_saved_policy_decides_alike() -> None:
 
 
 def test_another_scale_changes_neither_decisions_nor_values() -> None:
-    """Else a policy drifts after what it sees most, also when it does not learn any more."""
+    """Otherwise the policy would drift with the observation statistics, even without training."""
     policy = ActorCritic(2, (3,), 8)
     torch.nn.init.normal_(policy.actor[-1].weight)
     rows = torch.randn(500, 2, generator=torch.Generator().manual_seed(3))
@@ -122,7 +122,7 @@ def test_advantages_are_the_discounted_sum_of_errors(gae_lambda: float) -> None:
 
 
 def test_the_end_of_time_is_not_the_end_of_the_world() -> None:
-    """After a cut by time the value function says what would have followed; after an end, nothing."""
+    """After truncation the value function estimates the rest. After termination it is zero."""
 
     class Ends(Corridor):
         def __init__(self, *, by_time: bool) -> None:

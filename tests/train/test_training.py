@@ -27,12 +27,12 @@ def run(*words: str | Path) -> subprocess.CompletedProcess[str]:
 
 
 def write_log(file: Path) -> None:
-    """Visitors enter by a door, look into two of fifteen rooms, and leave by an exit."""
+    """Write sessions of one entry URL, two of 15 content URLs and one exit URL."""
     draw = random.Random(1)
     lines = []
     for visit in range(VISITS):
-        rooms = [f"/room/{draw.randrange(15)}" for _ in range(2)]
-        way = [f"/door/{draw.randrange(5)}", *rooms, f"/exit/{draw.randrange(5)}"]
+        rooms = [f"/item/{draw.randrange(15)}" for _ in range(2)]
+        way = [f"/home/{draw.randrange(5)}", *rooms, f"/exit/{draw.randrange(5)}"]
         for at, url in enumerate(way):
             moment = datetime.fromtimestamp(1_700_000_000 + visit * 200 + at * 5, UTC)
             lines.append(
@@ -51,7 +51,7 @@ def test_a_log_becomes_a_model_that_is_judged_and_can_be_used(tmp_path: Path) ->
     report = json.loads(trained.stdout)
     assert (report["visits"], report["requests"]) == (VISITS, VISITS * 4)
     assert report["active"] is False, "with a directory of its own no node is told"
-    # Ten of fifteen rooms and all exits can be named; who has learned nothing finds ten of 25.
+    # The top 10 can hold ten of the 15 content URLs or all exits. An untrained model gets 10 of 25.
     assert report["scores"]["model"]["hit_at_10"] > 0.6
     assert report["is_won"] == (report["hits"]["lower"] > 0)
 

@@ -1,6 +1,6 @@
-"""A node whose clients, origin and objects are made up: what a policy costs in the end.
+"""Simulated clients, origin and objects for measuring the total cost of a policy.
 
-Owns the traffic and the bill. The price, the lifetimes and the policy are those of a node.
+The admission threshold, the TTLs and the policy are the production code.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ REQUESTS_PER_S = 50
 
 
 class Believer(RefreshTable):
-    """Says the same of every object, whatever came of it."""
+    """Predictor that gives every object the same probability and never learns."""
 
     def __init__(self, believes: float) -> None:
         super().__init__()
@@ -45,11 +45,11 @@ class SimulatedNode(Site):
         believes: float | None = None,
         forgotten_after_s: float = 1e9,
     ) -> None:
-        """A site.
+        """Create a simulated site.
 
         Args:
-            believes: The chance that every object is said to be asked for; None: as learned.
-            forgotten_after_s: When nobody wants the same objects any more.
+            fixed_probability: Predicted request probability of every object, or None to learn it.
+            forgotten_after_s: Time after which clients move on to other objects.
         """
         super().__init__()
         self.policy = Policy(Said(), 0, advisers)
@@ -70,7 +70,7 @@ class SimulatedNode(Site):
         self.price.cautions["refresh"] = knobs["refresh_threshold"]
 
     def play(self, requests: int) -> float:
-        """What clients and the origin bore meanwhile, in waits of clients for each request."""
+        """Simulate requests, and return the client and origin cost in client waits per request."""
         before = self.misses, self.own
         for _ in range(requests // REQUESTS_PER_S * 2):
             self.now_s += 0.5

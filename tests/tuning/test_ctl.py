@@ -1,4 +1,4 @@
-"""`neurocache ctl policy` says in words what the admin port says in figures, and what it has taught."""
+"""Tests of the output of `neurocache ctl policy` and of its training command."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ REPORT = {"learned": 2_800, "judged": 1_200, "gain_before": 0.1, "gain_after": 0
 
 @pytest.fixture
 def sent(monkeypatch: pytest.MonkeyPatch) -> list[bytes | None]:
-    """What the node was asked: nothing for its adviser, or the file of another."""
+    """Record admin request bodies: None for a read of the weights, or the uploaded file."""
     found: list[bytes | None] = []
 
     def ask(*_: Any, body: bytes | None, **__: Any) -> dict[str, Any]:
@@ -50,7 +50,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[bytes | None]:
 
 
 def train(monkeypatch: pytest.MonkeyPatch, last: dict[str, Any], *words: str) -> tuple[int, str]:
-    """The exit code, and the adviser that the training began with."""
+    """Run the command, and return its exit code and the policy that training started from."""
     start = ""
 
     def run_training(_what: str, given: list[str], *_: Any, **__: Any) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""PPO learns on from what a node measures, in a process of its own, and has to earn its place."""
+"""Tests of online PPO learning in a child process, and of promoting the resulting policy."""
 
 from __future__ import annotations
 
@@ -40,8 +40,10 @@ ROUND = APART_WINDOWS + 1
 
 
 class World:
-    """A node's counters. Stale answers spare 50 waits a window, give or take 5; three times the
-    rule's risk for media spares `more`, and for pages it loses 10."""
+    """Simulated node counters. Stale hits avoid 50 ± 5 waits per window.
+
+    Tripling the baseline's stale risk avoids `more` further waits for media, and costs 10 for HTML.
+    """
 
     def __init__(self, practice: Practice | None, more: int = 10) -> None:
         assert practice is not None
@@ -53,7 +55,7 @@ class World:
         self._figures = Figures(stale=StaleFigures(risk_max=0.04, fill=0.5))
 
     def pass_window(self) -> float:
-        """What it has earned."""
+        """Simulate one window and return its reward."""
         knobs, before = self.policy.knobs, self._figures.stale
         spared = round(self._luck.gauss(50, 5)) + self.more * (knobs["media_stale_risk"] > 1)
         lost = 10 * (knobs["page_stale_risk"] > 1)
@@ -90,7 +92,7 @@ def test_it_finds_the_better_action_and_is_believed_only_after_its_turns() -> No
     assert states.count("trial") > 500
     assert trial.advice.darings[2] == 3
     assert trial.advice.darings[0] <= 1
-    assert fmean(world.learn(300)) > 56, "the rule earns 50, and 60 is the most"
+    assert fmean(world.learn(300)) > 56, "the baseline gets 50 of at most 60"
 
 
 def test_where_nothing_is_better_the_rule_stays() -> None:
@@ -111,7 +113,7 @@ def test_a_step_is_paid_what_its_window_has_earned_when_that_is_known() -> None:
     earned = world.pass_window()
     world.pass_window()
     assert not world.practice.steps
-    account.note_ended(copy, was_fetched=True)  # for nobody
+    account.note_ended(copy, was_fetched=True)  # A wasted prefetch.
     world.pass_window()
     (step,) = world.practice.steps
     assert (step.inputs, tuple(step.choices)) == (seen.to_vector(), action.to_choices())
@@ -251,7 +253,7 @@ async def test_a_node_with_a_budget_learns_on_and_no_other(
         (tmp_path / "neurocache.toml").write_text(text)
         flags = {"--data": str(tmp_path / "data"), "--memory": "16MiB", "--cluster": "false"}
         flags |= {"--origin": origin.url, "--edge": "127.0.0.1:0", "--admin": "127.0.0.1:0"}
-        flags |= {"--prediction": "false"}  # else steps wait for what was fetched ahead
+        flags |= {"--prediction": "false"}  # Otherwise steps wait for prefetch outcomes.
         loaded = load_config(flags, {}, directory=tmp_path)
         node = Node(loaded, lambda: loaded, log_records_dropped=lambda: 0)
         await node.start()

@@ -1,4 +1,4 @@
-"""Advisers: what they may say, and files that are not what they should be."""
+"""Tests of the learned policy's action space and of loading valid and corrupt weight files."""
 
 from __future__ import annotations
 
@@ -42,14 +42,16 @@ OUTPUTS = sum(CHOICE_COUNTS)
 
 
 def make_file(**changed: Any) -> bytes:
-    """Off for renewals where hits are many, else 1.6; 2.5 for what may come next; bold pages."""
+    """Build weights: refresh threshold off at a high hit ratio, else 1.6; prefetch 2.5; high HTML
+    risk.
+    """
     weights = [[0.0] * INPUT_COUNT for _ in range(OUTPUTS)]
     weights[0][3] = 1.0  # the share of hits speaks for `off`
     biases = [0.0] * OUTPUTS
     biases[2], biases[5 + 1], biases[10 + 2] = 0.5, 1.0, 1.0
     biases[13 + 1] = biases[16 + 1] = biases[19 + 1] = 1.0
     text = write_adviser(
-        "made up", [0.0] * INPUT_COUNT, [1.0] * INPUT_COUNT, [Layer(weights, biases)], {}
+        "example", [0.0] * INPUT_COUNT, [1.0] * INPUT_COUNT, [Layer(weights, biases)], {}
     )
     return json.dumps(json.loads(text) | changed).encode()
 
@@ -80,7 +82,7 @@ def test_extreme_windows_give_small_numbers() -> None:
 
 def test_a_file_says_what_was_written() -> None:
     adviser = read_adviser(make_file())
-    assert adviser.name == "made up"
+    assert adviser.name == "example"
     assert adviser.advise(SEEN) == Action(
         refresh_threshold=math.inf, prefetch_threshold=2.5, darings=(3, 1, 1, 1)
     )

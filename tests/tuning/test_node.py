@@ -1,4 +1,4 @@
-"""A running node is advised, whoever it is that advises: it is heard when it has earned that."""
+"""Tests that a running node uses a learned policy only after it has beaten the baseline."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ OUTPUTS = sum(CHOICE_COUNTS)
 
 
 def make_saboteur() -> str:
-    """An adviser that would have nothing fetched ahead, whatever it sees: the first choices."""
+    """Return weights that always take the first choices, which disable prefetching."""
     biases = [0.0] * OUTPUTS
     biases[0] = biases[CHOICE_COUNTS[0]] = 1.0
     layer = Layer([[0.0] * INPUT_COUNT for _ in range(OUTPUTS)], biases)
@@ -53,7 +53,7 @@ def ctl(node: ServedNode, *words: str) -> str:
 
 
 def ask_adviser(node: ServedNode, body: bytes | None = None) -> dict[str, Any]:
-    """The node's, or that it takes another."""
+    """Get the node's policy weights, or upload `body` as new ones."""
     return ask(node.admin, "/api/v1/policy/weights", timeout_ms=10_000, body=body, token=None)
 
 
@@ -81,7 +81,7 @@ def test_an_adviser_is_asked_and_waits_for_its_turn(node: ServedNode) -> None:
         visit(node)
         return bool(find_own(node)["differs"])
 
-    wait(has_reckoned, "a window that the adviser would have decided otherwise")
+    wait(has_reckoned, "a window in which the learned policy differs")
     adviser = find_own(node)
     assert (adviser["state"], adviser["differs"]) == ("waiting", 1)
     text = ctl(node, "policy", "status")

@@ -1,4 +1,4 @@
-"""Knobs, the account, and the rule that turns one by the other."""
+"""Tests of knobs, reward accounting and the baseline policy."""
 
 from __future__ import annotations
 
@@ -148,7 +148,7 @@ def test_an_origin_next_door_may_take_ten_milliseconds_now_and_then() -> None:
         assert node.policy.knobs["origin_cost"] == 0.25
 
 
-# -- Who may set what in a running node, and whose word counts.
+# -- Who may set a knob on a running node, and which setting wins.
 
 
 def row(knobs: Knobs, name: str) -> dict[str, object]:
@@ -187,10 +187,10 @@ def test_the_operators_word_wins_and_what_was_learned_meanwhile_is_not_lost() ->
 
 def test_each_change_of_a_value_is_told_once_with_its_reason() -> None:
     knobs = Knobs(0)
-    knobs.decide("eviction_goal", 75, "baseline", "large answers", 1)
+    knobs.decide("eviction_goal", 75, "baseline", "large objects", 1)
     knobs.decide("eviction_goal", 75, "baseline", "still large", 2)
     (told,) = knobs.take_decisions()
-    assert (told.before, told.after, told.by, told.why) == (100, 75, "baseline", "large answers")
+    assert (told.before, told.after, told.by, told.why) == (100, 75, "baseline", "large objects")
     assert not knobs.take_decisions()
     (kept,) = knobs.describe()["decisions"]
     assert kept == {
@@ -199,7 +199,7 @@ def test_each_change_of_a_value_is_told_once_with_its_reason() -> None:
         "from": 100,
         "to": 75,
         "by": "baseline",
-        "reason": "large answers",
+        "reason": "large objects",
     }
 
 
@@ -236,7 +236,7 @@ def test_a_name_from_outside_that_is_none_is_refused(name: Any) -> None:
         Knobs(0).change({}, [name], 1)
 
 
-# -- What own fetches have earned, who gets the credit, and how much may be lost.
+# -- Reward of background requests, credit assignment and the loss limit.
 
 
 def buy(account: LiveAccount) -> Copy:

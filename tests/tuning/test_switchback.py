@@ -1,4 +1,4 @@
-"""An adviser decides only where it has earned more than the rule, and only as long."""
+"""Tests that the learned policy is active only while its reward beats the baseline's."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ SEEN = Observation(
 
 
 class Stubborn:
-    """Says the same always."""
+    """Policy that always returns the same action."""
 
     name = "stubborn"
 
@@ -49,7 +49,7 @@ class Stubborn:
 
 
 class Traffic:
-    """Windows in which the rule earns 20 waits, and the adviser `more`: by stale answers."""
+    """Windows in which the baseline avoids 20 waits, and the learned policy `more` on top."""
 
     def __init__(self, trial: Trial) -> None:
         self.trial = trial
@@ -160,7 +160,7 @@ def test_a_terrible_adviser_costs_up_to_a_quarter_of_what_it_forbids_until_it_is
 
 def test_a_predictor_that_lies_costs_little() -> None:
     requests = 15_000
-    without = SimulatedNode(forgotten_after_s=30)  # nobody wants anything for long
+    without = SimulatedNode(forgotten_after_s=30)  # Objects are popular only briefly.
     lied_to = SimulatedNode(believes=0.99, forgotten_after_s=30)
     without.policy.knobs.change({"refresh_threshold": "off"}, [], 0)
     without.steer()

@@ -1,4 +1,4 @@
-"""Fixtures of the edge tests: an origin that says exactly the bytes it is told to say."""
+"""Fixtures of the upstream tests: an origin that sends scripted bytes."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class ScriptedOrigin:
         self._server.close()
 
     def says(self, *answers: bytes, close: bool = False) -> None:
-        """Adds a connection that answers its n-th request with the n-th bytes."""
+        """Script a connection that responds to its n-th request with the n-th byte string."""
 
         async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             for answer in answers:

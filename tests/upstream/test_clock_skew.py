@@ -1,4 +1,4 @@
-"""What is believed of another machine's clock."""
+"""Tests of detecting clock skew from an origin's responses."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Where a response ends: what a lenient reader takes, what none does, and h11 as a second opinion.
+"""Tests of response framing: lenient cases, rejected cases and a comparison with h11.
 
-That it reads the same wherever its bytes are split is tested in zig/src/upstream/response_reader.zig.
+zig/src/upstream/response_reader.zig tests that the result does not depend on how the bytes are
+split.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The arithmetic of choosing, of breakers, of probes and of the retry budget, by a written clock."""
+"""Tests of load balancing, circuit breakers, health checks and the retry budget, on a fake clock."""
 
 from __future__ import annotations
 

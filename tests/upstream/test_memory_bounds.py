@@ -1,4 +1,4 @@
-"""What costs memory is bounded apart from what only waits."""
+"""Tests that buffered bodies are bounded separately from requests that only wait."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A real node before origins that are not reached by their name: by address, by unix socket."""
+"""Tests of a real node with origins that are reached by IP address or Unix socket."""
 
 from __future__ import annotations
 

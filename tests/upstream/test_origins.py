@@ -1,4 +1,4 @@
-"""Several origins as one: failover, tiers, breakers, budget, probes; over real sockets."""
+"""Tests of origin pools over real sockets: failover, tiers, breakers, retries, health checks."""
 
 from __future__ import annotations
 
@@ -175,7 +175,8 @@ async def test_a_shield_that_saw_a_loop_gives_way_to_the_origin(origin: Any, sec
     assert await ask(origins) == (200, b"origin")
     posted = UpstreamRequest(b"POST", b"/", [(b"Host", b"o")], has_passed_nodes=True)
     second.says(say(b"posted"))
-    with pytest.raises(UpstreamTimeout):  # its one connection says nothing more: it was asked
+    # Its only connection stays silent, which shows that it got the request.
+    with pytest.raises(UpstreamTimeout):
         await ask(origins, posted)
     assert len(origin.heads) == 1
 

@@ -1,4 +1,4 @@
-"""A real node before several origins: shares, failover, probes, breaker; what it tells of them."""
+"""Tests of a real node with several origins: weights, failover, health checks and metrics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The way to an origin: what is reused, what is retried, what is refused."""
+"""Tests of the upstream client: connection reuse, retries and rejected responses."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ async def test_answer_split_at_every_byte_reads_the_same(origin: Any) -> None:
 async def test_what_has_no_body_ends_at_its_head_whatever_it_announces(
     origin: Any, method: bytes, answer: bytes, status: int
 ) -> None:
-    """RFC 9112 section 6.3, rule 1. Whoever announces a body may send one: no second request."""
+    """RFC 9112 section 6.3, rule 1. An origin that announces a body may send one, so do not reuse."""
     origin.says(answer)
     origin.says(OK)
     pool = make_pool(origin)

@@ -1,4 +1,4 @@
-"""Bodies on their way to and from an origin: streamed, held back, stopped."""
+"""Tests of streaming, backpressure and cancellation of request and response bodies."""
 
 from __future__ import annotations
 
@@ -155,7 +155,7 @@ async def test_a_body_that_may_not_have_been_read_is_never_the_next_request(
     pool.close()
 
 
-# -- What nobody wants to read does not hold a connection for as long as its sender likes.
+# -- An unwanted body does not hold a connection indefinitely.
 
 
 class Body:

@@ -1,4 +1,4 @@
-"""Connections to an origin: to which of its addresses, and for which client."""
+"""Tests of origin connections: address selection and fair sharing among clients."""
 
 from __future__ import annotations
 

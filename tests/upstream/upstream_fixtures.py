@@ -1,4 +1,4 @@
-"""Asking an origin as the edge does: what the tests of the upstream client share."""
+"""Shared helpers that send requests to an origin the way the edge does."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
 
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, idle_ms=5_000)
-"""Whoever tests a deadline shortens that one: both ends share a loop, which may be held up."""
+"""Long timeouts, because both ends share an event loop that may stall. Deadline tests shorten one.
+"""
 
 
 _running: list[Exchanges] = []
@@ -25,7 +26,7 @@ _running: list[Exchanges] = []
 
 @contextlib.contextmanager
 def run_engine() -> Iterator[None]:
-    """One that carries out what the pools of this event loop ask for; it has no clients."""
+    """Run an engine without clients that serves this event loop's origin pools."""
     slab, loop = native.Slab(16 << 20, object_bytes_max=1 << 20), asyncio.get_running_loop()
     engine = native.Engine(slab, listen_settings(port=0))
     exchanges = Exchanges(engine)

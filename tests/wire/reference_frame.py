@@ -1,8 +1,7 @@
-"""The frame codec in plain Python: the oracle that tests hold the native one against.
+"""Pure Python reference implementation of the frame codec, used only as a test oracle.
 
-Owns a second, slow statement of the rules in `_core/frame.pyx`, same order of checks, same faults
-at the same offsets. Never used to serve. It exists because two statements that agree on a million
-random inputs are worth more than one that was read twice.
+It mirrors `_core/frame.pyx`: the same order of checks, and the same errors at the same offsets.
+Differential tests compare the two on random inputs.
 """
 
 from __future__ import annotations
@@ -63,7 +62,7 @@ def too_large(size_bytes: int, bytes_max: int, offset: int) -> FrameTooLarge:
 
 
 class PureFrameDecoder(Limits):
-    """Twin of `FrameDecoder`: keeps one bytearray and reads whole frames off its front."""
+    """Reference for `FrameDecoder` that reads complete frames from the front of one bytearray."""
 
     fault: FrameError | None = None
     _pending = b""
@@ -256,7 +255,7 @@ class _Reader:
 
 
 class PureFrameEncoder(Limits):
-    """Twin of `FrameEncoder`."""
+    """Reference for `FrameEncoder`."""
 
     def encode(self, message: Mapping[str, object], encoding: str = "msgpack") -> bytes:
         """Header and payload."""
@@ -371,9 +370,8 @@ class _Writer:
         self.items_left -= count
 
 
-# -- JSON payloads of frames in plain Python: the JSON half of the oracle in `pure_frame`. Scans
-# with regular expressions where the native codec walks bytes, so that the two do not share a
-# mistake.
+# -- JSON payloads. This scans with regular expressions while the native codec walks bytes, so that
+# the two do not share a bug.
 
 
 class _MeaningError(Exception):

@@ -1,4 +1,4 @@
-"""The rules of the frame codec, a sentence each, for the native codec and its twin alike."""
+"""Tests of each rule of the frame codec, run on both the native and the reference codec."""
 
 from __future__ import annotations
 

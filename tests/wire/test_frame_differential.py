@@ -1,4 +1,4 @@
-"""The native codec against its plain twin and against msgpack-python: same bytes, same faults."""
+"""Differential tests of the native frame codec against the reference and msgpack-python."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ limits = st.fixed_dictionaries(
 
 
 def outcome(action: Any) -> Any:
-    """What happened, comparable: the result, or every fact of the fault."""
+    """Return the result, or all attributes of the error, in comparable form."""
     try:
         return action()
     except FrameError as fault:

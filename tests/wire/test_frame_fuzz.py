@@ -1,4 +1,4 @@
-"""Hostile bytes for the frame codec: cut everywhere, damaged everywhere, promising too much."""
+"""Fuzz tests of the frame codec: truncation, corruption and oversized lengths."""
 
 from __future__ import annotations
 

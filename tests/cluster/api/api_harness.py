@@ -1,4 +1,4 @@
-"""Servers over in-memory replicas, for the tests of the client API."""
+"""Client API servers on top of in-memory replicas, for tests."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.cluster.member.memory_replica import MemoryGroup
 
 
 class Cluster:
-    """Members with a server each; `endpoints` in the order of their ids."""
+    """Cluster members with one API server each. `endpoints` is ordered by member ID."""
 
     def __init__(self, count: int) -> None:
         self.group = MemoryGroup(count)

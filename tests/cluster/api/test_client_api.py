@@ -1,4 +1,4 @@
-"""The client API over sockets: the protocol, the server, and the asyncio client."""
+"""Tests of the KV client API over sockets: protocol, server and asyncio client."""
 
 from __future__ import annotations
 
@@ -47,11 +47,11 @@ from tests.cluster.member.memory_replica import MemoryGroup
 
 WAIT_S = 30.0
 SHORT_MS = 900
-"""For what must time out: between two tries (620 ms and 1,120 ms after the first), not in one."""
+"""Timeout that expires between two attempts (at 620 ms and 1,120 ms), not during one."""
 
 
 def ask_by_hand(endpoint: str, *requests: dict[str, Any]) -> list[dict[str, Any]]:
-    """All that another language needs: a socket, JSON and a length prefix."""
+    """Send requests using only a socket, JSON and a length prefix, as any language could."""
     host, _, port = endpoint.rpartition(":")
     answers = []
     with socket.create_connection((host, int(port)), timeout=WAIT_S) as connection:
@@ -519,7 +519,7 @@ def test_the_reference_page_lists_every_operation() -> None:
 
 
 async def test_a_transaction_is_answered_whatever_json_makes_of_its_values() -> None:
-    """It took effect: to be told that its answer is too large would be a lie."""
+    """The transaction took effect, so a "response too large" error would be misleading."""
     async with serve() as cluster:
         text = "\x01" * ((1 << 20) - 1)
         read = [{"op": "get", "key": "k"}] * 4

@@ -1,8 +1,8 @@
-"""Hostile clients: whatever bytes come, a connection answers or ends, and nothing else happens.
+"""Fuzz tests of the client API: any input gets a response or closes the connection.
 
-Frames are valid in their encoding and wrong in what they say (types, names, sizes, ids), or cut,
-flipped and joined anywhere. The server's connection is driven without a socket, over a replica in
-memory; a repetition is `pytest -k SEED`.
+Frames are either well encoded with invalid content (types, names, sizes, IDs), or truncated,
+bit-flipped and concatenated at random. The server connection runs without a socket, on an in-memory
+replica. Reproduce a failure with `pytest -k SEED`.
 """
 
 from __future__ import annotations
@@ -101,14 +101,14 @@ class Wire(asyncio.Transport):
         self.reading.append(True)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """No limit is kept here."""
+        """Ignore the limits."""
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return default
 
 
 def make_value(chance: random.Random, depth: int = 0) -> Any:
-    """Anything a frame can hold."""
+    """Return a random value that a frame can hold."""
     kind = chance.randrange(11 if depth < 3 else 8)
     if kind < 2:
         return chance.choice(["k", "", "\x00", "a" * 5_000, "put", "ÿ", "=", "value", "AAAA", "%"])
@@ -141,7 +141,7 @@ def make_message(chance: random.Random, number: int) -> dict[str, Any]:
 
 
 def read_answers(wire: Wire) -> list[dict[str, Any]]:
-    """Everything that was written; it must be whole frames."""
+    """Decode everything that was written, which must be complete frames."""
     decoder = FrameDecoder()
     decoder.feed(bytes(wire.sent))
     found = [message for message, _ in decoder]
@@ -158,7 +158,7 @@ async def connect() -> tuple[ClientApi, ApiConnection, Wire]:
 
 
 async def settle(wire: Wire, count: int) -> None:
-    """Lets the loop run until so many answers are there, or the connection has ended."""
+    """Run the event loop until `count` responses have arrived or the connection is closed."""
     async with asyncio.timeout(20):
         while not wire.is_closed and len({a.get("id") for a in read_answers(wire)}) < count:
             await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""The asyncio client when a member hangs, and what a watch is sent when there is much of it."""
+"""Tests of client failover when a member hangs, and of watches with large backlogs."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ WAIT_S = 30.0
 
 @pytest.fixture
 def frozen() -> Iterator[str]:
-    """Where the kernel accepts connections and nobody ever answers, as for a stopped process."""
+    """An endpoint that accepts connections but never responds, like a stopped process."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
 
@@ -58,7 +58,7 @@ def test_a_silent_member_has_its_share_of_the_time_and_is_not_asked_again() -> N
     asked = []
     for _ in range(4):
         asked.append(attempts.endpoint)
-        # Also who names the silent one as the leader does not bring it back.
+        # A leader hint that names the silent member does not cause a retry there.
         leader = {"node": 1, "address": str(first)}
         assert attempts.may_retry(
             NotLeader("", remote_code="not_leader", details={"leader": leader})
@@ -107,7 +107,7 @@ async def test_a_watch_leaves_a_member_that_has_fallen_silent(
         await writer.put("k", b"0")
         watch = writer.watch("k", from_revision=1)
         assert (await anext(watch))["revision"] == 1
-        # The first member applies and tells no more.
+        # The first member stops applying and sending changes.
         cluster.servers[0].streams.close()
         await writer.put("k", b"1")
         assert (await asyncio.wait_for(anext(watch), WAIT_S))["revision"] == 2
@@ -179,7 +179,7 @@ def test_a_watch_that_goes_on_within_a_revision_tells_each_change_once(lost_afte
     place = WatchPlace(1)
     seen = [change["key"] for event in events[:lost_after] for change in place.take(event)]
     place.resume()
-    # The next member begins with the revision that was not told whole.
+    # The next member restarts at the revision that was only partly delivered.
     changes = [change for event in events for change in event["changes"]]
     again = [change for change in changes if change["revision"] >= place.next_revision]
     for change in again:

@@ -1,4 +1,4 @@
-"""Roles of client certificates, from the certificate to the refusal."""
+"""Tests of role-based access control with client certificates."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ async def test_a_reader_reads_and_is_refused_the_rest(tmp_path: Path) -> None:
         ca.reload(server, ca.TlsFiles(renewed.ca, renewed.certificate, tmp_path / "ca.key"))
 
 
-# -- Clients of a node without a store are told so, by both of our clients and in both encodings.
+# -- A node without a KV store reports that to both clients, in both encodings.
 
 
 async def test_whatever_is_asked_is_refused_with_the_reason_and_certainly() -> None:

@@ -1,4 +1,4 @@
-"""Clients that ask for much and read nothing: what waits for them is small, and others go on."""
+"""Tests that clients that never read use bounded memory and do not block others."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def frame(message: dict[str, Any]) -> bytes:
 async def connect(cluster: Cluster) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     host, _, port = cluster.endpoints[0].rpartition(":")
     narrow = socket.socket()
-    # The kernel would take a whole answer otherwise.
+    # Otherwise the kernel would buffer a complete response.
     narrow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
     narrow.setblocking(False)
     await asyncio.get_running_loop().sock_connect(narrow, (host, int(port)))
@@ -65,7 +65,7 @@ async def test_answers_are_made_as_they_are_read(request_: dict[str, Any], count
         reader, writer = await connect(cluster)
         writer.write(b"".join(frame({"id": at + 1, **request_}) for at in range(count)))
         await wait_for(lambda: cluster.servers[0].backlog._slow)
-        # Several turns, in each of which another answer could come.
+        # Run several event loop iterations, each of which could produce another response.
         for _ in range(3):
             assert (await other.get("k"))["value"] == LARGE
         known = next(iter(cluster.servers[0].backlog._slow))

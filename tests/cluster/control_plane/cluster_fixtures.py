@@ -1,7 +1,7 @@
-"""Groups of nodes over one control plane, for the contract that every control plane keeps.
+"""Test clusters for the control plane contract tests, backed by Raft or etcd.
 
-Owns starting, stopping and cutting off. Never sleeps to synchronise: `wait_for` polls with a
-deadline.
+The fixtures start, stop and partition nodes. They synchronize by polling with a deadline
+(`wait_for`), not by sleeping.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from tests.waiting import wait_for
 
 DEADLINE_S = 60.0
 SETTINGS = PlaneSettings(
-    lease_ttl_ms=15_000,  # what a test says once is forgotten with a lease: none ends by itself
+    lease_ttl_ms=15_000,  # Long enough that no lease expires and drops a test's announcements.
     gather_s=0.02,
     counts_s=0.1,
     retry_s=0.05,
@@ -51,7 +51,7 @@ SETTINGS = PlaneSettings(
 
 
 class Plane(ControlPlane, Protocol):
-    """What the contract sees of a running plane."""
+    """The interface of a running control plane that the contract tests use."""
 
     @property
     def member(self) -> GroupMember: ...
@@ -73,13 +73,13 @@ class PlaneGroup(Protocol):
     async def start(self, node: int) -> Plane: ...
 
     async def stop(self, node: int) -> None:
-        """In an orderly way."""
+        """Stop a node gracefully."""
 
     async def kill(self, node: int) -> None:
-        """Without a word to the group."""
+        """Stop a node without notifying the cluster."""
 
     async def cut(self) -> None:
-        """Nobody reaches a quorum any more."""
+        """Cut every node off from the quorum."""
 
     async def heal(self) -> None: ...
 
@@ -144,7 +144,7 @@ class RaftGroup:
 
     async def kill(self, node: int) -> None:
         plane = self.planes.pop(node)
-        plane.member.epoch = 0  # so that stopping says nothing
+        plane.member.epoch = 0  # Suppresses the leave message.
         await plane.stop()
         await self._close(node)
 
@@ -182,7 +182,7 @@ class EtcdGroup:
 
     @property
     def stored_count(self) -> int:
-        """States that were stored by nodes that run."""
+        """The number of snapshots that running nodes have stored."""
         return sum(upkeep.stored_count for upkeep in self._upkeep.values())
 
     async def start(self, node: int) -> GroupPlane:
@@ -208,7 +208,7 @@ class EtcdGroup:
         await self.logs.pop(node).stop()
 
     async def kill(self, node: int) -> None:
-        self.planes[node].member.epoch = 0  # so that stopping says nothing
+        self.planes[node].member.epoch = 0  # Suppresses the leave message.
         await self.stop(node)
 
     async def cut(self) -> None:

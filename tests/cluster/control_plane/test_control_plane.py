@@ -1,4 +1,4 @@
-"""The promises of `neuro.cluster.metadata.directory_api`, kept by every control plane."""
+"""Contract tests of `neuro.cluster.metadata.directory_api`, run on every control plane."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
 
 @pytest.fixture(params=KINDS)
 async def brief_group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[PlaneGroup]:
-    """With short leases, for tests that wait for the end of one or for its renewal."""
+    """A cluster with short leases, for tests that wait for expiry or a keepalive."""
     async with running_group(request.param, tmp_path, lease_ttl_ms=4_000) as made:
         yield made
 
@@ -154,7 +154,7 @@ async def test_a_node_that_dies_is_withdrawn_by_its_lease_and_comes_back(
     await wait_for_holders(group, (3,))
     before = group.planes[3].membership.own
     await group.kill(3)
-    assert holders(group, 1) == (3,)  # nobody knows yet
+    assert holders(group, 1) == (3,)  # The failure is not detected yet.
     await wait_for_holders(group, ())
     assert [node.id for node in group.planes[2].metadata.nodes()] == [1, 2]
     epochs: list[int] = []
@@ -166,7 +166,7 @@ async def test_a_node_that_dies_is_withdrawn_by_its_lease_and_comes_back(
     assert before is not None
     assert own is not None
     assert own.epoch not in {0, before.epoch}
-    assert holders(group, 2) == ()  # nothing said before counts
+    assert holders(group, 2) == ()  # Earlier announcements are void.
     back.metadata.announce(holding())
     await wait_for_holders(group, (3,))
 
@@ -235,7 +235,7 @@ async def test_without_a_quorum_nodes_find_what_they_knew_and_nobody_purges(
     await group.cut()
     with pytest.raises((PurgeRefused, PurgeUncertain)):
         await group.planes[2].purges.append(purge_of(b"a"))
-    with pytest.raises(PurgeRefused):  # by now everybody knows that nobody leads
+    with pytest.raises(PurgeRefused):  # By now every node knows that there is no leader.
         await group.planes[2].purges.append(purge_of(b"a"))
     assert holders(group, 3) == (1,)
     group.planes[2].metadata.announce(holding(OTHER_KEY))
@@ -244,7 +244,7 @@ async def test_without_a_quorum_nodes_find_what_they_knew_and_nobody_purges(
     assert await group.planes[2].purges.append(purge_of(b"a")) >= 1
 
 
-# -- The promises of `neuro.cluster.metadata.access_patterns.Patterns`, kept by every control plane.
+# -- Contract of `neuro.cluster.metadata.access_patterns.Patterns`.
 
 
 def session(number: int, *, url_bytes: int = 0) -> AccessPattern:
@@ -262,8 +262,10 @@ def recent(group: PlaneGroup, node: int) -> list[AccessPattern]:
 
 
 def is_told(group: PlaneGroup, node: int, pattern: AccessPattern) -> bool:
-    """Whether node 2 knows it; shared once more if not, since one without a leader is lost, and one
-    shared before its node has heard of the last."""
+    """Whether node 2 has the pattern. If not, publish it again.
+
+    A pattern is lost if there is no leader, or if its node has not yet seen its previous batch.
+    """
     if pattern in recent(group, 2):
         return True
     patterns_of(group, node).share([pattern])
@@ -321,7 +323,7 @@ async def test_picture_of_what_is_kept_stays_as_it_was(group: PlaneGroup) -> Non
     assert [pattern for batch in picture for pattern in batch] == [session(1)]
 
 
-# -- Secrets that nodes share, kept by every control plane, and nothing that a client could ask for.
+# -- Contract of shared secrets, which KV clients cannot read.
 
 
 def secrets_of(group: PlaneGroup, node: int) -> GroupSecrets:
@@ -345,7 +347,7 @@ async def test_what_one_node_keeps_all_have_until_it_is_forgotten(group: PlaneGr
 async def test_a_proof_that_is_shown_is_given_by_a_majority_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The server asks whichever member the DNS gives, and does not ask twice."""
+    """The ACME server queries whichever member DNS returns, and does not retry."""
     slow = replace(FAST, heartbeat_ms=200, commit_delay_ms=200)
     monkeypatch.setattr(cluster_fixtures, "FAST", slow)
     async with running_group("raft", tmp_path) as group:
@@ -368,11 +370,11 @@ async def test_only_one_node_at_a_time_has_its_turn(group: PlaneGroup) -> None:
     assert not await secrets_of(group, 2).take_turn(60)
     now[0] += 1
     assert await secrets_of(group, 1).take_turn(60)
-    # Who has not heard of it yet would be refused for that, and ask again later.
+    # A node that has not applied this yet would be rejected and retry later.
     await wait_for(lambda: secrets_of(group, 2).items("turn") == {"turn": b"1 1061"})
     now[0] += 61
     assert await secrets_of(group, 2).take_turn(60)
-    # Node 1 may not have heard of it: its claim is compared with what the log says.
+    # Node 1 may not have applied this yet, so its claim is checked against the log.
     assert not await secrets_of(group, 1).take_turn(60)
 
 
@@ -385,7 +387,7 @@ async def test_a_turn_ends_by_itself_or_with_the_lease_of_a_node_that_died(
         first, second = secrets_of(group, 1), secrets_of(group, 2)
         assert await first.take_turn(600)
         await wait_for(lambda: second.items("turn"))
-        await second.end_turn()  # it is not its own
+        await second.end_turn()  # This node does not hold the lock.
         assert not await second.take_turn(600)
         await first.end_turn()
         await wait_for(lambda: not second.items("turn"))
@@ -428,7 +430,7 @@ def test_a_snapshot_has_them_and_a_key_of_the_same_name_is_another_thing() -> No
     assert not state.apply(2, 1, broken).is_ok
 
 
-# -- The group's log over a member: what counts as news there.
+# -- Which applied entries notify listeners of the cluster log.
 
 
 async def test_news_is_what_changes_the_metadata_and_nothing_else() -> None:

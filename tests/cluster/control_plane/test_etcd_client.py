@@ -1,4 +1,4 @@
-"""The client against Debian's etcd: several members, users, certificates, and what is not etcd."""
+"""Tests of the etcd client against Debian's etcd: failover, authentication, TLS, bad servers."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def connect(*endpoints: Address, timeout_s: float = 2.0) -> EtcdClient:
 
 @asynccontextmanager
 async def answering(answer: bytes) -> AsyncIterator[Address]:
-    """Somebody who gives the same answer to whatever is asked; none: who only listens."""
+    """Run a server that sends `response` to every request, or stays silent if it is empty."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")

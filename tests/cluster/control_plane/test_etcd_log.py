@@ -1,4 +1,4 @@
-"""What only a control plane in etcd can suffer: restarts, compaction, leases, stored states."""
+"""Tests of etcd-specific failures: restarts, compaction, lost leases and stored snapshots."""
 
 from __future__ import annotations
 
@@ -94,7 +94,8 @@ async def test_a_node_may_begin_before_etcd(group: EtcdGroup) -> None:
 
 @pytest.mark.slow
 async def test_history_may_be_forgotten_under_the_watch(group: EtcdGroup) -> None:
-    group.log_bytes_min = 1  # who keeps house stores the state all the time, also when it is deaf
+    # The maintenance node now stores a snapshot constantly, even while its watch is down.
+    group.log_bytes_min = 1
     await start(group, 1, 2)
     group.planes[2].metadata.announce(holding())
     await wait_for_holders(group, (2,))
@@ -238,8 +239,8 @@ async def test_a_backup_that_is_restored_is_noticed_and_its_purges_are_replayed(
     group.server.kill()
     group.server.save(tmp_path / "backup")
     await asyncio.to_thread(group.server.start)
-    # More than what the node writes by itself before it follows again: by its revision, lower than
-    # what was seen, a backup is told.
+    # Write more than the node writes before it resumes watching. A restored backup is detected by a
+    # revision lower than the last one seen.
     for _ in range(100):
         purges.mark_applied(await purges.append(purge_of(b"b")))
     before = purges.identity
@@ -276,7 +277,7 @@ async def test_another_version_of_the_format_is_refused_by_name(group: EtcdGroup
     assert not group.planes[1].purges.is_current
 
 
-# -- The state of a group in etcd, without one: what earlier nodes have stored is read.
+# -- Snapshots stored by earlier versions are readable. These tests need no etcd.
 
 
 @dataclass

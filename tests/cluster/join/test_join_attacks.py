@@ -1,4 +1,4 @@
-"""Real members at their door, and whoever knocks: with a token, a stolen line, an old certificate."""
+"""Attacks on the join endpoint of real members: stolen tokens, forgeries, old certificates."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ class Machine:
         return self.node
 
     async def call(self, at: Machine, op: str, **arguments: Any) -> dict[str, Any]:
-        """With this machine's certificate."""
+        """Call a KV operation using this host's certificate."""
         tls = ca.make_client_context(self.files)
         async with Client([at.door], tls=tls, timeout_ms=30_000) as client:
             return await client.call(op, **arguments)
@@ -138,7 +138,10 @@ class Group:
         secret = draw_secret()
         name = name_invitation(secret)
         made = await self.first.call(self.first, "invite", invitation=name, **wanted)
-        door, authority = parse_address(made["door"]), bytes.fromhex(made["authority"])
+        door, authority = (
+            parse_address(made["door"]),
+            bytes.fromhex(made["authority"]),
+        )  # dialect: ok
         return Token(door, authority, secret, made["ends_s"])
 
     async def grow(self, *, is_witness: bool = False) -> Machine:
@@ -196,7 +199,7 @@ async def test_of_many_who_knock_at_once_at_several_members_one_gets_in(group: G
     outcomes = await asyncio.gather(*takes, return_exceptions=True)
     assert outcomes.count(3) == 1
     assert sum("used by another host" in str(each) for each in outcomes) == 5
-    assert await machines[outcomes.index(3)].take(token) == 3  # its answer may have been lost
+    assert await machines[outcomes.index(3)].take(token) == 3  # The response may have been lost.
     others = [await group.invite() for _ in range(4)]
     ids = await asyncio.gather(*(group.make_machine().take(each) for each in others))
     assert sorted(ids) == [4, 5, 6, 7]
@@ -223,10 +226,13 @@ async def test_neither_the_wire_nor_the_log_has_what_it_takes_to_join(group: Gro
     for form in (token.secret, token.secret.hex().encode()):
         assert form not in kept + body + by_invitation
 
-    # He has heard the owner's line, and puts his own key into it.
+    # The attacker captured the owner's join request and substitutes another key.
     own = json.loads(base64.b64decode(thief.make_knock(token)[1:].split(b".")[0]))
     forged = json.dumps({**json.loads(body), "key": own["key"]}).encode()
-    by_thief = thief.key.sign(b"neurocache knock\0" + forged, ec.ECDSA(hashes.SHA256()))
+    by_thief = thief.key.sign(
+        b"neurocache knock\0" + forged,
+        ec.ECDSA(hashes.SHA256()),  # dialect: ok
+    )
     for parts in ([forged, by_thief, by_invitation], [forged, by_thief]):
         assert not await say(token.door, b"K" + b".".join(map(base64.b64encode, parts)) + b"\n")
     written = group.describe()["last_index"]
@@ -237,7 +243,7 @@ async def test_neither_the_wire_nor_the_log_has_what_it_takes_to_join(group: Gro
             )
     plane = group.running[1].plane
     assert plane is not None
-    assert plane.secrets.find("enrolment/invitations")[0] <= written
+    assert plane.secrets.find("enrolment/invitations")[0] <= written  # dialect: ok
     assert await owner.take(token) == 2
 
 
@@ -270,11 +276,11 @@ async def test_nobody_between_speaks_for_the_group(group: Group, tmp_path: Path)
 
 async def test_a_line_that_has_ended_or_was_withdrawn_lets_nobody_in(group: Group) -> None:
     withdrawn = await group.invite()
-    short = await group.invite(valid_s=1)  # last: a new one clears away those that have ended
+    short = await group.invite(valid_s=1)  # Created last, because a new token removes expired ones.
     await wait_for(lambda: int(time.time()) > short.ends_s)
     with pytest.raises(EnrolmentError, match=r"has expired$"):
         await group.make_machine().take(replace(short, ends_s=2**31))
-    assert (await group.first.call(group.first, "uninvite"))["withdrawn"] >= 1
+    assert (await group.first.call(group.first, "uninvite"))["withdrawn"] >= 1  # dialect: ok
     with pytest.raises(EnrolmentError, match="revoked"):
         await group.make_machine().take(withdrawn)
 
@@ -312,7 +318,7 @@ async def test_who_took_a_line_that_is_withdrawn_is_not_heard_among_members(grou
 
     said, reader, writer = await greet()
     assert said == encode_welcome(Member("neurocache", 1, group.describe()["incarnation"]))
-    assert (await group.first.call(group.first, "uninvite"))["withdrawn"] == 1
+    assert (await group.first.call(group.first, "uninvite"))["withdrawn"] == 1  # dialect: ok
     with contextlib.closing(writer), contextlib.suppress(ConnectionError):
         assert not await asyncio.wait_for(reader.read(), 60)
     said, _, writer = await greet()
@@ -323,7 +329,7 @@ async def test_who_took_a_line_that_is_withdrawn_is_not_heard_among_members(grou
 async def test_a_witness_gets_neither_secrets_nor_content_nor_anybody_in(group: Group) -> None:
     await group.grow()
     witness = await group.grow(is_witness=True)
-    await renew_at(str(group.first.door), witness.files)  # which must not make more of it
+    await renew_at(str(group.first.door), witness.files)  # Renewing must not grant more rights.
     for op in ("snapshot_save", "invite", "member_change", "put"):
         with pytest.raises(ClientError, match="requires the role"):
             await witness.call(group.first, op)
@@ -360,7 +366,7 @@ async def test_a_witness_does_not_write_itself_an_invitation(group: Group) -> No
         writer.write(Sealer(member).messages([proposal]) + Sealer(member).messages([]))
         with contextlib.closing(writer):
             assert (await reader.read()).endswith(encode_refusal("batch"))  # so it has read both
-    await group.invite()  # behind it in the log
+    await group.invite()  # This entry follows it in the log.
     with pytest.raises(EnrolmentError, match="revoked"):
         await group.make_machine().take(token)
 
@@ -403,7 +409,7 @@ async def test_connections_end_also_with_a_removal_that_takes_long(group: Group)
 
 async def test_only_who_has_its_key_gets_a_certificate_renewed(group: Group) -> None:
     first, thief = group.first, group.make_machine()
-    await group.invite()  # the group has its authority by then
+    await group.invite()  # The cluster has its CA by now.
     before = read_certificate(first.files.certificate)
     stolen = replace(first.files, key=thief.files.key)
     client = ca.issue_client(first.place, "backup")

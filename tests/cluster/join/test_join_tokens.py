@@ -1,4 +1,4 @@
-"""The token, and the rules of who may take an invitation and what follows from it."""
+"""Tests of the join token format, redemption rules and the resulting membership changes."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def invite(group: Configuration, **wanted: int) -> Invitations:
 
 
 def walk(invitation: Invitation, group: Configuration) -> list[Configuration]:
-    """Each configuration on the way."""
+    """Return each intermediate configuration of the join."""
     way = []
     while changes := plan_changes(invitation, group, 0):
         group = change_configuration(group, changes)

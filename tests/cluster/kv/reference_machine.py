@@ -1,6 +1,6 @@
-"""A second, slow statement of what commands mean: the oracle for `neuro.cluster.kv`.
+"""Slow reference implementation of `neuro.cluster.kv`, used as a test oracle.
 
-Keeps a copy of all keys for each revision, and searches where the product indexes.
+It copies all keys for each revision and uses linear search instead of indexes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""States with rows as long as clients can make them: what is written is read again."""
+"""Tests that snapshots with the largest rows that clients can create are restorable."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ VALUE = b"\1" * (limits.VALUE_BYTES_MAX - 1)
 
 
 class Log:
-    """Gives a state one command after the other."""
+    """Driver that applies commands to a state at consecutive indexes."""
 
     def __init__(self) -> None:
         self.state = ReplicatedState()
@@ -25,7 +25,7 @@ class Log:
         return self.state.apply(self.index, 1, make_payload(op, *arguments, **session)).code
 
     def store_and_restore(self) -> ReplicatedState:
-        """What a restart finds."""
+        """Return the state restored from a snapshot, as after a restart."""
         chunks = list(self.state.snapshot())
         self.state.verify(chunks)
         found = ReplicatedState()
@@ -47,7 +47,7 @@ def test_a_session_keeps_results_up_to_a_bound_in_bytes() -> None:
     assert codes[:4] == ["ok"] * 4
     assert codes[5:] == ["session_full"] * 30
     log.store_and_restore()
-    # The client says what it has, and goes on.
+    # The client acknowledges its results and continues.
     assert log.run(Op.TXN, [], read, [], session=3, sequence=40, acknowledged=40) == "ok"
 
 
@@ -79,7 +79,7 @@ def test_a_change_of_many_large_keys_is_read_again(ending: str) -> None:
         assert log.run(Op.LEASE_REVOKE, lease) == "ok"
     else:
         assert log.run(Op.DELETE, "k", True) == "ok"
-    # One row of them all was longer than what was read, from 128 MiB on.
+    # Regression: from 128 MiB on, a single row with all changes exceeded the read limit.
     assert max(map(len, log.state.snapshot())) < 36 << 20
     state = log.store_and_restore()
     changes = state.keys.changes_at(state.keys.revision)
@@ -92,7 +92,7 @@ def test_a_change_of_many_large_keys_is_read_again(ending: str) -> None:
 
 @pytest.mark.slow
 def test_a_state_of_before_with_a_longer_row_is_read() -> None:
-    """Sessions had no bound in bytes: their members did not start again."""
+    """Earlier versions had no byte limit for sessions, and their members failed to restart."""
     value = bytes(129 << 20)
     result = ["ok", 1, {"succeeded": True, "results": [{"exists": True, "value": value}]}]
     rows = [

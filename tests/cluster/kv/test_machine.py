@@ -1,4 +1,4 @@
-"""Sessions, leases, history, bounds and snapshots of the replicated key-value store."""
+"""Tests of sessions, leases, history, limits and snapshots of the KV state machine."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from neuro.cluster.kv import revision_history as history_module
 
 
 class Log:
-    """Gives a machine one command after the other."""
+    """Driver that applies commands to a state machine at consecutive indexes."""
 
     def __init__(self) -> None:
         self.machine = KeyValueMachine()

@@ -1,4 +1,4 @@
-"""The state machine against its naive twin, its snapshots, and itself under another hash seed."""
+"""Differential tests of the KV state machine: reference model, snapshots and hash seeds."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_machine_does_what_the_naive_twin_does(commands: list[tuple[Any, ...]]) 
         command = fill_in(unfilled, machine.time_ms)
         op, *arguments = command
         result = machine.apply(index, 1, make_payload(Op[op.upper()], *arguments))
-        # A txn whose written keys repeat is refused whichever fault is looked at first.
+        # A transaction with duplicate written keys is rejected, whichever error is checked first.
         code, revision = twin.apply(index, op, *arguments)
         assert (result.code, result.revision) == (code, revision), command
         assert rows_of(machine) == twin.rows

@@ -1,4 +1,4 @@
-"""The packed table of metadata against a dictionary, and the replicated state against itself."""
+"""Differential tests of the packed metadata table and of snapshots of the replicated state."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from neuro.native import MetadataTable
 from tests.nodes.peer_cluster import find_holding
 
 KEYS = [blake2b(bytes([n]), digest_size=16).digest() for n in range(40)]
-# All in one shard and one place of its index, so that each removal moves others.
+# These keys collide in one index slot of one shard, so each removal moves others.
 KEYS += [bytes(8) + bytes([n, 0, 0, 0, 0, 0, 0, 0]) for n in range(0, 256, 8)]
 CONTENTS = [bytes([n]) * 32 for n in range(3)]
 ALL_SLOTS = (1 << 128) - 1
@@ -35,7 +35,7 @@ class NaiveEntry:
 
 
 class NaiveTable:
-    """What the table should be."""
+    """Dictionary-based reference for the table."""
 
     def __init__(self) -> None:
         self.entries: dict[bytes, NaiveEntry] = {}

@@ -1,4 +1,4 @@
-"""The bounded record of access patterns against a naive one, and through snapshots."""
+"""Differential tests of the bounded access pattern log, including snapshot round trips."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def share(newest_s: int, data: bytes) -> bytes:
 
 
 def keep(steps: list[tuple[int, bytes]]) -> list[bytes]:
-    """What the record should hold: the longest end of all batches, cut as each came."""
+    """Return the expected contents: the longest suffix of batches, trimmed after each append."""
     kept: list[tuple[int, bytes]] = []
     for newest_s, data in steps:
         kept.append((newest_s, data))

@@ -1,4 +1,4 @@
-"""A snapshot's bytes, against a writer of it that is too slow to be wrong."""
+"""Differential tests of the snapshot encoding against a simple reference writer."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_a_revision_split_over_several_rows_is_restored_as_one() -> None:
 
 
 def seal(payload: bytes) -> bytes:
-    """One block, and an end that proves it."""
+    """Return one block followed by a valid trailer."""
     data = len(payload).to_bytes(4, "big") + payload + bytes(4)
     return data + blake2b(data, digest_size=16).digest()
 

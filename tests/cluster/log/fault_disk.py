@@ -1,8 +1,8 @@
-"""A disk in memory that fails and loses power on purpose.
+"""In-memory disk with fault injection and simulated power loss.
 
-Owns a model of what a crash may take: bytes since the last sync, sector by sector, and names
-since the last directory sync, the later ones first. Never kinder than a real disk. A failed
-sync drops what it should have made durable and says so only once, as Linux does.
+A crash may lose any sector written since the last sync, and directory changes since the last
+directory sync, newest first. The model is at least as harsh as a real disk. As on Linux, a failed
+sync drops the dirty data and reports the error only once.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class _Inode:
 
 
 class FaultDisk:
-    """See the module; `capacity_bytes` counts what files hold."""
+    """A `Disk` that injects faults. `capacity_bytes` limits the total size of its files."""
 
     def __init__(self, capacity_bytes: int = 1 << 40) -> None:
         self.capacity_bytes = capacity_bytes
@@ -62,7 +62,7 @@ class FaultDisk:
         return self._names[name].data
 
     def unsynced_bytes(self, prefix: str) -> int:
-        """What a crash could take of the files whose names begin so."""
+        """Return the bytes that a crash could lose from files whose names start with `prefix`."""
         files = [inode for name, inode in self._names.items() if name.startswith(prefix)]
         return sum(len(inode.dirty_sectors) for inode in files) * SECTOR_BYTES
 
@@ -111,7 +111,7 @@ class FaultDisk:
         pass
 
     def step(self, name: str) -> None:
-        """Counts an operation, and fails it when it is its turn."""
+        """Count an operation, and fail it if a fault is scheduled for it."""
         self.operation_count += 1
         counts = self.counts
         counts[name] = counts.get(name, 0) + 1
@@ -179,7 +179,7 @@ class _FaultFile:
     def _grow(self, size_bytes: int) -> None:
         more = size_bytes - len(self._inode.data)
         if more > self._disk.free_bytes():
-            raise DiskFull("no room on the disk", requested_bytes=size_bytes)
+            raise DiskFull("no space on the disk", requested_bytes=size_bytes)
         self._inode.data.extend(bytes(more))
 
     def _put(self, offset: int, data: bytes) -> None:

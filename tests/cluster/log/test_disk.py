@@ -1,4 +1,4 @@
-"""The disk seam: the real disk and the fault disk keep the same contract."""
+"""Contract tests of the disk interface, run on the real disk and the fault disk."""
 
 from __future__ import annotations
 
@@ -141,7 +141,7 @@ def test_a_disk_is_only_slow_where_the_environment_says_so(
 def test_room_is_made_in_pieces_that_are_synced_one_by_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The log's own sync waits for whatever the disk was given before it."""
+    """A WAL sync waits for all earlier writes to the same disk."""
     waiting_bytes: list[int] = [0]
     real_pwrite, real_sync = os.pwrite, os.fdatasync
 

@@ -1,4 +1,4 @@
-"""The compiled loops over entries against what Python says of the same entries."""
+"""Differential tests of the compiled log entry codecs against Python equivalents."""
 
 from __future__ import annotations
 

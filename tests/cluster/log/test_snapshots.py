@@ -1,4 +1,4 @@
-"""Snapshot files: round trips, damage at any byte, failures at every operation, resumption."""
+"""Tests of snapshot files: round trips, corruption, injected faults and resumed transfers."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_the_newest_snapshot_stays_and_the_older_goes() -> None:
 
 
 def test_a_long_snapshot_is_synced_in_pieces() -> None:
-    """The log's own sync waits for whatever the disk was given before it."""
+    """A WAL sync waits for all earlier writes to the same disk."""
     disk = FaultDisk()
     SnapshotStore(disk).write(meta(9), {}, [b"state"])
     short_syncs = disk.counts["sync"]
@@ -129,7 +129,7 @@ def test_a_full_disk_leaves_nothing_behind() -> None:
 
 
 def test_a_snapshot_that_would_touch_the_reserve_is_given_up() -> None:
-    """The log needs that room, long before the disk is full."""
+    """The WAL needs the reserved space long before the disk is full."""
     disk = FaultDisk(capacity_bytes=4 * PIECE_BYTES)
     store = SnapshotStore(disk)
     chunks = [
@@ -243,7 +243,7 @@ def test_a_new_offer_leaves_what_is_verified_and_about_to_be_installed() -> None
 
 
 class BusyDisk(RealDisk):
-    """Has something else happen whenever a file is read."""
+    """A disk that runs a callback whenever a file is read."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)

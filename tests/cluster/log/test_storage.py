@@ -1,4 +1,4 @@
-"""A member's directory: founding, restarts, foreign and damaged directories, offline tools."""
+"""Tests of a member's Raft directory: bootstrap, restart, corruption and offline tools."""
 
 from __future__ import annotations
 
@@ -155,7 +155,7 @@ def test_crashes_while_an_identity_is_saved_leave_the_old_one_or_the_new_one() -
 
 
 def test_the_identity_of_an_earlier_build_is_taken_over() -> None:
-    """It has neither a copy nor room for a longer one."""
+    """The old identity file has no second copy and no space for a longer record."""
     disk = FaultDisk()
     open_storage(disk)
     disk.remove("identity-copy.json")

@@ -1,4 +1,4 @@
-"""The write-ahead log: replay, tearing, damage, failures at every operation, full disks."""
+"""Tests of the write-ahead log: replay, torn writes, corruption, injected faults, full disks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The queue in front of the log, and the threads that wait for the disk."""
+"""Tests of the WAL write queue and the disk I/O threads."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def acknowledge(to: int, match: int, round_: int) -> AppendReply:
 
 
 class Case:
-    """A writer whose disk has no room for the first Ready that was added."""
+    """A writer whose disk is too full for the first Ready."""
 
     def __init__(self) -> None:
         self.disk = FaultDisk()
@@ -68,7 +68,7 @@ class Case:
         self.writer.add(ready(1, (acknowledge(2, 2, 0),), entries=(large,)))
 
     async def end(self) -> None:
-        """Gives the disk room, and waits for the queue."""
+        """Free disk space and wait for the queue to drain."""
         self.disk.capacity_bytes = self._room_bytes
         await wait_for(lambda: self.writer.is_idle)
         await self.writer.close()
@@ -154,7 +154,7 @@ async def test_errors_of_the_write_and_of_the_sync_are_told_by_their_number(tmp_
 
 
 def stand_still_until_written(fd: int) -> None:
-    """Until there is a first byte; the loop does not turn, so nobody can be told of the end."""
+    """Block the event loop until the first byte is written, so no completion is delivered."""
     while os.fstat(fd).st_size == 0:
         time.sleep(0.0001)
 
@@ -172,7 +172,7 @@ async def test_closing_waits_for_the_write_under_way_and_tells_nobody(tmp_path: 
 
 
 async def test_a_planned_commit_leaves_the_bytes_that_a_commit_leaves(tmp_path: Path) -> None:
-    """Both ways in turn, on a real disk, over the ends of segments, until it is read again."""
+    """Alternate both commit paths on a real disk across segment boundaries, then replay."""
     disk = RealDisk(tmp_path)
     wal = Wal.create(disk, "disk", BASE, 4_096)
     thread = DiskThread(asyncio.get_running_loop())

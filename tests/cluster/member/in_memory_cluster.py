@@ -1,7 +1,7 @@
-"""Members on one event loop with disks and a network in memory; for tests and benches.
+"""Raft members on one event loop with in-memory disks and network, for tests and benchmarks.
 
-Owns a transport whose links can be cut, and a state machine small enough to check by eye.
-Never sleeps to synchronise: `wait_for` polls with a deadline.
+Provides a transport whose links can be cut and a minimal state machine. Callers synchronize by
+polling with a deadline (`wait_for`), not by sleeping.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ FAST = Options(
     disk_stall_ms_max=2_000,
 )
 DEADLINE_S = 25.0
-"""Below the 30 s after which the core repeats what it has lost: nothing here may need them."""
+"""Shorter than the Raft core's 30 s retry interval, so that no test can rely on a retry."""
 PART_BYTES = 1 << 16
 
 
@@ -46,7 +46,7 @@ class ListMachine:
         return self._hash.digest()
 
     def spoil(self) -> None:
-        """A bit of memory that changes by itself."""
+        """Simulate memory corruption of the state."""
         self._hash.update(b"x")
 
     def apply(self, index: LogIndex, term: Term, payload: bytes) -> tuple[bytes, int]:
@@ -86,7 +86,7 @@ class Network:
         self.loses: Callable[[Message], bool] = lambda _: False
         self.incarnations: Counter[NodeId] = Counter()
         self.met: dict[tuple[NodeId, NodeId], int] = {}
-        """The incarnation of the second that the first has last heard."""
+        """For each pair, the last incarnation of the second member that the first has seen."""
 
     def isolate(self, node: NodeId) -> None:
         self.cut |= {(a, b) for a in range(1, 8) for b in range(1, 8) if (a == node) != (b == node)}
@@ -191,7 +191,7 @@ Member = Driver[tuple[bytes, int]]
 
 
 class Group:
-    """Founders 1..n, each with a disk that outlives its member."""
+    """Initial members 1..n, each with a disk that survives restarts."""
 
     def __init__(
         self,
@@ -258,7 +258,9 @@ class Group:
         return await wait_for(find)
 
     async def settled_leader(self) -> Member:
-        """The same, once it has written down the members' versions: no entry of its own is due."""
+        """Return the leader once it has recorded member versions and has no entries left to
+        propose.
+        """
         leader = await self.leader()
         await wait_for(lambda: len(leader.status().versions) == len(self.members))
         return leader

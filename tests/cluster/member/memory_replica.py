@@ -1,6 +1,6 @@
-"""Replicas without disk and network: every member applies what any proposes, at once.
+"""Fake of `neuro.cluster.replica.Replica` without disk or network.
 
-A fake of `neuro.cluster.replica.Replica` whose failures are chosen by the test.
+Every member applies every proposal immediately. Tests inject the failures.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ ResultT = TypeVar("ResultT")
 
 
 class MemoryGroup:
-    """One log, and who leads; 0 when nobody does."""
+    """A shared log and its leader ID, which is 0 if there is no leader."""
 
     def __init__(self, count: int = 1) -> None:
         self.leader = 1
@@ -135,7 +135,7 @@ class MemoryReplica:
     async def change_members(
         self, changes: Sequence[Change], *, timeout_ms: int = REPLICA_TIMEOUT_MS
     ) -> Configuration:
-        """Changes the group's configuration by the rules of the core."""
+        """Change the cluster configuration by the rules of the Raft core."""
         self._check_leads()
         self.group.configuration = change_configuration(self.group.configuration, changes)
         return self.group.configuration
@@ -164,7 +164,7 @@ class MemoryReplica:
         return lambda: self.listeners.remove(listener)
 
     def leader_hint(self) -> LeaderHint:
-        """The group's leader."""
+        """Return the current leader."""
         leader = self.group.leader
         return LeaderHint(leader, self.group.addresses.get(leader, ""))
 
@@ -173,7 +173,7 @@ class MemoryReplica:
         return self.present_alarms
 
     def status(self) -> ReplicaStatus:
-        """A picture of now."""
+        """Return the current status."""
         group = self.group
         return ReplicaStatus(
             cluster_id="c0ffee", node=self.node, incarnation=1,

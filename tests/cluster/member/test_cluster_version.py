@@ -1,7 +1,7 @@
-"""Members of several builds in one group: what is new to one of them is used by none.
+"""Tests of mixed-version clusters: a feature is used only when every member supports it.
 
-The state machine here is a list that takes anything, so `NEW` stands for a command that older
-builds would refuse, and the state of which would then differ.
+The state machine here is a list that accepts anything. `NEW` stands for a command that older builds
+would reject, which would make their state diverge.
 """
 
 from __future__ import annotations
@@ -49,14 +49,16 @@ async def group(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
 
 
 async def start(group: Group, *versions: int) -> None:
-    """All three, and the leader has told what they know."""
+    """Start three members, and wait until the leader has recorded their versions."""
     for node, version in enumerate(versions, 1):
         await group.start(node, version=version)
     await wait_for_versions(group, *versions)
 
 
 async def wait_for_versions(group: Group, *versions: int) -> None:
-    """Until all know that; the first version has no word for it, so its builds must not lead."""
+    """Wait until all members know these versions. Version 1 cannot record them, so it must not
+    lead.
+    """
     told = dict(enumerate(versions, 1))
     leader = await group.leader()
     if versions[leader.node.id - 1] == FIRST_VERSION:
@@ -65,7 +67,7 @@ async def wait_for_versions(group: Group, *versions: int) -> None:
 
 
 async def propose(member: Member, payload: bytes) -> None:
-    """As a client, who tries again where that is safe."""
+    """Propose like a client, retrying when that is safe."""
     while True:
         try:
             await member.propose(payload)

@@ -1,4 +1,4 @@
-"""Members that run: one alone, three together, with cuts, crashes, snapshots and changes."""
+"""Tests of running members, single-node and replicated: partitions, crashes, snapshots, changes."""
 
 from __future__ import annotations
 
@@ -387,12 +387,12 @@ async def test_a_leader_whose_disk_is_full_hands_over_to_one_with_room(
     heir = await group.leader()
     assert heir.node.id != first
     assert (await heir.propose(b"x" * 1_000)).index
-    # It stays there: who leads now has room.
+    # Leadership stays there, because the new leader has free space.
     assert Alarm(first, AlarmKind.NO_SPACE) in heir.alarms()
 
 
 async def test_members_say_where_their_clients_reach_them(make_group: MakeGroup) -> None:
-    """Founders are told each other's raft ports alone, and take the usual ones for the others."""
+    """Initial members know only each other's Raft ports and assume the default client ports."""
     group = make_group(3)
     await group.start_all()
     leader = await group.leader()

@@ -1,4 +1,4 @@
-"""A running member whose disk fails at every operation in turn: nothing acknowledged is lost."""
+"""Fault injection at every disk operation of a member: no acknowledged write is lost."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def group_on(disk: FaultDisk) -> Group:
 
 
 async def write_until_failure(group: Group) -> list[bytes]:
-    """What was acknowledged, in order, by a member that may end at any time."""
+    """Write until the member fails, and return the acknowledged payloads in order."""
     acknowledged: list[bytes] = []
     try:
         member = await group.start(1)
@@ -94,7 +94,7 @@ async def test_a_member_that_ended_answers_nothing_and_is_closed_in_order() -> N
 
 
 async def test_a_broken_invariant_in_a_tick_ends_the_member() -> None:
-    """Without its timer it would go on as a leader that nobody hears."""
+    """Without its timer, the member would remain leader but send no heartbeats."""
     group = group_on(FaultDisk())
     member = await group.start(1)
     await wait_for(lambda: member.node.leader == 1)
@@ -136,9 +136,9 @@ async def test_a_snapshot_that_no_restart_could_read_costs_nothing_but_room() ->
     await group.close()
 
 
-# -- Three members under power cuts and isolation, with clients that remember every answer. The
-# whole shell with real timers and threads; the order of events differs from run to run, so the seed
-# repeats the faults, not the run. The simulator in `tests/sim` is what replays.
+# -- Three members under power loss and isolation, with clients that record every response. Timers
+# and threads are real, so a seed reproduces the faults but not the order of events. The simulator
+# in `tests/sim` is the deterministic counterpart.
 
 
 class Clients:

@@ -1,4 +1,4 @@
-"""Members that come back with less than their leader believes, while it stays in office."""
+"""Tests of members that restart with less data than their current leader has recorded."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Case:
             await leader.propose(b"%s %d" % (word, number))
 
     async def fall_behind(self) -> None:
-        """Stops the victim until its leader's log begins after its end."""
+        """Stop the lagging follower until the leader has compacted its log past it."""
         await self.group.stop(self.victim)
         last = self.disks[self.victim]
         assert last is not None
@@ -79,7 +79,7 @@ async def test_a_wiped_member_catches_up_although_its_leader_stays_in_office() -
     await wait_for(lambda: not member.status().is_voteless)
     leader = await case.group.leader()
     assert leader.node.id != case.victim
-    assert leader.node.term > term, "whoever brings it level was elected without it"
+    assert leader.node.term > term, "the leader must be reelected without the wiped member"
     await case.write(50, b"y")
     await case.wait_until_level()
     await case.group.close()
@@ -91,7 +91,7 @@ async def test_a_wiped_member_catches_up_although_its_leader_stays_in_office() -
 async def test_a_wiped_member_catches_up_where_nobody_else_could_lead(
     founder_count: int, kind: ChangeKind
 ) -> None:
-    """The leader is the only one with data: it has itself elected again, without that member."""
+    """Only the leader has data, so it gets itself reelected without the wiped member."""
     disks = {node: FaultDisk() for node in (1, 2, 3)}
     group = Group(founder_count, disks.__getitem__, settings=SETTINGS)
     await group.start_all()
@@ -114,7 +114,7 @@ async def test_a_wiped_member_catches_up_where_nobody_else_could_lead(
 
 @pytest.mark.slow
 async def test_a_wiped_member_confirms_no_read_and_commits_nothing() -> None:
-    """It may have helped a later leader into office: with it alone nobody has a majority."""
+    """The wiped member may have voted for a later leader, so it cannot complete a quorum."""
     case = Case()
     await case.start()
     await case.write(10)
@@ -157,7 +157,7 @@ async def test_a_lost_acknowledgement_of_a_snapshot_is_asked_for_again() -> None
 
 
 class SlowMachine(ListMachine):
-    """Takes its time to restore, as a large state does."""
+    """A state machine that restores slowly, as a large state does."""
 
     may_end = threading.Event()
     threads: ClassVar[set[int]] = set()
@@ -170,7 +170,7 @@ class SlowMachine(ListMachine):
 
 
 async def test_a_long_transfer_is_neither_begun_again_nor_in_vain() -> None:
-    """Its leader writes, takes snapshots and shortens its log meanwhile."""
+    """Meanwhile the leader writes, takes snapshots and compacts its log."""
     disks = {node: FaultDisk() for node in (1, 2, 3)}
     settings = replace(SETTINGS, snapshot_log_bytes=1 << 20)
     options = replace(FAST, snapshot_timeout_ms=100)
@@ -200,7 +200,7 @@ async def test_a_long_transfer_is_neither_begun_again_nor_in_vain() -> None:
 
 
 async def test_a_state_is_restored_beside_the_event_loop() -> None:
-    """The member answers heartbeats meanwhile, and applies nothing in between."""
+    """The member responds to heartbeats during the restore and applies nothing."""
     case = Case()
     case.group.make_machine = SlowMachine
     await case.start()
@@ -298,13 +298,13 @@ async def test_a_snapshot_that_found_no_room_is_not_tried_again_at_once() -> Non
     machine.freezes = 0
     for _ in range(200):
         await member.propose(b"x", frees_space=True)
-    # One that was due, and one for the sake of room.
+    # One scheduled snapshot, and one to free space.
     assert 1 <= machine.freezes <= 2
     await group.close()
 
 
 async def test_an_arriving_snapshot_is_synced_in_pieces() -> None:
-    """The log's own sync waits for whatever the disk was given before it."""
+    """A WAL sync waits for all earlier writes to the same disk."""
     disks = {node: FaultDisk() for node in (1, 2, 3)}
     group = Group(3, disks.__getitem__)
     for node in disks:
@@ -325,7 +325,7 @@ async def test_an_arriving_snapshot_is_synced_in_pieces() -> None:
 async def test_two_founders_of_three_wait_and_say_for_whom(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """With one disk lost, two empty ones may stand before a third that is not."""
+    """After one disk is lost, two empty members could outvote a third that has data."""
     case = Case()
     await case.group.start(1)
     await case.group.start(2)
@@ -337,9 +337,9 @@ async def test_two_founders_of_three_wait_and_say_for_whom(
 
 
 async def test_a_lost_disk_and_a_member_that_never_came_do_not_found_the_group_anew() -> None:
-    """What founding by a majority would do: 1 and 3 are both empty, 2 holds what was promised.
+    """Bootstrapping by quorum would lose data: 1 and 3 are empty, 2 holds committed entries.
 
-    Node 3 comes back as empty as a founder that was never there is.
+    Node 3 restarts empty, and looks like an initial member that never started.
     """
     case = Case()
     await case.start()
@@ -355,7 +355,7 @@ async def test_a_lost_disk_and_a_member_that_never_came_do_not_found_the_group_a
     # The leader may have sent an entry of its own before it was stopped.
     kept = (await case.group.start(2)).node.last_index
     assert kept >= promised
-    # Neither outvotes the other, and nobody who forgot is asked: an operator has to decide.
+    # Neither side has a quorum, and wiped members do not vote, so an operator must decide.
     await wait_for(lambda: case.group.members[2].node.role == 1)
     assert all(member.status().is_voteless for member in empty)
     assert case.group.members[2].node.last_index == kept
@@ -363,7 +363,7 @@ async def test_a_lost_disk_and_a_member_that_never_came_do_not_found_the_group_a
 
 
 async def test_a_damaged_snapshot_is_made_anew_for_who_needs_it() -> None:
-    """Also when nothing was written since, so that the new one stands where the old one does."""
+    """This also holds without new writes, when the new snapshot has the old one's index."""
     case = Case()
     await case.start()
     await case.fall_behind()
@@ -379,7 +379,9 @@ async def test_a_damaged_snapshot_is_made_anew_for_who_needs_it() -> None:
 
 
 async def test_who_joins_a_rescued_group_is_sent_nothing_of_the_one_before() -> None:
-    """It would take the old group's name from the stored snapshot, and be refused by its leader."""
+    """The new member would take the old cluster ID from the snapshot, and its leader would reject
+    it.
+    """
     disks = {node: FaultDisk() for node in (1, 2)}
     group = Group(1, disks.__getitem__, settings=SETTINGS)
     member = await group.start(1)

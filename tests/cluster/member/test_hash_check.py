@@ -1,4 +1,4 @@
-"""Members hold their states against each other: who is found corrupt, and what that costs it."""
+"""Tests of the state hash check: which member is marked corrupt, and the consequences."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ FULL = Alarm(4, AlarmKind.NO_SPACE)
 
 
 class Case:
-    """A group whose disks outlive its members."""
+    """A cluster whose disks survive member restarts."""
 
     def __init__(self, count: int) -> None:
         self.disks: dict[NodeId, FaultDisk] = {}
@@ -35,7 +35,7 @@ class Case:
         )
 
     async def start(self) -> Member:
-        """A group with two entries on each member; its leader."""
+        """Start the cluster, write two entries and return the leader."""
         await self.group.start_all()
         leader = await self.group.leader()
         for item in (b"one", b"two"):
@@ -50,18 +50,18 @@ class Case:
         self.group.items(node)[0] = b"WRONG"
 
     def corrupt(self) -> list[set[NodeId]]:
-        """Whom each member holds for corrupt."""
+        """Return the set of corrupt members as each member sees it."""
         return [
             {alarm.node for alarm in member.alarms() if alarm.kind is AlarmKind.CORRUPT}
             for member in self.group.members.values()
         ]
 
     async def wait_for_corrupt(self, *nodes: NodeId) -> None:
-        """Until everybody holds exactly these for corrupt."""
+        """Wait until every member considers exactly these members corrupt."""
         await wait_for(lambda: all(found == set(nodes) for found in self.corrupt()))
 
     async def read(self, node: NodeId) -> list[bytes]:
-        """What a client of that member is told."""
+        """Return what a client reads from this member."""
         while True:
             try:
                 await self.group.members[node].read_barrier()
@@ -121,7 +121,7 @@ async def test_a_corrupt_member_that_wins_an_election_hands_over(three: Case) ->
 
 
 async def test_a_corrupt_member_stores_nothing_and_a_restart_heals_it(three: Case) -> None:
-    """The log since the last good snapshot makes the state anew; a comparison has to say so."""
+    """Replaying the log from the last good snapshot rebuilds the state; a hash check confirms it."""
     leader = await three.start()
     bad = next(node for node in (1, 2, 3) if node != leader.node.id)
     three.spoil(bad)
@@ -206,7 +206,7 @@ def make_control(*voters: NodeId) -> Control:
 
 
 def say(control: Control, index: int, **states: str) -> set[NodeId]:
-    """Members a, b, c, ... speak; who is corrupt after it."""
+    """Apply hash reports of members a, b, c, ..., and return the corrupt members."""
     for name, state in states.items():
         control.apply(encode_hash(HashCheck(index, state), ord(name) - ord("a") + 1))
     return {alarm.node for alarm in control.alarms}
@@ -255,7 +255,7 @@ def test_entries_of_other_builds_change_nothing() -> None:
     assert Alarm(1, AlarmKind.CORRUPT) not in control.alarms
 
 
-# -- Alarms in the log, and whom they may be about.
+# -- Alarms in the log, and which members they may refer to.
 
 
 def test_removal_takes_a_members_alarm_along() -> None:
@@ -278,7 +278,7 @@ def test_an_alarm_that_comes_after_the_removal_is_nobodys() -> None:
 
 @pytest.mark.parametrize("text", [b"", b"{", b"[]", b"7", b'{"alarm":"x","node":1,"on":true}'])
 def test_an_entry_that_is_none_changes_nothing(text: bytes) -> None:
-    """It would end every member of the group, again at each start."""
+    """Raising here would crash every member, again on each restart."""
     control = Control()
     assert not control.apply(bytes([CONTROL_MARK]) + text)
     assert control.to_fields() == Control().to_fields()

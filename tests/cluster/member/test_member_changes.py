@@ -1,4 +1,4 @@
-"""Who belongs to a group: changes that would stop it, and the vote of a member with an empty disk."""
+"""Tests of unsafe membership changes, and of the vote gate for members with an empty disk."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def make_group() -> AsyncIterator[MakeGroup]:
 
 
 async def start(group: Group) -> Member:
-    """The leader of a group in which everybody is level."""
+    """Start the cluster and return its leader once all members have caught up."""
     await group.start_all()
     leader = await group.leader()
     await leader.propose(b"x")
@@ -68,7 +68,9 @@ async def start(group: Group) -> Member:
 
 
 async def refuse(leader: Member, reason: str, *changes: Change) -> None:
-    """These changes are refused for that reason, change nothing, and writes go on."""
+    """Assert that the changes are rejected with this reason, have no effect and do not block
+    writes.
+    """
     before = leader.node.configuration
     with pytest.raises(InvalidChange, match=reason):
         await leader.change_members(changes)

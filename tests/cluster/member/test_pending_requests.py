@@ -1,4 +1,4 @@
-"""Requests under way: bounded in count and bytes, told once, never later than their deadline."""
+"""Tests of pending requests: count and byte limits, single completion and deadlines."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ async def test_too_many_reads_are_refused_by_name_of_the_bound() -> None:
 
 
 async def test_a_payload_is_let_go_with_the_answer() -> None:
-    """Whoever still holds the command, to learn its place in the log, needs it no more."""
+    """A caller that keeps the command to learn its log index does not need the payload."""
     desk = SubmissionDesk(10, 1 << 20)
     command = desk.enter_command(future(), bytes(1_000), 1_000)
     command.expire()
@@ -131,11 +131,11 @@ async def test_what_nobody_waits_for_any_more_is_not_proposed() -> None:
     desk.close()
 
 
-# -- Commands on their way to the core: a leader gathers them, a lone client never waits.
+# -- Proposal batching: a leader batches commands, but a single client never waits.
 
 
 class Desk:
-    """A member's intake over a group whose messages are delivered by hand."""
+    """A member's proposal intake, on a cluster with manual message delivery."""
 
     def __init__(self, member: int) -> None:
         self.group = Group()
@@ -146,7 +146,7 @@ class Desk:
         self.intake: Intake[Any] = Intake(self.node, Waiting())
 
     def ask(self, count: int, *, is_disk_busy: bool = False) -> int:
-        """So many commands come in one turn; how many the core has taken of those that wait."""
+        """Submit `count` commands in one loop iteration, and return how many the core accepted."""
         loop = asyncio.get_running_loop()
         self.intake.commands += [
             self.desk.enter_command(loop.create_future(), b"x", 60_000) for _ in range(count)

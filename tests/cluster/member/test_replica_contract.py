@@ -1,6 +1,6 @@
-"""What every Replica promises: the fake that other tests use, and the driver over a real disk.
+"""Contract tests of `Replica`, run on both the fake and the real driver.
 
-So a test that passes with the fake says something about the product.
+They ensure that tests that use the fake also hold for the product.
 """
 
 from __future__ import annotations

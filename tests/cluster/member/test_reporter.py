@@ -1,4 +1,4 @@
-"""What a member does by itself: telling of leaders, alarms and removals, and letting leases expire."""
+"""Tests of logging leader changes, alarms and removals, and of lease expiry."""
 
 from __future__ import annotations
 
@@ -93,14 +93,14 @@ async def test_a_removed_id_with_an_empty_directory_is_told_so(
     await leader.propose(b"undisturbed")
 
 
-# -- Leases expire by the log, driven by whoever leads.
+# -- The leader drives lease expiry through the log.
 
 
 class SteadyClock(SystemClock):
     """The wall clock may step either way: no lease depends on it."""
 
     def wall_ms(self) -> int:
-        raise AssertionError("the time of day was asked")
+        raise AssertionError("the wall clock was read")
 
     wall_s = wall_ms
 

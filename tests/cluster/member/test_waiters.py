@@ -1,4 +1,4 @@
-"""What waiting clients are told, one outcome a test."""
+"""Tests of the outcomes delivered to waiting clients."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ async def test_a_client_that_went_away_disturbs_nothing() -> None:
 
 
 async def test_who_gave_up_is_let_go_while_nothing_is_applied() -> None:
-    """As on a member whose disk hangs: the leader takes what it forwards."""
+    """This happens on a member whose disk hangs while the leader accepts its forwarded commands."""
     waiting: Waiting[str] = Waiting()
     patient = future()
     waiting.ask(0, False, [patient])

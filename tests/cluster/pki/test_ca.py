@@ -1,4 +1,4 @@
-"""The cluster's certificate authority: files, identities, and what is not believed."""
+"""Tests of the cluster CA: files, identities and rejected certificates."""
 
 from __future__ import annotations
 

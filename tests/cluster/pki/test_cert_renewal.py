@@ -1,4 +1,4 @@
-"""Certificates of the group that end, and their successors."""
+"""Tests of expiry and reissuing of cluster certificates."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_a_renewed_certificate_says_the_same_for_another_year_and_needs_no_other
             item.oid: item.value for item in old.extensions
         }
         ca.make_server_context(each)  # the key fits
-    # Both can be taken back by name.
+    # Both can be revoked by name.
     assert len(trust_store.revoke(tmp_path, Identity(IdentityKind.NODE, "1"))) == 2
 
 

@@ -1,4 +1,4 @@
-"""What a node believes after an authority was replaced, or took a certificate back."""
+"""Tests of which certificates a node trusts after CA rotation or revocation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Members on loopback for the contract suite: each test runs on every carrier."""
+"""Fixtures that run each transport contract test on every protocol, over loopback."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="session")
 def stranger(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Another cluster's authority, with a certificate for node 1."""
-    directory = tmp_path_factory.mktemp("stranger")
+    directory = tmp_path_factory.mktemp("foreign")
     ca.init_authority(directory)
     ca.issue_node(directory, 1)
     return directory
@@ -69,7 +69,7 @@ def files_of(directory: Path, stem: str, ca_directory: Path | None = None) -> Tl
 
 
 class Net:
-    """Makes members on one carrier, and ends them."""
+    """Factory that creates members on one transport protocol and closes them."""
 
     def __init__(self, kind: str, authority: Path) -> None:
         self.kind = kind
@@ -131,7 +131,7 @@ class Net:
 
 @pytest.fixture(params=["tcp", "quic", "plain"])
 async def net(request: pytest.FixtureRequest, authority: Path) -> AsyncIterator[Net]:
-    """TCP with TLS, QUIC, and TCP in clear."""
+    """A network for each of TCP with TLS, QUIC and plaintext TCP."""
     net = Net(request.param, authority)
     yield net
     await net.close()
@@ -139,7 +139,7 @@ async def net(request: pytest.FixtureRequest, authority: Path) -> AsyncIterator[
 
 @pytest.fixture(params=["tcp", "quic"])
 async def tls_net(request: pytest.FixtureRequest, authority: Path) -> AsyncIterator[Net]:
-    """The carriers that prove identities."""
+    """A network for each protocol that authenticates peers."""
     net = Net(request.param, authority)
     yield net
     await net.close()

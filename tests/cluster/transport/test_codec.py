@@ -1,4 +1,4 @@
-"""Raft messages on the wire: round trips, and everything that must be refused."""
+"""Tests of the Raft message codec: round trips and rejection of invalid input."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What every transport promises to the driver; each test runs on TCP, TLS and QUIC."""
+"""Contract tests of the member transport, run on TCP, TLS and QUIC."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ async def test_attempts_back_off(net: Net) -> None:
 
 @pytest.mark.slow
 async def test_a_cut_link_fills_a_bounded_queue_and_recovers(net: Net) -> None:
-    """The peer stops taking bytes: memory stays bounded, losses are reported, and it mends."""
+    """When the peer stops reading, memory stays bounded, drops are reported and the link recovers."""
     limits = dataclasses.replace(QUICK, queue_count_max=16, queue_bytes_max=4 << 20)
     one, driver_one = await net.member(1, limits=limits)
     two, driver_two = await net.member(2)
@@ -263,7 +263,7 @@ async def test_a_later_incarnation_replaces_the_earlier_one(net: Net) -> None:
 
 
 async def test_an_earlier_incarnation_is_heard_once_the_later_one_is_long_gone(net: Net) -> None:
-    """The later one may have been counted from a wall clock that was ahead."""
+    """The later incarnation may have come from a wall clock that was ahead."""
     limits = dataclasses.replace(QUICK, incarnation_memory_ms=100)
     two, driver_two = await net.member(2, limits=limits)
     for incarnation in (2**62, 3):
@@ -429,7 +429,7 @@ async def test_the_same_snapshot_twice_is_one_transfer(net: Net) -> None:
 
 @pytest.mark.slow
 async def test_a_snapshot_of_a_later_term_goes_on_where_the_other_was(net: Net) -> None:
-    """Its leader was elected again: the receiver would refuse what the older term offered."""
+    """The leader was reelected, and the receiver would reject an offer from the older term."""
     one, driver_one, _, driver_two = await net.pair()
     data = bytes(4 << 20)
 

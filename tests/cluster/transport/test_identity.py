@@ -1,4 +1,4 @@
-"""Who is let in: certificates, clear text, and introductions by hand."""
+"""Tests of peer authentication: certificates, plaintext mode and hand-written handshakes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ HEARTBEAT = kinds.Heartbeat(1, 2, 3, 4, 5)
 
 
 async def assert_refused(net: Net, files: TlsFiles | None) -> None:
-    """Node 1 with these files reaches nobody, and node 2 hears nothing."""
+    """Assert that node 1 cannot connect with these files, and that node 2 receives nothing."""
     one, driver_one = await net.member(1, files=files)
     two, driver_two = await net.member(2)
     one.set_peers({2: str(two.address)})
@@ -51,14 +51,14 @@ async def assert_refused(net: Net, files: TlsFiles | None) -> None:
 async def test_a_foreign_authority_is_refused_by_the_accepting_side(
     tls_net: Net, authority: Path, stranger: Path
 ) -> None:
-    """The stranger trusts our authority, so that only the accepting side can refuse."""
+    """The foreign node trusts our CA, so only the accepting side can reject it."""
     await assert_refused(tls_net, files_of(stranger, "node-1", authority))
 
 
 async def test_a_foreign_authority_is_refused_by_the_dialling_side(
     tls_net: Net, authority: Path, stranger: Path
 ) -> None:
-    """Our certificate, but trust in another authority: what answers is not believed."""
+    """The node has our certificate but trusts another CA, so it rejects the server."""
     await assert_refused(tls_net, files_of(authority, "node-1", stranger))
 
 
@@ -86,7 +86,7 @@ async def test_a_witness_is_heard_as_a_voter_and_as_nothing_else(
         kinds.Append(1, 2, 3, 1, 1, (), 1, 1),
         kinds.RequestVote(1, 2, 3, 9, 9, True),
         kinds.TimeoutNow(1, 2, 3),
-        kinds.Propose(1, 2, 3, 7, (b"an invitation of its own",)),
+        kinds.Propose(1, 2, 3, 7, (b"a join token of its own!",)),
     ]
     votes = [kinds.PreVote(1, 2, 3, 1, 1), kinds.VoteReply(1, 2, 3, True)]
     one.send([*bold, *votes])
@@ -216,7 +216,7 @@ BEAT = [7, 1, 2, 3, 4, 5]
         ({"hello": [*HELLO[:2], 2, *HELLO[3:]]}, "node_id"),
         ({"hello": [*HELLO[:5], "gossip", *HELLO[6:]]}, "lane"),
         ({"hello": HELLO[:-1]}, "hello"),
-        ({"hello": [*HELLO[:7], "other"]}, "another_group"),
+        ({"hello": [*HELLO[:7], "other"]}, "another_group"),  # dialect: ok
         ({"hello": [*HELLO[:7], "a" * 600]}, "text"),
         ({"hello": [*HELLO[:3], -1, *HELLO[4:]]}, "integer"),
         ({"hello": HELLO, "more": 1}, "hello"),
@@ -242,7 +242,7 @@ async def test_a_wrong_introduction_is_answered_with_the_reason(
         ({"c": "beef", "i": 7, "m": [BEAT]}, "cluster_id"),
         ({"c": CLUSTER, "i": 6, "m": [BEAT]}, "incarnation"),
         ({"c": CLUSTER, "i": 7.0, "m": [BEAT]}, "incarnation"),
-        ({**MARK, "g": "other", "m": [BEAT]}, "another_group"),
+        ({**MARK, "g": "other", "m": [BEAT]}, "another_group"),  # dialect: ok
         ({**MARK, "m": []}, "batch"),
         ({**MARK, "m": BEAT}, "message_shape"),
         ({**MARK, "m": [BEAT, [7, 1, 3, 3, 4, 5]]}, "node_id"),
@@ -354,7 +354,7 @@ async def test_whoever_says_nothing_is_put_out(plain: Net) -> None:
 async def test_a_member_whose_certificate_is_taken_back_is_cut_off_without_a_restart(
     tls_net: Net, tmp_path: Path
 ) -> None:
-    """Each side by itself: the one that was told refuses what comes in and what it dials."""
+    """Each side enforces the revocation independently, on inbound and outbound connections."""
     ca.init_authority(tmp_path)
     files = {node: ca.issue_node(tmp_path, node) for node in (1, 2)}
     one, driver_one = await tls_net.member(1, files=files[1])

@@ -1,6 +1,6 @@
-"""What the tests of the transports share: a recording driver, a source of snapshots, and waiting.
+"""Shared fakes and helpers for the transport tests.
 
-Owns fakes only. What cuts links between members is `neuro.testbed.fault_proxy`.
+To cut links between members, use `neuro.testbed.fault_proxy`.
 """
 
 from __future__ import annotations

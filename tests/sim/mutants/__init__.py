@@ -1,8 +1,9 @@
-"""Bugs planted on purpose: each must be caught by the simulator.
+"""Mutation tests: deliberate bugs (mutants) that the simulator must catch.
 
     python -m tests.sim.mutants                 # the whole table
     python -m tests.sim.mutants 5 --seeds 500   # the mutants of one scenario line
 
-A mutant replaces a piece of source text while the module is imported, in a process of its
-own. The product knows nothing of it: there is no flag to forget.
+A mutant replaces a piece of source text at import time, in its own process, so the product needs no
+test flags. `catalogue` lists the mutants, `runner` applies them and `table` records a seed for
+each.
 """

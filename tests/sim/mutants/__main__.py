@@ -1,7 +1,7 @@
-"""`python -m tests.sim.mutants`: which seed catches each planted bug.
+"""Command that finds a seed that catches each mutant: `python -m tests.sim.mutants`.
 
-Each is tried with the seed that the table knows, and where sources have shifted its draws, with
-those from 1 on. `--write` puts every result into the table at once: a hunt may be interrupted.
+It tries the recorded seed first, and then seeds from 1 on in case source changes have shifted the
+random draws. `--write` saves each result immediately, so a search may be interrupted.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The planted bugs, one or more for each line of the list of failures that applies.
+"""All mutants, at least one for each applicable entry in a list of 82 real-world failures.
 
-Owns the whole list. A line is the number of a failure in the list of 82 that happened to real
-systems. 0 marks rules of this store's own.
+A mutant's `line` is the number of its entry in that list, or 0 for a rule specific to this KV
+store.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Bugs of votes, terms, logs and elections, each as an edit of the source.
-
-Owns the texts. Never the hunt. The number is the line of the list of failures.
-"""
+"""Mutants of votes, terms, logs and elections. For the numbers, see `catalogue`."""
 
 from __future__ import annotations
 

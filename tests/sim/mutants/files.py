@@ -1,7 +1,4 @@
-"""Bugs of log files, snapshot files and full disks, planted in the storage that serves.
-
-Owns the texts. Never the hunt. The number is the line of the list of failures.
-"""
+"""Mutants of log files, snapshot files and full disks. For the numbers, see `catalogue`."""
 
 from __future__ import annotations
 

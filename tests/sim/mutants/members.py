@@ -1,7 +1,4 @@
-"""Bugs of transfers, reads and members, each as an edit of the source.
-
-Owns the texts. Never the hunt. The number is the line of the list of failures.
-"""
+"""Mutants of leadership transfer, reads and membership. For the numbers, see `catalogue`."""
 
 from __future__ import annotations
 

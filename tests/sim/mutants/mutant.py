@@ -1,8 +1,4 @@
-"""What a planted bug is.
-
-Owns the type; the bugs themselves lie in `elections`, `members` and `storage`. `line` is the number of the failure in the list of 82 that happened to real
-systems.
-"""
+"""The `Mutant` type and its constructors. `catalogue` lists the mutants and explains `line`."""
 
 from __future__ import annotations
 
@@ -20,7 +16,7 @@ class Edit:
 
 @dataclass(frozen=True)
 class Mutant:
-    """A planted bug."""
+    """A deliberate bug, as a list of source edits."""
 
     line: int
     name: str

@@ -1,4 +1,4 @@
-"""Runs the simulator with one bug planted, in a process of its own: a planted bug can not be taken back."""
+"""Runs the simulator with one mutant, in a separate process because it cannot be undone."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from tests.sim.mutants.catalogue import Edit, Mutant
 ROOT = Path(__file__).resolve().parents[3]
 
 PLANTED = ("neuro.raft", "neuro.cluster", "tests.sim.", "tests.cluster")
-"""What is imported anew, so that all of it sees the planted module."""
+"""Modules that are imported again so that they use the mutated module."""
 SURROUNDINGS = ("tests.sim.mutants.runner", "unittest.mock", "neuro.testbed.linearizability")
-"""What no bug is planted in and all that it imports: loaded once, for every hunt."""
+"""Modules that no mutant changes, with their imports. They are loaded once for all runs."""
 
 
 class _Planter(importlib.abc.MetaPathFinder, importlib.abc.Loader):

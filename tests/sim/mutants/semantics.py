@@ -1,7 +1,4 @@
-"""Bugs of sessions, commands, watches and leases, planted in the state machine that serves.
-
-Owns the texts. Never the hunt. The number is the line of the list of failures.
-"""
+"""Mutants of sessions, commands, watches and leases. For the numbers, see `catalogue`."""
 
 from __future__ import annotations
 

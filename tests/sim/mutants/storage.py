@@ -1,7 +1,4 @@
-"""Bugs of snapshots, disks and client semantics, each as an edit of the source.
-
-Owns the texts. Never the hunt. The number is the line of the list of failures.
-"""
+"""Mutants of snapshots, disks and client semantics. For the numbers, see `catalogue`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The planted bugs' table in the documentation: for each a seed that catches it.
+"""The table of mutants in `docs/development/internals/raft.md`, with a seed that catches each.
 
-Owns the rows between two headings of `docs/development/internals/raft.md`, which the hunt writes and both the
-hunt and the tests begin with. Rows of bugs that are gone go with the next one that is written.
+The seed search writes the rows, and both the search and the tests start from them. Rows of deleted
+mutants are dropped on the next write.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def read_catches() -> dict[str, Catch]:
 
 
 def write_catches(news: dict[str, Catch]) -> None:
-    """Puts these on top of what the table knows."""
+    """Merge these results into the table."""
     catches = read_catches() | news
     known = [mutant for mutant in MUTANTS if mutant.name in catches]
     known.sort(key=lambda mutant: (mutant.line, mutant.name))
