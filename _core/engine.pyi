@@ -26,7 +26,7 @@ class RequestEvent:
     target: bytes
     authority: bytes
     key: bytes
-    fields: list[tuple[bytes, bytes]]
+    headers: list[tuple[bytes, bytes]]
     minor_version: int
     content_length: int | None
     has_body: bool
@@ -45,7 +45,7 @@ class RequestEvent:
     serial: int
     is_report: bool
     fetch: int
-    note: bytes
+    payload: bytes
 
 @final
 class BodyEvent:
@@ -65,21 +65,21 @@ class ClosedEvent:
     is_complete: bool
 
 @final
-class NewsEvent:
+class FetchEvent:
     """An origin fetch or fast-path event; see NC_FETCH_EVENT_* in neurocache.h."""
 
-    news: int
+    kind: int
     fetch: int
     number: int
     length: int | None
     minor_version: int
-    note: bytes
+    payload: bytes
     data: bytes
     is_last: bool
     has_socket: bool
     has_extra_bytes: bool
 
-Event = RequestEvent | BodyEvent | WritableEvent | ClosedEvent | NewsEvent
+Event = RequestEvent | BodyEvent | WritableEvent | ClosedEvent | FetchEvent
 
 @final
 class Origin:
@@ -89,7 +89,7 @@ class Origin:
     @property
     def number(self) -> int: ...
     def secure(
-        self, authorities: bytes | None, certificate: bytes | None, key: bytes | None
+        self, ca_file: bytes | None, certificate: bytes | None, key: bytes | None
     ) -> bool: ...
     def allow(self, count: int, is_scarce: bool) -> int: ...
     def close(self) -> None: ...
@@ -102,7 +102,7 @@ class Connection:
     def __init__(
         self, origin: Origin, descriptor: int, is_tls: bool, name: bytes | None
     ) -> None: ...
-    def shake(self) -> tuple[int, bytes]: ...
+    def handshake(self) -> tuple[int, bytes]: ...
     def close(self) -> None: ...
 
 class _Certificate(Protocol):
@@ -121,7 +121,7 @@ class _ClientCheck(Protocol):
     """Client certificate (mTLS) settings: the trusted CAs, and whether one is required."""
 
     @property
-    def authorities_pem(self) -> bytes: ...
+    def ca_pem(self) -> bytes: ...
     @property
     def is_required(self) -> bool: ...
 
@@ -157,13 +157,13 @@ class Engine:
     def set_challenges(self, challenges: Mapping[str, _Certificate]) -> None:
         """Replace the `acme-tls/1` challenge certificates (RFC 8737), keyed by host name."""
     # The request methods return False if the client has disconnected. That is not an error.
-    def inform(self, request: int, status: int, fields: bytes) -> bool: ...
+    def inform(self, request: int, status: int, headers: bytes) -> bool: ...
     def read(self, request: int, count: int) -> bool: ...
-    def answer(
+    def respond(
         self,
         request: int,
         status: int,
-        fields: bytes,
+        headers: bytes,
         *,
         length: int | None,
         outcome: int,
@@ -177,18 +177,18 @@ class Engine:
     def finish(self, request: int) -> bool: ...
     def abort(self, request: int) -> bool: ...
     def tunnel(
-        self, request: int, descriptor: int, fields: bytes, rest: bytes, *, idle_ms: int
+        self, request: int, descriptor: int, headers: bytes, rest: bytes, *, idle_ms: int
     ) -> bool:
         """Respond with 101 and tunnel the client to an origin socket, which the engine then owns."""
     def command(
         self,
         fetch: int,
-        verb: int,
+        opcode: int,
         number: int = 0,
         data: bytes = b"",
-        about: Origin | Connection | None = None,
+        subject: Origin | Connection | None = None,
     ) -> bool: ...
-    def say(self, word: int, key: bytes = b"", number: int = 0) -> int: ...
+    def control(self, operation: int, key: bytes = b"", number: int = 0) -> int: ...
     @property
     def thread_count(self) -> int: ...
     def notify_fill(self, handle: int) -> None: ...
@@ -200,7 +200,7 @@ class Engine:
     def stop(self) -> None: ...
 
 @final
-class AskedTable:
+class RequestCountTable:
     """Request counts for up to 65,536 stored objects, in a fixed 1 MiB table."""
 
     def count(self, records: bytes) -> None:
@@ -209,7 +209,7 @@ class AskedTable:
         """Return and reset the totals: requests for stored objects, bytes sent, origin requests."""
     def take_new(self) -> list[int]:
         """Return the handles first seen since the last call. Pass each to `track` or `forget`."""
-    def follow(self, handle: int) -> bool:
+    def track(self, handle: int) -> bool:
         """Protect an object's counter from eviction until `forget`. Returns False if full."""
     def take(self, handle: int) -> int:
         """Return and reset an object's request count."""

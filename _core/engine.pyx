@@ -79,7 +79,7 @@ cdef bytes packed_clients(clients):
     """Pack the client certificate mode (0: off, 1: optional, 2: required) and the CAs."""
     if clients is None:
         return bytes(8)
-    return (2 if clients.is_required else 1).to_bytes(4, "little") + packed_text(clients.authorities_pem)
+    return (2 if clients.is_required else 1).to_bytes(4, "little") + packed_text(clients.ca_pem)
 
 
 cdef class _Credentials:
@@ -302,18 +302,18 @@ cdef class Engine:
             f"setting the {name}")
         self.credentials = wanted
 
-    def inform(self, uint64_t request, uint16_t status, bytes fields not None):
+    def inform(self, uint64_t request, uint16_t status, bytes headers not None):
         """Send a 1xx response. Returns False if the client has disconnected."""
         return self.check_command(
-            api.inform(self.pointer, request, status, <const uint8_t *>PyBytes_AS_STRING(fields),
-                       <uint32_t>PyBytes_GET_SIZE(fields)),
+            api.inform(self.pointer, request, status, <const uint8_t *>PyBytes_AS_STRING(headers),
+                       <uint32_t>PyBytes_GET_SIZE(headers)),
             "informing")
 
     def read(self, uint64_t request, uint64_t count):
         """Grant credit for `count` request body bytes. Returns False after a disconnect."""
         return self.check_command(api.read(self.pointer, request, count), "reading")
 
-    def answer(self, uint64_t request, uint16_t status, bytes fields not None, *, length,
+    def respond(self, uint64_t request, uint16_t status, bytes headers not None, *, length,
                uint8_t outcome, uint64_t object_handle=0, uint64_t offset=0, bint close=False,
                bint more=False):
         """Start the response. Returns False if the client has disconnected.
@@ -322,8 +322,8 @@ cdef class Engine:
         `more`, the headers are held back for a `write` that follows immediately.
         """
         cdef nc_response response
-        response.headers = <const uint8_t *>PyBytes_AS_STRING(fields)
-        response.headers_length = <uint32_t>PyBytes_GET_SIZE(fields)
+        response.headers = <const uint8_t *>PyBytes_AS_STRING(headers)
+        response.headers_length = <uint32_t>PyBytes_GET_SIZE(headers)
         response.object = object_handle
         response.offset = offset
         response.length = NC_LENGTH_UNKNOWN if length is None else <uint64_t>length
@@ -364,41 +364,41 @@ cdef class Engine:
         """
         return self.check_command(api.abort(self.pointer, request), "aborting")
 
-    def tunnel(self, uint64_t request, int descriptor, bytes fields not None, bytes rest not None, *,
+    def tunnel(self, uint64_t request, int descriptor, bytes headers not None, bytes rest not None, *,
                uint32_t idle_ms):
         """Respond with 101 and tunnel the client to an origin socket, which the engine then owns.
 
         `rest` is what the origin sent after its headers. Returns False if the client has
         disconnected; the caller then still owns the socket.
         """
-        cdef bytes buffer = fields + b"\r\n" + rest
+        cdef bytes buffer = headers + b"\r\n" + rest
         return self.check_command(
             api.tunnel(self.pointer, request, descriptor, idle_ms,
                        <const uint8_t *>PyBytes_AS_STRING(buffer), <uint64_t>PyBytes_GET_SIZE(buffer),
-                       <uint64_t>(PyBytes_GET_SIZE(fields) + 2)),
+                       <uint64_t>(PyBytes_GET_SIZE(headers) + 2)),
             "tunnelling")
 
-    def command(self, uint64_t fetch, uint32_t verb, uint64_t number=0, bytes data not None=b"",
-                about=None):
+    def command(self, uint64_t fetch, uint32_t opcode, uint64_t number=0, bytes data not None=b"",
+                subject=None):
         """Send an NC_FETCH_COMMAND_* to a fetch. Returns False if the engine is not running.
 
         `subject` is the Origin or Connection that the command needs, if any.
         """
         cdef void *pointer = NULL
-        if isinstance(about, Origin):
-            pointer = (<Origin>about).pointer
-        elif isinstance(about, Connection):
-            pointer = (<Connection>about).pointer
+        if isinstance(subject, Origin):
+            pointer = (<Origin>subject).pointer
+        elif isinstance(subject, Connection):
+            pointer = (<Connection>subject).pointer
         cdef nc_status status = api.fetch_command(
-            self.pointer, fetch, verb, number, pointer, <const uint8_t *>PyBytes_AS_STRING(data),
+            self.pointer, fetch, opcode, number, pointer, <const uint8_t *>PyBytes_AS_STRING(data),
             <uint64_t>PyBytes_GET_SIZE(data))
-        if status == NC_OK and isinstance(about, Connection):
-            (<Connection>about).pointer = NULL
+        if status == NC_OK and isinstance(subject, Connection):
+            (<Connection>subject).pointer = NULL
         return self.check_command(status, "fetching")
 
-    def say(self, uint32_t word, bytes key not None=b"", uint64_t number=0):
+    def control(self, uint32_t operation, bytes key not None=b"", uint64_t number=0):
         """Run an NC_CONTROL_* operation and return its result."""
-        return api.control(self.pointer, word, number, <const uint8_t *>PyBytes_AS_STRING(key),
+        return api.control(self.pointer, operation, number, <const uint8_t *>PyBytes_AS_STRING(key),
                                <uint64_t>PyBytes_GET_SIZE(key))
 
     def notify_fill(self, uint64_t handle):

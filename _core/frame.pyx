@@ -115,15 +115,15 @@ cdef object read_json(
     cdef str text
     try:
         text = PyUnicode_DecodeUTF8(<const char *>payload, length, NULL)
-    except UnicodeDecodeError as fault:
-        raise malformed("utf8_invalid", base + <Py_ssize_t>fault.start) from None
+    except UnicodeDecodeError as error:
+        raise malformed("utf8_invalid", base + <Py_ssize_t>error.start) from None
     scan_json(limits, payload, length, base)
     try:
         message, end = _json_decoder.raw_decode(text)
-    except json.JSONDecodeError as fault:
-        raise malformed("json_malformed", base + utf8_size(text[: fault.pos])) from None
-    except _SemanticError as fault:
-        raise malformed(fault.args[0], base) from None
+    except json.JSONDecodeError as error:
+        raise malformed("json_malformed", base + utf8_size(text[: error.pos])) from None
+    except _SemanticError as error:
+        raise malformed(error.args[0], base) from None
     if end != len(text):
         raise malformed("trailing_bytes", base + utf8_size(text[:end]))
     return message
@@ -263,19 +263,19 @@ cdef object write_json(_Limits limits, object message):
 
 cdef int check_json(object value, Py_ssize_t depth, Py_ssize_t depth_max) except -1:
     """Reject values that JSON cannot represent or that the encoder would silently change."""
-    cdef str fault = None
+    cdef str error = None
     if value is None or value is True or value is False:
         return 0
     if isinstance(value, str):
-        fault = "utf8_invalid" if has_surrogate(value) else None
+        error = "utf8_invalid" if has_surrogate(value) else None
     elif isinstance(value, int):
         if not -0x8000000000000000 <= value <= 0xFFFFFFFFFFFFFFFF:
-            fault = "integer_range"
+            error = "integer_range"
     elif isinstance(value, float):
-        fault = None if isfinite(value) else "number_not_finite"
+        error = None if isfinite(value) else "number_not_finite"
     elif isinstance(value, (dict, list, tuple)):
         if depth > depth_max:
-            fault = "depth_exceeded"
+            error = "depth_exceeded"
         elif isinstance(value, dict):
             for key, item in (<dict>value).items():
                 if not isinstance(key, str):
@@ -286,9 +286,9 @@ cdef int check_json(object value, Py_ssize_t depth, Py_ssize_t depth_max) except
             for item in value:
                 check_json(item, depth + 1, depth_max)
     else:
-        fault = "type_unsupported"
-    if fault is not None:
-        raise malformed(fault, HEADER)
+        error = "type_unsupported"
+    if error is not None:
+        raise malformed(error, HEADER)
     return 0
 
 
@@ -335,7 +335,7 @@ cdef class FrameDecoder(_Limits):
         return self._partial_size + PyBytes_GET_SIZE(self._chunk) - self._at
 
     @property
-    def fault(self):
+    def error(self):
         """The error that stopped the decoder, or None."""
         return self._fault
 
@@ -386,8 +386,8 @@ cdef class FrameDecoder(_Limits):
             raise self._stored_error()
         try:
             return self._read_partial() if self._partial_size else self._read_complete()
-        except FrameError as fault:
-            raise self._poison(fault) from None
+        except FrameError as error:
+            raise self._poison(error) from None
 
     cdef object _read_complete(self):
         cdef const uint8_t *start = <const uint8_t *>PyBytes_AS_STRING(self._chunk) + self._at
@@ -483,9 +483,9 @@ cdef class FrameDecoder(_Limits):
             raise error_at(&cursor, cursor.at, "trailing_bytes")
         return (message, _msgpack_name)
 
-    cdef object _poison(self, fault):
-        self._fault = fault
-        return fault
+    cdef object _poison(self, error):
+        self._fault = error
+        return error
 
     cdef object _stored_error(self):
         return self._fault.with_traceback(None)

@@ -13,7 +13,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport uint8_t
 from libc.string cimport memchr, memcmp, memcpy
 
-from neuro.errors import InvalidFieldError
+from neuro.errors import InvalidHeaderError
 
 
 # -- Header syntax: names, values, lists, blocks and lowercasing.
@@ -119,7 +119,7 @@ def is_token(bytes value not None):
     return length > 0 and is_all(PyBytes_AS_STRING(value), length, TOKEN)
 
 
-def is_field_value(bytes value not None):
+def is_header_value(bytes value not None):
     """Whether `value` is a valid, trimmed header value (RFC 9110 section 5.5)."""
     return is_trimmed_value(value)
 
@@ -181,22 +181,22 @@ cdef int raise_malformed(bytes block) except -1:
     cdef list lines = []
     if not block.endswith(b"\r\n"):
         start = max(0, length - 32)
-        raise InvalidFieldError("header block does not end with CRLF", value=shown(block[start:]))
+        raise InvalidHeaderError("header block does not end with CRLF", value=shown(block[start:]))
     for line in block[:length - 2].split(b"\r\n"):
         name, colon, value = line.partition(b":")
         if not colon:
-            raise InvalidFieldError("header line has no colon", value=shown(line))
+            raise InvalidHeaderError("header line has no colon", value=shown(line))
         lines.append((name, value.strip(b" \t")))
     for name, value in lines:
         check_line(name, value)
-    raise InvalidFieldError("header block is malformed")
+    raise InvalidHeaderError("header block is malformed")
 
 
 cdef int check_line(bytes name, bytes value) except -1:
     if not is_token(name):
-        raise InvalidFieldError("header name is not a valid token", name=shown(name))
+        raise InvalidHeaderError("header name is not a valid token", name=shown(name))
     if not is_trimmed_value(value):
-        raise InvalidFieldError(
+        raise InvalidHeaderError(
             "header value contains forbidden bytes", name=shown(name), value=shown(value))
     return 0
 
@@ -212,8 +212,8 @@ cdef tuple as_line(object line):
     return bytes(name), bytes(value)
 
 
-cdef Fields make(list lines, list names):
-    cdef Fields headers = Fields.__new__(Fields)
+cdef Headers make(list lines, list names):
+    cdef Headers headers = Headers.__new__(Headers)
     headers.lines = tuple(lines)
     headers.lowered = tuple(names)
     return headers
@@ -222,7 +222,7 @@ cdef Fields make(list lines, list names):
 @cython.final
 @cython.no_gc  # pairs of bytes cannot form cycles
 @cython.freelist(64)
-cdef class Fields:
+cdef class Headers:
     """An immutable list of HTTP headers. Names keep their case and match case-insensitively."""
 
     cdef tuple lines
@@ -244,7 +244,7 @@ cdef class Fields:
         Raises:
             InvalidFieldError: A header violates RFC 9110 section 5.
         """
-        cdef Fields headers = Fields(lines)
+        cdef Headers headers = Headers(lines)
         cdef tuple line
         for line in headers.lines:
             check_line(<bytes>line[0], <bytes>line[1])
@@ -293,13 +293,13 @@ cdef class Fields:
         return type(name) is bytes and self.find(wanted(<bytes>name)) >= 0
 
     def __eq__(self, other):
-        return isinstance(other, Fields) and self.lines == (<Fields>other).lines
+        return isinstance(other, Headers) and self.lines == (<Headers>other).lines
 
     def __hash__(self):
         return hash(self.lines)
 
     def __repr__(self):
-        return f"Fields({list(self.lines)!r})"
+        return f"Headers({list(self.lines)!r})"
 
     cdef Py_ssize_t find(self, bytes name) noexcept:
         """Return the index of the first header with this lowercase name, or -1."""
@@ -418,7 +418,7 @@ cdef class Fields:
 
     def append(self, bytes name not None, bytes value not None):
         """Return a copy with one header appended."""
-        cdef Fields headers = Fields.__new__(Fields)
+        cdef Headers headers = Headers.__new__(Headers)
         headers.lines = self.lines + ((name, value),)
         headers.lowered = self.lowered + (lowered(name),)
         return headers
@@ -428,7 +428,7 @@ cdef class Fields:
         cdef list more = [as_line(line) for line in lines]
         if not more:
             return self
-        cdef Fields headers = Fields.__new__(Fields)
+        cdef Headers headers = Headers.__new__(Headers)
         headers.lines = self.lines + tuple(more)
         headers.lowered = self.lowered + tuple([lowered(<bytes>(<tuple>line)[0]) for line in more])
         return headers

@@ -7,7 +7,7 @@ HISTOGRAM_BUCKETS: Final[int]
 HISTOGRAM_SUB_BITS: Final[int]
 FAILURE_NAMES: Final[tuple[str, ...]]
 
-class Load:
+class LoadGenerator:
     """A single-threaded load generator. Call `run` once; other threads may call `progress`."""
 
     def __init__(
@@ -27,10 +27,10 @@ class Load:
     def progress(self) -> tuple[int, int]: ...
     def stop(self) -> None: ...
 
-class Blank:
+class FixedResponseServer:
     """A server that sends the same response to every request."""
 
-    def __init__(self, listener: int, answer: bytes) -> None: ...
+    def __init__(self, listener: int, response: bytes) -> None: ...
     def serve(self) -> None: ...
     def stop(self) -> None: ...
 

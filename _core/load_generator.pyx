@@ -102,7 +102,7 @@ cdef extern from *:
 include "parts/load_responses.pxi"
 
 
-cdef class Load:
+cdef class LoadGenerator:
     """A single-threaded load generator. Call `run` once; other threads may call `progress`."""
 
     cdef _Stats stats
@@ -471,16 +471,16 @@ cdef enum:
     SERVER_FDS = 8192  # connections with a higher descriptor are closed
 
 
-cdef class Blank:
+cdef class FixedResponseServer:
     """A server that sends the same response to every request."""
 
     cdef bytes _response
     cdef int listener
     cdef int is_stopped
 
-    def __init__(self, int listener, bytes answer):
+    def __init__(self, int listener, bytes response):
         """Create the server from a non-blocking listening socket and the response bytes."""
-        self._response = answer
+        self._response = response
         self.listener = listener
         self.is_stopped = 0
 
@@ -490,7 +490,7 @@ cdef class Blank:
 
     def serve(self):
         """Serve requests until `stop` is called."""
-        cdef const uint8_t *answer = <const uint8_t *> PyBytes_AS_STRING(self._response)
+        cdef const uint8_t *response = <const uint8_t *> PyBytes_AS_STRING(self._response)
         cdef size_t response_size = PyBytes_GET_SIZE(self._response)
         cdef int set = epoll_create1(0)
         cdef uint8_t *scratch = <uint8_t *> PyMem_Malloc(SCRATCH_BYTES)
@@ -498,12 +498,12 @@ cdef class Blank:
             raise MemoryError
         try:
             with nogil:
-                self._serve(set, scratch, answer, response_size)
+                self._serve(set, scratch, response, response_size)
         finally:
             PyMem_Free(scratch)
             c_close(set)
 
-    cdef void _serve(self, int set, uint8_t *scratch, const uint8_t *answer,
+    cdef void _serve(self, int set, uint8_t *scratch, const uint8_t *response,
                      size_t response_size) noexcept nogil:
         cdef uint64_t values[EVENTS_MAX]
         cdef uint32_t kinds[EVENTS_MAX]
@@ -516,7 +516,7 @@ cdef class Blank:
             for i in range(count):
                 fd = <int> values[i]
                 if values[i] != TIMER:
-                    if not self._respond_once(fd, scratch, answer, response_size):
+                    if not self._respond_once(fd, scratch, response, response_size):
                         is_open[fd] = 0
                         c_close(fd)
                     continue
@@ -530,7 +530,7 @@ cdef class Blank:
             if is_open[i]:
                 c_close(i)
 
-    cdef bint _respond_once(self, int fd, uint8_t *scratch, const uint8_t *answer,
+    cdef bint _respond_once(self, int fd, uint8_t *scratch, const uint8_t *response,
                           size_t response_size) noexcept nogil:
         """Read one request and respond. Returns False if the connection has ended."""
         # The generator has one small request outstanding, which arrives in one read.
@@ -540,7 +540,7 @@ cdef class Blank:
         if count <= 0:
             return count < 0 and (errno == EAGAIN or errno == EINTR)
         while at < response_size:
-            sent = c_send(fd, answer + at, response_size - at, MSG_NOSIGNAL)
+            sent = c_send(fd, response + at, response_size - at, MSG_NOSIGNAL)
             if sent > 0:
                 at += sent
             elif errno != EAGAIN and errno != EINTR:

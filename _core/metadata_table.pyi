@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 SHARD_COUNT: int
-HOLDINGS_ADDRESS: int
+KEY_COUNTERS_ADDRESS: int
 ENTRY_BYTES: int
 SLOT_COUNT: int
 

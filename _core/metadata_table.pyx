@@ -64,7 +64,7 @@ cdef struct Shard:
 # Counting filter over the keys of all tables in this process. Engine threads cannot read the
 # tables, so they rely on a 0 to mean that no node holds a key (zig/src/fastpath/eligibility.zig).
 cdef uint8_t key_counters[KEY_COUNTERS]
-HOLDINGS_ADDRESS = <size_t> key_counters
+KEY_COUNTERS_ADDRESS = <size_t> key_counters
 
 
 cdef inline void count_key(const uint8_t *key, int change) noexcept nogil:

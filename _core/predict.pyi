@@ -8,7 +8,7 @@ INPUT_COUNT: Final[int]
 WEIGHT_COUNT: Final[int]
 
 @final
-class VisitModel:
+class SequenceModel:
     """An online model of request sequences. Not thread-safe; `learn` releases the GIL."""
 
     def __init__(
@@ -29,21 +29,21 @@ class VisitModel:
         `candidates` returns them until the next call.
         """
 
-    def candidates(self, chance_min: float) -> list[tuple[str, float, int, int]]:
+    def candidates(self, probability_min: float) -> list[tuple[str, float, int, int]]:
         """Return (url, probability, bytes, index in EXPERTS) for the last prediction, best first.
 
         The probability is that of a request by any client within the horizon.
         """
 
-    def next_chances(self) -> list[tuple[str, float]]:
+    def next_probabilities(self) -> list[tuple[str, float]]:
         """Return (url, probability that this client requests it next) for the last prediction."""
 
     def set_horizon(self, horizon_s: float) -> None:
         """Set the time span, in seconds, that candidate probabilities refer to."""
-    def learn(self, lessons_max: int) -> int:
+    def learn(self, steps_max: int) -> int:
         """Run up to `steps_max` training steps of 1 to 10 ms each, and return how many ran."""
 
-    def followers(self, url: str) -> list[tuple[str, float, float]]:
+    def successors(self, url: str) -> list[tuple[str, float, float]]:
         """Return (url, sessions, share) for each URL that was requested right after `url`."""
 
     def forget_client(self, client: int) -> bool: ...

@@ -194,7 +194,7 @@ WEIGHT_COUNT = WEIGHTS
 EXPERTS = ("markov", "ppm", "near", "template", "popular", "rule", "network", "mixture")
 
 
-cdef class VisitModel:
+cdef class SequenceModel:
     cdef Tables t
     cdef Scratch *scratch
     cdef Trainer *trainer
@@ -308,7 +308,7 @@ cdef class VisitModel:
         self.latest = one
         return one.count
 
-    def candidates(self, float chance_min):
+    def candidates(self, float probability_min):
         """Return (url, probability of a request within the horizon, bytes, expert index)."""
         cdef list found = []
         cdef UrlEntry *entry
@@ -321,13 +321,13 @@ cdef class VisitModel:
             if entry is NULL:
                 continue
             p = use_probability(self.trainer, self.latest.inputs[at])
-            if p >= chance_min:
+            if p >= probability_min:
                 found.append((self.names.url_of(entry.stamp), p, entry.size_bytes,
                               main_expert(self.latest.inputs[at])))
         found.sort(key=_second, reverse=True)
         return found
 
-    def next_chances(self):
+    def next_probabilities(self):
         """Return (url, probability that this client requests it next) for the last prediction."""
         cdef list found = []
         cdef UrlEntry *entry
@@ -351,12 +351,12 @@ cdef class VisitModel:
         """Set the horizon for samples that are labeled from now on."""
         self.trainer.horizon_s = horizon_s
 
-    def learn(self, int lessons_max):
+    def learn(self, int steps_max):
         """Run up to `steps_max` training steps, and return how many ran."""
         cdef Trainer *s = self.trainer
         cdef int given = 0
         with nogil:
-            while given < lessons_max:
+            while given < steps_max:
                 if has_batch(&s.next_labeled):
                     train_batch(s, False)
                 elif has_batch(&s.use_labeled):
@@ -366,7 +366,7 @@ cdef class VisitModel:
                 given += 1
         return given
 
-    def followers(self, str url not None):
+    def successors(self, str url not None):
         cdef object slot = self.names.slots.get(url)
         cdef Successors *next
         cdef list found = []

@@ -50,8 +50,8 @@ class Slab:
         key: bytes,
         *,
         status: int,
-        fields: bytes,
-        fields_304: bytes,
+        headers: bytes,
+        headers_304: bytes,
         meta: bytes,
         body_length: int | None,
         etag_offset: int = 0,
@@ -71,7 +71,7 @@ class Slab:
         Raises:
             OSError: The write failed, so the removals must not be acknowledged.
         """
-    def attachment(self) -> dict[str, object]: ...
+    def recovery(self) -> dict[str, object]: ...
     def scan(self, cursor: int) -> tuple[Object | None, int]: ...
     def hash(self, key: bytes) -> tuple[int, int]: ...
     def sync(self) -> None:
@@ -106,9 +106,9 @@ class Object:
     @property
     def key(self) -> bytes: ...
     @property
-    def fields(self) -> bytes: ...
+    def headers(self) -> bytes: ...
     @property
-    def fields_304(self) -> bytes: ...
+    def headers_304(self) -> bytes: ...
     @property
     def meta(self) -> bytes: ...
     @property
@@ -228,11 +228,11 @@ class Simulator:
     """Replays a request trace against `caches`, a list of (policy settings, capacity in bytes)."""
 
     def __init__(
-        self, lanes: Iterable[tuple[Mapping[str, int | str], int]], *, object_count: int
+        self, caches: Iterable[tuple[Mapping[str, int | str], int]], *, object_count: int
     ) -> None: ...
-    def change(self, lane: int, settings: Mapping[str, int | str]) -> None:
+    def change(self, cache: int, settings: Mapping[str, int | str]) -> None:
         """Change the policy of one simulated cache, keeping its objects."""
-    def holds(self, lane: int, hash: int, now: int) -> bool:  # noqa: A002
+    def holds(self, cache: int, hash: int, now: int) -> bool:  # noqa: A002
         """Whether a request at `now` (seconds) would be a hit. Has no side effects."""
     def run(
         self,

@@ -130,10 +130,10 @@ cdef tuple PREVIOUS = (
 )
 
 
-cdef dict recovery_dict(const nc_recovery *attachment):
-    cdef dict result = attachment[0]
-    result["previous"] = PREVIOUS[attachment.previous]
-    result["is_scanning"] = attachment.is_scanning != 0
+cdef dict recovery_dict(const nc_recovery *recovery):
+    cdef dict result = recovery[0]
+    result["previous"] = PREVIOUS[recovery.previous]
+    result["is_scanning"] = recovery.is_scanning != 0
     return result
 
 
@@ -223,8 +223,8 @@ cdef class Slab:
         check_status(status, "pin")
         return wrap_object(self, handle)
 
-    def begin_fill(self, bytes key not None, *, int status, bytes fields not None,
-                   bytes fields_304 not None, bytes meta not None, body_length,
+    def begin_fill(self, bytes key not None, *, int status, bytes headers not None,
+                   bytes headers_304 not None, bytes meta not None, body_length,
                    uint32_t etag_offset=0, uint32_t etag_length=0, uint32_t last_modified=0,
                    uint32_t born, uint32_t expires, uint32_t stale_while_revalidate_s=0,
                    uint32_t stale_if_error_s=0, uint32_t flags=0, bint may_wait=True):
@@ -236,13 +236,13 @@ cdef class Slab:
         if status < 100 or status > 599:
             raise InvalidArgument(f"status {status} is not from 100 to 599", argument="status")
         spec.key = bytes_of(key)
-        spec.headers = bytes_of(fields)
-        spec.headers_304 = bytes_of(fields_304)
+        spec.headers = bytes_of(headers)
+        spec.headers_304 = bytes_of(headers_304)
         spec.meta = bytes_of(meta)
         spec.body_length = NC_LENGTH_UNKNOWN if body_length is None else body_length
         spec.key_length = PyBytes_GET_SIZE(key)
-        spec.headers_length = PyBytes_GET_SIZE(fields)
-        spec.headers_304_length = PyBytes_GET_SIZE(fields_304)
+        spec.headers_length = PyBytes_GET_SIZE(headers)
+        spec.headers_304_length = PyBytes_GET_SIZE(headers_304)
         spec.meta_length = PyBytes_GET_SIZE(meta)
         spec.etag_offset = etag_offset
         spec.etag_length = etag_length
@@ -285,10 +285,10 @@ cdef class Slab:
             raise OSError(5, "cannot write deletions to the cache file")
         check_status(status, "flush")
 
-    def attachment(self):
-        cdef nc_recovery attachment
-        nc_slab_read_recovery(self.open_pointer(), &attachment)
-        return recovery_dict(&attachment)
+    def recovery(self):
+        cdef nc_recovery recovery
+        nc_slab_read_recovery(self.open_pointer(), &recovery)
+        return recovery_dict(&recovery)
 
     def scan(self, uint64_t cursor):
         cdef nc_object handle = 0

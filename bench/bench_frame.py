@@ -167,8 +167,8 @@ def test_echo_of_pipelined_messages(benchmark: Any, kind: str, name: str, loop_n
             return await reader.readexactly(len(frame) * PIPELINED)
 
     try:
-        answer = benchmark(lambda: loop.run_until_complete(exchange()))
-        assert answer == frame * PIPELINED
+        response = benchmark(lambda: loop.run_until_complete(exchange()))
+        assert response == frame * PIPELINED
     finally:
         close()
         loop.run_until_complete(asyncio.sleep(0))

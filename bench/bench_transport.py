@@ -19,9 +19,9 @@ import uvloop
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.cluster.transport import (
-    CarrierKind,
     Member,
     MemberTransport,
+    TransportProtocol,
     TransportSettings,
     make_transport,
 )
@@ -57,14 +57,14 @@ class Echo(RecordingDriver):
 
     def receive(self, messages: Any, version: int = 0) -> None:  # noqa: ARG002
         self.messages += messages
-        answers: list[Message] = [
+        responses: list[Message] = [
             kinds.HeartbeatReply(2, 1, 2, message.round)
             for message in self.messages
             if isinstance(message, kinds.Heartbeat)
         ]
-        if answers:
+        if responses:
             self.messages.clear()
-            self.transport.send(answers)
+            self.transport.send(responses)
         if self.wanted and len(self.messages) >= self.wanted:
             self.messages.clear()
             self.came.set()
@@ -83,13 +83,13 @@ class Pair:
         self.drivers = (Echo(), Echo())
         files: dict[int, TlsFiles | None] = {1: None, 2: None}
         if kind != "plain":
-            ca.init_authority(directory)
+            ca.init_ca(directory)
             files = {node: ca.issue_node(directory, node) for node in (1, 2)}
-        carrier = CarrierKind.QUIC if kind == "quic" else CarrierKind.TCP
+        carrier = TransportProtocol.QUIC if kind == "quic" else TransportProtocol.TCP
         self.members = tuple(
             make_transport(
                 TransportSettings(
-                    Member("bench", node, 1), Address("127.0.0.1", 0), tls=tls, carrier=carrier
+                    Member("bench", node, 1), Address("127.0.0.1", 0), tls=tls, protocol=carrier
                 )
             )
             for node, tls in files.items()

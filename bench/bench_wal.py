@@ -23,11 +23,11 @@ from neuro.cluster.log.wal import Wal
 from neuro.cluster.log.wal_format import Record, encode_records, frame_batch
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica import ReplicaError
-from neuro.raft import Configuration, Entry, EntryKind, HardState, Options, found_group
-from tests.cluster.member.in_memory_cluster import Group, Member
+from neuro.raft import Configuration, Entry, EntryKind, HardState, Options, bootstrap_snapshot
+from tests.cluster.member.in_memory_cluster import InMemoryCluster, Member
 
 VALUE_BYTES = 256 + 8 + 16  # the value, the key and the command around them
-BASE = found_group(Configuration(voters=(1,)))
+BASE = bootstrap_snapshot(Configuration(voters=(1,)))
 QUIET = Options(election_timeout_ms_min=300, election_timeout_ms_max=600, heartbeat_ms=50)
 
 
@@ -75,12 +75,12 @@ def test_commit_batch(benchmark: Any, tmp_path: Path, count: int) -> None:
     disk.close()
 
 
-class RunningGroup:
+class RunningCluster:
     """Members on a loop of their own, kept over the rounds of a bench."""
 
     def __init__(self, directory: Path, count: int) -> None:
         self.loop = uvloop.new_event_loop()
-        self.group = Group(
+        self.group = InMemoryCluster(
             count,
             lambda node: RealDisk(directory / str(node)),
             settings=DriverSettings(space_reserve_bytes=0),
@@ -118,14 +118,14 @@ class RunningGroup:
 
 
 @pytest.fixture(params=[1, 3], ids=["one-node", "three-nodes"])
-def running(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningGroup]:
-    group = RunningGroup(tmp_path, request.param)
+def running(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningCluster]:
+    group = RunningCluster(tmp_path, request.param)
     yield group
     group.close()
 
 
 @pytest.mark.parametrize("client_count", [1, 64, 512])
-def test_durable_proposals(benchmark: Any, running: RunningGroup, client_count: int) -> None:
+def test_durable_proposals(benchmark: Any, running: RunningCluster, client_count: int) -> None:
     write_count = 20 if benchmark.enabled else 1
     rounds = 10 if benchmark.enabled else 1
     benchmark.pedantic(running.write, (client_count, write_count), rounds=rounds, warmup_rounds=1)

@@ -1,9 +1,9 @@
 """What a miss costs the other nodes of a group: twelve real ones, and a hundred by simulation.
 
-Owns the runs: `python -m bench.cluster_scaling [--write] [--check] [--program OTHER]`. One client asks node
-1 for new URLs at a steady pace; the CPU time of each process is read before and after, less what it
-takes idle. The simulation has the real rules of listing and the real machine of the metadata at
-full size; what a node pays for being woken by a command it takes from the real group.
+Owns the runs: `python -m bench.cluster_scaling [--write] [--check] [--program OTHER]`. One client
+asks node 1 for new URLs at a steady pace; the CPU time of each process is read before and after,
+less what it takes idle. The simulation has the real rules of listing and the real machine of the
+metadata at full size; what a node pays for being woken by a command it takes from the real group.
 """
 
 from __future__ import annotations
@@ -26,15 +26,20 @@ from bench.hits.measure import cpu_time_us
 from bench.results import PAGES
 from bench.slab.sizes import SIZES
 from neuro.cache.rendezvous_hash import rank_nodes
-from neuro.cluster.control_plane.node_registration import PlaneSettings, pack_counts
+from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, pack_counts
 from neuro.cluster.kv.command_result import OK
 from neuro.cluster.metadata import Op, commands, make_command
 from neuro.cluster.metadata.directory_api import hash_key
-from neuro.cluster.metadata.state_machine import MetadataMachine
+from neuro.cluster.metadata.state_machine import MetadataStateMachine
 from neuro.engine.access_events import DRAIN_INTERVAL_S
-from neuro.peers.announce_policy import LARGE_BYTES, POPULAR_MAX, PopularKeys, find_batch_s
+from neuro.peers.announce_policy import (
+    LARGE_BYTES,
+    POPULAR_MAX,
+    PopularKeys,
+    compute_batch_interval_s,
+)
 from neuro.peers.cache_warming import BLOCK_RECORDS_MAX
-from neuro.peers.selection import VAIN_COUNT_MAX
+from neuro.peers.selection import FALLBACK_MISSES_MAX
 from neuro.testbed.cluster import running_cluster
 
 if TYPE_CHECKING:
@@ -50,7 +55,7 @@ COMMANDS_PER_S: Final = 20
 SITES: Final = ("nasa-http-1995", "epa-http-1995")
 ZIPF_EXPONENT: Final = 0.8
 NEVER: Final = 2**32 - 1
-Spent = tuple[list[int], float]
+CpuUsage = tuple[list[int], float]
 """Microseconds of each node, within so many seconds."""
 
 
@@ -80,7 +85,7 @@ class Simulated:
     """Of all that are neither asked nor the owner, for one miss."""
 
 
-def spend(cluster: LocalCluster, work: Callable[[], object]) -> Spent:
+def measure_cpu(cluster: LocalCluster, work: Callable[[], object]) -> CpuUsage:
     """During some work."""
     pids = [node.process.pid for node in cluster.state.nodes]
     before, began_s = [cpu_time_us(pid) for pid in pids], time.monotonic()
@@ -89,13 +94,13 @@ def spend(cluster: LocalCluster, work: Callable[[], object]) -> Spent:
     return [cpu_time_us(pid) - was for pid, was in zip(pids, before, strict=True)], took_s
 
 
-def find_each_us(busy: Spent, idle: Spent, count: int) -> list[float]:
+def cpu_us_per_operation(busy: CpuUsage, idle: CpuUsage, count: int) -> list[float]:
     """For each node, what one of so many things has cost it."""
     pairs = zip(busy[0], idle[0], strict=True)
     return [(spent - anyway * busy[1] / idle[1]) / count for spent, anyway in pairs]
 
 
-def find_targets(nodes: int, owner: int) -> Iterator[str]:
+def generate_targets(nodes: int, owner: int) -> Iterator[str]:
     """New URLs of one owner."""
     for number in itertools.count():
         target = f"/{owner}/{number}?bytes=1024"
@@ -110,9 +115,9 @@ def miss(cluster: LocalCluster, targets: Sequence[str], per_s: float = MISSES_PE
     for number, target in enumerate(targets):
         time.sleep(max(0.0, began_s + number / per_s - time.monotonic()))
         link.request("GET", target, headers={"Host": HOST})
-        answer = link.getresponse()
-        assert (answer.status, len(answer.read())) == (200, 1_024)
-        assert "fwd=uri-miss" in (answer.getheader("Cache-Status") or "")
+        response = link.getresponse()
+        assert (response.status, len(response.read())) == (200, 1_024)
+        assert "fwd=uri-miss" in (response.getheader("Cache-Status") or "")
     link.close()
 
 
@@ -132,20 +137,20 @@ def measure(nodes: int, seconds: float, program: Sequence[str] = ()) -> Measured
             Path(directory), count=nodes, count_max=nodes, memory="32MiB", program=program
         ) as cluster,
     ):
-        targets = [find_targets(nodes, owner) for owner in (1, 2)]
+        targets = [generate_targets(nodes, owner) for owner in (1, 2)]
         for each in targets:
-            miss(cluster, list(itertools.islice(each, VAIN_COUNT_MAX)), float("inf"))
+            miss(cluster, list(itertools.islice(each, FALLBACK_MISSES_MAX)), float("inf"))
         time.sleep(seconds / 2)
         pause = functools.partial(time.sleep, seconds)
-        idle = spend(cluster, pause)
+        idle = measure_cpu(cluster, pause)
         parts = [
-            spend(cluster, functools.partial(miss, cluster, [*itertools.islice(each, count)]))
+            measure_cpu(cluster, functools.partial(miss, cluster, [*itertools.islice(each, count)]))
             for each in targets
         ]
-        writes = spend(cluster, lambda: asyncio.run(write(cluster, command_count)))
-        idle = min(idle, spend(cluster, pause), key=lambda spent: sum(spent[0]) / spent[1])
-        own, other = (find_each_us(part, idle, count) for part in parts)
-        woken = find_each_us(writes, idle, command_count)
+        writes = measure_cpu(cluster, lambda: asyncio.run(write(cluster, command_count)))
+        idle = min(idle, measure_cpu(cluster, pause), key=lambda spent: sum(spent[0]) / spent[1])
+        own, other = (cpu_us_per_operation(part, idle, count) for part in parts)
+        woken = cpu_us_per_operation(writes, idle, command_count)
         status = cluster.status(nodes, timeout_s=30)
         assert status is not None
     return Measured(
@@ -157,24 +162,24 @@ def measure(nodes: int, seconds: float, program: Sequence[str] = ()) -> Measured
     )
 
 
-def find_large_share() -> float:
+def large_object_share() -> float:
     """Of the objects of two web sites."""
     mixes = json.loads(SIZES.read_text())
     counts = [(int(size), count) for site in SITES for size, count in mixes[site].items()]
     return float(sum(n for size, n in counts if size >= LARGE_BYTES) / sum(n for _, n in counts))
 
 
-class Fleet:
+class SimulatedCluster:
     """One replica, and what all nodes say to it."""
 
     def __init__(self, nodes: int) -> None:
-        self.machine = MetadataMachine()
+        self.machine = MetadataStateMachine()
         self.commands = self.log_bytes = 0
         self.apply_s = 0.0
         for node in range(1, nodes + 1):  # its epoch is its id
-            self.say(Op.JOIN, node, commands.JOIN_HEAD.pack(600_000, 0, 0))
+            self.apply(Op.JOIN, node, commands.JOIN_HEAD.pack(600_000, 0, 0))
 
-    def say(self, op: Op, node: int, body: bytes) -> None:
+    def apply(self, op: Op, node: int, body: bytes) -> None:
         """One command."""
         payload = make_command(op, node, node, body)
         self.commands += 1
@@ -186,16 +191,16 @@ class Fleet:
 
     def change(self, node: int, held: Iterable[bytes], gone: Iterable[bytes] = ()) -> None:
         """One batch."""
-        records = [commands.HOLDING.pack(key, key * 2, 1, NEVER) for key in held]
-        self.say(Op.CHANGES, node, commands.pack_changes(records, list(gone)))
+        records = [commands.DIRECTORY_ENTRY.pack(key, key * 2, 1, NEVER) for key in held]
+        self.apply(Op.CHANGES, node, commands.pack_changes(records, list(gone)))
 
 
 def simulate(nodes: int, objects: int, command_us: float, popular: int = POPULAR_MAX) -> Simulated:
     """The time of one batch, in which each node has as many hits as it ever looks at."""
-    chance, share, settings = random.Random(1), find_large_share(), PlaneSettings()
-    batch_s, fleet = find_batch_s(nodes), Fleet(nodes)
+    chance, share, settings = random.Random(1), large_object_share(), ControlPlaneSettings()
+    batch_s, fleet = compute_batch_interval_s(nodes), SimulatedCluster(nodes)
 
-    def draw() -> bytes:
+    def sample() -> bytes:
         return hash_key(b"%d" % (objects * chance.random() ** (1 / (1 - ZIPF_EXPONENT))))
 
     lists = {node: PopularKeys(popular) for node in range(1, nodes + 1)}
@@ -204,20 +209,20 @@ def simulate(nodes: int, objects: int, command_us: float, popular: int = POPULAR
     }
     for node, keys in lists.items():
         while len(keys.handles) < popular:
-            keys.handles[draw()] = 1
+            keys.handles[sample()] = 1
         fleet.change(node, (*large[node], *keys.handles))
     before = fleet.commands, fleet.log_bytes, fleet.apply_s
     large_count = round(MISSES_PER_S * batch_s * share)
     for node, keys in lists.items():
         for _ in range(int(batch_s * BLOCK_RECORDS_MAX / DRAIN_INTERVAL_S)):
-            keys.note_hits(draw(), 1, 1)
+            keys.record_hits(sample(), 1, 1)
         admitted, displaced = keys.choose()
         fetched = [chance.randbytes(16) for _ in range(large_count)]
         held = (*fetched, *(key for key, _ in admitted))
         fleet.change(node, held, (*large[node][:large_count], *displaced))
         counted = [(key, 1) for key in itertools.islice(keys.handles, settings.counts_max)]
         for _ in range(max(1, round(batch_s / settings.counts_s))):
-            fleet.say(Op.COUNTS, node, pack_counts(counted))
+            fleet.apply(Op.COUNTS, node, pack_counts(counted))
     command_count = fleet.commands - before[0]
     each_node_us = command_count * command_us + (fleet.apply_s - before[2]) * 1e6
     return Simulated(
@@ -254,7 +259,7 @@ The target excludes the key owner, which fetches and stores the object on behalf
 receiving node. That cost does not grow with the cluster. After these misses, the replicated
 object directory had {real.entries:,} entries.
 
-The simulation has {large.objects:,} objects, of which {find_large_share():.1%} are large.
+The simulation has {large.objects:,} objects, of which {large_object_share():.1%} are large.
 Requests follow a Zipf distribution with exponent {ZIPF_EXPONENT}. Each node handles
 {MISSES_PER_S} misses/s, and its list of popular keys is full. The object directory then has
 {large.entries:,} entries and uses {large.table_bytes / 1e6:.0f} MB on each node. The Raft log
@@ -287,8 +292,8 @@ def main() -> int:
     print(render(real, large))
     if options.write:
         PAGE.write_text(render(real, large))
-    (own, rest), (asked, _, others) = real.own_key_us, real.other_key_us
-    return int(options.judge and (rest >= own or max(others, large.others_us) >= asked))
+    (own, rest), (requested, _, others) = real.own_key_us, real.other_key_us
+    return int(options.judge and (rest >= own or max(others, large.others_us) >= requested))
 
 
 if __name__ == "__main__":

@@ -28,11 +28,11 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from bench.hits.load import count_nginx, count_wrong, fetch, run_wrk
-from bench.hits.run import Verdict, choose_servers, say
+from bench.hits.load import count_errors, count_nginx, fetch, run_wrk
+from bench.hits.run import TargetResult, choose_servers, print_progress
 from bench.hits.servers import CEILING, OURS, SERVERS, Nginx, Server
 from bench.results import PAGES
-from tests.disk.cgroup import limit_memory, why_no_groups
+from tests.disk.cgroup import cgroup_skip_reason, limit_memory
 from tests.disk.kernel import count_major_faults
 
 MIB: Final = 1 << 20
@@ -41,7 +41,7 @@ CONNECTIONS: Final = 16
 FILLERS: Final = 8
 PAUSE_S: Final = 0.002
 """Between two small hits: they watch the server and are no load."""
-ANSWER_S_MAX: Final = 60.0
+RESPONSE_S_MAX: Final = 60.0
 """A server whose memory is full of pages to be written may stand still for long."""
 CACHE_BYTES_MIN: Final = 256 * MIB
 """Traffic Server takes no smaller one."""
@@ -65,7 +65,7 @@ class Workload:
 
 
 @dataclass(frozen=True)
-class Waits:
+class ProbeLatency:
     """Of small hits."""
 
     median_ms: float
@@ -82,14 +82,14 @@ class DiskRun:
     server: str
     mib_per_s: float
     read_mib_per_s: float  # from the disk, by the whole machine
-    alone: Waits
-    beside: Waits
+    alone: ProbeLatency
+    beside: ProbeLatency
     hit_share: float
     errors: int
     major_faults: int | None  # of the threads that serve; known of ours only
 
     @property
-    def counts(self) -> bool:
+    def is_valid(self) -> bool:
         """Whether it measured whole hits."""
         return self.errors == 0 and self.hit_share >= HIT_SHARE_MIN
 
@@ -119,17 +119,17 @@ def fill(port: int, workload: Workload) -> None:
         RuntimeError: one did not come whole.
     """
 
-    def ask(size: int, number: int) -> None:
-        answer = fetch(port, f"/{size}/{number}", ANSWER_S_MAX)
+    def request(size: int, number: int) -> None:
+        answer = fetch(port, f"/{size}/{number}", RESPONSE_S_MAX)
         if (answer.status, answer.body_bytes) != (200, size):
             raise RuntimeError(f"unexpected response for /{size}/{number}: {answer}")
 
     with ThreadPoolExecutor(FILLERS) as clients:
-        list(clients.map(ask, [workload.body_bytes] * workload.count, range(workload.count)))
-    ask(SMALL_BYTES, 0)
+        list(clients.map(request, [workload.body_bytes] * workload.count, range(workload.count)))
+    request(SMALL_BYTES, 0)
 
 
-def time_small_hits(port: int, seconds: float) -> Waits:
+def time_small_hits(port: int, seconds: float) -> ProbeLatency:
     """One after the other, on one connection.
 
     Raises:
@@ -137,7 +137,7 @@ def time_small_hits(port: int, seconds: float) -> Waits:
     """
     request = f"GET /{SMALL_BYTES}/0 HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n\r\n".encode()
     waits_ms: list[float] = []
-    with socket.create_connection(("127.0.0.1", port), ANSWER_S_MAX) as client:
+    with socket.create_connection(("127.0.0.1", port), RESPONSE_S_MAX) as client:
         ends_s = time.monotonic() + seconds
         while not waits_ms or time.monotonic() < ends_s:
             begun_s, data = time.perf_counter(), b""
@@ -148,7 +148,7 @@ def time_small_hits(port: int, seconds: float) -> Waits:
                     raise RuntimeError(f"unexpected response for a small hit: {data[:200]!r}")
             waits_ms.append((time.perf_counter() - begun_s) * 1_000)
             time.sleep(PAUSE_S)
-    return Waits(median(waits_ms), sorted(waits_ms)[len(waits_ms) * 99 // 100])
+    return ProbeLatency(median(waits_ms), sorted(waits_ms)[len(waits_ms) * 99 // 100])
 
 
 def count_read_bytes() -> int:
@@ -167,22 +167,26 @@ def measure(server: Server, origin_port: int, workload: Workload, seconds: float
     fill(server.port, workload)
     subprocess.run(["sync", "--file-system", server.folder], check=True)
     alone = time_small_hits(server.port, seconds / 10)
-    asked, faults, read_bytes = count_nginx(origin_port)[1], count_faults(), count_read_bytes()
+    origin_requests, faults, read_bytes = (
+        count_nginx(origin_port)[1],
+        count_faults(),
+        count_read_bytes(),
+    )
     with ThreadPoolExecutor(1) as pool:
         words = (server.port, f"/{workload.body_bytes}/", CONNECTIONS, seconds, None)
         loading = pool.submit(run_wrk, *words, among=workload.count)
         time.sleep(seconds / 10)
         beside = time_small_hits(server.port, seconds * 8 / 10)
         load = loading.result()
-    asked = count_nginx(origin_port)[1] - asked - 1
+    origin_requests = count_nginx(origin_port)[1] - origin_requests - 1
     return DiskRun(
         server=server.name,
         mib_per_s=load.requests_per_s * workload.body_bytes / MIB,
         read_mib_per_s=(count_read_bytes() - read_bytes) / MIB * 1e6 / load.duration_us,
         alone=alone,
         beside=beside,
-        hit_share=max(0.0, 1 - asked / max(1, load.requests)),
-        errors=count_wrong(load, workload.body_bytes, CONNECTIONS),
+        hit_share=max(0.0, 1 - origin_requests / max(1, load.requests)),
+        errors=count_errors(load, workload.body_bytes, CONNECTIONS),
         major_faults=count_faults() - faults if server.name == OURS else None,
     )
 
@@ -233,19 +237,19 @@ def measure_disk(folder: Path, workloads: list[Workload], seconds: float) -> lis
         (folder / "disk").unlink()
 
 
-def judge(runs: list[DiskRun]) -> list[Verdict]:
+def check_targets(runs: list[DiskRun]) -> list[TargetResult]:
     """The bar, which takes a run of ours and one of nginx that count."""
-    at = {run.server: run for run in runs if run.counts}
+    at = {run.server: run for run in runs if run.is_valid}
     if OURS not in at or Nginx.name not in at:
-        return [Verdict(passed=False, text=f"the targets need results for {OURS} and nginx")]
+        return [TargetResult(passed=False, text=f"the targets need results for {OURS} and nginx")]
     ours, peer = at[OURS], at[Nginx.name]
     return [
-        Verdict(
+        TargetResult(
             passed=ours.mib_per_s * NGINX_RATIO_MAX >= peer.mib_per_s,
             text=f"large hits reach {ours.mib_per_s:,.0f} MiB/s vs. {peer.mib_per_s:,.0f} "
             f"for nginx; target: nginx at most {NGINX_RATIO_MAX} times as fast",
         ),
-        Verdict(
+        TargetResult(
             passed=ours.beside.median_ms < peer.beside.median_ms,
             text=f"small hits under load take {ours.beside.median_ms:.2f} ms vs. "
             f"{peer.beside.median_ms:.2f} ms for nginx",
@@ -255,7 +259,7 @@ def judge(runs: list[DiskRun]) -> list[Verdict]:
 
 def to_row(run: DiskRun) -> str:
     """One line of a table."""
-    note = "" if run.counts else f" (invalid run; {run.errors} errors)"
+    note = "" if run.is_valid else f" (invalid run; {run.errors} errors)"
     return (
         f"| {run.server}{note} | {run.mib_per_s:,.0f} | {run.read_mib_per_s:,.0f} | {run.alone} "
         f"| {run.beside} | {run.hit_share:.1%} "
@@ -274,9 +278,9 @@ def compare(
             runs.append(run_server(kind, port, workload, options))
             rows.append(to_row(runs[-1]))
         except (OSError, RuntimeError, http.client.HTTPException) as error:
-            say(f"{kind.name}: {error!r}")
+            print_progress(f"{kind.name}: {error!r}")
             rows.append(f"| {kind.name} (failed) | | | | | | |")
-        say(f"{workload}, {time.monotonic() - begun_s:.0f} s: {rows[-1]}")
+        print_progress(f"{workload}, {time.monotonic() - begun_s:.0f} s: {rows[-1]}")
     return runs, rows
 
 
@@ -337,12 +341,12 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
 def main(arguments: list[str] | None = None) -> int:
     """Runs and prints; 1 when a run does not count, or the bar is judged and missed."""
     options = parse(arguments)
-    if why := why_no_groups():
+    if why := cgroup_skip_reason():
         raise SystemExit(why)
     kinds = choose_servers(options)
     workloads = [Workload(LARGE_BYTES, options.files)]
     workloads += [] if options.tiny else [Workload(PICTURE_BYTES, 8 * options.files)]
-    lines, verdicts, is_wrong = [], [], False
+    lines, checks, is_wrong = [], [], False
     with contextlib.ExitStack() as stack:
         scratch = tempfile.TemporaryDirectory(prefix="neurocache-bench-", dir=options.folder)
         folder = Path(stack.enter_context(scratch))
@@ -353,20 +357,20 @@ def main(arguments: list[str] | None = None) -> int:
         rates = measure_disk(folder, workloads, options.seconds * 3 / 10)
         for workload, rate in zip(workloads, rates, strict=True):
             runs, rows = compare(kinds, origin.port, workload, options)
-            is_wrong |= sum(run.counts for run in runs) < len(kinds)
-            verdicts += judge(runs) if workload.body_bytes == LARGE_BYTES else []
+            is_wrong |= sum(run.is_valid for run in runs) < len(kinds)
+            checks += check_targets(runs) if workload.body_bytes == LARGE_BYTES else []
             lines += [
                 f"## {workload}\n",
                 _TABLE_HEAD,
                 *rows,
                 f"| disk | | {rate:,.0f} | | | | |\n",
             ]
-    lines += [f"- {'PASS' if one.passed else 'FAIL'}: {one.text}" for one in verdicts]
+    lines += [f"- {'PASS' if one.passed else 'FAIL'}: {one.text}" for one in checks]
     markdown = "\n".join(lines) + "\n"
     sys.stdout.write(markdown)
     if options.write:
         write(markdown, options)
-    return int(is_wrong or (options.judge and not all(one.passed for one in verdicts)))
+    return int(is_wrong or (options.judge and not all(one.passed for one in checks)))
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ from typing import Final
 
 from bench.results import PAGES
 from neuro.testbed.cluster import running_cluster
-from neuro.testbed.http_client import ask_origin
+from neuro.testbed.http_client import fetch_origin_stats
 from neuro.testbed.load.generator import run_load
 from neuro.testbed.load.traces import read_trace
 from neuro.testbed.load.workload import Workload, make_trace
@@ -75,7 +75,7 @@ TRACES: Final = (
 
 
 @dataclass(frozen=True)
-class Figures:
+class RunResult:
     """One run."""
 
     requests: int
@@ -95,11 +95,11 @@ class Comparison:
     requests: int
     distinct: int
     told: str
-    sharing: Figures
-    alone: Figures
+    sharing: RunResult
+    alone: RunResult
 
 
-def measure(workload: Workload, *, is_sharing: bool) -> Figures:
+def measure(workload: Workload, *, is_sharing: bool) -> RunResult:
     """Plays the requests once through three new nodes."""
     extra = ["--sharing" if is_sharing else "--no-sharing"]
     started_s = time.monotonic()
@@ -113,9 +113,9 @@ def measure(workload: Workload, *, is_sharing: bool) -> Figures:
             duration_s=RUN_S_MAX,
             connections=CONNECTIONS,
         )
-        origin = ask_origin(cluster.state.origin_port)
+        origin = fetch_origin_stats(cluster.state.origin_port)
     total = report.total()
-    return Figures(
+    return RunResult(
         total.answered,
         total.errors,
         total.hits,
@@ -128,12 +128,17 @@ def measure(workload: Workload, *, is_sharing: bool) -> Figures:
 
 def compare(trace: Trace, directory: Path, *, limit: int = 0) -> Comparison:
     """Both runs of one trace."""
-    asked = read_trace(directory / trace.file, limit=limit or trace.limit)
-    workload = make_trace(asked, trace.name, has_demo_origin=True)
+    requests = read_trace(directory / trace.file, limit=limit or trace.limit)
+    workload = make_trace(requests, trace.name, has_demo_origin=True)
     sharing = measure(workload, is_sharing=True)
     alone = measure(workload, is_sharing=False)
     return Comparison(
-        trace.name, len(workload.order), len(workload.requests), workload.told, sharing, alone
+        trace.name,
+        len(workload.order),
+        len(workload.requests),
+        workload.description,
+        sharing,
+        alone,
     )
 
 

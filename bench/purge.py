@@ -57,8 +57,8 @@ def store(slab: Slab, key: bytes, tag: bytes) -> None:
     writing = slab.begin_fill(
         key,
         status=200,
-        fields=b"Content-Type: text/plain\r\n",
-        fields_304=b"",
+        headers=b"Content-Type: text/plain\r\n",
+        headers_304=b"",
         meta=EntryMeta(tags=(tag,)).to_bytes(),
         body_length=100,
         born=1,
@@ -69,7 +69,7 @@ def store(slab: Slab, key: bytes, tag: bytes) -> None:
     writing.publish().release()
 
 
-def ask(port: int, stop: threading.Event, counts: list[int]) -> None:
+def generate_hits(port: int, stop: threading.Event, counts: list[int]) -> None:
     """One connection that asks for the object that stays, 16 requests at a time."""
     request = b"GET /x HTTP/1.1\r\nHost: kept.example\r\n\r\n" * 16
     with socket.create_connection(("127.0.0.1", port)) as connection:
@@ -111,7 +111,7 @@ async def measure(count: int) -> list[tuple[str, float, float, float, int]]:
         await service.start()
         stop = threading.Event()
         counts: list[int] = []
-        load = threading.Thread(target=ask, args=(service.port, stop, counts))
+        load = threading.Thread(target=generate_hits, args=(service.port, stop, counts))
         load.start()
         try:
             for name, selectors, is_soft in cases(count):
@@ -135,13 +135,13 @@ async def _time(
     purge = asyncio.create_task(purger.purge(selectors, is_soft=is_soft, actor="bench"))
     while not (purger.is_sweeping or purge.done()):  # from then on the slab finds nothing of it
         await asyncio.sleep(0.0002)
-    in_force = time.perf_counter() - start
+    effective = time.perf_counter() - start
     report = await purge
-    answered = time.perf_counter() - start
+    acknowledged = time.perf_counter() - start
     while purger.is_sweeping:
         await asyncio.sleep(0.001)
     swept = time.perf_counter() - start
-    return in_force * 1e3, answered * 1e3, swept * 1e3, report.objects or 0
+    return effective * 1e3, acknowledged * 1e3, swept * 1e3, report.objects or 0
 
 
 def render(count: int, runs: list[list[tuple[str, float, float, float, int]]]) -> str:

@@ -11,16 +11,16 @@ from typing import Any, Final
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 PAGES: Final = ROOT / "docs" / "benchmarks"
-KEPT: Final = ROOT / "build" / "out" / "benchmarks"
+RESULTS_DIRECTORY: Final = ROOT / "build" / "out" / "benchmarks"
 
 
-def keep_figures(name: str, figures: Any, folder: Path = KEPT) -> None:
+def save_results(name: str, results: Any, folder: Path = RESULTS_DIRECTORY) -> None:
     """Stores what the page of this name was made from."""
     folder.mkdir(parents=True, exist_ok=True)
-    (folder / f"{name}.json").write_text(json.dumps(figures, indent=1) + "\n", encoding="utf-8")
+    (folder / f"{name}.json").write_text(json.dumps(results, indent=1) + "\n", encoding="utf-8")
 
 
-def read_figures(name: str, folder: Path = KEPT) -> Any:
+def load_results(name: str, folder: Path = RESULTS_DIRECTORY) -> Any:
     """What was stored; None: nothing yet on this machine."""
     file = folder / f"{name}.json"
     return json.loads(file.read_text(encoding="utf-8")) if file.exists() else None

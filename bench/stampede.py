@@ -40,7 +40,7 @@ class CountingOrigin:
 
     def __init__(self, body: bytes, control: bytes, pause_s: float) -> None:
         self.count = 0
-        self._answer = (
+        self._response = (
             b"HTTP/1.1 200 OK\r\nCache-Control: %s\r\nContent-Length: %d\r\n\r\n"
             % (control, len(body))
         ) + body
@@ -53,13 +53,13 @@ class CountingOrigin:
                 await reader.readuntil(b"\r\n\r\n")
                 self.count += 1
                 await asyncio.sleep(self._pause_s)
-                writer.write(self._answer)
+                writer.write(self._response)
                 await writer.drain()
         except (asyncio.IncompleteReadError, ConnectionError):
             writer.close()
 
 
-async def run_crowd(clients: int, body_bytes: int, control: bytes, pause_s: float) -> Result:
+async def run_stampede(clients: int, body_bytes: int, control: bytes, pause_s: float) -> Result:
     """A node and an origin of their own, and so many clients on one URL."""
     body = bytes(range(251)) * (body_bytes // 251 + 1)
     body = body[:body_bytes]
@@ -140,10 +140,10 @@ def main() -> None:
     needed = options.clients + 1_000
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, needed), max(hard, needed)))
-    cached = asyncio.run(run_crowd(options.clients, options.bytes, b"max-age=600", 1.0))
+    cached = asyncio.run(run_stampede(options.clients, options.bytes, b"max-age=600", 1.0))
     print(json.dumps({"cacheable": asdict(cached)}))
     crowd = min(options.clients, 1_000)
-    private = asyncio.run(run_crowd(crowd, 1_024, b"no-store", 0.1))
+    private = asyncio.run(run_stampede(crowd, 1_024, b"no-store", 0.1))
     print(json.dumps({"uncacheable": asdict(private)}))
     is_good = cached.whole == cached.clients and cached.origin_requests == 1
     # One after the other they would take pause times crowd: 0.1 s each.

@@ -32,13 +32,13 @@ def list_all_operations() -> list[Operation]:
     from neuro.admin.app import NodeView, list_operations  # noqa: PLC0415
     from neuro.http.bearer import Tokens  # noqa: PLC0415
 
-    class Nobody:
+    class StubView:
         """A view that is never asked."""
 
         def __getattr__(self, name: str) -> Any:
             return name
 
-    return list_operations(cast("NodeView", Nobody()), Tokens())
+    return list_operations(cast("NodeView", StubView()), Tokens())
 
 
 def render_types() -> str:
@@ -110,13 +110,13 @@ def _render_operation(operation: Operation) -> list[str]:
     if operation.body:
         limit = f"at most {operation.body_bytes_max:,} bytes"
         items.append(f"Request body: {name_body(operation.body)}, {limit}")
-    response = [name_body(operation.form)] if operation.form else []
+    response = [name_body(operation.response_type)] if operation.response_type else []
     if operation.media_type != "application/json":
         response.append(f"`{operation.media_type}`")
     items.append(f"{operation.status}: {' as '.join(response)}")
-    others = {status: name_body(form) for status, form in operation.others.items()}
+    others = {status: name_body(form) for status, form in operation.other_responses.items()}
     items += [
-        f"{status}: {text}" for status, text in sorted({**others, **operation.refusals}.items())
+        f"{status}: {text}" for status, text in sorted({**others, **operation.errors}.items())
     ]
     return [
         f"### `{operation.method} {operation.path}`",

@@ -51,7 +51,7 @@ def install_packages() -> None:
     seen.write_text(lock, encoding="utf-8")
 
 
-def run_npm(*words: str) -> None:
+def run_npm(*args: str) -> None:
     """Runs npm in web/.
 
     Raises:
@@ -60,10 +60,10 @@ def run_npm(*words: str) -> None:
     node, *npm = _find_npm()
     path = f"{Path(node).parent}{os.pathsep}{os.environ.get('PATH', '')}"
     environment = os.environ | {"PATH": path}
-    done = subprocess.run([node, *npm, *words], cwd=WEB, env=environment, check=False)
+    done = subprocess.run([node, *npm, *args], cwd=WEB, env=environment, check=False)
     if done.returncode:
         sys.exit(
-            f"`npm {' '.join(words)}` failed in web/ (exit code {done.returncode})\n"
+            f"`npm {' '.join(args)}` failed in web/ (exit code {done.returncode})\n"
             "the dashboard's packages come from npm's registry: `npm config get registry` names it"
         )
 

@@ -66,8 +66,11 @@ def link_inputs() -> list[str]:
 
 
 def _shared_library(name: str) -> str:
-    places = [Path("/usr/lib") / (sysconfig.get_config_var("MULTIARCH") or ""), Path("/usr/lib64")]
-    for place in [*places, Path("/usr/lib"), Path("/usr/local/lib")]:
+    directories = [
+        Path("/usr/lib") / (sysconfig.get_config_var("MULTIARCH") or ""),
+        Path("/usr/lib64"),
+    ]
+    for place in [*directories, Path("/usr/lib"), Path("/usr/local/lib")]:
         if (place / name).exists():
             return str(place / name)
     raise SystemExit(f"{name} is not on this machine\nRun `apt-get install {SHARED[name]}`")
@@ -89,14 +92,14 @@ def _fetch(folder: Path) -> None:
         _download(work)
         for package in sorted(work.glob("*.deb")):
             _run("dpkg-deb", "-x", str(package), str(work / "root"))
-        whole = work / "whole"
-        (whole / "lib").mkdir(parents=True)
+        staging = work / "whole"
+        (staging / "lib").mkdir(parents=True)
         for name in ARCHIVES:
             (found,) = (work / "root").rglob(name)
-            found.rename(whole / "lib" / name)
-        (work / "root" / "usr" / "include").rename(whole / "include")
+            found.rename(staging / "lib" / name)
+        (work / "root" / "usr" / "include").rename(staging / "include")
         shutil.rmtree(folder, ignore_errors=True)
-        whole.rename(folder)  # Whole or not at all, also when two builds run at a time.
+        staging.rename(folder)  # Whole or not at all, also when two builds run at a time.
 
 
 def _download(work: Path) -> None:

@@ -94,11 +94,11 @@ def build_archive(mode: str | None = None) -> Path:
     archive.parent.mkdir(parents=True, exist_ok=True)
     with archive.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # A second build waits for the first, and finds it done.
-        _compile_if_old(archive, mode)
+        _compile_if_outdated(archive, mode)
     return archive
 
 
-def _compile_if_old(archive: Path, mode: str) -> None:
+def _compile_if_outdated(archive: Path, mode: str) -> None:
     stamp = archive.with_suffix(".stamp")
     state = _inputs_digest(mode)
     if archive.exists() and stamp.exists() and stamp.read_text() == state:

@@ -68,9 +68,9 @@ class NeuroCacheError(Exception):
     default_message: ClassVar[str] = ""
     """Used if the constructor gets no message. If this is empty too, the code is used."""
 
-    def __init__(self, message: str = "", /, **facts: object) -> None:
+    def __init__(self, message: str = "", /, **attributes: object) -> None:
         super().__init__(message or self.default_message or self.code.replace("_", " "))
-        for name, value in facts.items():
+        for name, value in attributes.items():
             if name in ("code", "args") or not hasattr(type(self), name):
                 raise TypeError(f"{type(self).__name__} has no attribute named {name!r}")
             setattr(self, name, value)
@@ -218,7 +218,7 @@ class HttpSyntaxError(NeuroCacheError, ValueError):
     section: str = ""
 
 
-class InvalidFieldError(HttpSyntaxError):
+class InvalidHeaderError(HttpSyntaxError):
     """An HTTP header has an invalid name or value."""
 
     code = "invalid_field"
@@ -281,7 +281,7 @@ class UpstreamOpen(UpstreamBusy):
     code = "upstream_open"
 
 
-class TurnedAway(UpstreamBusy):
+class RequestShed(UpstreamBusy):
     """Overload protection shed the request, because no slot at the origin became free in time."""
 
     code = "overload_shed"
@@ -351,7 +351,7 @@ class AdminTimeout(AdminError):
     timeout_ms: int = 0
 
 
-class AdminRefused(AdminError):
+class AdminRejected(AdminError):
     """The admin API returned an error. `is_question` means that the request was invalid."""
 
     code = "admin_refused"
@@ -359,7 +359,7 @@ class AdminRefused(AdminError):
     hint: str = ""
 
 
-class GroupRefused(NeuroCacheError):
+class ClusterChangeRejected(NeuroCacheError):
     """A cluster change was rejected or, if `is_certain` is false, its outcome is unknown."""
 
     code = "cluster_rejected"
@@ -368,7 +368,7 @@ class GroupRefused(NeuroCacheError):
     is_certain: bool = True
 
 
-class RevisionRefused(NeuroCacheError):
+class RevisionRejected(NeuroCacheError):
     """A change to the cluster configuration is not possible in the current state."""
 
     code = "revision_rejected"

@@ -20,11 +20,11 @@ from __future__ import annotations
 import resource
 from typing import Final
 
-BESIDE_CLIENTS: Final = 6_144
+RESERVED_FDS: Final = 6_144
 """File descriptors reserved for everything except clients and tunnels: 4,096 for KV store clients,
 1,024 for peers, 256 for the admin port, and 768 for origins and the node itself.
 """
-ORIGIN_PART: Final = 8
+ORIGIN_DIVISOR: Final = 8
 
 
 def read_limit() -> int:
@@ -45,17 +45,17 @@ def raise_limit(wanted: int) -> int:
     return read_limit()
 
 
-def share_files(wanted: int, part: int) -> int:
+def cap_connections(wanted: int, divisor: int) -> int:
     """Cap a connection limit at 1/`divisor` of the process's file descriptor limit."""
-    return min(wanted, max(1, read_limit() // part))
+    return min(wanted, max(1, read_limit() // divisor))
 
 
-def share_tunnels(wanted: int) -> int:
+def cap_tunnels(wanted: int) -> int:
     """Cap the number of WebSocket tunnels, which each need a descriptor for the origin."""
-    return share_files(wanted, 8)
+    return cap_connections(wanted, 8)
 
 
-def share_clients(wanted: int, tunnels: int) -> int:
+def cap_clients(wanted: int, tunnels: int) -> int:
     """Cap the number of client connections at the unreserved file descriptors, or half of all."""
     limit = read_limit()
-    return min(wanted, max(1, limit // 2, limit - BESIDE_CLIENTS - tunnels))
+    return min(wanted, max(1, limit // 2, limit - RESERVED_FDS - tunnels))

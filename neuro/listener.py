@@ -14,7 +14,7 @@ import socket
 from typing import TYPE_CHECKING, Final
 
 from neuro.errors import AddressInUse, StartError
-from neuro.fd_limits import share_files
+from neuro.fd_limits import cap_connections
 from neuro.port_owner import find_port_owner
 from neuro.units import Address, format_address
 
@@ -22,22 +22,23 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Awaitable, Callable, Mapping
 
-    SideDoor = Callable[[socket.socket], Awaitable[None]]
+    PlaintextHandler = Callable[[socket.socket], Awaitable[None]]
 
-ACCEPTS_PER_TURN: Final = 16
+ACCEPTS_PER_ITERATION: Final = 16
 """Maximum accepts per event loop iteration, so that excess connections can be closed in between."""
-ENTERING_MAX: Final = 1_024
+HANDSHAKES_MAX: Final = 1_024
 """Maximum concurrent handshakes. At the limit, the oldest is aborted after its grace period."""
-PATIENCE_S: Final = 0.5
+HANDSHAKE_GRACE_S: Final = 0.5
 """Grace period of a handshake. During a burst, as after a restart, new connections wait in the
 kernel's backlog for this long.
 """
-HANDSHAKE_S: Final = 10.0
+HANDSHAKE_TIMEOUT_S: Final = 10.0
 PAUSE_S: Final = 0.05
 
 
 def bind_listener(host: str, port: int) -> socket.socket:
-    """Create a bound TCP socket for a `Listener`, without listening yet. Port 0 picks a free port.
+    """Create a bound TCP socket for a `Subscriber`, without listening yet. Port 0 picks a free
+    port.
 
     If `host` resolves to several addresses, an IPv4 address is preferred.
 
@@ -58,7 +59,7 @@ def bind_listener(host: str, port: int) -> socket.socket:
     return listener
 
 
-class Door:
+class Listener:
     """A TCP or TLS acceptor with a bound on concurrent handshakes. It owns the listening socket.
 
     A connection whose first byte is a key of `plaintext_handlers` goes to that handler without TLS,
@@ -72,16 +73,16 @@ class Door:
         *,
         backlog: int,
         tls: ssl.SSLContext | None,
-        handshake_s: float = HANDSHAKE_S,
-        side_doors: Mapping[bytes, SideDoor] | None = None,
+        handshake_s: float = HANDSHAKE_TIMEOUT_S,
+        plaintext_handlers: Mapping[bytes, PlaintextHandler] | None = None,
     ) -> None:
-        self._side_doors = side_doors
+        self._plaintext_handlers = plaintext_handlers
         self._listener = listener
         self._make_protocol = make_protocol
         self._backlog = backlog
         self._tls = tls
         self._handshake_s = handshake_s if tls is not None else None
-        self._entering: dict[asyncio.Task[None], float] = {}  # Start time of each handshake.
+        self._handshakes: dict[asyncio.Task[None], float] = {}  # Start time of each handshake.
         self._pause: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         listener.setblocking(False)
@@ -109,48 +110,50 @@ class Door:
         if self._pause is not None:
             self._pause.cancel()
         self._listener.close()
-        for task in self._entering:
+        for task in self._handshakes:
             task.cancel()
 
     def _accept(self) -> None:
-        for _ in range(ACCEPTS_PER_TURN):
-            if not self._has_room():
-                self._rest()
+        for _ in range(ACCEPTS_PER_ITERATION):
+            if not self._has_capacity():
+                self._pause_accepting()
                 return
             try:
                 client, _ = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError:  # Out of file descriptors. Pause, or the loop would spin.
-                self._rest()
+                self._pause_accepting()
                 return
             client.setblocking(False)
-            task = self._loop.create_task(self._enter(client))
-            self._entering[task] = self._loop.time()
-            task.add_done_callback(self._has_entered)
+            task = self._loop.create_task(self._handshake(client))
+            self._handshakes[task] = self._loop.time()
+            task.add_done_callback(self._on_handshake_done)
 
-    def _has_room(self) -> bool:
-        if self._tls is None or len(self._entering) < share_files(ENTERING_MAX, 64):
+    def _has_capacity(self) -> bool:
+        if self._tls is None or len(self._handshakes) < cap_connections(HANDSHAKES_MAX, 64):
             return True
-        oldest, since_s = next(iter(self._entering.items()))
-        if self._loop.time() - since_s < PATIENCE_S:
+        oldest, since_s = next(iter(self._handshakes.items()))
+        if self._loop.time() - since_s < HANDSHAKE_GRACE_S:
             return False
-        del self._entering[oldest]
+        del self._handshakes[oldest]
         oldest.cancel()
         return True
 
-    def _rest(self) -> None:
+    def _pause_accepting(self) -> None:
         self._loop.remove_reader(self._listener)
         self._pause = self._loop.call_later(PAUSE_S, self.open)
 
-    def _has_entered(self, task: asyncio.Task[None]) -> None:
-        self._entering.pop(task, None)
+    def _on_handshake_done(self, task: asyncio.Task[None]) -> None:
+        self._handshakes.pop(task, None)
 
-    async def _enter(self, client: socket.socket) -> None:
+    async def _handshake(self, client: socket.socket) -> None:
         try:
-            if self._side_doors and (side := self._side_doors.get(await self._peek(client))):
+            if self._plaintext_handlers and (
+                handler := self._plaintext_handlers.get(await self._peek(client))
+            ):
                 with client:
-                    return await side(client)
+                    return await handler(client)
             await self._loop.connect_accepted_socket(
                 self._make_protocol,
                 client,
@@ -164,11 +167,11 @@ class Door:
 
     async def _peek(self, client: socket.socket) -> bytes:
         """Wait for the connection's first byte, and return it without consuming it."""
-        has_spoken = asyncio.Event()
-        self._loop.add_reader(client, has_spoken.set)
+        readable = asyncio.Event()
+        self._loop.add_reader(client, readable.set)
         try:
             async with asyncio.timeout(self._handshake_s):
-                await has_spoken.wait()
+                await readable.wait()
         finally:
             self._loop.remove_reader(client)
         return client.recv(1, socket.MSG_PEEK)

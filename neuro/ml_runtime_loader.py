@@ -19,52 +19,52 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from importlib.machinery import ModuleSpec
 
-UNPACK_WORD: Final = "unpack-learning"
+UNPACK_COMMAND: Final = "unpack-learning"
 """The launcher's subcommand that unpacks the archive; see zig/launcher/main.zig."""
-FOLDER_NAME: Final = "learning"
+DIRECTORY_NAME: Final = "learning"
 """Directory next to the executable, if the program is installed unpacked."""
-PLACES: Final = ("packages", "library", "library/lib-dynload")
+SEARCH_PATHS: Final = ("packages", "library", "library/lib-dynload")
 """Subdirectories that packaging/ml_bundle.py creates: packages, and the standard library they need.
 """
 
 
-def find_learning_folder() -> Path | None:
+def find_ml_directory() -> Path | None:
     """Return the directory with the packages, or None if the program was built without them.
 
     The first call on a host takes seconds: it unpacks 500 MB.
     """
     if not getattr(sys, "frozen", False):
         return None
-    folder = Path(sys.executable).parent / FOLDER_NAME
-    if folder.is_dir():
-        return folder
+    directory = Path(sys.executable).parent / DIRECTORY_NAME
+    if directory.is_dir():
+        return directory
     launcher = os.environ.get("NEUROCACHE_PROGRAM", "")
     if not launcher:
         return None
-    asked = subprocess.run([launcher, UNPACK_WORD], stdout=subprocess.PIPE, check=False)  # noqa: S603
-    if asked.returncode or not asked.stdout:
+    result = subprocess.run([launcher, UNPACK_COMMAND], stdout=subprocess.PIPE, check=False)  # noqa: S603
+    if result.returncode or not result.stdout:
         return None
-    folder = Path(os.fsdecode(asked.stdout))
+    directory = Path(os.fsdecode(result.stdout))
     # Hold a shared lock until exit, so that a newer build does not delete the directory.
-    fcntl.flock(os.open(folder, os.O_RDONLY | os.O_DIRECTORY), fcntl.LOCK_SH)
-    return folder
+    fcntl.flock(os.open(directory, os.O_RDONLY | os.O_DIRECTORY), fcntl.LOCK_SH)
+    return directory
 
 
 @functools.cache
-def open_learning_packages() -> bool:
+def enable_ml_packages() -> bool:
     """Make the bundled ML packages importable; return False if this build does not include them."""
-    if (folder := find_learning_folder()) is None:
+    if (directory := find_ml_directory()) is None:
         return False
     sys.dont_write_bytecode = False  # Speeds up later imports of torch's many modules.
-    sys.meta_path.append(_Beside(folder))
+    sys.meta_path.append(_BundleFinder(directory))
     return True
 
 
-class _Beside:
+class _BundleFinder:
     """Import hook that finds modules missing from the frozen program in the unpacked ML bundle."""
 
-    def __init__(self, folder: Path) -> None:
-        self._places = [str(folder / place) for place in PLACES]
+    def __init__(self, directory: Path) -> None:
+        self._paths = [str(directory / subpath) for subpath in SEARCH_PATHS]
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: object = None
@@ -72,4 +72,4 @@ class _Beside:
         """Look up module `name` in the bundle, as `importlib.abc.MetaPathFinder` specifies."""
         del path, target
         package = name.rpartition(".")[0].replace(".", "/")
-        return PathFinder.find_spec(name, [f"{place}/{package}" for place in self._places])
+        return PathFinder.find_spec(name, [f"{subpath}/{package}" for subpath in self._paths])

@@ -27,14 +27,14 @@ if TYPE_CHECKING:
         OUTCOME_REVALIDATED,
         OUTCOME_STALE,
         WRITE_HIGH_BYTES,
-        AskedTable,
         BodyEvent,
         ClosedEvent,
         Connection,
         Engine,
         Event,
-        NewsEvent,
+        FetchEvent,
         Origin,
+        RequestCountTable,
         RequestEvent,
         WritableEvent,
         count_visits,
@@ -51,17 +51,17 @@ if TYPE_CHECKING:
         FrameDecoder,
         FrameEncoder,
     )
-    from neuro._core.headers import Fields, is_field_value, is_token, split_list
+    from neuro._core.headers import Headers, is_header_value, is_token, split_list
     from neuro._core.load_generator import (
         FAILURE_NAMES,
         HISTOGRAM_BUCKETS,
         HISTOGRAM_SUB_BITS,
-        Blank,
-        Load,
+        FixedResponseServer,
+        LoadGenerator,
         bucket_of,
     )
-    from neuro._core.metadata_table import ENTRY_BYTES, HOLDINGS_ADDRESS, MetadataTable
-    from neuro._core.predict import EXPERTS, INPUT_COUNT, WEIGHT_COUNT, VisitModel, run_weights
+    from neuro._core.metadata_table import ENTRY_BYTES, KEY_COUNTERS_ADDRESS, MetadataTable
+    from neuro._core.predict import EXPERTS, INPUT_COUNT, WEIGHT_COUNT, SequenceModel, run_weights
     from neuro._core.raft_entries import encode_entries, pack_entries, read_entries
     from neuro._core.slab import (
         ANY_COOKIE,
@@ -117,20 +117,22 @@ _MODULE_OF_NAME = {
     "neuro._core.engine": (
         "ACCESS_RECORD_BYTES OUTCOME_BYPASS OUTCOME_COLLAPSED OUTCOME_ERROR OUTCOME_HIT "
         "OUTCOME_MISS OUTCOME_OBJECT_API OUTCOME_PREFETCHED OUTCOME_REVALIDATED OUTCOME_STALE "
-        "WRITE_HIGH_BYTES AskedTable BodyEvent ClosedEvent Engine RequestEvent WritableEvent "
-        "Connection NewsEvent Origin count_visits pick_visits"
+        "WRITE_HIGH_BYTES RequestCountTable BodyEvent ClosedEvent Engine RequestEvent "
+        "WritableEvent "
+        "Connection FetchEvent Origin count_visits pick_visits"
     ),
     "neuro._core.raft_entries": "encode_entries pack_entries read_entries",
-    "neuro._core.headers": "Fields is_field_value is_token split_list",
+    "neuro._core.headers": "Headers is_header_value is_token split_list",
     "neuro._core.frame": (
         "DEPTH_MAX FRAME_BYTES_MAX HEADER_BYTES ITEM_COUNT_MAX JSON MSGPACK STRING_BYTES_MAX "
         "FrameDecoder FrameEncoder"
     ),
     "neuro._core.load_generator": (
-        "FAILURE_NAMES HISTOGRAM_BUCKETS HISTOGRAM_SUB_BITS Blank Load bucket_of"
+        "FAILURE_NAMES HISTOGRAM_BUCKETS HISTOGRAM_SUB_BITS FixedResponseServer LoadGenerator "
+        "bucket_of"
     ),
-    "neuro._core.metadata_table": "ENTRY_BYTES HOLDINGS_ADDRESS MetadataTable",
-    "neuro._core.predict": "EXPERTS INPUT_COUNT WEIGHT_COUNT VisitModel run_weights",
+    "neuro._core.metadata_table": "ENTRY_BYTES KEY_COUNTERS_ADDRESS MetadataTable",
+    "neuro._core.predict": "EXPERTS INPUT_COUNT WEIGHT_COUNT SequenceModel run_weights",
 }
 _MODULES = {name: module for module, names in _MODULE_OF_NAME.items() for name in names.split()}
 # Event is a union that exists for type checkers only.

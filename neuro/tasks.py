@@ -15,15 +15,18 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro")
 _T = TypeVar("_T")
 
-AGAIN_S: Final = 1.0
+RESTART_DELAY_S: Final = 1.0
 """Delay before a failed loop restarts, so that a persistent error does not flood the log."""
 
 
 def keep_running(
-    work: Callable[[], Coroutine[Any, Any, None]], name: str, *, again_s: float = AGAIN_S
+    work: Callable[[], Coroutine[Any, Any, None]],
+    name: str,
+    *,
+    restart_delay_s: float = RESTART_DELAY_S,
 ) -> asyncio.Task[None]:
     """Start a task that runs `work`, logging any exception and restarting it after a delay."""
-    return asyncio.get_running_loop().create_task(_repeat(work, name, again_s), name=name)
+    return asyncio.get_running_loop().create_task(_repeat(work, name, restart_delay_s), name=name)
 
 
 async def finish_in_thread(call: Callable[[], _T]) -> _T:
@@ -39,12 +42,14 @@ async def finish_in_thread(call: Callable[[], _T]) -> _T:
             await asyncio.wait((running,))
 
 
-async def _repeat(work: Callable[[], Coroutine[Any, Any, None]], name: str, again_s: float) -> None:
+async def _repeat(
+    work: Callable[[], Coroutine[Any, Any, None]], name: str, restart_delay_s: float
+) -> None:
     while True:
         try:
             await work()
         except Exception:  # noqa: BLE001  (the loop must survive any error)
             _log.exception("background task failed, restarting", extra={"task": name})
-            await asyncio.sleep(again_s)
+            await asyncio.sleep(restart_delay_s)
         else:
             return

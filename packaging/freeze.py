@@ -38,13 +38,13 @@ def freeze() -> Path:
     shutil.rmtree(WORK, ignore_errors=True)
     WORK.mkdir(parents=True)
     python = [sys.executable, "-m"]
-    say("1/3 building the wheel")
+    print_progress("1/3 building the wheel")
     pip = [*python, "pip", "--quiet"]
     run(*pip, "wheel", "--no-build-isolation", "--no-deps", "--wheel-dir", str(WORK), str(ROOT))
     (wheel,) = WORK.glob("neurocache-*.whl")
-    say("2/3 installing the wheel in a staging directory")
+    print_progress("2/3 installing the wheel in a staging directory")
     run(*pip, "install", "--no-deps", "--no-index", "--target", str(SITE), str(wheel))
-    say("3/3 bundling it with PyInstaller")
+    print_progress("3/3 bundling it with PyInstaller")
     run(sys.executable, str(ROOT / "packaging" / "launcher.py"), str(METHODS))
     run(
         *python,
@@ -82,7 +82,7 @@ def run(*command: str) -> None:
     subprocess.run(command, cwd=WORK, env=environment, check=True)
 
 
-def say(step: str) -> None:
+def print_progress(step: str) -> None:
     """Progress on stdout."""
     print(f"freeze: {step}", flush=True)
 

@@ -22,9 +22,9 @@ def write_methods(file: Path) -> None:
 
     methods = dict[str, CodeType]()
 
-    def execute(text: str, *rooms: dict[str, object]) -> None:
+    def execute(text: str, *namespaces: dict[str, object]) -> None:
         methods[text] = compile(text, "<dataclass>", "exec")
-        exec(methods[text], *rooms)
+        exec(methods[text], *namespaces)
 
     vars(dataclasses)["exec"] = execute
     import neuro.cli.serve  # noqa: PLC0415
@@ -40,8 +40,8 @@ def use_methods(file: Path) -> None:
 
     methods: dict[str, CodeType] = marshal.loads(file.read_bytes())
 
-    def execute(text: str, *rooms: dict[str, object]) -> None:
-        exec(methods.get(text, text), *rooms)
+    def execute(text: str, *namespaces: dict[str, object]) -> None:
+        exec(methods.get(text, text), *namespaces)
 
     vars(dataclasses)["exec"] = execute
 

@@ -44,10 +44,10 @@ def used_s() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def time_ready(program: str, words: list[str], environment: dict[str, str]) -> str:
+def time_ready(program: str, args: list[str], environment: dict[str, str]) -> str:
     """Medians from the start of a node to its line `ready`; each node then ends."""
     clock, processor = list[float](), list[float]()
-    command = [program, "serve", "--log-format", "json", *words]
+    command = [program, "serve", "--log-format", "json", *args]
     for _ in range(START_COUNT):
         started = time.perf_counter()
         with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True) as node:
@@ -77,20 +77,24 @@ def measure(program: str) -> dict[str, str]:
         rows["first start, including unpacking"] = " | ".join(f"{taken:.1f} s" for taken in first)
         unpacked = sum(file.lstat().st_size for file in Path(folder, "cache").rglob("*"))
         rows["unpacked"] = f"{unpacked / 1e6:.0f} MB | "
-        words = [f"--data={folder}/data", "--memory=64MiB", f"--edge=127.0.0.1:{edge}"]
-        words += [f"--admin=127.0.0.1:{admin}", f"--client-bind=127.0.0.1:{client}"]
-        words += [f"--raft-bind=127.0.0.1:{raft}"]
-        rows["`serve` until it is ready"] = time_ready(program, words, environment)
+        args = [f"--data={folder}/data", "--memory=64MiB", f"--edge=127.0.0.1:{edge}"]
+        args += [f"--admin=127.0.0.1:{admin}", f"--client-bind=127.0.0.1:{client}"]
+        args += [f"--raft-bind=127.0.0.1:{raft}"]
+        rows["`serve` until it is ready"] = time_ready(program, args, environment)
         rows["`--help`"] = time_runs([program, "--help"], environment)
         with subprocess.Popen(
-            [program, "serve", *words], env=environment, stderr=subprocess.DEVNULL
+            [program, "serve", *args], env=environment, stderr=subprocess.DEVNULL
         ) as node:
-            ask = [program, "ctl"]
+            ctl_command = [program, "ctl"]
             deadline = time.monotonic() + DEADLINE_S
-            while subprocess.run([*ask, "put", "k", "v"], env=environment, check=False).returncode:
+            while subprocess.run(
+                [*ctl_command, "put", "k", "v"], env=environment, check=False
+            ).returncode:
                 assert time.monotonic() < deadline, "the node takes no write"
-            rows["`ctl get k` on a live node"] = time_runs([*ask, "get", "k"], environment)
-            rows["`ctl put k v` on a live node"] = time_runs([*ask, "put", "k", "v"], environment)
+            rows["`ctl get k` on a live node"] = time_runs([*ctl_command, "get", "k"], environment)
+            rows["`ctl put k v` on a live node"] = time_runs(
+                [*ctl_command, "put", "k", "v"], environment
+            )
             node.terminate()
     bare = [sys.executable, "-S", "-E", "-c", ""]
     rows["an empty Python interpreter, for comparison"] = time_runs(bare, dict(os.environ))

@@ -121,7 +121,7 @@ def write_part(folder: Path, out: BinaryIO, kind: bytes) -> None:
     out.write(TRAILER.pack(size, digest[:32].encode(), kind))
 
 
-def pack_learning() -> Path:
+def pack_ml_bundle() -> Path:
     """The part that learns, made anew only when its packages have changed: it takes a minute."""
     part, stamp = WORK / "learning.part", WORK / "learning.stamp"
     state = ml_bundle.identify()
@@ -142,16 +142,16 @@ def _walk(folder: Path) -> Iterator[Path]:
 
 
 def _add(archive: tarfile.TarFile, folder: Path, path: Path) -> None:
-    facts = archive.gettarinfo(path, str(path.relative_to(folder)))
-    facts.uid = facts.gid = facts.mtime = 0
-    facts.uname = facts.gname = ""
-    if facts.islnk():  # a second name of a file that was packed: packed again
-        facts.type, facts.size = tarfile.REGTYPE, path.stat().st_size
-    if facts.isreg():
+    info = archive.gettarinfo(path, str(path.relative_to(folder)))
+    info.uid = info.gid = info.mtime = 0
+    info.uname = info.gname = ""
+    if info.islnk():  # a second name of a file that was packed: packed again
+        info.type, info.size = tarfile.REGTYPE, path.stat().st_size
+    if info.isreg():
         with path.open("rb") as content:
-            archive.addfile(facts, content)
+            archive.addfile(info, content)
     else:
-        archive.addfile(facts)
+        archive.addfile(info)
 
 
 def main(arguments: list[str]) -> int:
@@ -162,7 +162,7 @@ def main(arguments: list[str]) -> int:
         folder, file = map(Path, arguments)
     print("single binary: compiling the launcher", flush=True)
     launcher = build_launcher()
-    learning = pack_learning() if is_full else None
+    learning = pack_ml_bundle() if is_full else None
     print("single binary: compressing", flush=True)
     pack(folder, file, launcher, learning)
     print(f"single binary: {file} ({file.stat().st_size / 1e6:.0f} MB)")

@@ -47,31 +47,31 @@ def smoke(program: str) -> str:
             "--client-bind=127.0.0.1:0",
         ]
         with processes.running_node([program], origin, arguments) as node:
-            processes.wait_until_answers(node, admin, "/readyz")
+            processes.wait_until_responding(node, admin, "/readyz")
             first = processes.fetch(edge, PATH)
             second = processes.fetch(edge, PATH)
-            check_answers(first, second)
+            check_responses(first, second)
             node.send_signal(signal.SIGTERM)
             status = node.wait(processes.STOP_DEADLINE_S)
         if status != 0:
             raise SmokeError(f"the node ended with status {status} after SIGTERM")
-    return second.fields["Cache-Status"]
+    return second.headers["Cache-Status"]
 
 
-def check_answers(first: processes.Fetched, second: processes.Fetched) -> None:
+def check_responses(first: processes.Response, second: processes.Response) -> None:
     """A miss with the origin's bytes, then a hit with the same.
 
     Raises:
         SmokeError: they are something else.
     """
     expected = site_files.TARGET.joinpath(PATH.lstrip("/")).read_bytes()
-    for name, answer in (("first", first), ("second", second)):
-        if answer.status != 200 or answer.body != expected:
-            raise SmokeError(f"{name} answer: status {answer.status}, {len(answer.body)} bytes")
-    if "; hit" in first.fields.get("Cache-Status", ""):
-        raise SmokeError(f"first answer is a hit: {first.fields['Cache-Status']}")
-    if "; hit" not in second.fields.get("Cache-Status", ""):
-        raise SmokeError(f"second answer is no hit: {second.fields.get('Cache-Status')}")
+    for name, response in (("first", first), ("second", second)):
+        if response.status != 200 or response.body != expected:
+            raise SmokeError(f"{name} answer: status {response.status}, {len(response.body)} bytes")
+    if "; hit" in first.headers.get("Cache-Status", ""):
+        raise SmokeError(f"first answer is a hit: {first.headers['Cache-Status']}")
+    if "; hit" not in second.headers.get("Cache-Status", ""):
+        raise SmokeError(f"second answer is no hit: {second.headers.get('Cache-Status')}")
 
 
 if __name__ == "__main__":

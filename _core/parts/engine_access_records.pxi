@@ -83,7 +83,7 @@ ctypedef struct CounterSlot:
     uint32_t state
 
 
-cdef class AskedTable:
+cdef class RequestCountTable:
     cdef CounterSlot slots[COUNTER_SLOTS]
     cdef nc_object fresh[NEW_HANDLES_MAX]
     cdef uint32_t fresh_count
@@ -123,7 +123,7 @@ cdef class AskedTable:
         self.fresh_count = 0
         return found
 
-    def follow(self, nc_object handle):
+    def track(self, nc_object handle):
         cdef CounterSlot *slot = self.find(handle)
         if slot == NULL:
             slot = self.insert(handle, False)

@@ -18,7 +18,7 @@ cdef class RequestEvent:
     cdef readonly bytes target
     cdef readonly bytes authority
     cdef readonly bytes key
-    cdef readonly list fields
+    cdef readonly list headers
     cdef readonly int minor_version
     cdef readonly object content_length
     cdef readonly bint has_body
@@ -34,7 +34,7 @@ cdef class RequestEvent:
     cdef readonly uint64_t serial
     cdef readonly bint is_report
     cdef readonly uint64_t fetch
-    cdef readonly bytes note
+    cdef readonly bytes payload
     cdef uint8_t families[2]
     cdef uint8_t peer[16]
     cdef uint8_t client[16]
@@ -82,29 +82,29 @@ cdef class ClosedEvent:
     cdef readonly bint is_complete
 
 
-cdef class NewsEvent:
+cdef class FetchEvent:
     """An origin fetch or fast-path event; see NC_FETCH_EVENT_* in neurocache.h."""
 
-    cdef readonly int news
+    cdef readonly int kind
     cdef readonly uint64_t fetch
     cdef readonly uint64_t number
     cdef readonly object length
     cdef readonly int minor_version
-    cdef readonly bytes note
+    cdef readonly bytes payload
     cdef readonly bytes data
     cdef readonly bint is_last
     cdef readonly bint has_socket
     cdef readonly bint has_extra_bytes
 
 
-cdef NewsEvent fetch_event(const nc_event *event):
-    cdef NewsEvent self = NewsEvent.__new__(NewsEvent)
-    self.news = event.status
+cdef FetchEvent fetch_event(const nc_event *event):
+    cdef FetchEvent self = FetchEvent.__new__(FetchEvent)
+    self.kind = event.status
     self.fetch = event.fetch
     self.number = event.serial
     self.length = None if event.content_length == NC_LENGTH_UNKNOWN else event.content_length
     self.minor_version = event.minor_version
-    self.note = slice_of(event.payload, 0, event.payload_length)
+    self.payload = slice_of(event.payload, 0, event.payload_length)
     self.data = slice_of(event.data, 0, event.data_length)
     self.is_last = event.flags & NC_EVENT_LAST != 0
     self.has_socket = event.flags & NC_EVENT_UPGRADE != 0
@@ -122,10 +122,10 @@ cdef RequestEvent request_event(const nc_event *event):
     self.target = slice_of(data, event.target_offset, event.target_length)
     self.authority = slice_of(data, event.authority_offset, event.authority_length)
     self.key = slice_of(data, event.key_offset, event.key_length)
-    self.fields = []
+    self.headers = []
     for i in range(event.header_count):
         header = &event.headers[i]
-        self.fields.append((
+        self.headers.append((
             slice_of(data, header.name_offset, header.name_length),
             slice_of(data, header.value_offset, header.value_length),
         ))
@@ -147,7 +147,7 @@ cdef RequestEvent request_event(const nc_event *event):
     self.serial = event.serial
     self.is_report = event.kind == NC_EVENT_REPORT
     self.fetch = event.fetch
-    self.note = slice_of(event.payload, 0, event.payload_length)
+    self.payload = slice_of(event.payload, 0, event.payload_length)
     self.families[0] = event.peer_family
     self.families[1] = event.client_family
     memcpy(self.peer, event.peer_address, 16)

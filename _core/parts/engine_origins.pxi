@@ -27,10 +27,10 @@ cdef class Origin:
         """The ID that identifies this origin in events and templates."""
         return <size_t>self.pointer
 
-    def secure(self, bytes authorities, bytes certificate, bytes key):
+    def secure(self, bytes ca_file, bytes certificate, bytes key):
         """Set the paths of the PEM files for new handshakes. Returns False if one is unusable."""
         return NC_OK == api.origin_secure(
-            self.pointer, text_or_null(authorities), text_or_null(certificate), text_or_null(key))
+            self.pointer, text_or_null(ca_file), text_or_null(certificate), text_or_null(key))
 
     def allow(self, uint32_t count, bint is_scarce):
         """Limit concurrent fast-path fetches to `count`, and return the number in progress."""
@@ -65,7 +65,7 @@ cdef class Connection:
         if self.pointer != NULL:
             api.connection_destroy(self.origin.engine.pointer, self.pointer)
 
-    def shake(self):
+    def handshake(self):
         """Advance the TLS handshake. Returns an NC_HANDSHAKE_* and the certificate or error."""
         cdef uint8_t buffer[HANDSHAKE_BYTES_MAX]
         cdef uint32_t length = HANDSHAKE_BYTES_MAX

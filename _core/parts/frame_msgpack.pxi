@@ -136,8 +136,8 @@ cdef object read_text(Cursor *cursor, Py_ssize_t length, int width):
     check_string(cursor, tag_at, length)
     try:
         text = PyUnicode_DecodeUTF8(<const char *>cursor.at, length, NULL)
-    except UnicodeDecodeError as fault:
-        raise error_at(cursor, cursor.at + <Py_ssize_t>fault.start, "utf8_invalid") from None
+    except UnicodeDecodeError as error:
+        raise error_at(cursor, cursor.at + <Py_ssize_t>error.start, "utf8_invalid") from None
     cursor.at += length
     return text
 

@@ -56,12 +56,12 @@ cdef class Object:
         return PyBytes_FromStringAndSize(<const char *>info.key, info.key_length)
 
     @property
-    def fields(self):
+    def headers(self):
         cdef nc_object_info info = self.describe()
         return PyBytes_FromStringAndSize(<const char *>info.headers, info.headers_length)
 
     @property
-    def fields_304(self):
+    def headers_304(self):
         cdef nc_object_info info = self.describe()
         return PyBytes_FromStringAndSize(<const char *>info.headers_304, info.headers_304_length)
 

@@ -46,10 +46,10 @@ cdef class Simulator:
         self.pointer = NULL
         self.is_running = False
 
-    def __init__(self, lanes, *, uint64_t object_count):
+    def __init__(self, caches, *, uint64_t object_count):
         cdef nc_policy *policies
         cdef uint64_t *capacities
-        cdef list given = list(lanes)
+        cdef list given = list(caches)
         cdef nc_status status
         if self.pointer != NULL or not 0 < len(given) <= NC_SIMULATOR_CACHES_MAX:
             raise InvalidArgument(f"initialize once, with 1 to {NC_SIMULATOR_CACHES_MAX} caches")
@@ -73,17 +73,17 @@ cdef class Simulator:
         if self.pointer != NULL:
             nc_simulator_destroy(self.pointer)
 
-    def change(self, uint32_t lane, settings):
+    def change(self, uint32_t cache, settings):
         cdef nc_policy policy
         read_policy(settings, &policy)
         self.start()
         self.is_running = False
-        check_status(nc_simulator_change(self.pointer, lane, &policy), "change policy")
+        check_status(nc_simulator_change(self.pointer, cache, &policy), "change policy")
 
-    def holds(self, uint32_t lane, uint64_t hash, uint32_t now):
+    def holds(self, uint32_t cache, uint64_t hash, uint32_t now):
         self.start()
         self.is_running = False
-        return nc_simulator_holds(self.pointer, lane, hash, now) != 0
+        return nc_simulator_holds(self.pointer, cache, hash, now) != 0
 
     cdef int start(self) except -1:
         if self.pointer == NULL or self.is_running:
@@ -115,7 +115,7 @@ cdef class Simulator:
                 status = nc_simulator_run(self.pointer, &hashes[0], &sizes[0], time_data, ttl_data,
                                           count, window, out, out_count)
             check_status(status, "simulate")
-            return [[out[at * self.cache_count + lane] for lane in range(self.cache_count)]
+            return [[out[at * self.cache_count + cache] for cache in range(self.cache_count)]
                     for at in range(windows)]
         finally:
             free(out)

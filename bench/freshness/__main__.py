@@ -15,13 +15,13 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from bench.freshness import client_models, report, traces
-from bench.results import PAGES, keep_figures
-from neuro.stale.budget import ADVISED_ONE_IN
-from neuro.train.policy.annotated_trace import HORIZONS_S, foresee
-from neuro.train.policy.evaluation import play, practise, sum_costs
-from neuro.train.policy.scenario import NOT_AHEAD, OFF, WINDOW, Conditions, Play, Scenario
-from neuro.train.policy.scenario_sampler import KINDS, draw_scenario
-from neuro.tuning.core.learned_policy import load_advisers, path_of, read_adviser
+from bench.results import PAGES, save_results
+from neuro.stale.budget import PROJECTED_ONE_IN
+from neuro.train.policy.annotated_trace import HORIZONS_S, annotate
+from neuro.train.policy.evaluation import explore, play, sum_costs
+from neuro.train.policy.scenario import NO_PREFETCH, OFF, WINDOW, Conditions, Scenario, Simulation
+from neuro.train.policy.scenario_sampler import KINDS, sample_scenario
+from neuro.tuning.core.learned_policy import load_policies, path_of, read_weights
 from neuro.tuning.core.policy_api import RULE, Action
 
 if TYPE_CHECKING:
@@ -29,33 +29,33 @@ if TYPE_CHECKING:
 
     from neuro.train.policy.annotated_trace import Traffic
     from neuro.train.policy.scenario import Window
-    from neuro.tuning.core.policy_api import Adviser
+    from neuro.tuning.core.policy_api import ActionPolicy
 
 LIFETIME_S: Final = 300
 COUNT: Final = 120
 WINDOWS: Final = 24
-NOT_STALE: Final = Action(darings=OFF.darings)
-PPO: Final = read_adviser(path_of("ppo").read_bytes())
+NOT_STALE: Final = Action(stale_risks=OFF.stale_risks)
+PPO: Final = read_weights(path_of("ppo").read_bytes())
 
 
 def measure_site(
-    name: str, traffic: Traffic, changed: traces.Changed, advisers: Sequence[Adviser]
+    name: str, traffic: Traffic, changed: traces.Changed, policies: Sequence[ActionPolicy]
 ) -> dict[str, Any]:
     """A whole log with its own changes; shares of the requests of its last third, in per cent."""
-    changes = [tuple(changed.get(thing.url.partition("#")[0], ())) for thing in traffic.things]
+    changes = [tuple(changed.get(thing.url.partition("#")[0], ())) for thing in traffic.objects]
     lifetimes_s = [LIFETIME_S] * len(changes)
     unset, budget = (
         Scenario(name, traffic, lifetimes_s, changes, {0: Conditions(one_in=one_in)})
-        for one_in in (0, ADVISED_ONE_IN)
+        for one_in in (0, PROJECTED_ONE_IN)
     )
-    today = Play(unset)
+    today = Simulation(unset)
     plays = {
-        "off": unset.play(OFF),
+        "off": unset.simulate(OFF),
         "ahead": [today.step() for _ in range(unset.window_count)],
-        "budget": budget.play(NOT_AHEAD),
-        "both": budget.play(RULE),
-        "practice": practise(PPO, budget, Random(name)),
-        **{adviser.name: play(adviser, budget) for adviser in advisers},
+        "budget": budget.simulate(NO_PREFETCH),
+        "both": budget.simulate(RULE),
+        "practice": explore(PPO, budget, Random(name)),
+        **{adviser.name: play(adviser, budget) for adviser in policies},
     }
     first = unset.window_count * 2 // 3
 
@@ -77,22 +77,22 @@ def measure_site(
         "name": name,
         "requests": len(traffic.requests),
         "ways": ways,
-        "advised": 100 * advice.spared / advice.requests,
+        "advised": 100 * advice.served_stale / advice.requests,
         "gained": share(plays["ahead"], "waits") - share(plays["both"], "waits"),
     }
 
 
 def measure_scenario(
-    scenario: Scenario, advisers: Sequence[Adviser], random: Random
+    scenario: Scenario, policies: Sequence[ActionPolicy], random: Random
 ) -> dict[str, Any]:
     """Cost and hits of each way, and whether the budget was kept."""
     one_in = scenario.conditions[0].one_in
     plays = {
-        "off": scenario.play(OFF),
-        "ahead": scenario.play(NOT_STALE if one_in else RULE),
-        "both": scenario.play(RULE),
-        "practice": practise(PPO, scenario, random) if one_in else scenario.play(RULE),
-        **{adviser.name: play(adviser, scenario) for adviser in advisers},
+        "off": scenario.simulate(OFF),
+        "ahead": scenario.simulate(NOT_STALE if one_in else RULE),
+        "both": scenario.simulate(RULE),
+        "practice": explore(PPO, scenario, random) if one_in else scenario.simulate(RULE),
+        **{adviser.name: play(adviser, scenario) for adviser in policies},
     }
     requests = WINDOW * scenario.window_count
     return {
@@ -110,14 +110,14 @@ def measure_scenario(
 
 
 def measure_scenarios(
-    traffic: Mapping[str, Mapping[int, Traffic]], count: int, advisers: Sequence[Adviser]
+    traffic: Mapping[str, Mapping[int, Traffic]], count: int, policies: Sequence[ActionPolicy]
 ) -> list[dict[str, Any]]:
     """As many of each kind."""
     random, rows = Random(2), []
     for number in range(count):
         kind = KINDS[number % len(KINDS)]
-        scenario = draw_scenario(random, traffic, kind, WINDOWS)
-        measured = measure_scenario(scenario, advisers, Random(number))
+        scenario = sample_scenario(random, traffic, kind, WINDOWS)
+        measured = measure_scenario(scenario, policies, Random(number))
         rows.append({"kind": kind, "name": scenario.name, **measured})
         if len(rows) % 20 == 0:
             print(f"{len(rows)} scenarios", file=sys.stderr, flush=True)
@@ -141,28 +141,28 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     sites = {"blog": traces.make_blog() if options.traces else traces.make_blog(2, 500)}
     for name in ("epa", "nasa") if options.traces else ():
-        sites[name] = traces.load(name, options.traces), traces.find_changes(name, options.traces)
+        sites[name] = traces.load(name, options.traces), traces.infer_changes(name, options.traces)
     drawn_from = list(traces.COUNTS) if options.traces else ["blog"]
     drawn_from = drawn_from if options.count else []
-    treatments, advisers = client_models.find_treatments(), load_advisers()
+    treatments, policies = client_models.probe_treatments(), load_policies()
     traffic = {}
     for name in dict.fromkeys([*sites, *drawn_from]):
         visits = sites[name][0] if name in sites else traces.load(name, options.traces)
         horizons_s = HORIZONS_S if name in drawn_from else (LIFETIME_S,)
-        traffic[name] = foresee(client_models.treat(visits, treatments), horizons_s)
-    figures = {
+        traffic[name] = annotate(client_models.treat(visits, treatments), horizons_s)
+    results = {
         "sites": [
-            measure_site(name, traffic[name][LIFETIME_S], changed, advisers)
+            measure_site(name, traffic[name][LIFETIME_S], changed, policies)
             for name, (_, changed) in sites.items()
         ],
         "scenarios": measure_scenarios(
-            {name: traffic[name] for name in drawn_from}, options.count, advisers
+            {name: traffic[name] for name in drawn_from}, options.count, policies
         ),
     }
-    text = report.render(figures, treatments.values())
+    text = report.render(results, treatments.values())
     print(text)
     if options.write:
-        keep_figures("freshness", figures)
+        save_results("freshness", results)
         (PAGES / "freshness.md").write_text(text)
     return int(options.judge and report.MISSED in text)
 

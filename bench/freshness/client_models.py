@@ -16,15 +16,15 @@ from typing import TYPE_CHECKING, NamedTuple
 from zlib import crc32
 
 from neuro.testbed.cluster import running_cluster
-from neuro.testbed.http_client import ask
-from neuro.testbed.load.workload import HOST_FIELD
-from neuro.testbed.replay import write_visitor
+from neuro.testbed.http_client import fetch
+from neuro.testbed.load.workload import HOST_HEADER
+from neuro.testbed.replay import make_client_headers
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from neuro.testbed.state import NodeState
-    from neuro.train.policy.annotated_trace import Visit
+    from neuro.train.policy.annotated_trace import Access
 
 SAMPLE = 200
 """Clients among whom every kind is found."""
@@ -48,7 +48,7 @@ class Treatment(NamedTuple):
     is_learned: bool
 
 
-def find_treatments() -> dict[Kind, Treatment]:
+def probe_treatments() -> dict[Kind, Treatment]:
     """Starts a node, and lets one visitor of each kind ask it."""
     clients = {_find_kind(str(number)): str(number) for number in range(SAMPLE)}
     with (
@@ -63,14 +63,14 @@ def find_treatments() -> dict[Kind, Treatment]:
         }
 
 
-def treat(visits: Iterable[Visit], treatments: Mapping[Kind, Treatment]) -> list[Visit]:
+def treat(visits: Iterable[Access], treatments: Mapping[Kind, Treatment]) -> list[Access]:
     """The requests as the node sees them: each copy of a page is an object."""
     treated = []
     for visit in visits:
         copy, is_learned = treatments[_find_kind(visit.client)]
         url = f"{visit.url}#{copy}" if copy else visit.url
         is_person = crc32(b"person " + visit.client.encode()) % PERSONS_ONE_IN == 0
-        treated.append(visit._replace(url=url, is_learned=is_learned, is_person=is_person))
+        treated.append(visit._replace(url=url, is_learned=is_learned, has_session_cookie=is_person))
     return treated
 
 
@@ -103,18 +103,18 @@ class _Probe:
         return len(self._owners) - 1
 
     def _is_hit(self, client: str, path: str) -> bool:
-        fields = {"Host": HOST_FIELD, **_read_fields(client)}
-        return ask(self._node.edge, path, fields=fields).is_hit
+        headers = {"Host": HOST_HEADER, **_read_headers(client)}
+        return fetch(self._node.edge, path, headers=headers).is_hit
 
     def _count(self) -> dict[str, int]:
-        counts: dict[str, int] = ask(self._node.admin, "/api/v1/prediction").json()["requests"]
+        counts: dict[str, int] = fetch(self._node.admin, "/api/v1/prediction").json()["requests"]
         return counts
 
 
-def _read_fields(client: str) -> dict[str, str]:
-    return dict(line.split(": ", 1) for line in write_visitor(client).splitlines())
+def _read_headers(client: str) -> dict[str, str]:
+    return dict(line.split(": ", 1) for line in make_client_headers(client).splitlines())
 
 
 def _find_kind(client: str) -> Kind:
-    fields = _read_fields(client)
-    return Kind(fields["Accept-Encoding"], "Cookie" in fields)
+    headers = _read_headers(client)
+    return Kind(headers["Accept-Encoding"], "Cookie" in headers)

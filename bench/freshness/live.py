@@ -21,7 +21,7 @@ from random import Random
 from typing import Final
 
 from neuro.http.dates import format_date
-from neuro.train.policy.scenario_sampler import draw_times
+from neuro.train.policy.scenario_sampler import sample_times
 from tests.nodes.edge import Client, Origin, OriginRequest, Reply
 from tests.nodes.node_process import ServedNode, served
 
@@ -42,39 +42,39 @@ _AGENT: Final = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Firefox/
 class Site:
     """The origin; times are those of the site, from its start. Odd pages have no validator."""
 
-    def __init__(self, pace: int) -> None:
+    def __init__(self, speed: int) -> None:
         self.origin = Origin()
-        self.origin.on(b"/page")(self._answer)
+        self.origin.on(b"/page")(self._respond)
         self.began_s = time.monotonic()
-        self.pace = pace
+        self.speed = speed
         random = Random(1)
         means_s = [FRONT_UNCHANGED_S, *[UNCHANGED_S] * (PAGES - 1)]
-        self.changes = [sorted([DEPLOY_S, *draw_times(random, 0, HOUR_S, s)]) for s in means_s]
+        self.changes = [sorted([DEPLOY_S, *sample_times(random, 0, HOUR_S, s)]) for s in means_s]
 
     @property
     def now_s(self) -> float:
-        return (time.monotonic() - self.began_s) * self.pace
+        return (time.monotonic() - self.began_s) * self.speed
 
-    def find_version(self, page: int) -> int:
+    def current_version(self, page: int) -> int:
         return bisect(self.changes[page], self.now_s)
 
-    async def _answer(self, request: OriginRequest) -> None:
+    async def _respond(self, request: OriginRequest) -> None:
         await asyncio.sleep(LATENCY_S)
         page = int(request.target.partition(b"?")[2])
-        version = self.find_version(page)
+        version = self.current_version(page)
         lines = [
-            b"Cache-Control: max-age=%d" % (LIFETIME_S // self.pace),
+            b"Cache-Control: max-age=%d" % (LIFETIME_S // self.speed),
             b"Content-Type: text/html",
         ]
         lines += [b"Date: " + format_date(int(time.time()))]
         lines += [] if page % 2 else [b'ETag: "%d"' % version]
         if request.get(b"if-none-match") == b'"%d"' % version:
-            await request.answer(b"", *lines, status=b"304 Not Modified")
+            await request.respond(b"", *lines, status=b"304 Not Modified")
         else:
-            await request.answer(b"%-500d" % version, *lines)
+            await request.respond(b"%-500d" % version, *lines)
 
 
-class Audience:
+class Clients:
     """The clients of one node."""
 
     def __init__(self, node: ServedNode, site: Site) -> None:
@@ -84,24 +84,24 @@ class Audience:
         self._idle: list[Client] = []
 
     async def visit(self, page: int) -> None:
-        current = self._site.find_version(page)
-        reply = await self._ask(b"GET", page)
-        is_expired = int(reply.get(b"age") or 0) >= LIFETIME_S // self._site.pace
+        current = self._site.current_version(page)
+        reply = await self._request(b"GET", page)
+        is_expired = int(reply.get(b"age") or 0) >= LIFETIME_S // self._site.speed
         self.counts["requests"] += 1
         self.counts["at once"] += b"; hit" in reply.cache_status
         self.counts["outdated"] += is_expired and int(reply.body) < current
 
-    async def purge_and_look(self, page: int) -> None:
-        current = self._site.find_version(page)
-        await self._ask(b"PURGE", page)
+    async def purge_and_verify(self, page: int) -> None:
+        current = self._site.current_version(page)
+        await self._request(b"PURGE", page)
         self.counts["edits"] += 1
-        self.counts["edits not seen"] += int((await self._ask(b"GET", page)).body) < current
+        self.counts["edits not seen"] += int((await self._request(b"GET", page)).body) < current
 
     def close(self) -> None:
         for client in self._idle:
             client.close()
 
-    async def _ask(self, method: bytes, page: int) -> Reply:
+    async def _request(self, method: bytes, page: int) -> Reply:
         edge = self.node.edge
         client = self._idle.pop(0) if self._idle else None
         client = client or Client(*await asyncio.open_connection(edge.host, edge.port))
@@ -114,41 +114,41 @@ class Audience:
         return reply
 
 
-async def play(site: Site, audiences: list[Audience]) -> None:
+async def simulate(site: Site, client_sets: list[Clients]) -> None:
     """The same requests to all nodes."""
     random = Random(2)
     shares = list(accumulate(rank**-0.9 for rank in range(1, PAGES + 1)))
     site.began_s, edit_s = time.monotonic(), EDIT_EVERY_S
     async with asyncio.TaskGroup() as tasks:
-        for at_s in draw_times(random, 0, HOUR_S, 1 / REQUESTS_PER_S):
-            await asyncio.sleep(max(0.0, at_s - site.now_s) / site.pace)
+        for at_s in sample_times(random, 0, HOUR_S, 1 / REQUESTS_PER_S):
+            await asyncio.sleep(max(0.0, at_s - site.now_s) / site.speed)
             page = random.choices(range(PAGES), cum_weights=shares)[0]
             if is_edit := at_s >= edit_s:
                 edit_s += EDIT_EVERY_S
                 insort(site.changes[page], site.now_s)
-            for each in audiences:
-                tasks.create_task(each.purge_and_look(page) if is_edit else each.visit(page))
+            for each in client_sets:
+                tasks.create_task(each.purge_and_verify(page) if is_edit else each.visit(page))
 
 
-async def measure(pace: int) -> bool:
+async def measure(speed: int) -> bool:
     """Prints what came of it; whether the promises were kept."""
-    site = Site(pace)
+    site = Site(speed)
     await site.origin.start()
     words = ("--origin", site.origin.url, "--purge-from", "127.0.0.1", "--policy-outdated-max")
     with contextlib.ExitStack() as stack:
-        audiences = {}
+        client_sets = {}
         for allowed in ("off", f"1/{ONE_IN}"):
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
             node = stack.enter_context(served(directory, *words, allowed))
-            audiences[allowed] = Audience(node, site)
-            stack.callback(audiences[allowed].close)
-        await play(site, list(audiences.values()))
-        for allowed, each in audiences.items():
+            client_sets[allowed] = Clients(node, site)
+            stack.callback(client_sets[allowed].close)
+        await simulate(site, list(client_sets.values()))
+        for allowed, each in client_sets.items():
             print(f"{allowed}: the clients count {dict(each.counts)}")
             print(f"  the node: {each.node.get_json('/api/v1/policy')[1]['stale']['budgets']}")
     await asyncio.sleep(10 * LATENCY_S)  # what it was still answering
     await site.origin.stop()
-    counts = audiences[f"1/{ONE_IN}"].counts
+    counts = client_sets[f"1/{ONE_IN}"].counts
     is_kept = counts["outdated"] <= TOLERANCE * counts["requests"] / ONE_IN
     return is_kept and not counts["edits not seen"]
 

@@ -71,25 +71,25 @@ both features off, with 95% confidence intervals.
 |---|{columns}---|---|"""
 
 
-def render(figures: dict[str, Any], treatments: Collection[Treatment]) -> str:
+def render(results: dict[str, Any], treatments: Collection[Treatment]) -> str:
     """The whole page."""
     learned, copies = sum(each.is_learned for each in treatments), {t.copy for t in treatments}
     lines = [_INTRODUCTION.format(learned=learned, kinds=len(treatments), copies=len(copies))]
-    lines += _tell_sites(figures["sites"])
-    if figures["scenarios"]:
-        lines += ["", *_tell_scenarios(figures["scenarios"])]
+    lines += _render_sites(results["sites"])
+    if results["scenarios"]:
+        lines += ["", *_render_scenarios(results["scenarios"])]
     lines += ["", "## Targets", "", "| metric | target | measured | result |", "|---|---|---|---|"]
-    for name, bar, value, is_met in _judge(figures):
-        lines.append(f"| {name} | {bar} | {value} | {'met' if is_met else MISSED} |")
+    for name, target, value, is_met in _check_targets(results):
+        lines.append(f"| {name} | {target} | {value} | {'met' if is_met else MISSED} |")
     hits = {  # what practice gains is luck
         site["name"]: min(site["ways"][way]["hits"] for way in ("both", "practice"))
-        for site in figures["sites"]
+        for site in results["sites"]
     }
     short = ", ".join(name for name, share in hits.items() if share < HITS_AIM) or "none"
     return "\n".join([*lines, "", f"No-wait goal: {HITS_AIM} per log. Below it: {short}.\n"])
 
 
-def _tell_sites(sites: list[dict[str, Any]]) -> Iterator[str]:
+def _render_sites(sites: list[dict[str, Any]]) -> Iterator[str]:
     for site in sites:
         for way, row in site["ways"].items():
             name = f"{site['name']}, {site['requests']:,} requests" if way == "off" else ""
@@ -103,7 +103,7 @@ def _tell_sites(sites: list[dict[str, Any]]) -> Iterator[str]:
     yield f"100 requests of the entire log: {told}."
 
 
-def _tell_scenarios(rows: list[dict[str, Any]]) -> Iterator[str]:
+def _render_scenarios(rows: list[dict[str, Any]]) -> Iterator[str]:
     kinds = list(dict.fromkeys(row["kind"] for row in rows))
     yield _SCENARIOS.format(count=len(rows), kinds=" | ".join(kinds), columns="---|" * len(kinds))
     with_budget = [row for row in rows if row["one_in"]]
@@ -117,48 +117,48 @@ def _tell_scenarios(rows: list[dict[str, Any]]) -> Iterator[str]:
     for name, ours, theirs, chosen in pairs:
         if chosen and ours in chosen[0]["cost"]:
             groups = [*([row for row in chosen if row["kind"] == kind] for kind in kinds), chosen]
-            cells = [_show_interval(_find_saved(group, ours, theirs)) for group in groups]
-            worst = min(_find_saved(chosen, ours, theirs))
+            cells = [_format_interval(_compute_savings(group, ours, theirs)) for group in groups]
+            worst = min(_compute_savings(chosen, ours, theirs))
             yield f"| {name} | {' | '.join(cells)} | {worst:+.1f} |"
     if "ppo" in rows[0]["cost"]:
-        is_better = find_bounds(_find_saved(rows, "ppo", "both"))[0] > 0
+        is_better = find_bounds(_compute_savings(rows, "ppo", "both"))[0] > 0
         yield ""
         negation = "" if is_better else "**not** "
         yield f"The learned policy is {negation}significantly better than the baseline."
         yield "A node starts with the baseline and tests a learned policy only if the two differ."
 
 
-def _judge(figures: dict[str, Any]) -> Iterator[tuple[str, str, str, bool]]:
-    for site in figures["sites"]:
+def _check_targets(results: dict[str, Any]) -> Iterator[tuple[str, str, str, bool]]:
+    for site in results["sites"]:
         name, row = site["name"], site["ways"]["practice"]
         hits, extra, least = row["hits"], row["extra"], HITS_MIN[name]
         outdated = max(row["outdated"], row["outdated_ever"])
         yield f"{name}: no wait", f">= {least}", f"{hits:.1f}", hits >= least
         yield f"{name}: outdated", f"<= {OUTDATED_MAX}", f"{outdated:.3f}", outdated <= OUTDATED_MAX
         yield f"{name}: extra", f"<= {EXTRA_MAX}", f"{extra:.1f}", extra <= EXTRA_MAX
-    if not (rows := figures["scenarios"]):
+    if not (rows := results["scenarios"]):
         return
     spent = max(row["spent"] for row in rows)
     yield "largest fraction of a budget used", "<= 1", f"{spent:.2f}", spent <= 1
     for way, name in (("ahead", "no budget"), ("off", "off")):
         worst = {
             "hits": min(row["hits"]["practice"] - row["hits"][way] for row in rows),
-            "cost": min(_find_saved(rows, "practice", way)),
+            "cost": min(_compute_savings(rows, "practice", way)),
         }
         for what, value in worst.items():
-            bar = f">= -{LOSS_MAX}"
+            target = f">= -{LOSS_MAX}"
             yield (
                 f"worst scenario vs. {name}: {what}",
-                bar,
+                target,
                 f"{value:+.1f}",
                 value >= -LOSS_MAX,
             )
 
 
-def _find_saved(rows: list[dict[str, Any]], ours: str, theirs: str) -> list[float]:
+def _compute_savings(rows: list[dict[str, Any]], ours: str, theirs: str) -> list[float]:
     return [100 * (row["cost"][theirs] - row["cost"][ours]) / row["cost"]["off"] for row in rows]
 
 
-def _show_interval(values: list[float]) -> str:
+def _format_interval(values: list[float]) -> str:
     lower, upper = find_bounds(values)
     return f"{fmean(values):+.2f} [{lower:+.2f}, {upper:+.2f}]" if values else "-"

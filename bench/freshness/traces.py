@@ -14,8 +14,8 @@ from pathlib import Path
 from random import Random
 
 from bench.prediction import traces
-from neuro.train.policy.annotated_trace import Visit
-from neuro.train.policy.scenario_sampler import draw_times
+from neuro.train.policy.annotated_trace import Access
+from neuro.train.policy.scenario_sampler import sample_times
 
 COUNTS = {
     "nasa": 10_000,
@@ -34,18 +34,18 @@ Changed = dict[str, list[float]]
 """When each URL did."""
 
 
-def load(name: str, folder: Path) -> list[Visit]:
+def load(name: str, folder: Path) -> list[Access]:
     """One of `COUNTS` from the folder of traces.
 
     Raises:
         OSError: the file is not there.
     """
     count = COUNTS[name]
-    visits = [Visit(*request) for request in traces.load(name, folder).requests[:count]]
-    return _give_clock(visits, _DAYS[name]) if name in _DAYS else _spread(visits)
+    visits = [Access(*request) for request in traces.load(name, folder).requests[:count]]
+    return _assign_timestamps(visits, _DAYS[name]) if name in _DAYS else _spread(visits)
 
 
-def find_changes(name: str, folder: Path) -> Changed:
+def infer_changes(name: str, folder: Path) -> Changed:
     """By sizes: one that is seen twice in a row is another version, and one alone a download that
     broke off. It came halfway between the last request that showed the old one and its first."""
     seen: dict[str, list[tuple[int, int]]] = defaultdict(list)
@@ -64,43 +64,43 @@ def find_changes(name: str, folder: Path) -> Changed:
     return changed
 
 
-def make_blog(days: int = 7, visits_a_day: int = 3_000) -> tuple[list[Visit], Changed]:
+def make_blog(days: int = 7, visits_a_day: int = 3_000) -> tuple[list[Access], Changed]:
     """500 posts that lead to each other. The front page changes twice a day, a post once a month,
     and on the last day but one a deploy changes all of them."""
     random = Random(1)
     shares = list(accumulate(rank**-0.9 for rank in range(1, _POSTS + 1)))
 
-    def draw_post() -> str:
+    def sample_post() -> str:
         return f"/post/{random.choices(range(_POSTS), cum_weights=shares)[0]}"
 
-    related = {f"/post/{number}": [draw_post() for _ in range(4)] for number in range(_POSTS)}
+    related = {f"/post/{number}": [sample_post() for _ in range(4)] for number in range(_POSTS)}
     visits = []
     for number in range(days * visits_a_day):
         at_s = random.uniform(0, days * _DAY_S)
         while random.random() > 0.575 - 0.425 * math.cos(2 * math.pi * at_s / _DAY_S):
             at_s = random.uniform(0, days * _DAY_S)
         client = f"once {number}" if random.random() < 0.8 else f"often {random.randrange(400)}"
-        url = "/" if random.random() < 0.25 else draw_post()
+        url = "/" if random.random() < 0.25 else sample_post()
         while True:
-            visits.append(Visit(at_s, client, url, 30_000, True))
+            visits.append(Access(at_s, client, url, 30_000, True))
             if random.random() < (0.5 if url == "/" else 0.65):
                 break
             at_s += min(900.0, random.lognormvariate(3.3, 1))
             if random.random() >= 0.75:
-                url = "/" if random.random() < 0.5 else draw_post()
+                url = "/" if random.random() < 0.5 else sample_post()
             elif url == "/":
                 url = f"/post/{min(_POSTS - 1, int(random.expovariate(1 / 5)))}"
             else:
                 url = random.choice(related[url])
     deployed_s = (days - 1.5) * _DAY_S
     changed = {
-        url: sorted([deployed_s, *draw_times(random, 0, days * _DAY_S, mean_days * _DAY_S)])
+        url: sorted([deployed_s, *sample_times(random, 0, days * _DAY_S, mean_days * _DAY_S)])
         for url, mean_days in (("/", 0.5), *((url, 30) for url in related))
     }
     return sorted(visits), changed
 
 
-def _spread(visits: list[Visit]) -> list[Visit]:
+def _spread(visits: list[Access]) -> list[Access]:
     """A log has whole seconds: what came in one of them is spread over it."""
     seconds = (list(group) for _, group in groupby(visits, key=lambda visit: visit.at_s))
     return [
@@ -110,9 +110,9 @@ def _spread(visits: list[Visit]) -> list[Visit]:
     ]
 
 
-def _give_clock(visits: list[Visit], days: int) -> list[Visit]:
+def _assign_timestamps(visits: list[Access], days: int) -> list[Access]:
     random = Random(1)
-    sessions: dict[str, list[Visit]] = defaultdict(list)
+    sessions: dict[str, list[Access]] = defaultdict(list)
     for visit in visits:
         sessions[visit.client].append(visit)
     timed = []

@@ -78,7 +78,7 @@ def run_wrk(
     raise RuntimeError(f"wrk gave no result: {done.stdout[-500:]} {done.stderr[-500:]}")
 
 
-def count_wrong(load: Load, body_bytes: int, connections: int) -> int:
+def count_errors(load: Load, body_bytes: int, connections: int) -> int:
     """Errors of the run, or 1 when the bytes received do not fit that many bodies of that size."""
     least = load.requests * body_bytes
     most = (load.requests + connections) * (body_bytes + HEAD_BYTES_MAX)
@@ -86,7 +86,7 @@ def count_wrong(load: Load, body_bytes: int, connections: int) -> int:
 
 
 @dataclass(frozen=True)
-class Answer:
+class Response:
     """One response: how big its parts are on the wire."""
 
     status: int
@@ -96,7 +96,7 @@ class Answer:
 
 def fetch(
     port: int, path: str, timeout_s: float = 10, fields: dict[str, str] | None = None
-) -> Answer:
+) -> Response:
     """One GET on a connection of its own.
 
     Raises:
@@ -110,7 +110,7 @@ def fetch(
         head = f"HTTP/1.1 {response.status} {response.reason}\r\n{response.headers}".encode()
         lines = len(response.headers)
         # `str(headers)` ends its lines with a bare newline: one byte more for each, and the last.
-        return Answer(response.status, len(head) + lines + 1, len(response.read()))
+        return Response(response.status, len(head) + lines + 1, len(response.read()))
     finally:
         connection.close()
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bench.hits.load import Answer, Misses, count_origin, count_wrong, fetch, run_wrk
+from bench.hits.load import Misses, Response, count_errors, count_origin, fetch, run_wrk
 
 if TYPE_CHECKING:
     from bench.hits.servers import Server
@@ -66,7 +66,7 @@ def process_clock(pid: int) -> int:
     return ~pid << 3 | 2
 
 
-def warm(server: Server, origin_port: int, body_bytes: int) -> Answer:
+def warm(server: Server, origin_port: int, body_bytes: int) -> Response:
     """Fetches until an answer is whole and did not touch the origin; gives that answer.
 
     Raises:
@@ -78,13 +78,13 @@ def warm(server: Server, origin_port: int, body_bytes: int) -> Answer:
     while time.monotonic() < deadline:
         before = count_origin(origin_port)
         try:
-            seen = answer = fetch(server.port, path)
+            seen = response = fetch(server.port, path)
         except (OSError, http.client.HTTPException) as error:
             seen = error
         else:
-            is_whole = (answer.status, answer.body_bytes) == (200, body_bytes)
+            is_whole = (response.status, response.body_bytes) == (200, body_bytes)
             if is_whole and count_origin(origin_port) == before:
-                return answer
+                return response
         time.sleep(0.1)
     raise RuntimeError(f"{server.name} does not serve {path} from its cache: {seen}")
 
@@ -93,12 +93,12 @@ def measure_hits(
     server: Server, origin_port: int, body_bytes: int, connections: int, seconds: float, core: int
 ) -> Run:
     """A run of nothing but hits of one object; `misses` and `errors` have to be 0."""
-    answer = warm(server, origin_port, body_bytes)
-    asked = count_origin(origin_port)
+    response = warm(server, origin_port, body_bytes)
+    origin_requests = count_origin(origin_port)
     before_us = cpu_time_us(server.pid)
     load = run_wrk(server.port, f"/{body_bytes}", connections, seconds, core)
     spent_us = cpu_time_us(server.pid) - before_us
-    received = load.bytes / (answer.head_bytes + answer.body_bytes)
+    received = load.bytes / (response.head_bytes + response.body_bytes)
     return Run(
         server=server.name,
         body_bytes=body_bytes,
@@ -108,8 +108,8 @@ def measure_hits(
         cpu_us_per_request=spent_us / max(1.0, received),
         p50_us=load.p50_us,
         p99_us=load.p99_us,
-        errors=count_wrong(load, body_bytes, connections),
-        misses=count_origin(origin_port) - asked,
+        errors=count_errors(load, body_bytes, connections),
+        misses=count_origin(origin_port) - origin_requests,
     )
 
 
@@ -154,5 +154,5 @@ def measure_disturbance(
                     sent += misses.sent
                 disturbed.append(load.p99_us)
                 errors += misses.failed
-            errors += count_wrong(load, 1024, connections)
+            errors += count_errors(load, 1024, connections)
     return Disturbance(server.name, calm, disturbed, sent / started, errors)

@@ -18,7 +18,7 @@ from urllib.parse import parse_qs, urlsplit
 _state = {"count": 0}
 
 
-async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Serve one keep-alive connection until the cache closes it."""
     try:
         while True:
@@ -61,7 +61,7 @@ async def send_events(writer: asyncio.StreamWriter, delay_ms: int) -> None:
 
 async def main(port: int) -> None:
     """Listen on loopback until killed."""
-    server = await asyncio.start_server(answer, "127.0.0.1", port, backlog=4096)
+    server = await asyncio.start_server(handle_connection, "127.0.0.1", port, backlog=4096)
     await server.serve_forever()
 
 

@@ -114,7 +114,7 @@ def build_http3_load(folder: Path) -> Path:
     return program
 
 
-def hurry(pid: int) -> list[str]:
+def set_realtime_priority(pid: int) -> list[str]:
     """Real-time priority for a process and its children; the words that give it to a command.
 
     Without the right to it nothing happens, and figures of a busy machine are worth less.
@@ -137,7 +137,7 @@ def measure(server: Server, load: list[str], count: int, size: int) -> float:
     """
     before = cpu_time_us(server.pid)
     done = subprocess.run(
-        [*hurry(server.pid), "taskset", "-c", str(LOAD_CORE), *load],
+        [*set_realtime_priority(server.pid), "taskset", "-c", str(LOAD_CORE), *load],
         capture_output=True,
         text=True,
         check=False,
@@ -172,7 +172,7 @@ def compare(
     """Medians of runs in turns; the ratio is that of neighbours, which had the same machine."""
     rows = []
     for size in SIZES:
-        figures: dict[str, list[float]] = {}
+        samples: dict[str, list[float]] = {}
         for number in range(1 + (1 if options.tiny else options.rounds)):
             for server in servers if number % 2 else reversed(servers):
                 # The first of a scheme are no hits.
@@ -180,8 +180,8 @@ def compare(
                 load = plan_load(protocol, server, http3_load, size, count)
                 figure = measure(server, load, count, size)
                 if number:
-                    figures.setdefault(server.name, []).append(figure)
-        ours, theirs = (figures[server.name] for server in servers)
+                    samples.setdefault(server.name, []).append(figure)
+        ours, theirs = (samples[server.name] for server in servers)
         ratio = statistics.median(a / b for a, b in zip(ours, theirs, strict=True))
         rows.append((size, statistics.median(ours), statistics.median(theirs), ratio))
         print(f"{protocol}, {size}: {ratio:.2f} of nginx", file=sys.stderr)
@@ -191,8 +191,8 @@ def compare(
 def to_markdown(rows: dict[str, list[Row]]) -> str:
     """A line for each protocol and size."""
     lines = ["| protocol | body bytes | NeuroCache | nginx | ratio |", "|---|---:|---:|---:|---:|"]
-    for protocol, figures in rows.items():
-        for size, ours, theirs, ratio in figures:
+    for protocol, samples in rows.items():
+        for size, ours, theirs, ratio in samples:
             row = f"{ours:.1f} | {theirs:.1f} | {ratio:.2f}"
             lines.append(f"| {protocol} | {size:,} | {row} |")
     return "\n".join(lines) + "\n"

@@ -34,7 +34,7 @@ SERVER_CORE, LOAD_CORE = 0, 1
 CEILING_RATIO_MAX = 1.25
 CEILING_SIZES = (1024, 65536)
 P99_RATIO_MAX = 2.0
-JUDGED_CONNECTIONS = 64
+CHECKED_CONNECTIONS = 64
 
 
 def parse(arguments: list[str] | None) -> argparse.Namespace:
@@ -81,7 +81,7 @@ def choose_servers(
         if shutil.which(program) is None:
             raise SystemExit(f"`{program}` is not installed")
     for name, text in missing.items():
-        say(f"skipped {name}: {text}")
+        print_progress(f"skipped {name}: {text}")
     if missing and options.require_all:
         raise SystemExit("servers are missing and `--require-all` is given")
     return [known[name] for name in options.servers if name not in missing]
@@ -110,7 +110,7 @@ def running(
             server = kind(folder / kind.name, origin.port, sizes, core)
             stack.callback(server.stop)
             server.start()
-            say(f"started {server.name} on port {server.port}")
+            print_progress(f"started {server.name} on port {server.port}")
             servers.append(server)
         yield origin, servers
 
@@ -127,7 +127,7 @@ def run_hits(options: argparse.Namespace, origin: Server, servers: list[Server])
                         server, origin.port, size, connections, options.seconds, load_core
                     )
                     runs.append(run)
-                    say(
+                    print_progress(
                         f"{size:>8} B x {connections:<4} {server.name:<14}"
                         f"{run.requests_per_s:>9,.0f}/s {run.cpu_us_per_request:>8.1f} us"
                         f"  errors {run.errors} misses {run.misses}"
@@ -135,7 +135,7 @@ def run_hits(options: argparse.Namespace, origin: Server, servers: list[Server])
     return runs
 
 
-def say(text: str) -> None:
+def print_progress(text: str) -> None:
     """Progress goes to stderr; results to stdout."""
     sys.stderr.write(f"{text}\n")
 
@@ -166,19 +166,19 @@ def main(arguments: list[str] | None = None) -> int:
     cores = sorted(os.sched_getaffinity(0))
     options.load_core = cores[LOAD_CORE % len(cores)]
     if len(cores) < 2:
-        say("wrk and the servers share the only core, so the ratios are unreliable")
+        print_progress("wrk and the servers share the only core, so the ratios are unreliable")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     kinds = choose_servers(options)
     runs: list[Run] = []
     disturbances: list[Disturbance] = []
-    verdicts: list[Verdict] = []
+    checks: list[TargetResult] = []
     with running(kinds, tuple(options.sizes), cores[SERVER_CORE], options.load_core) as (
         origin,
         servers,
     ):
         if options.scenario in ("hits", "all"):
             runs = run_hits(options, origin, servers)
-            verdicts += judge(summarize(runs))
+            checks += check_targets(summarize(runs))
         if options.scenario in ("misses", "all"):
             for server in servers:
                 if server.name == CEILING or (server.name != OURS and OURS in options.servers):
@@ -191,14 +191,14 @@ def main(arguments: list[str] | None = None) -> int:
                     core=options.load_core,
                 )
                 disturbances.append(result)
-                verdicts.append(judge_disturbance(result))
-    markdown = to_markdown(summarize(runs), verdicts)
+                checks.append(check_disturbance(result))
+    markdown = to_markdown(summarize(runs), checks)
     sys.stdout.write(markdown)
     if options.write:
         write(markdown, len(cores))
     # A run that is wrong fails always; a bar that is missed only where judgement was asked for.
     is_wrong = any(run.errors or run.misses for run in runs) or any(d.errors for d in disturbances)
-    is_missed = any(not verdict.passed for verdict in verdicts)
+    is_missed = any(not check.passed for check in checks)
     return 1 if is_wrong or (options.judge and is_missed) else 0
 
 
@@ -206,7 +206,7 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 @dataclass(frozen=True)
-class Figure:
+class Summary:
     """Medians of all runs of one server, size and connection count."""
 
     server: str
@@ -222,24 +222,24 @@ class Figure:
 
 
 @dataclass(frozen=True)
-class Verdict:
+class TargetResult:
     """One line of the bar."""
 
     passed: bool
     text: str
 
 
-def summarize(runs: Iterable[Run]) -> list[Figure]:
+def summarize(runs: Iterable[Run]) -> list[Summary]:
     """Medians in the order of first appearance; errors and misses are summed."""
     groups: dict[tuple[int, int, str], list[Run]] = {}
     for run in runs:
         groups.setdefault((run.body_bytes, run.connections, run.server), []).append(run)
     cpu = {key: median(run.cpu_us_per_request for run in group) for key, group in groups.items()}
-    figures = []
+    summaries = []
     for (size, connections, server), group in groups.items():
         ceiling = cpu.get((size, connections, CEILING))
-        figures.append(
-            Figure(
+        summaries.append(
+            Summary(
                 server=server,
                 body_bytes=size,
                 connections=connections,
@@ -252,27 +252,27 @@ def summarize(runs: Iterable[Run]) -> list[Figure]:
                 to_ceiling=cpu[size, connections, server] / ceiling if ceiling else None,
             )
         )
-    return figures
+    return summaries
 
 
-def judge(figures: list[Figure]) -> list[Verdict]:
+def check_targets(summaries: list[Summary]) -> list[TargetResult]:
     """The bar: near the ceiling where it is asked for, ahead of every peer, nothing wrong."""
-    verdicts = [
-        Verdict(
+    checks = [
+        TargetResult(
             passed=False,
             text=f"{f.server} {f.body_bytes} B x {f.connections}: {f.errors} errors, "
             f"{f.misses} misses; invalid run",
         )
-        for f in figures
+        for f in summaries
         if f.errors or f.misses
     ]
-    at = {(f.body_bytes, f.connections, f.server): f for f in figures}
-    for ours in (f for f in figures if f.server == OURS):
+    at = {(f.body_bytes, f.connections, f.server): f for f in summaries}
+    for ours in (f for f in summaries if f.server == OURS):
         where = f"{ours.body_bytes} B x {ours.connections}"
-        is_judged = ours.connections == JUDGED_CONNECTIONS and ours.body_bytes in CEILING_SIZES
+        is_judged = ours.connections == CHECKED_CONNECTIONS and ours.body_bytes in CEILING_SIZES
         if ours.to_ceiling is not None and is_judged:
-            verdicts.append(
-                Verdict(
+            checks.append(
+                TargetResult(
                     passed=ours.to_ceiling <= CEILING_RATIO_MAX,
                     text=f"{where}: {ours.to_ceiling:.2f} times the epoll baseline, "
                     f"at most {CEILING_RATIO_MAX}",
@@ -284,21 +284,21 @@ def judge(figures: list[Figure]) -> list[Verdict]:
             if (size, connections) == (ours.body_bytes, ours.connections)
             and name not in (OURS, CEILING)
         ]
-        verdicts += [
-            Verdict(
+        checks += [
+            TargetResult(
                 passed=ours.cpu_us_per_request < peer.cpu_us_per_request,
                 text=f"{where}: {ours.cpu_us_per_request:.1f} us vs. "
                 f"{peer.cpu_us_per_request:.1f} us for {peer.server}",
             )
             for peer in peers
         ]
-    return verdicts
+    return checks
 
 
-def judge_disturbance(result: Disturbance) -> Verdict:
+def check_disturbance(result: Disturbance) -> TargetResult:
     """p99 of hits with misses in flight over p99 without."""
     ratio = median(result.p99_us_disturbed) / max(1.0, median(result.p99_us_calm))
-    return Verdict(
+    return TargetResult(
         passed=ratio <= P99_RATIO_MAX and result.errors == 0,
         text=f"{result.server}: p99 of hits x{ratio:.2f} with {result.misses_per_s:.0f} misses/s "
         f"({median(result.p99_us_calm):.0f} -> {median(result.p99_us_disturbed):.0f} us), "
@@ -306,19 +306,19 @@ def judge_disturbance(result: Disturbance) -> Verdict:
     )
 
 
-def to_markdown(figures: list[Figure], verdicts: list[Verdict]) -> str:
+def to_markdown(summaries: list[Summary], checks: list[TargetResult]) -> str:
     """Tables by size and connections, the bar below."""
     lines = [
         "| bytes | connections | server | requests/s | CPU us/request | vs. epoll | p99 us |",
         "|---:|---:|---|---:|---:|---:|---:|",
     ]
-    for f in sorted(figures, key=lambda f: (f.body_bytes, f.connections, f.cpu_us_per_request)):
+    for f in sorted(summaries, key=lambda f: (f.body_bytes, f.connections, f.cpu_us_per_request)):
         ratio = f"{f.to_ceiling:.2f}" if f.to_ceiling else ""
         lines.append(
             f"| {f.body_bytes} | {f.connections} | {f.server} | {f.requests_per_s:,.0f} "
             f"| {f.cpu_us_per_request:.1f} | {ratio} | {f.p99_us:,.0f} |"
         )
-    lines += ["", *(f"- {'PASS' if v.passed else 'FAIL'}: {v.text}" for v in verdicts)]
+    lines += ["", *(f"- {'PASS' if v.passed else 'FAIL'}: {v.text}" for v in checks)]
     return "\n".join(lines) + "\n"
 
 

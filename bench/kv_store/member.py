@@ -18,13 +18,13 @@ from pathlib import Path
 import uvloop
 
 from neuro.cluster.api.server import ClientApi
-from neuro.cluster.kv import KeyValueMachine
+from neuro.cluster.kv import KvStateMachine
 from neuro.cluster.log.disk import RealDisk
-from neuro.cluster.log.storage import Founding
+from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.driver import Driver
 from neuro.cluster.pki import ca
 from neuro.cluster.replica import format_member_address
-from neuro.cluster.transport import CarrierKind, Member, TransportSettings, make_transport
+from neuro.cluster.transport import Member, TransportProtocol, TransportSettings, make_transport
 from neuro.config.value_types import PEERS
 from neuro.raft import Configuration
 from neuro.server.lifecycle import GC_THRESHOLDS
@@ -32,7 +32,9 @@ from neuro.server.lifecycle import GC_THRESHOLDS
 CLUSTER = "bench"
 
 
-async def main(node: int, data: Path, peers_text: str, carrier: str, authority: Path) -> None:
+async def main(
+    node: int, data: Path, peers_text: str, transport_name: str, ca_directory: Path
+) -> None:
     """Runs until SIGTERM."""
     peers = PEERS.parse(peers_text)
     addresses = {
@@ -43,15 +45,15 @@ async def main(node: int, data: Path, peers_text: str, carrier: str, authority: 
         TransportSettings(
             Member(CLUSTER, node, 1),
             own.raft,
-            tls=ca.issue_node(authority, node),
-            carrier=CarrierKind(carrier),
+            tls=ca.issue_node(ca_directory, node),
+            protocol=TransportProtocol(transport_name),
         )
     )
-    founders = Configuration(voters=tuple(addresses), addresses=tuple(addresses.items()))
-    founding = Founding(CLUSTER, node, founders, KeyValueMachine().snapshot)
-    machine = KeyValueMachine()
+    initial_members = Configuration(voters=tuple(addresses), addresses=tuple(addresses.items()))
+    bootstrap = BootstrapOptions(CLUSTER, node, initial_members, KvStateMachine().snapshot)
+    machine = KvStateMachine()
     others = {peer: address for peer, address in addresses.items() if peer != node}
-    driver = await Driver.start(RealDisk(data), founding, machine, transport, seeds=others)
+    driver = await Driver.start(RealDisk(data), bootstrap, machine, transport, seeds=others)
     api = ClientApi(driver, machine)
     await api.start(own.client.host, own.client.port)
     gc.collect()

@@ -24,7 +24,7 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
 from neuro.cluster.protocol.errors import ClientError
 from neuro.framing import FrameEncoder
-from tests.nodes.failure_report import describe_group
+from tests.nodes.failure_report import describe_cluster
 from tests.nodes.program import SOURCES
 from tests.ports import reserve_ports
 
@@ -108,7 +108,7 @@ class Store(ABC):
             time.sleep(0.1)
         processes = dict(zip(NODES, self.processes, strict=True))
         logs = {node: self.folder / str(node) / "log.txt" for node in NODES}
-        raise RuntimeError(f"{self.name} has no leader:\n{describe_group(processes, logs)}")
+        raise RuntimeError(f"{self.name} has no leader:\n{describe_cluster(processes, logs)}")
 
     def stop(self) -> None:
         """Ends every process."""
@@ -218,7 +218,7 @@ class TlsMembers(NeuroCache):
 
     def start(self) -> None:
         """Makes the group's authority first."""
-        ca.init_authority(self.folder / "ca")
+        ca.init_ca(self.folder / "ca")
         super().start()
 
     def command(self, node: int, directory: Path) -> list[str]:

@@ -1,8 +1,9 @@
 """Is PPO right? Two control problems that everybody knows, beside stable-baselines3.
 
-Run: `python -m bench.learning.classic_control [--check]`, about 10 minutes on one core. Owns: the problems,
-their settings and what is asked of the result. Both learn with the same settings, seeds and number
-of steps; what counts is the end of training: a policy that was good and fell back has failed.
+Run: `python -m bench.learning.classic_control [--check]`, about 10 minutes on one core. Owns: the
+problems, their settings and what is asked of the result. Both learn with the same settings, seeds
+and number of steps; what counts is the end of training: a policy that was good and fell back has
+failed.
 """
 
 from __future__ import annotations
@@ -25,8 +26,8 @@ from neuro.train.ppo.trainer import train
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-JUDGED_EPISODES = 20
-_JUDGE_SEED = 10_000
+EVALUATION_EPISODES = 20
+_EVALUATION_SEED = 10_000
 """Episodes that no training began with."""
 
 
@@ -72,11 +73,11 @@ def run_ours(problem: Problem, seed: int) -> Result:
         on_progress=remember,
     )
     seconds = time.process_time() - started_s
-    chosen = judge(problem.name, lambda observation: policy.choose(observation)[0])
+    chosen = evaluate(problem.name, lambda observation: policy.choose(observation)[0])
     return Result(statistics.fmean(latest), chosen, seconds)
 
 
-def run_peer(problem: Problem, seed: int) -> Result:
+def run_baseline(problem: Problem, seed: int) -> Result:
     """Trains and judges stable-baselines3's PPO with the same settings."""
     from stable_baselines3 import PPO  # noqa: PLC0415 (only where it is installed)
     from stable_baselines3.common.env_util import make_vec_env  # noqa: PLC0415
@@ -110,23 +111,23 @@ def run_peer(problem: Problem, seed: int) -> Result:
     def choose(observation: Any) -> int:
         return int(model.predict(environments.normalize_obs(observation), deterministic=True)[0])
 
-    return Result(latest, judge(problem.name, choose), seconds)
+    return Result(latest, evaluate(problem.name, choose), seconds)
 
 
-def judge(name: str, choose: Callable[[Any], int]) -> float:
+def evaluate(name: str, choose: Callable[[Any], int]) -> float:
     """Mean return of new episodes."""
     environment = gymnasium.make(name)
     returns = []
-    for episode in range(JUDGED_EPISODES):
-        observation, _ = environment.reset(seed=_JUDGE_SEED + episode)
-        earned, is_over = 0.0, False
+    for episode in range(EVALUATION_EPISODES):
+        observation, _ = environment.reset(seed=_EVALUATION_SEED + episode)
+        total_reward, is_over = 0.0, False
         while not is_over:
             observation, reward, is_terminated, is_truncated, _ = environment.step(
                 choose(observation)
             )
-            earned += float(reward)
+            total_reward += float(reward)
             is_over = is_terminated or is_truncated
-        returns.append(earned)
+        returns.append(total_reward)
     return statistics.fmean(returns)
 
 
@@ -146,7 +147,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--json", type=Path, help="write all results to this JSON file")
     options = parser.parse_args(arguments)
     torch.set_num_threads(1)  # more only wait for each other with networks this small
-    learners = {"ours": run_ours} | ({} if options.without_peer else {"sb3": run_peer})
+    learners = {"ours": run_ours} | ({} if options.without_peer else {"sb3": run_baseline})
     rows = []
     print(f"{'problem':12} {'by':5} {'seed':>4} {'latest 100':>10} {'chosen':>8} {'CPU s':>6}")
     for problem in PROBLEMS:
@@ -183,8 +184,8 @@ def main(arguments: list[str] | None = None) -> int:
 
 def show(name: str, by: str, seed: str, result: Result) -> None:
     """One line of the table."""
-    figures = f"{result.latest:10.1f} {result.chosen:8.1f} {result.seconds:6.0f}"
-    print(f"{name:12} {by:5} {seed:>4} {figures}", flush=True)
+    columns = f"{result.latest:10.1f} {result.chosen:8.1f} {result.seconds:6.0f}"
+    print(f"{name:12} {by:5} {seed:>4} {columns}", flush=True)
 
 
 if __name__ == "__main__":

@@ -32,7 +32,7 @@ EXPIRES_AT: Final = 2_000_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class FleetFigures:
+class ClusterResult:
     """Of all nodes together; `resident_bytes` is the largest of them."""
 
     nodes: int
@@ -50,28 +50,28 @@ class Node:
 
     def __init__(self, number: int, data: Path, peers: str) -> None:
         data.mkdir()
-        words = [sys.executable, "-m", "bench.metadata.member", str(number), str(data), peers]
+        command = [sys.executable, "-m", "bench.metadata.member", str(number), str(data), peers]
         self._process = subprocess.Popen(
-            [*words, str(VOTERS)],
+            [*command, str(VOTERS)],
             cwd=ROOT,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
         )
 
-    def tell(self, words: str) -> None:
+    def send(self, command: str) -> None:
         """An order."""
         if self._process.stdin is None:
             raise RuntimeError("a node without standard input")
-        self._process.stdin.write(words + "\n")
+        self._process.stdin.write(command + "\n")
         self._process.stdin.flush()
 
-    def hear(self) -> dict[str, Any]:
+    def receive(self) -> dict[str, Any]:
         """The answer to the oldest order that has none yet."""
         if self._process.stdout is None or not (line := self._process.stdout.readline()):
             raise RuntimeError("a node ended")
-        answer: dict[str, Any] = json.loads(line)
-        return answer
+        response: dict[str, Any] = json.loads(line)
+        return response
 
     def resident_bytes(self) -> int:
         """Its memory."""
@@ -89,7 +89,7 @@ class Node:
 
 
 @contextlib.contextmanager
-def running_fleet(directory: Path, count: int) -> Iterator[list[Node]]:
+def running_cluster(directory: Path, count: int) -> Iterator[list[Node]]:
     """So many nodes that know each other."""
     peers = ",".join(
         f"{number}=127.0.0.1:{port}" for number, port in enumerate(reserve_ports(count), 1)
@@ -102,48 +102,50 @@ def running_fleet(directory: Path, count: int) -> Iterator[list[Node]]:
             node.stop()
 
 
-def ask_all(nodes: list[Node], order: Callable[[int], str]) -> list[dict[str, Any]]:
+def query_all(nodes: list[Node], make_command: Callable[[int], str]) -> list[dict[str, Any]]:
     """Gives each node its order at the same time, and waits for all answers."""
     for number, node in enumerate(nodes):
-        node.tell(order(number))
-    return [node.hear() for node in nodes]
+        node.send(make_command(number))
+    return [node.receive() for node in nodes]
 
 
 def wait_for(nodes: list[Node], name: str, wanted: int) -> list[dict[str, Any]]:
     """Until every node says so."""
     until_s = time.monotonic() + DEADLINE_S
     while True:
-        answers = ask_all(nodes, lambda _: "count")
-        if all(answer[name] == wanted for answer in answers):
-            return answers
+        responses = query_all(nodes, lambda _: "count")
+        if all(response[name] == wanted for response in responses):
+            return responses
         if time.monotonic() > until_s:
-            raise RuntimeError(f"not every node has {wanted} {name}: {answers}")
+            raise RuntimeError(f"not every node has {wanted} {name}: {responses}")
         time.sleep(_POLL_S)
 
 
-def measure_fleet(
+def measure_cluster(
     directory: Path, *, nodes: int, entries: int, load_per_s: int, load_s: float
-) -> FleetFigures:
+) -> ClusterResult:
     """Runs it; `entries` and `load_per_s` are of all nodes together."""
     loaded = int(load_per_s * load_s) // nodes
     preloaded = entries // nodes - loaded
-    with running_fleet(directory, nodes) as fleet:
+    with running_cluster(directory, nodes) as fleet:
         wait_for(fleet, "nodes", nodes)
 
-        def order(number: int, first: int, count: int, rate: int) -> str:
+        def make_command(number: int, first: int, count: int, rate: int) -> str:
             first += number * (preloaded + loaded)
             return f"announce {first} {first + count} {rate}"
 
         began = time.monotonic()
-        ask_all(fleet, lambda number: order(number, 0, preloaded, 0))
+        query_all(fleet, lambda number: make_command(number, 0, preloaded, 0))
         wait_for(fleet, "entries", preloaded * nodes)
         preload_s = time.monotonic() - began
         began = time.monotonic()
-        ask_all(fleet, lambda number: order(number, preloaded, loaded, load_per_s // nodes))
+        query_all(
+            fleet, lambda number: make_command(number, preloaded, loaded, load_per_s // nodes)
+        )
         ended = time.monotonic()
-        answers = wait_for(fleet, "entries", (preloaded + loaded) * nodes)
+        responses = wait_for(fleet, "entries", (preloaded + loaded) * nodes)
         converged = time.monotonic()
-        return FleetFigures(
+        return ClusterResult(
             nodes=nodes,
             entries=(preloaded + loaded) * nodes,
             preload_s=preload_s,
@@ -151,7 +153,7 @@ def measure_fleet(
             load_s=ended - began,
             converged_after_s=converged - ended,
             resident_bytes=max(node.resident_bytes() for node in fleet),
-            table_bytes=max(answer["table_bytes"] for answer in answers),
+            table_bytes=max(response["table_bytes"] for response in responses),
         )
 
 

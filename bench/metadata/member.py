@@ -21,15 +21,15 @@ import uvloop
 
 from bench.metadata.cluster import EXPIRES_AT, SIZE_BYTES, key_of
 from neuro.clock import SystemClock
-from neuro.cluster.control_plane.control_plane import GroupPlane
+from neuro.cluster.control_plane.control_plane import ClusterControlPlane
 from neuro.cluster.control_plane.raft_log import RaftLog
-from neuro.cluster.kv import Outcome
+from neuro.cluster.kv import CommandResult
 from neuro.cluster.log.disk import RealDisk
-from neuro.cluster.log.storage import Founding
+from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.driver import Driver
 from neuro.cluster.member.replicated_state import ReplicatedState
-from neuro.cluster.member.tick_proposer import MachineClock
-from neuro.cluster.metadata.directory_api import Holding
+from neuro.cluster.member.tick_proposer import TickProposer
+from neuro.cluster.metadata.directory_api import Announcement
 from neuro.cluster.replica import format_member_address
 from neuro.cluster.transport import Member, TransportSettings, make_transport
 from neuro.config.value_types import PEERS
@@ -42,13 +42,15 @@ PENDING_MAX = 20_000
 """Of a node's words on their way; far below the bound at which it would begin anew."""
 
 
-async def start(node: int, data: Path, peers_text: str, voters: int) -> tuple[Driver[Outcome], Any]:
+async def start(
+    node: int, data: Path, peers_text: str, voters: int
+) -> tuple[Driver[CommandResult], Any]:
     """The member, and its plane with the state behind it."""
     peers = PEERS.parse(peers_text)
     addresses = {peer.node: format_member_address(str(peer.raft), "") for peer in peers}
     own = next(peer for peer in peers if peer.node == node)
     ids = sorted(addresses)
-    founders = Configuration(
+    initial_members = Configuration(
         voters=tuple(ids[:voters]),
         learners=tuple(ids[voters:]),
         addresses=tuple(sorted(addresses.items())),
@@ -59,28 +61,28 @@ async def start(node: int, data: Path, peers_text: str, voters: int) -> tuple[Dr
     )
     driver = await Driver.start(
         RealDisk(data),
-        Founding(CLUSTER, node, founders, ReplicatedState().snapshot),
+        BootstrapOptions(CLUSTER, node, initial_members, ReplicatedState().snapshot),
         state,
         transport,
         seeds={peer: address for peer, address in addresses.items() if peer != node},
     )
-    MachineClock(driver, state, SystemClock()).start()
-    plane = GroupPlane(RaftLog(driver, state), f"127.0.0.1:{node}")
+    TickProposer(driver, state, SystemClock()).start()
+    plane = ClusterControlPlane(RaftLog(driver, state), f"127.0.0.1:{node}")
     plane.start()
     return driver, plane
 
 
-async def announce(plane: GroupPlane, first: int, last: int, rate: int) -> None:
+async def announce(plane: ClusterControlPlane, first: int, last: int, rate: int) -> None:
     """Holds these objects, as evenly as told."""
     began, told = time.monotonic(), first
     while told < last:
         due = last
         if rate:
             due = min(last, first + int((time.monotonic() - began) * rate))
-        room = PENDING_MAX - len(plane.member.pending)
-        for number in range(told, min(due, told + room)):
+        capacity = PENDING_MAX - len(plane.member.pending)
+        for number in range(told, min(due, told + capacity)):
             key = key_of(number)
-            plane.announce(Holding(key, key * 2, SIZE_BYTES, EXPIRES_AT))
+            plane.announce(Announcement(key, key * 2, SIZE_BYTES, EXPIRES_AT))
             told = number + 1
         await asyncio.sleep(STEP_S)
 
@@ -98,14 +100,14 @@ async def main(node: int, data: Path, peers_text: str, voters: int) -> None:
         word, *numbers = line.decode("ascii").split()
         if word == "announce":
             await announce(plane, *map(int, numbers))
-        answer = {
+        response = {
             "nodes": len(plane.nodes()),
             "entries": plane.entry_count,
             "table_bytes": plane.memory_bytes,
             "pending": len(plane.member.pending),
             "dropped": plane.member.pending.dropped,
         }
-        sys.stdout.write(json.dumps(answer) + "\n")
+        sys.stdout.write(json.dumps(response) + "\n")
         sys.stdout.flush()
     await plane.stop()
     await driver.close()

@@ -21,7 +21,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from bench.metadata.cluster import EXPIRES_AT, SIZE_BYTES, FleetFigures, key_of, measure_fleet
+from bench.metadata.cluster import EXPIRES_AT, SIZE_BYTES, ClusterResult, key_of, measure_cluster
 from bench.results import PAGES
 from neuro.cluster.kv import Op as KeyOp
 from neuro.cluster.kv import make_payload
@@ -38,7 +38,7 @@ MEGABYTE: Final = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class Figures:
+class Results:
     """Bytes, seconds and counts."""
 
     entries: int
@@ -52,7 +52,7 @@ class Figures:
     loop_stall_idle_s: float
     loop_stall_snapshot_s: float
     restore_s: float
-    fleet: FleetFigures
+    fleet: ClusterResult
 
 
 def resident_bytes() -> int:
@@ -70,7 +70,7 @@ def fill(state: ReplicatedState, count: int) -> float:
     for number, start in enumerate(range(0, count, BATCH)):
         node = number % NODES + 1
         records = [
-            commands.HOLDING.pack(key_of(at), key_of(at) * 2, SIZE_BYTES, EXPIRES_AT)
+            commands.DIRECTORY_ENTRY.pack(key_of(at), key_of(at) * 2, SIZE_BYTES, EXPIRES_AT)
             for at in range(start, min(start + BATCH, count))
         ]
         payload = make_command(Op.CHANGES, node, node, commands.pack_changes(records, []))
@@ -80,7 +80,7 @@ def fill(state: ReplicatedState, count: int) -> float:
     return spent
 
 
-async def find_stall(work: asyncio.Future[float] | None, seconds: float) -> float:
+async def measure_stall(work: asyncio.Future[float] | None, seconds: float) -> float:
     """The longest that a timer of 1 ms was late, while the work goes on or for so long."""
     worst, end = 0.0, time.perf_counter() + seconds
     while (work is not None and not work.done()) or (work is None and time.perf_counter() < end):
@@ -92,7 +92,7 @@ async def find_stall(work: asyncio.Future[float] | None, seconds: float) -> floa
 
 async def measure_snapshot(state: ReplicatedState) -> tuple[int, float, float, float, float, float]:
     """Size, seconds to drain and to freeze, stall without and with it, seconds to restore."""
-    idle = await find_stall(None, 1.0)
+    idle = await measure_stall(None, 1.0)
     began = time.perf_counter()
     picture = state.snapshot()
     freeze_s = time.perf_counter() - began
@@ -104,7 +104,7 @@ async def measure_snapshot(state: ReplicatedState) -> tuple[int, float, float, f
         return time.perf_counter() - start
 
     work = asyncio.get_running_loop().run_in_executor(None, drain)
-    stall = await find_stall(work, 0)
+    stall = await measure_stall(work, 0)
     restored = ReplicatedState()
     began = time.perf_counter()
     restored.restore(chunks)
@@ -138,14 +138,14 @@ def main() -> None:
     table_bytes = state.metadata.entries.memory_bytes
     del state
     with tempfile.TemporaryDirectory() as directory:
-        fleet = measure_fleet(
+        fleet = measure_cluster(
             Path(directory),
             nodes=3 if options.tiny else NODES,
             entries=count,
             load_per_s=LOAD_PER_S,
             load_s=1 if options.tiny else 10,
         )
-    figures = Figures(
+    results = Results(
         entries=count,
         table_bytes=table_bytes,
         process_growth_bytes=growth,
@@ -159,59 +159,59 @@ def main() -> None:
         restore_s=restore_s,
         fleet=fleet,
     )
-    print(json.dumps(asdict(figures), indent=2))
+    print(json.dumps(asdict(results), indent=2))
     if options.write:
-        write_report(asdict(figures))
+        write_report(asdict(results))
 
 
 # -- The page of the metadata's figures.
 
 
-def write_report(figures: dict[str, Any]) -> None:
+def write_report(results: dict[str, Any]) -> None:
     """Writes the page."""
-    PAGE.write_text(make_page(figures), encoding="utf-8")
+    PAGE.write_text(make_page(results), encoding="utf-8")
 
 
-def make_page(figures: dict[str, Any]) -> str:
+def make_page(results: dict[str, Any]) -> str:
     """Markdown."""
-    fleet = figures["fleet"]
-    size = f"{figures['snapshot_bytes'] / MEGABYTE:.0f} MB in {figures['snapshot_s']:.1f} s"
+    fleet = results["fleet"]
+    size = f"{results['snapshot_bytes'] / MEGABYTE:.0f} MB in {results['snapshot_s']:.1f} s"
     shared = (
         f"{fleet['nodes']} nodes that share {fleet['entries']:,} entries and announce "
         f"{fleet['load_per_s']:,} per second: replication lag after the last one"
     )
     rows = [
         (
-            f"table of {figures['entries']:,} entries from 10 nodes",
-            f"{figures['table_bytes'] / MEGABYTE:.0f} MB",
+            f"table of {results['entries']:,} entries from 10 nodes",
+            f"{results['table_bytes'] / MEGABYTE:.0f} MB",
             "target: at most 300 MB per node",
         ),
         (
             "total memory growth of the process",
-            f"{figures['process_growth_bytes'] / MEGABYTE:.0f} MB",
+            f"{results['process_growth_bytes'] / MEGABYTE:.0f} MB",
             "same target",
         ),
         (
             "applying an announcement, in batches of 4,096",
-            f"{figures['apply_us_each']:.1f} us",
+            f"{results['apply_us_each']:.1f} us",
             "",
         ),
         (
             "`find` by key hash, including allocation of the result",
-            f"{figures['find_us']:.0f} us",
+            f"{results['find_us']:.0f} us",
             "",
         ),
         (
             "freezing the state for a snapshot",
-            f"{figures['freeze_s'] * 1e3:.2f} ms",
+            f"{results['freeze_s'] * 1e3:.2f} ms",
             "the only step that blocks the event loop",
         ),
         (
             f"longest event loop stall while a thread writes the snapshot ({size})",
-            f"{figures['loop_stall_snapshot_s'] * 1e3:.0f} ms",
-            f"{figures['loop_stall_idle_s'] * 1e3:.0f} ms without a snapshot, in the same run",
+            f"{results['loop_stall_snapshot_s'] * 1e3:.0f} ms",
+            f"{results['loop_stall_idle_s'] * 1e3:.0f} ms without a snapshot, in the same run",
         ),
-        ("restoring the snapshot", f"{figures['restore_s']:.1f} s", "outside the event loop"),
+        ("restoring the snapshot", f"{results['restore_s']:.1f} s", "outside the event loop"),
         (
             shared,
             f"{fleet['converged_after_s']:.2f} s",

@@ -21,7 +21,7 @@ from tests.soak.cache_origin import chunked
 
 PACKET_BYTES: Final = 8_000
 """With a head and a forged answer, still one packet on loopback."""
-HABIT: Final = 0.85
+USUAL_HEADERS_PROBABILITY: Final = 0.85
 """So often a page is spoken of as it always is, which is what a node may remember."""
 SHARED: Final = (
     "", "max-age=0", "max-age=1", "max-age=600", "public, max-age=600", "s-maxage=2, max-age=0",
@@ -74,7 +74,7 @@ class Label(NamedTuple):
         return None
 
 
-class Liar(socketserver.ThreadingTCPServer):
+class FaultyOrigin(socketserver.ThreadingTCPServer):
     """Serves `/PAGE/`; a request's name is its User-Agent. `faults`: what a node did to it."""
 
     daemon_threads = True
@@ -82,7 +82,7 @@ class Liar(socketserver.ThreadingTCPServer):
 
     def __init__(self, seed: int) -> None:
         super().__init__(("127.0.0.1", 0), _Connection)
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.purges: Counter[int] = Counter()
         self.told: Counter[str] = Counter()
         self.posts: set[str] = set()
@@ -90,60 +90,65 @@ class Liar(socketserver.ThreadingTCPServer):
 
 
 class _Connection(socketserver.StreamRequestHandler):
-    server: Liar
+    server: FaultyOrigin
     disable_nagle_algorithm = True
 
     def handle(self) -> None:
         with contextlib.suppress(ConnectionError):
-            while (first := self.rfile.readline()) and self._answer(first.decode()):
+            while (first := self.rfile.readline()) and self._respond(first.decode()):
                 pass
 
-    def _answer(self, first: str) -> bool:
+    def _respond(self, first: str) -> bool:
         """False: the connection ends."""
-        liar, chance, asked = self.server, self.server.chance, {}
+        origin, rng, request_headers = self.server, self.server.rng, {}
         while line := self.rfile.readline().decode().strip():
             name, _, value = line.partition(":")
-            asked[name.lower()] = value.strip()
+            request_headers[name.lower()] = value.strip()
         method, target, _ = first.split(" ")
-        page, asker = int(target.split("/")[1]), asked.get("user-agent", "nobody").split()[0]
+        page, client = (
+            int(target.split("/")[1]),
+            request_headers.get("user-agent", "nobody").split()[0],
+        )
         if method == "POST":
-            upload = self.rfile.read(int(asked["content-length"])).decode()
-            if not asker.startswith(upload) or asker in liar.posts:
-                liar.faults.append(f"the POST of {asker} came twice, or as {upload!r}")
-            liar.posts.add(asker)
-        speech = random.Random(page) if chance.random() < HABIT else chance
-        lines, vary, is_secret = _speak(speech, asker, "authorization" in asked)
-        language = asked.get("accept-language", "none")
-        etag = asked.get("if-none-match")
-        if etag in ('"-"', f'"{language}"') and chance.random() < 0.8:
-            liar.told["304"] += 1
+            upload = self.rfile.read(int(request_headers["content-length"])).decode()
+            if not client.startswith(upload) or client in origin.posts:
+                origin.faults.append(f"the POST of {client} came twice, or as {upload!r}")
+            origin.posts.add(client)
+        header_rng = random.Random(page) if rng.random() < USUAL_HEADERS_PROBABILITY else rng
+        lines, vary, is_secret = _choose_headers(
+            header_rng, client, "authorization" in request_headers
+        )
+        language = request_headers.get("accept-language", "none")
+        etag = request_headers.get("if-none-match")
+        if etag in ('"-"', f'"{language}"') and rng.random() < 0.8:
+            origin.told["304"] += 1
             self.wfile.write(f"HTTP/1.1 304 Not Modified\r\n{lines}ETag: {etag}\r\n\r\n".encode())
             return True
-        (framing,) = chance.choices(tuple(FRAMINGS), tuple(FRAMINGS.values()))
-        liar.told[framing] += 1
+        (framing,) = rng.choices(tuple(FRAMINGS), tuple(FRAMINGS.values()))
+        origin.told[framing] += 1
         is_secret |= method == "POST" or vary == "*" or framing == "length and chunks"
-        is_large = framing != "forged answer" and chance.random() < 0.05
+        is_large = framing != "forged answer" and rng.random() < 0.05
         label = Label(
             page=page,
-            purges=liar.purges[page],
-            status=chance.choices((200, 404, 500), (94, 4, 2))[0],
-            only_for=asker if is_secret else "-",
+            purges=origin.purges[page],
+            status=rng.choices((200, 404, 500), (94, 4, 2))[0],
+            only_for=client if is_secret else "-",
             language=language if "language" in vary.lower() else "-",
-            filler_bytes=chance.randrange(300_000 if is_large else PACKET_BYTES),
+            filler_bytes=rng.randrange(300_000 if is_large else PACKET_BYTES),
         )
         lines += f"Vary: {vary}\r\n" * bool(vary)
-        lines += f'ETag: "{label.language}"\r\n' * (speech.random() < 0.8)
+        lines += f'ETag: "{label.language}"\r\n' * (header_rng.random() < 0.8)
         head = f"HTTP/1.1 {label.status} So\r\nContent-Type: text/plain\r\n{lines}"
         return self._send(framing, head.encode(), label.to_body())
 
     def _send(self, framing: str, head: bytes, body: bytes) -> bool:
-        chance, write = self.server.chance, self.wfile.write
+        rng, write = self.server.rng, self.wfile.write
         sized, coded = b"Content-Length: %d\r\n", b"Transfer-Encoding: chunked\r\n\r\n"
         start = head + sized % len(body) + b"\r\n"
-        part, chunks = body[: chance.randrange(len(body))], chunked(body) + b"0\r\n"
+        part, chunks = body[: rng.randrange(len(body))], chunked(body) + b"0\r\n"
         last_words = {
             "close": head + b"Connection: close\r\n\r\n" + body,
-            "no answer": start[: chance.choice((0, 20))],
+            "no answer": start[: rng.choice((0, 20))],
             "cut": start + part,
             "cut chunks": head + coded + chunked(part),
             "bad chunk": head + coded + chunked(part) + b"zz\r\n0\r\n\r\n",
@@ -154,7 +159,7 @@ class _Connection(socketserver.StreamRequestHandler):
             return False
         match framing:
             case "chunked":
-                write(head + coded + chunks + chance.choice((b"\r\n", b"Trailer-A: b\r\n\r\n")))
+                write(head + coded + chunks + rng.choice((b"\r\n", b"Trailer-A: b\r\n\r\n")))
             case "two lengths":
                 write(head + sized % len(part) + sized % len(body) + b"\r\n" + body)
             case "length and chunks":
@@ -162,9 +167,9 @@ class _Connection(socketserver.StreamRequestHandler):
             case "forged answer":
                 write(start + body + _FORGED)
             case "interim":
-                write(b"".join(chance.choices(_INTERIM, k=2)) + start + body)
+                write(b"".join(rng.choices(_INTERIM, k=2)) + start + body)
             case "slow head":
-                step = chance.randrange(10, 60)
+                step = rng.randrange(10, 60)
                 for at in range(0, len(start), step):
                     write(start[at : at + step])
                     time.sleep(0.002)
@@ -172,25 +177,29 @@ class _Connection(socketserver.StreamRequestHandler):
             case _:
                 write(start + body)
         if framing.startswith("idle"):  # it ends when the next request comes, or just before
-            if not select.select([self.connection], [], [], chance.random() / 50)[0]:
+            if not select.select([self.connection], [], [], rng.random() / 50)[0]:
                 write(b"no HTTP\r\n\r\n" * (framing == "idle bytes"))
             return False
         return True
 
 
-def _speak(speech: random.Random, asker: str, is_authorized: bool) -> tuple[str, str, bool]:
+def _choose_headers(
+    header_rng: random.Random, client: str, is_authorized: bool
+) -> tuple[str, str, bool]:
     """Lines about caching, the value of Vary, and whether the lines forbid to share the answer."""
-    control = speech.choice(SECRET if speech.random() < 0.3 else SHARED)
+    control = header_rng.choice(SECRET if header_rng.random() < 0.3 else SHARED)
     now_s = time.time()
     fields = (
         ("Cache-Control", control, 1.0 if control else 0.0),
-        ("Date", formatdate(now_s + speech.choice((0, 0, -100, 100)), usegmt=True), 0.8),
-        ("Age", speech.choice(("0", "1", "599", "9999999999", "-1", "old")), 0.2),
-        ("Expires", speech.choice(("0", formatdate(now_s + 2, usegmt=True))), 0.3),
+        ("Date", formatdate(now_s + header_rng.choice((0, 0, -100, 100)), usegmt=True), 0.8),
+        ("Age", header_rng.choice(("0", "1", "599", "9999999999", "-1", "old")), 0.2),
+        ("Expires", header_rng.choice(("0", formatdate(now_s + 2, usegmt=True))), 0.3),
         ("Last-Modified", "Sun, 06 Nov 1994 08:49:37 GMT", 0.3),
-        ("Set-Cookie", f"session={asker}", 0.1),
+        ("Set-Cookie", f"session={client}", 0.1),
     )
-    lines = "".join(f"{name}: {text}\r\n" for name, text, odds in fields if speech.random() < odds)
+    lines = "".join(
+        f"{name}: {text}\r\n" for name, text, odds in fields if header_rng.random() < odds
+    )
     is_for_all = any(word in control for word in ("public", "s-maxage", "must-revalidate"))
     is_secret = control in SECRET or "Set-Cookie" in lines or (is_authorized and not is_for_all)
-    return lines, "*" if speech.random() < 0.03 else speech.choice(VARY), is_secret
+    return lines, "*" if header_rng.random() < 0.03 else header_rng.choice(VARY), is_secret

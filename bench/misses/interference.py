@@ -21,7 +21,7 @@ from bench.hits.load import fetch
 from bench.hits.servers import START_TIMEOUT_S, Origin
 from bench.misses import miss_types
 from bench.misses.servers import BODY_BYTES, NeuroCache, Node, start
-from neuro.fd_limits import ORIGIN_PART
+from neuro.fd_limits import ORIGIN_DIVISOR
 
 if TYPE_CHECKING:
     import argparse
@@ -86,7 +86,7 @@ def compare_latencies(title: str, alone: list[int], beside: list[int]) -> list[s
     return missed
 
 
-def start_group(options: argparse.Namespace, origin: Server, stack: contextlib.ExitStack) -> Node:
+def start_cluster(options: argparse.Namespace, origin: Server, stack: contextlib.ExitStack) -> Node:
     """The leader of so many nodes, alone on the server's cores; the others share the load's."""
     nodes = [
         NeuroCache(
@@ -97,7 +97,7 @@ def start_group(options: argparse.Namespace, origin: Server, stack: contextlib.E
     ]  # fmt: skip
     peers = ",".join(f"{node.number}=127.0.0.1:{node.raft_port}" for node in nodes)
     for node in nodes:
-        node.words = ("--peers", peers) if len(nodes) > 1 else ()
+        node.extra_args = ("--peers", peers) if len(nodes) > 1 else ()
     start(stack, *nodes)
     deadline, leaders = time.monotonic() + START_TIMEOUT_S, list[Node]()
     while not leaders:
@@ -115,7 +115,7 @@ def start_group(options: argparse.Namespace, origin: Server, stack: contextlib.E
     return leaders[0]
 
 
-def count_troubles(node: Node) -> tuple[float, float]:
+def read_stability(node: Node) -> tuple[float, float]:
     """The store's term, and how often a timer of the event loop was late by a heartbeat."""
     metrics = node.read_metrics()
     in_time = metrics[f'event_loop_lag_seconds_bucket{{le="{HEARTBEAT_S}"}}']
@@ -126,12 +126,12 @@ def flood(
     options: argparse.Namespace, origin: Server, stack: contextlib.ExitStack
 ) -> tuple[list[str], list[str]]:
     """Hits at a fixed rate, in turns alone and beside as many misses as the node takes."""
-    node = start_group(options, origin, stack)
+    node = start_cluster(options, origin, stack)
     hit, probe_s = "/new/hit", 0.1 if options.tiny else options.seconds
-    faults, missed = [], []
+    errors, missed = [], []
     for name in options.columns or ("page", "new"):
         column, alone, beside, runs = miss_types.COLUMNS[name], [], [], []
-        miss_types.ask(
+        miss_types.send_requests(
             node,
             column,
             miss_types.make_path(column),
@@ -139,7 +139,7 @@ def flood(
             miss_types.FEW,
             origin.core,
         )
-        before = count_troubles(node)
+        before = read_stability(node)
         for _ in range(options.rounds):
             fetch(node.port, hit)
             alone += probe(node, hit, probe_s)
@@ -151,7 +151,7 @@ def flood(
                 misses = pool.submit(miss_types.measure, node, origin, column, path, *length)
                 beside += probe(node, hit, probe_s)
             runs.append(misses.result())
-        term, late = count_troubles(node)
+        term, late = read_stability(node)
         rate = sum(run.load.requests_per_s for run in runs) / len(runs)
         title = f"hits during {rate:,.0f}/s of `{name}`"
         missed += compare_latencies(title, alone, beside)
@@ -161,11 +161,11 @@ def flood(
         )
         print(text)
         missed += [text] * ((term, late) != before)
-        faults += [f"{name}: {text}" for run in runs for text in run.find_faults()]
-    return faults, missed
+        errors += [f"{name}: {text}" for run in runs for text in run.list_errors()]
+    return errors, missed
 
 
-class Crowd:
+class SlowClients:
     """Clients of the slow site, each with a connection, an address and a URL of its own."""
 
     def __init__(self, port: int, delay_s: float) -> None:
@@ -173,7 +173,7 @@ class Crowd:
         self._gate = asyncio.Semaphore(CONNECTING_MAX)
         self._writers: list[asyncio.StreamWriter] = []
 
-    async def _ask(self, number: int, path: str, delay_ms: int) -> asyncio.StreamReader:
+    async def _request(self, number: int, path: str, delay_ms: int) -> asyncio.StreamReader:
         address = (f"127.1.{number // 250}.{number % 250 + 1}", 0)
         async with self._gate:
             reader, writer = await asyncio.open_connection(
@@ -186,19 +186,19 @@ class Crowd:
 
     async def listen(self, number: int) -> asyncio.StreamReader:
         """An event stream whose first event has come."""
-        reader = await self._ask(number, "/events", self._delay_ms // 2)
+        reader = await self._request(number, "/events", self._delay_ms // 2)
         await _read_good_head(reader)
-        await hear(reader, 0)
+        await read_event_after(reader, 0)
         return reader
 
     async def wait(self, number: int) -> float:
         """Seconds until the whole page was there."""
-        reader = await self._ask(number, f"/{BODY_BYTES}", self._delay_ms)
-        asked_s = time.monotonic()
+        reader = await self._request(number, f"/{BODY_BYTES}", self._delay_ms)
+        started_s = time.monotonic()
         await _read_good_head(reader)
         if await reader.readexactly(BODY_BYTES) != b"x" * BODY_BYTES:
             raise ValueError("wrong bytes")
-        return time.monotonic() - asked_s
+        return time.monotonic() - started_s
 
     def close(self) -> None:
         """Everybody leaves."""
@@ -212,7 +212,7 @@ async def _read_good_head(reader: asyncio.StreamReader) -> None:
         raise ValueError(head.partition(b"\r\n")[0])
 
 
-async def hear(reader: asyncio.StreamReader, after_ns: int) -> None:
+async def read_event_after(reader: asyncio.StreamReader, after_ns: int) -> None:
     """Reads until an event that the origin has sent after that moment."""
     while True:
         found = re.search(rb"data: (\d+)", await reader.readuntil(b"\n\n"))
@@ -229,19 +229,21 @@ async def _settle(tasks: Iterable[Awaitable[T]], timeout_s: float, faults: list[
     return [end for end in ends if not isinstance(end, BaseException)]
 
 
-async def _wait_in_crowd(node: Node, count: int, delay_s: float) -> tuple[list[str], list[str]]:
-    faults: list[str] = []
+async def _run_slow_clients(node: Node, count: int, delay_s: float) -> tuple[list[str], list[str]]:
+    errors: list[str] = []
     page, timeout_s = "/page/other", delay_s + LATE_S
     fetch(node.port, page)
     alone = probe(node, page, delay_s / 2)
-    with contextlib.closing(Crowd(node.port, delay_s)) as crowd:
-        streams = await _settle(map(crowd.listen, range(count)), timeout_s, faults)
+    with contextlib.closing(SlowClients(node.port, delay_s)) as slow_clients:
+        streams = await _settle(map(slow_clients.listen, range(count)), timeout_s, errors)
         waits, beside = await asyncio.gather(
-            _settle(map(crowd.wait, range(count, 2 * count)), timeout_s, faults),
+            _settle(map(slow_clients.wait, range(count, 2 * count)), timeout_s, errors),
             asyncio.to_thread(probe, node, page, delay_s * 1.2),  # while they come, and leave
         )
         now_ns = time.monotonic_ns()
-        alive = await _settle((hear(stream, now_ns) for stream in streams), timeout_s, faults)
+        alive = await _settle(
+            (read_event_after(stream, now_ns) for stream in streams), timeout_s, errors
+        )
     longest_s = max(waits, default=0)
     text = (
         f"{len(waits):,} of {count:,} clients served, the slowest after {longest_s:.1f} s "
@@ -249,7 +251,7 @@ async def _wait_in_crowd(node: Node, count: int, delay_s: float) -> tuple[list[s
     )
     print(text)
     missed = [text] * (longest_s >= RATIO_MAX * delay_s)  # some have waited for a connection
-    return faults, missed + compare_latencies("concurrent requests to another site", alone, beside)
+    return errors, missed + compare_latencies("concurrent requests to another site", alone, beside)
 
 
 def waiting(
@@ -262,17 +264,17 @@ def waiting(
     """
     count, delay_s = (20, 0.2) if options.tiny else (options.clients, options.delay)
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if files < count * ORIGIN_PART:
+    if files < count * ORIGIN_DIVISOR:
         raise SystemExit(
-            f"a node needs {count * ORIGIN_PART} files for {count} connections to an origin\n"
-            f"raise `ulimit -Hn`, or give `--clients {files // ORIGIN_PART}`"
+            f"a node needs {count * ORIGIN_DIVISOR} files for {count} connections to an origin\n"
+            f"raise `ulimit -Hn`, or give `--clients {files // ORIGIN_DIVISOR}`"
         )
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     slow = Origin(origin.folder.parent / "slow", 0, (), origin.core)
     node = NeuroCache(
         origin.folder.parent / "node", origin.port, (), options.core,
-        binary=options.program, threads=options.threads, words=_LIMITS,
+        binary=options.program, threads=options.threads, extra_args=_LIMITS,
         config=f'[[site]]\nhosts = ["{SLOW_HOST}"]\norigins = ["http://127.0.0.1:{slow.port}"]\n',
     )  # fmt: skip
     start(stack, slow, node)
-    return asyncio.run(_wait_in_crowd(node, count, delay_s))
+    return asyncio.run(_run_slow_clients(node, count, delay_s))

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from statistics import median
 from typing import TYPE_CHECKING, Final
 
-from bench.hits.load import Load, count_nginx, count_wrong, fetch, run_wrk
+from bench.hits.load import Load, count_errors, count_nginx, fetch, run_wrk
 from bench.hits.measure import cpu_time_us
-from bench.hits.run import say
+from bench.hits.run import print_progress
 from bench.hits.servers import OURS
 from bench.misses.servers import (
     BODY_BYTES,
@@ -80,27 +80,27 @@ class Run:
     column: str
     load: Load
     cpu_us: int
-    asked: int
+    origin_requests: int
     connections: int
     unvalidated: int
     unstored: int
 
-    def find_faults(self) -> list[str]:
+    def list_errors(self) -> list[str]:
         """Why its figure does not count."""
-        answers = self.load.requests
+        responses = self.load.requests
         # On their way when this run or the one before ended; and what a cache asks by itself.
-        slack = 2 * CONNECTIONS + answers // 50
-        faults = {
-            "no responses": answers == 0,
-            "errors or wrong bytes": count_wrong(self.load, BODY_BYTES, CONNECTIONS) > 0,
-            f"{self.asked} origin requests for {answers} responses": not (
-                answers <= self.asked <= answers + slack
+        slack = 2 * CONNECTIONS + responses // 50
+        errors = {
+            "no responses": responses == 0,
+            "errors or wrong bytes": count_errors(self.load, BODY_BYTES, CONNECTIONS) > 0,
+            f"{self.origin_requests} origin requests for {responses} responses": not (
+                responses <= self.origin_requests <= responses + slack
             ),
             f"{self.connections} new connections to the origin": self.connections > slack,
             f"{self.unvalidated} origin responses were not 304": self.unvalidated > slack,
             f"{self.unstored} of {SAMPLE} were not stored": self.unstored > SAMPLE // 4,
         }
-        return [text for text, is_so in faults.items() if is_so]
+        return [text for text, is_so in errors.items() if is_so]
 
 
 def make_path(column: Column) -> str:
@@ -108,17 +108,19 @@ def make_path(column: Column) -> str:
     return f"/{column.name}/{next(_numbers)}/"
 
 
-def ask(server: Server, column: Column, path: str, seconds: float, count: int, core: int) -> Load:
+def send_requests(
+    server: Server, column: Column, path: str, seconds: float, count: int, core: int
+) -> Load:
     """URLs below `path`, each once, for so long; or until `count`, unless that is 0."""
     if column.name == "h2":
-        return _ask_http2(server, path, seconds, count, core)
+        return _send_http2_requests(server, path, seconds, count, core)
     return run_wrk(
         server.port, path, CONNECTIONS, seconds, core, has_new_urls=True, count_max=count,
         post_bytes=POST_BYTES if column.name == "post" else 0, fields=column.fields,
     )  # fmt: skip
 
 
-def _ask_http2(server: Server, path: str, seconds: float, count: int, core: int) -> Load:
+def _send_http2_requests(server: Server, path: str, seconds: float, count: int, core: int) -> Load:
     urls = server.folder / "urls.txt"
     numbers = range(count or int(seconds * HTTP2_PER_S))
     urls.write_text("".join(f"{path}{number}\n" for number in numbers))
@@ -138,17 +140,17 @@ def _ask_http2(server: Server, path: str, seconds: float, count: int, core: int)
     )
     if found is None or found[2] == "0":
         raise RuntimeError(f"{server.name} gave no answers by HTTP/2: {told[-800:]}")
-    answers, failed, received = map(int, found.groups()[1:])
-    return Load(answers, int(answers * 1e6 / float(found[1])), received, failed, 0, 0)
+    responses, failed, received = map(int, found.groups()[1:])
+    return Load(responses, int(responses * 1e6 / float(found[1])), received, failed, 0, 0)
 
 
 def measure(
     server: Server, origin: Server, column: Column, path: str, seconds: float, count: int
 ) -> Run:
     """One run, between two looks at the origin's counters, which count themselves."""
-    connections, asked = count_nginx(origin.port)
+    connections, origin_requests = count_nginx(origin.port)
     unvalidated, before_us = count_unvalidated(origin), cpu_time_us(server.pid)
-    load = ask(server, column, path, seconds, count, origin.core)
+    load = send_requests(server, column, path, seconds, count, origin.core)
     cpu_us = cpu_time_us(server.pid) - before_us
     connections_after, asked_after = count_nginx(origin.port)
     return Run(
@@ -156,7 +158,7 @@ def measure(
         column=column.name,
         load=load,
         cpu_us=cpu_us,
-        asked=asked_after - asked - 1,
+        origin_requests=asked_after - origin_requests - 1,
         connections=connections_after - connections - 1,
         unvalidated=count_unvalidated(origin) - unvalidated,
         unstored=_count_unstored(server, column, path, load) if column.is_stored else 0,
@@ -168,10 +170,10 @@ def _count_unstored(server: Server, column: Column, path: str, load: Load) -> in
     last = load.requests - CONNECTIONS
     before = -1
     # In a group the last requests of the run are still on their way. Each look counts itself.
-    while (asked := count_nginx(server.origin_port)[1]) != before + 1:
-        before = asked
+    while (origin_requests := count_nginx(server.origin_port)[1]) != before + 1:
+        before = origin_requests
         time.sleep(0.05)
-    before = asked
+    before = origin_requests
     for step in range(SAMPLE):
         number = last - step * last // (4 * SAMPLE)
         fetch(server.port, f"{path}{number}", fields=column.fields)
@@ -188,11 +190,13 @@ def compare(
     if column.name == "304":
         count = count or int(seconds * STALE_PER_S)
         for server in servers:
-            ask(server, column, stale_path, COUNTED_S, count + 2 * CONNECTIONS, origin.core)
+            send_requests(
+                server, column, stale_path, COUNTED_S, count + 2 * CONNECTIONS, origin.core
+            )
             stale_at_s[server.name] = time.monotonic() + STALE_AFTER_S
     elif not options.tiny:
         for server in servers:
-            ask(server, column, make_path(column), COUNTED_S, FEW, origin.core)
+            send_requests(server, column, make_path(column), COUNTED_S, FEW, origin.core)
     runs = []
     for number in range(options.rounds):
         for server in reversed(servers) if number % 2 else servers:
@@ -202,19 +206,19 @@ def compare(
             if stale_at_s:
                 stale_at_s[server.name] = time.monotonic() + STALE_AFTER_S
             runs.append(run)
-            say(
+            print_progress(
                 f"{column.name:<11}{server.name:<14}{run.load.requests_per_s:>9,.0f}/s"
-                f"{find_cpu_us([run]):>8.1f} us  {'; '.join(run.find_faults())}"
+                f"{median_cpu_us([run]):>8.1f} us  {'; '.join(run.list_errors())}"
             )
     return runs
 
 
-def find_cpu_us(runs: list[Run]) -> float:
+def median_cpu_us(runs: list[Run]) -> float:
     """The median for a request."""
     return median(run.cpu_us / max(1, run.load.requests) for run in runs)
 
 
-def group(runs: list[Run]) -> dict[tuple[str, str], list[Run]]:
+def group_runs(runs: list[Run]) -> dict[tuple[str, str], list[Run]]:
     """By server and column."""
     cells: dict[tuple[str, str], list[Run]] = {}
     for run in runs:
@@ -222,9 +226,9 @@ def group(runs: list[Run]) -> dict[tuple[str, str], list[Run]]:
     return cells
 
 
-def find_dearer(runs: list[Run]) -> list[str]:
+def list_missed_targets(runs: list[Run]) -> list[str]:
     """The bar: columns in which NeuroCache does not take less CPU time than nginx."""
-    cpu_us = {key: find_cpu_us(cell) for key, cell in group(runs).items()}
+    cpu_us = {key: median_cpu_us(cell) for key, cell in group_runs(runs).items()}
     return [
         f"{column}: {ours:.1f} us vs. {cpu_us['nginx', column]:.1f} us for nginx"
         for (server, column), ours in cpu_us.items()
@@ -234,10 +238,10 @@ def find_dearer(runs: list[Run]) -> list[str]:
 
 def to_markdown(runs: list[Run]) -> str:
     """A table of CPU time and one of requests a second: medians, a server a line."""
-    cells, lines = group(runs), []
+    cells, lines = group_runs(runs), []
     columns = list(dict.fromkeys(run.column for run in runs))
     tables: dict[str, Callable[[list[Run]], str]] = {
-        "CPU us/request": lambda cell: f"{find_cpu_us(cell):.1f}",
+        "CPU us/request": lambda cell: f"{median_cpu_us(cell):.1f}",
         "requests/s": lambda cell: f"{median(run.load.requests_per_s for run in cell):,.0f}",
     }
     for title, tell in tables.items():
@@ -245,7 +249,7 @@ def to_markdown(runs: list[Run]) -> str:
         lines.append("|---|" + "---:|" * len(columns))
         for server in dict.fromkeys(run.server for run in runs):
             texts = [
-                tell(cell) + " (wrong)" * any(run.find_faults() for run in cell) if cell else ""
+                tell(cell) + " (wrong)" * any(run.list_errors() for run in cell) if cell else ""
                 for cell in (cells.get((server, name)) for name in columns)
             ]
             lines.append(f"| {server} | {' | '.join(texts)} |")

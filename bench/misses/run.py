@@ -14,7 +14,7 @@ import signal
 import sys
 from typing import TYPE_CHECKING, Final
 
-from bench.hits.run import choose_servers, running, say
+from bench.hits.run import choose_servers, print_progress, running
 from bench.misses import interference, miss_types, soak
 from bench.misses.servers import BODY_BYTES, SERVERS, FastOrigin, Node, start
 from bench.results import PAGES
@@ -95,8 +95,8 @@ def compare_kinds(
     print(tables)
     if options.write:
         (PAGES / "misses.md").write_text(_HEAD.format_map(vars(options)) + tables)
-    faults = [f"{run.server}, {run.column}: {text}" for run in runs for text in run.find_faults()]
-    return faults, miss_types.find_dearer(runs)
+    errors = [f"{run.server}, {run.column}: {text}" for run in runs for text in run.list_errors()]
+    return errors, miss_types.list_missed_targets(runs)
 
 
 SCENARIOS: Final = {
@@ -119,11 +119,11 @@ def main(arguments: list[str] | None = None) -> int:
         running([], (), options.core, max(os.sched_getaffinity(0)), FastOrigin) as (origin, _),
         contextlib.ExitStack() as stack,
     ):
-        faults, missed = SCENARIOS[options.scenario](options, origin, stack)
-    for word, texts in (("WRONG", faults), ("target missed", missed)):
+        errors, missed = SCENARIOS[options.scenario](options, origin, stack)
+    for word, texts in (("WRONG", errors), ("target missed", missed)):
         for text in texts:
-            say(f"{word}: {text}")
-    return int(bool(faults or (options.judge and missed)))
+            print_progress(f"{word}: {text}")
+    return int(bool(errors or (options.judge and missed)))
 
 
 if __name__ == "__main__":

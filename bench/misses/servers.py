@@ -93,7 +93,7 @@ def count_unvalidated(origin: Server) -> int:
 class Node(servers.NeuroCache):
     """With a core for each thread; `words` and `config` are what a scenario adds."""
 
-    words: tuple[str, ...] = ()
+    extra_args: tuple[str, ...] = ()
     config: str = ""
     content_port: int = field(default_factory=reserve_port)
 
@@ -106,7 +106,7 @@ class Node(servers.NeuroCache):
         file.write_text(self.config)
         return [
             *super().command(), "--config", str(file),
-            "--content-bind", f"127.0.0.1:{self.content_port}", *self.words,
+            "--content-bind", f"127.0.0.1:{self.content_port}", *self.extra_args,
         ]  # fmt: skip
 
     def read_metrics(self) -> dict[str, float]:

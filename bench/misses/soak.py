@@ -16,8 +16,8 @@ from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from bench.hits.run import say
-from bench.misses.faulty_origin import Label, Liar
+from bench.hits.run import print_progress
+from bench.misses.faulty_origin import FaultyOrigin, Label
 from bench.misses.servers import Node, start
 from tests.engine.engine_driver import Client
 from tests.engine.protocols.http2_client import Http2Client
@@ -37,17 +37,17 @@ PAGES: Final = 60
 PURGE_PAUSE_S: Final = 0.02
 REQUESTS_MIN: Final = 400
 """No run ends sooner, however slow the machine is."""
-REFUSALS: Final = (502, 503, 504, -1)
+ERROR_STATUSES: Final = (502, 503, 504, -1)
 """The client of HTTP/2 says -1 for each of them."""
 BUGS: Final = ("fast_path_mismatches_total", "unhandled_exceptions_total", "handler_failures_total")
 
 
-class WrongAnswerError(Exception):
+class WrongResponseError(Exception):
     """What no lie of an origin excuses."""
 
 
 @dataclass(frozen=True)
-class Asked:
+class SentRequest:
     """One request; `purges` of its page had been answered when it was sent."""
 
     name: str
@@ -55,7 +55,7 @@ class Asked:
     language: str
     purges: int
 
-    def judge(self, status: int, body: bytes, *, is_whole: bool = True) -> str:
+    def verify(self, status: int, body: bytes, *, is_complete: bool = True) -> str:
         """A word for the answer.
 
         Raises:
@@ -63,42 +63,44 @@ class Asked:
         """
         label = Label.from_body(body)
         if label is None:
-            if status in REFUSALS or (not is_whole and b"\n" not in body):
-                return "refused" if is_whole else "cut"
-            raise WrongAnswerError(f"no body of the origin: {self} got {status}, {body[:80]!r}")
+            if status in ERROR_STATUSES or (not is_complete and b"\n" not in body):
+                return "refused" if is_complete else "cut"
+            raise WrongResponseError(f"no body of the origin: {self} got {status}, {body[:80]!r}")
         right = label.to_body()
         for text, is_so in {
-            "wrong bytes": body != (right if is_whole else right[: len(body)]),
+            "wrong bytes": body != (right if is_complete else right[: len(body)]),
             "another page or status": (label.page, label.status) != (self.page, status),
             "another client's response": label.only_for not in ("-", self.name),
             "another variant": label.language not in ("-", self.language),
             "served after its purge": label.purges < self.purges,
         }.items():
             if is_so:
-                raise WrongAnswerError(f"{text}: {self} got {status}, {len(body)} bytes, {label}")
-        return "whole" if is_whole else "cut"
+                raise WrongResponseError(f"{text}: {self} got {status}, {len(body)} bytes, {label}")
+        return "whole" if is_complete else "cut"
 
 
 class Soak:
     """What the threads of one run have in common."""
 
-    def __init__(self, port: int, liar: Liar) -> None:
-        self._port, self._liar, self._chance = port, liar, liar.chance
+    def __init__(self, port: int, origin: FaultyOrigin) -> None:
+        self._port, self._origin, self._rng = port, origin, origin.rng
         self._numbers = itertools.count(PAGES)
         self._purged: Counter[int] = Counter()
-        self.words: Counter[str] = Counter()
+        self.outcomes: Counter[str] = Counter()
         self.is_over = threading.Event()
 
-    def _invent(self) -> tuple[Asked, dict[str, str]]:
-        chance, number = self._chance, next(self._numbers)
-        page = number if chance.random() < 0.2 else chance.randrange(PAGES)
-        asked = Asked(f"r{number}", page, chance.choice(("de", "en", "fr")), self._purged[page])
-        fields = {"user-agent": asked.name, "accept-language": asked.language}
-        if chance.random() < 0.05:
-            fields["authorization"] = "Bearer a"
-        if chance.random() < 0.05:
-            fields["cookie"] = "session=a"
-        return asked, fields
+    def _make_request(self) -> tuple[SentRequest, dict[str, str]]:
+        rng, number = self._rng, next(self._numbers)
+        page = number if rng.random() < 0.2 else rng.randrange(PAGES)
+        request = SentRequest(
+            f"r{number}", page, rng.choice(("de", "en", "fr")), self._purged[page]
+        )
+        headers = {"user-agent": request.name, "accept-language": request.language}
+        if rng.random() < 0.05:
+            headers["authorization"] = "Bearer a"
+        if rng.random() < 0.05:
+            headers["cookie"] = "session=a"
+        return request, headers
 
     def repeat(self, kind: type[C], act: Callable[[C], None]) -> None:
         """Acts until the end, on a new connection when one has broken."""
@@ -111,43 +113,47 @@ class Soak:
                     # The clients assert, and only an early end is no fault of the framing.
                     if isinstance(error, AssertionError) and not str(error).startswith("closed"):
                         raise
-                    self.words["cut"] += 1
+                    self.outcomes["cut"] += 1
 
-    def ask_http1(self, client: Client) -> None:
+    def request_http1(self, client: Client) -> None:
         """One GET, or a POST of its own name."""
-        asked, fields = self._invent()
-        upload = asked.name.encode() * (self._chance.random() < 0.05)
+        request, headers = self._make_request()
+        upload = request.name.encode() * (self._rng.random() < 0.05)
         if upload:
-            fields["content-length"] = str(len(upload))
-        lines = (f"{name}: {value}" for name, value in fields.items())
-        client.get(f"/{asked.page}/", *lines, method="POST" if upload else "GET")
+            headers["content-length"] = str(len(upload))
+        lines = (f"{name}: {value}" for name, value in headers.items())
+        client.get(f"/{request.page}/", *lines, method="POST" if upload else "GET")
         client.send(upload)
-        while (answer := client.read_response()).status < 200:
+        while (response := client.read_response()).status < 200:
             pass
-        for name, value in answer.fields:
-            if name.lower() == b"set-cookie" and value.decode() != f"session={asked.name}":
-                raise WrongAnswerError(f"another client's cookie: {asked} got {answer.fields}")
-        self.words[asked.judge(answer.status, answer.body)] += 1
+        for name, value in response.fields:
+            if name.lower() == b"set-cookie" and value.decode() != f"session={request.name}":
+                raise WrongResponseError(
+                    f"another client's cookie: {request} got {response.fields}"
+                )
+        self.outcomes[request.verify(response.status, response.body)] += 1
 
-    def ask_http2(self, client: Http2Client) -> None:
+    def request_http2(self, client: Http2Client) -> None:
         """Several streams at once."""
         streams = {}
-        for asked, fields in (self._invent() for _ in range(STREAMS)):
-            streams[client.ask(f"/{asked.page}/", *fields.items())] = asked
-        for stream, asked in streams.items():
-            answer = client.read_answer(stream)
-            self.words[asked.judge(answer.status, answer.body, is_whole=answer.is_whole)] += 1
-            del client.answers[stream], client.credit[stream]
+        for request, headers in (self._make_request() for _ in range(STREAMS)):
+            streams[client.send_request(f"/{request.page}/", *headers.items())] = request
+        for stream, request in streams.items():
+            response = client.read_stream(stream)
+            self.outcomes[
+                request.verify(response.status, response.body, is_complete=response.is_whole)
+            ] += 1
+            del client.responses[stream], client.credit[stream]
 
     def purge(self, client: Client) -> None:
         """One page, by URL or prefix. The origin counts it before, the clients after."""
-        page, way = self._chance.randrange(PAGES), self._chance.choice(("url", "prefix"))
-        self._liar.purges[page] += 1
+        page, way = self._rng.randrange(PAGES), self._rng.choice(("url", "prefix"))
+        self._origin.purges[page] += 1
         client.get(f"/{page}/", f"NeuroCache-Purge: {way}", method="PURGE")
-        if (answer := client.read_response()).status != 200:
-            raise WrongAnswerError(f"purge rejected: {answer}")
-        self._purged[page] = self._liar.purges[page]
-        self.words["purges"] += 1
+        if (response := client.read_response()).status != 200:
+            raise WrongResponseError(f"purge rejected: {response}")
+        self._purged[page] = self._origin.purges[page]
+        self.outcomes["purges"] += 1
         self.is_over.wait(PURGE_PAUSE_S)
 
     def run(self, seconds: float) -> list[str]:
@@ -155,17 +161,21 @@ class Soak:
         with ThreadPoolExecutor(2 * CLIENTS + 1) as pool:
             tasks = [pool.submit(self.repeat, Client, self.purge)]
             for _ in range(CLIENTS):
-                tasks.append(pool.submit(self.repeat, Client, self.ask_http1))
-                tasks.append(pool.submit(self.repeat, Http2Client, self.ask_http2))
+                tasks.append(pool.submit(self.repeat, Client, self.request_http1))
+                tasks.append(pool.submit(self.repeat, Http2Client, self.request_http2))
             began_s, minutes = time.monotonic(), 0
             try:
                 while not wait(tasks, 0.1, FIRST_EXCEPTION).done:
-                    past_s, words = time.monotonic() - began_s, self.words.copy()
-                    if past_s >= seconds and words.total() >= REQUESTS_MIN and words["purges"]:
+                    past_s, outcomes = time.monotonic() - began_s, self.outcomes.copy()
+                    if (
+                        past_s >= seconds
+                        and outcomes.total() >= REQUESTS_MIN
+                        and outcomes["purges"]
+                    ):
                         break
                     if past_s // 60 > minutes:
                         minutes += 1
-                        say(f"{minutes} min: {dict(words)}")
+                        print_progress(f"{minutes} min: {dict(outcomes)}")
             finally:
                 self.is_over.set()
         return [repr(error) for task in tasks if (error := task.exception())]
@@ -176,19 +186,19 @@ def soak(
 ) -> tuple[list[str], list[str]]:
     """What was wrong; there is no bar beside that."""
     seed = options.seed or random.SystemRandom().randrange(1, 1 << 31)
-    liar = stack.enter_context(Liar(seed))
+    liar = stack.enter_context(FaultyOrigin(seed))
     threading.Thread(target=liar.serve_forever, args=(0.05,), daemon=True).start()
     stack.callback(liar.shutdown)
     node = Node(
         origin.folder.parent / "node", liar.server_address[1], (), options.core,
-        binary=options.program, threads=options.threads, words=("--purge-from", "127.0.0.1"),
+        binary=options.program, threads=options.threads, extra_args=("--purge-from", "127.0.0.1"),
         config="[edge]\nshadow_check_every = 1\n",
     )  # fmt: skip
     start(stack, node)
     run = Soak(node.port, liar)
     faults = run.run(0 if options.tiny else 60 * options.minutes) + liar.faults
-    print(f"seed {seed}; clients: {dict(run.words)}\norigin: {dict(liar.told.most_common())}")
-    if run.words["whole"] < run.words["refused"] + run.words["cut"]:
+    print(f"seed {seed}; clients: {dict(run.outcomes)}\norigin: {dict(liar.told.most_common())}")
+    if run.outcomes["whole"] < run.outcomes["refused"] + run.outcomes["cut"]:
         faults.append("most requests failed, although few origin responses were faulty")
     try:
         metrics = node.read_metrics()
@@ -201,5 +211,7 @@ def soak(
         faults += [f"neurocache_{name} is {metrics[name]}" for name in BUGS if metrics.get(name)]
     if faults:
         lines = (node.folder / "log.txt").read_text(errors="replace").splitlines()
-        say("\n".join([line for line in lines if '"level":"error"' in line][:10] + lines[-10:]))
+        print_progress(
+            "\n".join([line for line in lines if '"level":"error"' in line][:10] + lines[-10:])
+        )
     return faults, []

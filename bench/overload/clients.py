@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from itertools import groupby, product
 from typing import TYPE_CHECKING, Final
 
-from bench.overload.scenario import BROWSER, SCRIPT, Scene, open_scene
+from bench.overload.scenario import BROWSER, SCRIPT, Scenario, open_scenario
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -74,9 +74,9 @@ class Relay:
 
 
 @contextlib.asynccontextmanager
-async def open_relay(scene: Scene) -> AsyncIterator[Relay]:
+async def open_relay(scenario: Scenario) -> AsyncIterator[Relay]:
     """For one client."""
-    relay, address = Relay(), scene.make_address()
+    relay, address = Relay(), scenario.make_address()
 
     async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, name: str) -> None:
         with contextlib.closing(writer):
@@ -86,7 +86,7 @@ async def open_relay(scene: Scene) -> AsyncIterator[Relay]:
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError, asyncio.CancelledError):
-            back, forth = await scene.connect(address)
+            back, forth = await scenario.connect(address)
             await asyncio.gather(pump(reader, forth, "sent"), pump(back, writer, "got"))
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
@@ -113,27 +113,27 @@ async def _running(command: str, folder: Path) -> AsyncIterator[asyncio.subproce
         await process.wait()
 
 
-def _make_home(scene: Scene) -> Path:
-    folder = scene.origin.files.with_name(scene.make_address())
+def _make_home(scenario: Scenario) -> Path:
+    folder = scenario.origin.files.with_name(scenario.make_address())
     (folder / "Default").mkdir(parents=True)
     return folder
 
 
-async def try_program(scene: Scene, command: str) -> tuple[str, bool]:
+async def check_non_browser(scenario: Scenario, command: str) -> tuple[str, bool]:
     """It must come to its end, and never get the page."""
-    async with open_relay(scene) as relay:
-        async with _running(command.replace("URL", relay.url), _make_home(scene)) as process:
+    async with open_relay(scenario) as relay:
+        async with _running(command.replace("URL", relay.url), _make_home(scenario)) as process:
             code = await asyncio.wait_for(process.wait(), DEADLINE_S)
         return relay.statuses or "nothing", code == 0 and b"Please wait" not in relay.got
 
 
-async def try_browser(
-    scene: Scene, program: str, *, script: bool, cookies: bool
+async def check_browser(
+    scenario: Scenario, program: str, *, script: bool, cookies: bool
 ) -> tuple[str, bool]:
     """It must get the page, and then by itself what it came for, picture included."""
     if shutil.which(program) is None:
         return "it is not installed", False
-    home = _make_home(scene)
+    home = _make_home(scenario)
     allowed = {"javascript": 2 - script, "cookies": 2 - cookies}
     chromium = {"profile": {"default_content_setting_values": allowed}}
     (home / "Default" / "Preferences").write_text(json.dumps(chromium))
@@ -144,48 +144,52 @@ async def try_browser(
     if program == "chromium":
         words = f"--no-sandbox --disable-gpu --remote-debugging-port=0 --user-data-dir={home}"
     path = f"/browser/{home.name}"
-    async with open_relay(scene) as relay:
+    async with open_relay(scenario) as relay:
         # With a fragment: to go on to the same URL must not only scroll.
         async with _running(f"{program} --headless {words} '{relay.url}{path}#part'", home):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(DEADLINE_S):
-                    while f"{path}.png" not in scene.origin.answered:
+                    while f"{path}.png" not in scenario.origin.served:
                         await asyncio.sleep(0.1)
         shown = (b"neurocache_queue=" in relay.sent, b"neurocache_queue_js=" in relay.sent)
-        is_in = f"{path}.png" in scene.origin.answered and relay.got.count(b"<h1>Please wait") == 1
+        is_in = f"{path}.png" in scenario.origin.served and relay.got.count(b"<h1>Please wait") == 1
         return relay.statuses, is_in and shown == (cookies, cookies and script)
 
 
 @contextlib.asynccontextmanager
-async def _flooding(lines: bytes) -> AsyncIterator[Scene]:
-    async with open_scene() as scene:
-        scene.origin.files.mkdir()
-        async with _running(_FILES, scene.origin.files) as process:
+async def _flooding(lines: bytes) -> AsyncIterator[Scenario]:
+    async with open_scenario() as scenario:
+        scenario.origin.files.mkdir()
+        async with _running(_FILES, scenario.origin.files) as process:
             await process.wait()
-        await scene.send(scene.crawl, 5, 5)
-        wave = asyncio.create_task(scene.send(lambda: scene.crawl(lines), CRAWLERS_PER_S, 3_600))
+        await scenario.send(scenario.crawl, 5, 5)
+        wave = asyncio.create_task(
+            scenario.send(lambda: scenario.crawl(lines), CRAWLERS_PER_S, 3_600)
+        )
         try:
             async with asyncio.timeout(DEADLINE_S):
-                while (await scene.describe_line())["counts"]["requests"] < 10 * CRAWLERS_PER_S:
+                while (await scenario.fetch_overload_status())["counts"][
+                    "requests"
+                ] < 10 * CRAWLERS_PER_S:
                     await asyncio.sleep(0.5)
-            yield scene
+            yield scenario
         finally:
             wave.cancel()
             await asyncio.wait([wave])
 
 
-async def try_clients() -> list[Row]:
+async def check_clients() -> list[Row]:
     """All of them, one after the other."""
     rows: list[Row] = []
-    async with _flooding(BROWSER) as scene:
+    async with _flooding(BROWSER) as scenario:
         for name, command in _AMONG_BROWSERS.items():
-            rows.append((name, "browsers", *await try_program(scene, command)))
-    async with _flooding(SCRIPT) as scene:
+            rows.append((name, "browsers", *await check_non_browser(scenario, command)))
+    async with _flooding(SCRIPT) as scenario:
         for name, command in _AMONG_SCRIPTS.items():
-            rows.append((name, "scripts", *await try_program(scene, command)))
+            rows.append((name, "scripts", *await check_non_browser(scenario, command)))
         both = (True, False)
         for program, script, cookies in product(("chromium", "firefox-esr"), both, both):
             name = f"{program}, {'' if script else 'no '}script, {'' if cookies else 'no '}cookies"
-            tried = await try_browser(scene, program, script=script, cookies=cookies)
+            tried = await check_browser(scenario, program, script=script, cookies=cookies)
             rows.append((name, "scripts", *tried))
     return rows

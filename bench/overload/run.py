@@ -13,15 +13,15 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
-from bench.overload.clients import try_clients
-from bench.overload.scenario import BROWSER, CACHED, PATIENCE_S, Scene, open_scene
+from bench.overload.clients import check_clients
+from bench.overload.scenario import BROWSER, CACHED, TIMEOUT_S, Scenario, open_scenario
 from bench.results import PAGES
 
 PEOPLE_PER_S: Final = 5
 BAR_PER_S: Final = 60
 SOON_S: Final = 5.0
 SOON_SHARE_MIN: Final = 0.95
-WAVES: Final = ((0, "auto"), (60, "off"), (25, "auto"), (60, "auto"), (200, "auto"))
+SURGES: Final = ((0, "auto"), (60, "off"), (25, "auto"), (60, "auto"), (200, "auto"))
 """Requests of crawlers a second, and the mode of the line."""
 _OK, _BUSY = 200, 503
 _INTRODUCTION: Final = """\
@@ -60,7 +60,7 @@ by chance.
 class Visit:
     """Of one person."""
 
-    is_regular: bool
+    is_returning: bool
     is_served: bool
     saw_page: bool
     took_s: float
@@ -87,63 +87,63 @@ class Result:
         """Whether the bar holds, where there is one."""
         if not self.crawlers_per_s and self.is_touched:
             return False
-        is_seen = any(each.saw_page for each in self.visits if each.is_regular)
+        is_seen = any(each.saw_page for each in self.visits if each.is_returning)
         has_bar = self.mode == "auto" and self.crawlers_per_s <= BAR_PER_S
         return not has_bar or (self.soon_share >= SOON_SHARE_MIN and not is_seen)
 
 
-async def visit(scene: Scene, regulars: list[str]) -> Visit:
+async def visit(scenario: Scenario, returning_clients: list[str]) -> Visit:
     """Somebody opens a page that is not cached."""
-    is_regular = bool(regulars) and scene.chance.random() < 0.5
-    address = regulars.pop() if is_regular else scene.make_address()
+    is_returning = bool(returning_clients) and scenario.rng.random() < 0.5
+    address = returning_clients.pop() if is_returning else scenario.make_address()
     began_s, path, cookie, saw_page = time.monotonic(), f"/page/{address}", b"", False
     while True:
-        answer = await scene.get(address, path, BROWSER + cookie)
-        is_page = answer.status == _BUSY and b"refresh" in answer.fields
-        if not is_page or time.monotonic() - began_s > PATIENCE_S:
-            is_served = answer.status == _OK and path.encode() in answer.body
-            return Visit(is_regular, is_served, saw_page, time.monotonic() - began_s)
+        response = await scenario.get(address, path, BROWSER + cookie)
+        is_page = response.status == _BUSY and b"refresh" in response.fields
+        if not is_page or time.monotonic() - began_s > TIMEOUT_S:
+            is_served = response.status == _OK and path.encode() in response.body
+            return Visit(is_returning, is_served, saw_page, time.monotonic() - began_s)
         saw_page = True
-        if given := answer.fields.get(b"set-cookie"):
+        if given := response.fields.get(b"set-cookie"):
             cookie = b"Cookie: %b\r\n" % given.partition(b";")[0]
-        await asyncio.sleep(int(answer.fields[b"refresh"].partition(b";")[0]))
+        await asyncio.sleep(int(response.fields[b"refresh"].partition(b";")[0]))
 
 
-async def measure(crawlers_per_s: int, mode: str, seconds: float, quiet_s: float) -> Result:
+async def measure(crawlers_per_s: int, mode: str, seconds: float, normal_load_s: float) -> Result:
     """One wave at a node of its own."""
-    async with open_scene(mode) as scene:
+    async with open_scenario(mode) as scenario:
 
         async def hit() -> float:
             began_s = time.monotonic()
-            await scene.get("127.0.0.1", CACHED[0])
+            await scenario.get("127.0.0.1", CACHED[0])
             return time.monotonic() - began_s
 
-        regulars = [await scene.make_regular()]
+        returning_clients = [await scenario.make_returning_client()]
         for _ in range(int(PEOPLE_PER_S * seconds)):
-            regulars.append(await scene.make_regular())
+            returning_clients.append(await scenario.make_returning_client())
             await asyncio.sleep(0.01)  # of a rush the node looks at a sample only
-        await scene.send(lambda: visit(scene, []), PEOPLE_PER_S, quiet_s)
+        await scenario.send(lambda: visit(scenario, []), PEOPLE_PER_S, normal_load_s)
         visits, crawlers, hits_s = await asyncio.gather(
-            scene.send(lambda: visit(scene, regulars), PEOPLE_PER_S, seconds),
-            scene.send(scene.crawl, crawlers_per_s, seconds),
-            scene.send(hit, PEOPLE_PER_S, seconds),
+            scenario.send(lambda: visit(scenario, returning_clients), PEOPLE_PER_S, seconds),
+            scenario.send(scenario.crawl, crawlers_per_s, seconds),
+            scenario.send(hit, PEOPLE_PER_S, seconds),
         )
-        is_touched = any((await scene.describe_line())["counts"].values())
+        is_touched = any((await scenario.fetch_overload_status())["counts"].values())
         return Result(crawlers_per_s, mode, visits, crawlers, hits_s, is_touched)
 
 
 def render(result: Result) -> str:
     """A row of the table."""
     visits = result.visits
-    regulars = [each for each in visits if each.is_regular]
+    returning_clients = [each for each in visits if each.is_returning]
     served_s = [each.took_s for each in visits if each.is_served]
     cells = (
         *(result.crawlers_per_s, result.mode, len(visits), f"{100 * result.soon_share:.1f}%"),
         f"{100 * len(served_s) / len(visits):.1f}%",
         f"{statistics.median(served_s or [0]):.1f} s",
         f"{100 * statistics.mean(each.saw_page for each in visits):.0f}%",
-        f"{sum(each.saw_page for each in regulars)} of {len(regulars)}",
-        f"{max((each.took_s for each in regulars), default=0):.1f} s",
+        f"{sum(each.saw_page for each in returning_clients)} of {len(returning_clients)}",
+        f"{max((each.took_s for each in returning_clients), default=0):.1f} s",
         f"{result.crawlers.count(_OK):,} of {len(result.crawlers):,}",
         f"{1_000 * statistics.median(result.hits_s or [0]):.1f} ms",
     )
@@ -169,21 +169,21 @@ def main() -> None:
     parts: list[str] = []
     is_good = True
 
-    def tell(text: str) -> None:
+    def emit(text: str) -> None:
         parts.append(text)
         print(text, end="", flush=True)
 
     if options.only != "clients":
-        tell(_INTRODUCTION.format(seconds=options.seconds, quiet_s=options.quiet_seconds))
-        for per_s, mode in WAVES:
+        emit(_INTRODUCTION.format(seconds=options.seconds, quiet_s=options.quiet_seconds))
+        for per_s, mode in SURGES:
             result = asyncio.run(measure(per_s, mode, options.seconds, options.quiet_seconds))
             is_good = is_good and result.is_good
-            tell(render(result))
+            emit(render(result))
     if options.only != "surges":
-        tell(_CLIENTS)
-        for name, wave, got, is_right in asyncio.run(try_clients()):
+        emit(_CLIENTS)
+        for name, wave, got, is_right in asyncio.run(check_clients()):
             is_good = is_good and bool(is_right)
-            tell(f"| {name} | {wave} | {got} | {'yes' if is_right else 'NO'} |\n")
+            emit(f"| {name} | {wave} | {got} | {'yes' if is_right else 'NO'} |\n")
     if options.write:
         (PAGES / "overload.md").write_text("".join(parts), encoding="utf-8")
     sys.exit(options.judge and not is_good)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 WORKERS: Final = 4
 PAGE_S: Final = 0.2
-PATIENCE_S: Final = 30.0
+TIMEOUT_S: Final = 30.0
 BROWSER: Final = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64)\r\nAccept: text/html,*/*;q=0.8\r\n"
 SCRIPT: Final = b"User-Agent: python-requests/2.32\r\nAccept: */*\r\n"
 CACHED: Final = ("/cached/", "/cached/style.css", "/cached/logo.png")
@@ -37,7 +37,7 @@ class WeakOrigin:
 
     def __init__(self, files: Path) -> None:
         self.files = files
-        self.answered: set[str] = set()
+        self.served: set[str] = set()
         self._workers = asyncio.Semaphore(WORKERS)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -50,10 +50,10 @@ class WeakOrigin:
                 await reader.readexactly(int(length.partition(b"\r")[0] or 0))
                 async with self._workers:
                     await asyncio.sleep(PAGE_S)
-                writer.write(self._answer(head.split(b" ")[1].decode().partition("?")[0]))
+                writer.write(self._make_response(head.split(b" ")[1].decode().partition("?")[0]))
 
-    def _answer(self, path: str) -> bytes:
-        self.answered.add(path)
+    def _make_response(self, path: str) -> bytes:
+        self.served.add(path)
         status, kind, body = b"200 OK", b"text/html", f'<img src="{path}.png">'.encode()
         if path.startswith("/files/"):
             file, kind = self.files / path.removeprefix("/files/"), b"application/octet-stream"
@@ -63,7 +63,7 @@ class WeakOrigin:
 
 
 @dataclass
-class Answer:
+class Response:
     """Status 0: there was none in time."""
 
     status: int = 0
@@ -71,39 +71,39 @@ class Answer:
     body: bytes = b""
 
 
-class Scene:
-    """Made by `open_scene`."""
+class Scenario:
+    """Made by `open_scenario`."""
 
     def __init__(self, node: ServedNode, origin: WeakOrigin) -> None:
         self.node, self.origin = node, origin
-        self.chance = random.Random(1)
+        self.rng = random.Random(1)
         self._numbers = itertools.count(int(ipaddress.ip_address("127.1.0.1")))
 
     def make_address(self) -> str:
         """One that nobody had."""
         return str(ipaddress.ip_address(next(self._numbers)))
 
-    async def get(self, address: str, path: str, lines: bytes = BROWSER) -> Answer:
+    async def get(self, address: str, path: str, lines: bytes = BROWSER) -> Response:
         """One request on a connection of its own."""
         head = b"GET %b HTTP/1.1\r\nHost: site.test\r\nConnection: close\r\n" % path.encode()
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 reader, writer = await self.connect(address)
                 with contextlib.closing(writer):
                     writer.write(head + lines + b"\r\n")
                     head, _, body = (await reader.read()).partition(b"\r\n\r\n")
         except (TimeoutError, ConnectionError):
-            return Answer()
+            return Response()
         first, *rest = head.split(b"\r\n")
         fields = {name.lower(): value for name, _, value in (x.partition(b": ") for x in rest)}
-        return Answer(int(first[9:12] or 0), fields, body)
+        return Response(int(first[9:12] or 0), fields, body)
 
     async def connect(self, address: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """To the node, from that address."""
         edge = self.node.edge
         return await asyncio.open_connection(edge.host, edge.port, local_addr=(address, 0))
 
-    async def make_regular(self) -> str:
+    async def make_returning_client(self) -> str:
         """A client that has looked at a cached page, with what belongs to it."""
         address = self.make_address()
         for path in CACHED:
@@ -122,19 +122,19 @@ class Scene:
         loop, tasks = asyncio.get_running_loop(), []
         due_s = began_s = loop.time()
         async with asyncio.TaskGroup() as group:
-            while per_s and (due_s := due_s + self.chance.expovariate(per_s)) < began_s + seconds:
+            while per_s and (due_s := due_s + self.rng.expovariate(per_s)) < began_s + seconds:
                 await asyncio.sleep(due_s - loop.time())
                 tasks.append(group.create_task(visit()))
         return [task.result() for task in tasks]
 
-    async def describe_line(self) -> dict[str, Any]:
+    async def fetch_overload_status(self) -> dict[str, Any]:
         """What the node says of its origin."""
         _, document = await asyncio.to_thread(self.node.get_json, "/api/v1/overload")
         return dict(document["origins"][0])
 
 
 @contextlib.asynccontextmanager
-async def open_scene(mode: str = "auto") -> AsyncIterator[Scene]:
+async def open_scenario(mode: str = "auto") -> AsyncIterator[Scenario]:
     """A node with its defaults, but for the mode of its line."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -144,7 +144,7 @@ async def open_scene(mode: str = "auto") -> AsyncIterator[Scene]:
         node = ServedNode(folder, "--no-cluster", "--config", str(folder / "site.toml"))
         try:
             await asyncio.to_thread(node.wait_until_ready)
-            yield Scene(node, origin)
+            yield Scenario(node, origin)
         finally:
             node.process.kill()
             node.process.wait()

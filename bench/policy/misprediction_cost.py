@@ -1,7 +1,8 @@
 """What it costs to be advised badly, and what a node spends on being advised at all.
 
-Run: `python -m bench.policy.misprediction_cost --traces DIR [--write]`. Owns the liars and the bill: public logs
-are played through the simulated cache of bench.prediction, with the policy of a node in charge.
+Run: `python -m bench.policy.misprediction_cost --traces DIR [--write]`. Owns the liars and the
+bill: public logs are played through the simulated cache of bench.prediction, with the policy of a
+node in charge.
 Never: the cache, the price or the policy. `--write` adds the figures to docs/benchmarks/policy.md.
 
 The cost of a request is what clients wait for, and a quarter of it for each request to the origin,
@@ -24,21 +25,28 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from bench.policy import report
 from bench.prediction import traces
 from bench.prediction.next_request import client_hash
-from bench.prediction.simulated_cache import Cell, Method, Offer
-from bench.results import PAGES, keep_figures, read_figures
+from bench.prediction.simulated_cache import Candidate, Cell, Method
+from bench.results import PAGES, load_results, save_results
 from neuro.config import load_config
 from neuro.prefetch.predictors.predictor import Predictor
 from neuro.prefetch.predictors.prefetch_budget import Budgets
 from neuro.prefetch.predictors.refresh_ahead import RefreshTable
 from neuro.server.node import Node
-from neuro.tuning.core.controller import WINDOW_REQUESTS, WINDOW_S, Fetches, Figures, Policy, Said
-from neuro.tuning.core.learned_policy import Layer, TrainedAdviser
+from neuro.tuning.core.controller import (
+    WINDOW_REQUESTS,
+    WINDOW_S,
+    Fetches,
+    NodeStats,
+    PolicySettings,
+    TuningController,
+)
+from neuro.tuning.core.learned_policy import Layer, LearnedPolicy
 from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT, Action, Observation
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.tuning.core.policy_api import Adviser
+    from neuro.tuning.core.policy_api import ActionPolicy
 
 WITH_CLOCK: Final = ("nasa", "epa", "cran")
 REQUESTS_MAX: Final = 40_000
@@ -60,49 +68,51 @@ class Saboteur:
         return Action(refresh_threshold=math.inf, prefetch_threshold=math.inf)
 
 
-class Liar(RefreshTable):
+class OverconfidentPredictor(RefreshTable):
     """Says of every object that it will be asked for."""
 
-    def chance(self, place: int) -> float:  # noqa: ARG002
+    def probability(self, cell: int) -> float:  # noqa: ARG002
         """Whatever came of it."""
         return LIE
 
 
-class Way(NamedTuple):
+class Variant(NamedTuple):
     """One way to run the cache."""
 
     name: str
-    advisers: Sequence[Adviser] = ()
+    policies: Sequence[ActionPolicy] = ()
     is_tried_at_once: bool = False
     """Without the wait that a node begins with."""
-    is_lied_to: bool = False
+    has_faulty_predictor: bool = False
     is_off: bool = False
 
 
-WAYS: Final = (
-    Way("off", is_off=True),
-    Way("rule"),
-    Way("saboteur", (Saboteur(),)),
-    Way("saboteur in charge", (Saboteur(),), is_tried_at_once=True),
-    Way("liar", is_lied_to=True),
+VARIANTS: Final = (
+    Variant("off", is_off=True),
+    Variant("rule"),
+    Variant("saboteur", (Saboteur(),)),
+    Variant("saboteur in charge", (Saboteur(),), is_tried_at_once=True),
+    Variant("liar", has_faulty_predictor=True),
 )
 
 
 class GovernedCell(Cell):
     """A cache whose policy decides what may be fetched ahead."""
 
-    def __init__(self, way: Way, capacity_bytes: int, sizes: list[int]) -> None:
-        super().__init__(Method(way.name, 0.0, True, True), capacity_bytes, LIFETIME_S, sizes)
-        self.way = way
-        self.policy = Policy(Said(origin_work=f"{ORIGIN_WORK}"), 0, way.advisers)
-        self.price.ledger = self.policy.account
+    def __init__(self, variant: Variant, capacity_bytes: int, sizes: list[int]) -> None:
+        super().__init__(Method(variant.name, 0.0, True, True), capacity_bytes, LIFETIME_S, sizes)
+        self.variant = variant
+        self.policy = TuningController(
+            PolicySettings(origin_cost=f"{ORIGIN_WORK}"), 0, variant.policies
+        )
+        self.budget.ledger = self.policy.reward
         self.out_after = 0
         """Requests until a trial was over; 0: there was none, or it goes on."""
-        if way.is_tried_at_once:
+        if variant.is_tried_at_once:
             self.policy.trials[0].begin()
-        if way.is_lied_to:
-            self._refresh = Liar()
-        if way.is_off:
+        if variant.has_faulty_predictor:
+            self._refresh = OverconfidentPredictor()
+        if variant.is_off:
             off = {"refresh_threshold": "off", "prefetch_threshold": "off"}
             self.policy.knobs.change(off, [], 0)
         self._steer()
@@ -110,28 +120,34 @@ class GovernedCell(Cell):
     def request(self, url: int, now_s: int) -> None:
         """A client asks, and the policy has a look."""
         super().request(url, now_s)
-        bill = self.bill
-        done = Fetches(bill.fetched, bill.used, 0)
-        figures = Figures(bill.requests, bill.hits, bill.bytes, foreseen=done)
-        if self.policy.observe(figures, now_s, now_s):
+        counters = self.counters
+        done = Fetches(counters.fetched, counters.used, 0)
+        stats = NodeStats(counters.requests, counters.hits, counters.bytes, prefetched=done)
+        if self.policy.observe(stats, now_s, now_s):
             self._steer()
-            if self.way.is_tried_at_once and not self.out_after and not self.policy.trials[0].is_on:
-                self.out_after = bill.requests
+            if (
+                self.variant.is_tried_at_once
+                and not self.out_after
+                and not self.policy.trials[0].is_on
+            ):
+                self.out_after = counters.requests
 
     def _steer(self) -> None:
         knobs = self.policy.knobs
-        self.price.floor = knobs["origin_cost"] / 2
+        self.budget.floor = knobs["origin_cost"] / 2
         extra, wasted = knobs["extra_requests"] / 100, knobs["wasted_bytes"] / 100
-        self.price.set_budgets(Budgets(extra, wasted_bytes=wasted))
-        self.price.cautions["refresh"] = knobs["refresh_threshold"]
-        self.price.cautions["prefetch"] = knobs["prefetch_threshold"]
+        self.budget.set_budgets(Budgets(extra, wasted_bytes=wasted))
+        self.budget.multipliers["refresh"] = knobs["refresh_threshold"]
+        self.budget.multipliers["prefetch"] = knobs["prefetch_threshold"]
 
     @property
     def cost(self) -> float:
         """Of a request, in waits of clients."""
-        bill = self.bill
-        misses = bill.requests - bill.hits
-        return (misses + ORIGIN_WORK * (misses + bill.fetched - bill.late)) / bill.requests
+        counters = self.counters
+        misses = counters.requests - counters.hits
+        return (
+            misses + ORIGIN_WORK * (misses + counters.fetched - counters.late)
+        ) / counters.requests
 
 
 def measure_harm(trace: traces.Trace) -> dict[str, Any]:
@@ -143,7 +159,9 @@ def measure_harm(trace: traces.Trace) -> dict[str, Any]:
     sizes = [1] * len(numbers)
     for request in requests:
         sizes[numbers[request.url]] = request.size_bytes
-    cells = [GovernedCell(way, max(1, int(sum(sizes) * CACHE_SHARE)), sizes) for way in WAYS]
+    cells = [
+        GovernedCell(variant, max(1, int(sum(sizes) * CACHE_SHARE)), sizes) for variant in VARIANTS
+    ]
     predictor = Predictor()
     for request in requests:
         client = client_hash(request.client)
@@ -155,17 +173,21 @@ def measure_harm(trace: traces.Trace) -> dict[str, Any]:
         found = predictor.candidates(client, request.at_s, P_MIN)
         for cell in cells:
             offers = [
-                Offer(numbers[each.url], LIE if cell.way.is_lied_to else each.p, each.size_bytes)
+                Candidate(
+                    numbers[each.url],
+                    LIE if cell.variant.has_faulty_predictor else each.p,
+                    each.size_bytes,
+                )
                 for each in found
             ]
-            valued = [(cell.price.worth(each.p, each.size_bytes), each) for each in offers]
+            valued = [(cell.budget.benefit_ratio(each.p, each.size_bytes), each) for each in offers]
             cell.offer(sorted(valued, reverse=True), request.at_s)
         predictor.learn()
     return {
         "name": trace.name,
         "requests": len(requests),
-        "costs": {cell.way.name: round(cell.cost, 4) for cell in cells},
-        "out_after": {cell.way.name: cell.out_after for cell in cells if cell.out_after},
+        "costs": {cell.variant.name: round(cell.cost, 4) for cell in cells},
+        "out_after": {cell.variant.name: cell.out_after for cell in cells if cell.out_after},
     }
 
 
@@ -173,23 +195,26 @@ def measure_window() -> float:
     """CPU time in us of what happens when a window ends, with two advisers of the usual size."""
     random = Random(1)
 
-    def draw(count: int) -> list[float]:
+    def sample(count: int) -> list[float]:
         return [random.gauss(0, 0.1) for _ in range(count)]
 
     sizes = (INPUT_COUNT, 32, 32, sum(CHOICE_COUNTS))
     layers = [
-        Layer([draw(before) for _ in range(size)], draw(size)) for before, size in pairwise(sizes)
+        Layer([sample(before) for _ in range(size)], sample(size))
+        for before, size in pairwise(sizes)
     ]
     flat = [0.0] * INPUT_COUNT, [1.0] * INPUT_COUNT
-    policy = Policy(Said(), 0, [TrainedAdviser(name, *flat, layers) for name in ("one", "two")])
+    policy = TuningController(
+        PolicySettings(), 0, [LearnedPolicy(name, *flat, layers) for name in ("one", "two")]
+    )
     began_s = time.thread_time()
     for window in range(1, TURNS + 1):
-        figures = Figures(WINDOW_REQUESTS * window, 200 * window, 10**6 * window)
-        policy.observe(figures, WINDOW_S * window, WINDOW_S * window)
+        stats = NodeStats(WINDOW_REQUESTS * window, 200 * window, 10**6 * window)
+        policy.observe(stats, WINDOW_S * window, WINDOW_S * window)
     return (time.thread_time() - began_s) / TURNS * 1e6
 
 
-async def measure_turn() -> float:
+async def measure_iteration() -> float:
     """CPU time in us of a whole node's look at itself, while no window ends."""
     with tempfile.TemporaryDirectory() as directory:
         flags = {"--data": directory, "--memory": "16MiB", "--cluster": "false"}
@@ -202,7 +227,7 @@ async def measure_turn() -> float:
             assert policy is not None
             began_s = time.thread_time()
             for _ in range(TURNS):
-                policy.look()
+                policy.tick()
             return (time.thread_time() - began_s) / TURNS * 1e6
         finally:
             await node.stop(1_000)
@@ -218,16 +243,16 @@ def main(arguments: list[str] | None = None) -> int:
     if options.traces:
         found = [traces.load(name, options.traces) for name in WITH_CLOCK]
     harm = {
-        "turn_us": round(asyncio.run(measure_turn())),
+        "turn_us": round(asyncio.run(measure_iteration())),
         "window_us": round(measure_window()),
         "traces": [measure_harm(trace) for trace in found],
     }
     print("\n".join(report.render_harm(harm)))
     if options.write:
-        measured = read_figures("policy")
+        measured = load_results("policy")
         if measured is None:
             sys.exit("no stored policy results: run `python -m bench.policy.run --write` first")
-        keep_figures("policy", measured | {"harm": harm})
+        save_results("policy", measured | {"harm": harm})
         (PAGES / "policy.md").write_text(report.render(measured | {"harm": harm}))
     return 0
 

@@ -144,8 +144,8 @@ def _fixed(result: dict[str, Any]) -> Iterator[str]:
     yield f"| trace | cache | {' | '.join(PEER_OF)} |"
     yield "|---|---|" + "---|" * len(PEER_OF)
     for trace, cell in _cells(result):
-        figures = " | ".join(_pair(cell["slab"][name]) for name in PEER_OF)
-        yield f"| {trace['name']} | {100 * cell['share']:g}% | {figures} |"
+        columns = " | ".join(_pair(cell["slab"][name]) for name in PEER_OF)
+        yield f"| {trace['name']} | {100 * cell['share']:g}% | {columns} |"
     yield ""
 
 

@@ -17,7 +17,7 @@ from typing import Any
 
 from bench.policy import libcachesim_baseline, report, traces
 from bench.policy.bounds import Intervals
-from bench.results import PAGES, keep_figures, read_figures
+from bench.results import PAGES, load_results, save_results
 from neuro._core.slab import Simulator
 
 SHARES = (0.001, 0.01, 0.1)
@@ -126,7 +126,7 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     before: dict[str, Any] = {"traces": []}
     if options.keep_peers:
-        before = read_figures("policy") or before
+        before = load_results("policy") or before
     library = before.get("libcachesim") or _version()
     kept = {each["name"]: [cell["peers"] for cell in each["cells"]] for each in before["traces"]}
     results = []
@@ -142,7 +142,7 @@ def main(arguments: list[str] | None = None) -> int:
     print(text)
     if options.write:
         (PAGES / "policy.md").write_text(text)
-        keep_figures("policy", result)
+        save_results("policy", result)
     return 0
 
 

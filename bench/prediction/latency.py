@@ -26,10 +26,10 @@ from pathlib import Path
 from typing import Any
 
 from neuro.testbed.cluster import running_cluster
-from neuro.testbed.http_client import ask_document, ask_for_hit
+from neuro.testbed.http_client import fetch_json, fetch_until_hit
 from neuro.testbed.load.generator import run_load
-from neuro.testbed.load.workload import HOST_FIELD, Workload
-from neuro.testbed.replay import write_visitor
+from neuro.testbed.load.workload import HOST_HEADER, Workload
+from neuro.testbed.replay import make_client_headers
 
 PAGES = 500
 CLIENTS = 256
@@ -37,8 +37,8 @@ TTL_S = 60
 """With 4, objects expire twice in a round: far more work ahead than a site gives."""
 CONNECTIONS = 32
 NODES = {"off": ["--no-prediction"], "again off": ["--no-prediction"], "on": []}
-FIGURES = ("p50", "p99", "p999")
-COMPARED = ("rate", *FIGURES, "engine_us", "waited_us")
+METRICS = ("p50", "p99", "p999")
+COMPARED = ("rate", *METRICS, "engine_us", "waited_us")
 """The last two for each request: the engine's thread on a core, and ready but without one."""
 SPENT = ("loop_ms", "foresees_ms")
 """Processor time of two other threads, for each second of load."""
@@ -52,7 +52,7 @@ def make_visits(ttl_s: int = TTL_S, seed: int = 1) -> Workload:
     for _ in range(20_000):
         page = (page + 1) % PAGES if chance.random() < 0.6 else chance.randrange(PAGES)
         client = f"10.0.0.{chance.randrange(CLIENTS)}"
-        lines = f"Host: {HOST_FIELD}\r\n{write_visitor(client)}X-Forwarded-For: {client}\r\n"
+        lines = f"Host: {HOST_HEADER}\r\n{make_client_headers(client)}X-Forwarded-For: {client}\r\n"
         requests.append(f"GET {paths[page]} HTTP/1.1\r\n{lines}\r\n".encode("ascii"))
     order = array("I", range(len(requests)))
     return Workload("visits", "pages that expire", requests, order, warm_paths=paths)
@@ -68,7 +68,7 @@ def read_threads(pid: int) -> dict[str, tuple[int, int]]:
 
 
 def split_times(
-    pid: int, before: dict[str, tuple[int, int]], asked: float, elapsed_s: float
+    pid: int, before: dict[str, tuple[int, int]], request_count: float, elapsed_s: float
 ) -> dict[str, float]:
     """What was spent since, by thread.
 
@@ -86,8 +86,8 @@ def split_times(
         if os.sched_getscheduler(int(task)) == os.SCHED_BATCH
     )
     return {
-        "engine_us": ran_ns / 1e3 / asked,
-        "waited_us": waited_ns / 1e3 / asked,
+        "engine_us": ran_ns / 1e3 / request_count,
+        "waited_us": waited_ns / 1e3 / request_count,
         "loop_ms": spent[str(pid)][0] / 1e6 / elapsed_s,
         "foresees_ms": foresees_ns / 1e6 / elapsed_s,
     }
@@ -104,8 +104,8 @@ def measure(rounds: int, seconds: float, ttl_s: int) -> dict[str, Any]:
             cluster = running_cluster(directory, name.replace(" ", "-"), count=1, extra=extra)
             nodes[name] = stack.enter_context(cluster).state.nodes[0]
             for path in visits.warm_paths:
-                fields = {"Host": HOST_FIELD, "Accept-Encoding": "gzip"}
-                ask_for_hit(nodes[name].edge, path, fields=fields)
+                headers = {"Host": HOST_HEADER, "Accept-Encoding": "gzip"}
+                fetch_until_hit(nodes[name].edge, path, headers=headers)
         for number in range(rounds):
             for name in random.Random(number).sample(list(nodes), len(nodes)):
                 target = [(1, nodes[name].edge)]
@@ -124,12 +124,12 @@ def measure(rounds: int, seconds: float, ttl_s: int) -> dict[str, Any]:
                         **spent,
                         **{
                             figure: latency.percentile_ns(percent) / 1e6
-                            for figure, percent in zip(FIGURES, (50, 99, 99.9), strict=True)
+                            for figure, percent in zip(METRICS, (50, 99, 99.9), strict=True)
                         },
                     }
                 )
             print(f"round {number + 1} of {rounds}", file=sys.stderr, flush=True)
-        prediction = ask_document(nodes["on"].admin, "/api/v1/prediction") or {}
+        prediction = fetch_json(nodes["on"].admin, "/api/v1/prediction") or {}
     return {
         "nodes": found,
         "ratios": {name: _compare(found[name], found["off"]) for name in ("again off", "on")},

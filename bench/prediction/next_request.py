@@ -18,7 +18,7 @@ from bench.prediction.traces import Trace
 from neuro.prefetch.predictors.predictor import Predictor
 
 TEST_FROM = 0.7
-FIGURES = ("top1", "top5", "top10", "mrr")
+METRICS = ("top1", "top5", "top10", "mrr")
 LOOP_EVERY = 50
 """Requests between two runs of the known loop."""
 
@@ -28,7 +28,7 @@ def client_hash(client: str) -> int:
     return int.from_bytes(blake2b(client.encode(), digest_size=8).digest(), "little") or 1
 
 
-def _run_known_loop() -> float:
+def _run_calibration_loop() -> float:
     """CPU seconds of the same arithmetic each time."""
     started = process_time()
     value = 0
@@ -53,17 +53,17 @@ def measure(trace: Trace) -> dict[str, Any]:
         if at == test_from:
             before = predictor.report()
         if at % LOOP_EVERY == 0:
-            loops.append(_run_known_loop())
+            loops.append(_run_calibration_loop())
         client = client_hash(request.client)
         started = process_time()
-        predictor.foresee(client, request.at_s)
+        predictor.predict(client, request.at_s)
         predictor.observe(
             client, request.url, request.at_s, request.size_bytes, is_page=request.is_page
         )
-        foreseen = process_time()
+        predicted_s = process_time()
         predictor.learn()
-        seconds["foresee"] += foreseen - started
-        seconds["learn"] += process_time() - foreseen
+        seconds["foresee"] += predicted_s - started
+        seconds["learn"] += process_time() - predicted_s
     after = predictor.report()
     count = max(1, after["evaluated"] - before["evaluated"])
     slowdown = _slowdown(loops)
@@ -80,7 +80,7 @@ def measure(trace: Trace) -> dict[str, Any]:
                 name: round(
                     (late[name] * after["evaluated"] - early[name] * before["evaluated"]) / count, 4
                 )
-                for name in FIGURES
+                for name in METRICS
             }
             for late, early in zip(after["experts"], before["experts"], strict=True)
         },

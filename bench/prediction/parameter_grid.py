@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Any
 
 from bench.prediction.next_request import TEST_FROM, client_hash
-from bench.prediction.simulated_cache import Bill, Cell, Method, Offer
+from bench.prediction.simulated_cache import Candidate, Cell, Counters, Method
 from bench.prediction.traces import Trace
 from neuro.prefetch.predictors.predictor import CLIENTS_MIN, Predictor
 
@@ -30,9 +30,9 @@ P_MIN = 0.03
 
 METHODS = (
     Method("none"),
-    *(Method("refresh-ahead", budget, renews=True) for budget in BUDGETS),
+    *(Method("refresh-ahead", budget, refreshes=True) for budget in BUDGETS),
     *(Method("markov", threshold=threshold) for threshold in THRESHOLDS),
-    *(Method("ours", budget, renews=True, fetches=True) for budget in BUDGETS),
+    *(Method("ours", budget, refreshes=True, fetches=True) for budget in BUDGETS),
 )
 SHORT_METHODS = tuple(
     method for method in METHODS if method.name != "markov" and method.budget in {None, 0.10}
@@ -60,52 +60,55 @@ def measure(
     ]
     before = _replay(trace, [cell for _, _, cell in grid], numbers, sizes)
     rows = []
-    base = Bill()
+    base = Counters()
     for (lifetime_s, share, cell), early in zip(grid, before, strict=True):
-        bill = cell.bill.since(early)
+        counters = cell.counters.since(early)
         if cell.method.name == "none":
-            base = bill
-        rows.append({"lifetime_s": lifetime_s, "share": share} | _figures(cell.method, bill, base))
+            base = counters
+        rows.append(
+            {"lifetime_s": lifetime_s, "share": share}
+            | _compute_metrics(cell.method, counters, base)
+        )
     return rows
 
 
 def _replay(
     trace: Trace, cells: list[Cell], numbers: dict[str, int], sizes: list[int]
-) -> list[Bill]:
+) -> list[Counters]:
     """All requests through all cells; gives their bills from before the test."""
     predictor = Predictor()
     test_from = int(len(trace.requests) * TEST_FROM)
-    before: list[Bill] = []
-    askers: list[set[int]] = [set() for _ in numbers]
+    before: list[Counters] = []
+    clients_by_url: list[set[int]] = [set() for _ in numbers]
     fetching = [cell for cell in cells if cell.method.fetches]
     following = [cell for cell in cells if cell.method.threshold is not None]
     for at, request in enumerate(trace.requests):
         if at == test_from:
-            before = [replace(cell.bill) for cell in cells]
+            before = [replace(cell.counters) for cell in cells]
         url, now_s = numbers[request.url], request.at_s
         for cell in cells:
             cell.request(url, now_s)
         client = client_hash(request.client)
-        if len(askers[url]) < CLIENTS_MIN:
-            askers[url].add(client)
+        if len(clients_by_url[url]) < CLIENTS_MIN:
+            clients_by_url[url].add(client)
         predictor.observe(client, request.url, now_s, request.size_bytes, is_page=request.is_page)
-        price = fetching[0].price
+        price = fetching[0].budget
         offers = [
             (
-                price.worth(each.p, each.size_bytes),
-                Offer(numbers[each.url], each.p, each.size_bytes),
+                price.benefit_ratio(each.p, each.size_bytes),
+                Candidate(numbers[each.url], each.p, each.size_bytes),
             )
             for each in predictor.candidates(client, now_s, P_MIN)
-            if len(askers[numbers[each.url]]) >= CLIENTS_MIN
+            if len(clients_by_url[numbers[each.url]]) >= CLIENTS_MIN
         ]
         offers.sort(key=lambda offer: -offer[0])
         for cell in fetching:
             cell.offer(offers, now_s)
-        followers = predictor.followers(request.url)
+        followers = predictor.successors(request.url)
         for cell in following:
             cell.offer(
                 (
-                    (each.share, Offer(numbers[each.url], each.share, sizes[numbers[each.url]]))
+                    (each.share, Candidate(numbers[each.url], each.share, sizes[numbers[each.url]]))
                     for each in followers
                     if each.share >= (cell.method.threshold or 0) and each.sessions >= 3
                 ),
@@ -115,16 +118,18 @@ def _replay(
     return before
 
 
-def _figures(method: Method, bill: Bill, base: Bill) -> dict[str, Any]:
-    requests = max(1, bill.requests)
+def _compute_metrics(method: Method, counters: Counters, base: Counters) -> dict[str, Any]:
+    requests = max(1, counters.requests)
     return {
         "method": method.name,
         "budget": method.budget,
         "threshold": method.threshold,
-        "hit_ratio": round(bill.hits / requests, 4),
-        "extra_requests": round((base.hits - bill.hits + bill.fetched - bill.late) / requests, 4),
-        "wasted_bytes": round(bill.wasted_bytes / max(1, bill.bytes), 4),
-        "fetched": bill.fetched,
-        "used": round(bill.used / max(1, bill.fetched), 3),
-        "late": bill.late,
+        "hit_ratio": round(counters.hits / requests, 4),
+        "extra_requests": round(
+            (base.hits - counters.hits + counters.fetched - counters.late) / requests, 4
+        ),
+        "wasted_bytes": round(counters.wasted_bytes / max(1, counters.bytes), 4),
+        "fetched": counters.fetched,
+        "used": round(counters.used / max(1, counters.fetched), 3),
+        "late": counters.late,
     }

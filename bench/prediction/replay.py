@@ -2,8 +2,8 @@
 
 Run: `python -m bench.prediction.replay ACCESS_LOG [--ttl SECONDS] [--speed N] [--json FILE]`. Owns
 the comparison. Both caches have room for everything: the simulator's evictions are measured by
-parameter_grid.py, a node's by its own tests. A node plays the log in compressed time, so this takes as long
-as the log does, divided by the speed.
+parameter_grid.py, a node's by its own tests. A node plays the log in compressed time, so this takes
+as long as the log does, divided by the speed.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """How well requests are foreseen, and what that is worth to a cache.
 
 Run: `python -m bench.prediction.run --traces DIR [--log ACCESS_LOG] [--json FILE] [--write]`. Owns
-the order of the measurements. Never: their protocols (next_request.py, parameter_grid.py) or the page's
-words (report.py). `--traces` names the folder with the public logs; `--log` takes any access log
-that `ctl model train` takes. Without either it measures a site that it makes up, which proves that
-it runs.
+the order of the measurements. Never: their protocols (next_request.py, parameter_grid.py) or the
+page's words (report.py). `--traces` names the folder with the public logs; `--log` takes any access
+log that `ctl model train` takes. Without either it measures a site that it makes up, which proves
+that it runs.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.prediction import next_request, parameter_grid, report, traces
-from bench.results import PAGES, keep_figures, read_figures
+from bench.results import PAGES, load_results, save_results
 
 SHORT = {"shares": (0.1,), "compared": parameter_grid.SHORT_METHODS}
 """A sixth of the work: one cache size and one budget."""
@@ -60,8 +60,8 @@ def main(arguments: list[str] | None = None) -> int:
     if options.json:
         options.json.write_text(_as_json(results))
     if options.write:
-        together = report.merge(read_figures("prediction") or [], results)
-        keep_figures("prediction", together)
+        together = report.merge(load_results("prediction") or [], results)
+        save_results("prediction", together)
         (PAGES / "prediction.md").write_text(report.render(together))
     return 0
 

@@ -23,17 +23,19 @@ from heapq import heappop, heappush
 from typing import NamedTuple
 
 from neuro._core.slab import Simulator
-from neuro.prefetch.predictors.prefetch_budget import Budgets, Copy, Price
-from neuro.prefetch.predictors.refresh_ahead import REQUESTS_MIN, RefreshTable, place_of
+from neuro.prefetch.predictors.prefetch_budget import Budgets, PrefetchBudget, PrefetchRecord
+from neuro.prefetch.predictors.refresh_ahead import REQUESTS_MIN, RefreshTable, cell_of
 
 ARRIVES_AFTER_S = 1
-RENEWED_BEFORE_S = 7
-"""What a node takes on average for lifetimes of minutes and more: neuro.prefetch.predictors.refresh_ahead."""
+REFRESH_LEAD_S = 7
+"""What a node takes on average for lifetimes of minutes and more:
+neuro.prefetch.predictors.refresh_ahead.
+"""
 WITHOUT_LIMIT = 1e9
 """For the budget that this comparison does not have."""
 
 
-class Offer(NamedTuple):
+class Candidate(NamedTuple):
     """Something that may be fetched ahead."""
 
     url: int
@@ -47,14 +49,14 @@ class Method(NamedTuple):
     name: str
     budget: float | None = None
     """Extra origin requests for each request of a client, held by the controller."""
-    renews: bool = False
+    refreshes: bool = False
     fetches: bool = False
     threshold: float | None = None
     """Without a price: fetch whatever follows with at least this share."""
 
 
 @dataclass(slots=True)
-class Bill:
+class Counters:
     """What a cell has done so far."""
 
     requests: int = 0
@@ -65,15 +67,15 @@ class Bill:
     late: int = 0
     wasted_bytes: int = 0
 
-    def since(self, before: Bill) -> Bill:
+    def since(self, before: Counters) -> Counters:
         """The difference."""
-        return Bill(
+        return Counters(
             *(getattr(self, name) - getattr(before, name) for name in self.__dataclass_fields__)
         )
 
 
 @dataclass(slots=True)
-class _Life:
+class _Lifetime:
     """An object's present lifetime."""
 
     expires_s: int
@@ -89,19 +91,19 @@ class Cell:
     ) -> None:
         """`sizes`: bytes of each URL, which are numbers here."""
         self.method = method
-        self.bill = Bill()
-        self.price = Price(Budgets(method.budget or 0.0, WITHOUT_LIMIT, 0.15))
+        self.counters = Counters()
+        self.budget = PrefetchBudget(Budgets(method.budget or 0.0, WITHOUT_LIMIT, 0.15))
         self._cache = Simulator([({"policy": "adaptive"}, capacity_bytes)], object_count=len(sizes))
         self._capacity_bytes = capacity_bytes
         self._sizes = sizes
         self._lifetime_s = lifetime_s
-        self._lives: dict[int, _Life] = {}
-        self._copies: dict[int, Copy] = {}
+        self._lives: dict[int, _Lifetime] = {}
+        self._copies: dict[int, PrefetchRecord] = {}
         self._would_expire: dict[int, float] = {}
         self._expiries: list[tuple[int, int]] = []
-        self._on_their_way: deque[tuple[int, Offer, Copy]] = deque()
+        self._on_their_way: deque[tuple[int, Candidate, PrefetchRecord]] = deque()
         self._refresh = RefreshTable()
-        self._verdicts: dict[int, tuple[int, int]] = {}
+        self._pending_outcomes: dict[int, tuple[int, int]] = {}
         self._one = [array("Q", [0]) for _ in range(4)]
 
     def request(self, url: int, now_s: int) -> None:
@@ -109,32 +111,32 @@ class Cell:
         size_bytes = self._sizes[url]
         self._catch_up(now_s)
         is_hit = self._holds(url, now_s)
-        self.bill.requests += 1
-        self.bill.hits += is_hit
-        self.bill.bytes += size_bytes
-        self.price.note_requests(1, size_bytes, int(not is_hit))
-        if verdict := self._verdicts.pop(url, None):
-            place, ended_s = verdict
-            self._refresh.settle(place, was_asked=now_s - ended_s <= self._lifetime_s)
+        self.counters.requests += 1
+        self.counters.hits += is_hit
+        self.counters.bytes += size_bytes
+        self.budget.record_requests(1, size_bytes, int(not is_hit))
+        if outcome := self._pending_outcomes.pop(url, None):
+            index, ended_s = outcome
+            self._refresh.settle(index, was_requested=now_s - ended_s <= self._lifetime_s)
         copy = self._copies.get(url)
         if is_hit:
             self._lives[url].hits += 1
             if copy is not None:
-                self.bill.used += not copy.was_used
-                copy.note_asked(now_s, self._lifetime_s)
+                self.counters.used += not copy.was_used
+                copy.record_hit(now_s, self._lifetime_s)
         else:
             if copy is not None:
                 self._settle(url)
             self._join(url, now_s)
             if now_s < self._would_expire.pop(url, 0):
-                self.price.note_lost()
+                self.budget.record_lost_hits()
         self._touch(url, now_s)
         if not is_hit:
-            self._begin_life(url, now_s, 1)
+            self._begin_lifetime(url, now_s, 1)
 
-    def offer(self, offers: Iterable[tuple[float, Offer]], now_s: int) -> None:
+    def offer(self, offers: Iterable[tuple[float, Candidate]], now_s: int) -> None:
         """Candidates after a request, each with its worth, the best first."""
-        value = self.price.value
+        value = self.budget.threshold
         for worth, each in offers:
             if self.method.threshold is None and worth < value:
                 return
@@ -142,12 +144,14 @@ class Cell:
                 continue
             if any(other.url == each.url for _, other, _ in self._on_their_way):
                 continue
-            copy: Copy | None = Copy(each.p, 0, each.size_bytes, 0)
+            copy: PrefetchRecord | None = PrefetchRecord(each.p, 0, each.size_bytes, 0)
             if self.method.threshold is None:
-                copy = self.price.buy(each.p, each.size_bytes, self._would_expire.get(each.url, 0))
+                copy = self.budget.try_admit(
+                    each.p, each.size_bytes, self._would_expire.get(each.url, 0)
+                )
             if copy is None:
                 return
-            self.bill.fetched += 1
+            self.counters.fetched += 1
             self._on_their_way.append((now_s + ARRIVES_AFTER_S, each, copy))
 
     def _catch_up(self, now_s: int) -> None:
@@ -168,57 +172,59 @@ class Cell:
         for flight in self._on_their_way:
             if flight[1].url == url:
                 self._on_their_way.remove(flight)
-                flight[2].note_asked(now_s, self._lifetime_s)
-                self.price.settle(flight[2])
-                self.bill.late += 1
+                flight[2].record_hit(now_s, self._lifetime_s)
+                self.budget.settle(flight[2])
+                self.counters.late += 1
                 return
 
-    def _arrive(self, offer: Offer, copy: Copy, now_s: int) -> None:
+    def _arrive(self, offer: Candidate, copy: PrefetchRecord, now_s: int) -> None:
         if offer.url in self._copies:
             self._settle(offer.url)
         self._copies[offer.url] = copy
         self._touch(offer.url, now_s)
-        self._begin_life(offer.url, now_s, 0)
+        self._begin_lifetime(offer.url, now_s, 0)
 
     def _expire(self, expires_s: int, url: int) -> None:
         """A lifetime ends, or the time in which its object might have been asked for again."""
-        verdict = self._verdicts.get(url)
-        if verdict is not None and verdict[1] + self._lifetime_s <= expires_s:
-            self._refresh.settle(verdict[0], was_asked=False)
-            del self._verdicts[url]
+        outcome = self._pending_outcomes.get(url)
+        if outcome is not None and outcome[1] + self._lifetime_s <= expires_s:
+            self._refresh.settle(outcome[0], was_requested=False)
+            del self._pending_outcomes[url]
         life = self._lives.get(url)
         if life is None or life.expires_s != expires_s:
             return
         was_held = self._holds(url, expires_s - 1)
         if url in self._copies:
             self._settle(url)
-        place = place_of(max(life.hits, 1), life.hits_before)
-        self._verdicts[url] = place, expires_s
+        index = cell_of(max(life.hits, 1), life.hits_before)
+        self._pending_outcomes[url] = index, expires_s
         heappush(self._expiries, (expires_s + self._lifetime_s, url))
         is_popular = life.hits > 0 and life.hits + life.hits_before >= REQUESTS_MIN
-        if not (self.method.renews and was_held and is_popular):
+        if not (self.method.refreshes and was_held and is_popular):
             return
         would_expire_s = max(expires_s, self._would_expire.get(url, 0))
-        copy = self.price.buy(self._refresh.chance(place), self._sizes[url], would_expire_s)
+        copy = self.budget.try_admit(
+            self._refresh.probability(index), self._sizes[url], would_expire_s
+        )
         if copy is not None:
-            self.bill.fetched += 1
+            self.counters.fetched += 1
             self._copies[url] = copy
-            self._touch(url, expires_s, RENEWED_BEFORE_S)
-            self._begin_life(url, expires_s, 0, RENEWED_BEFORE_S)
+            self._touch(url, expires_s, REFRESH_LEAD_S)
+            self._begin_lifetime(url, expires_s, 0, REFRESH_LEAD_S)
 
     def _settle(self, url: int) -> None:
         """What was fetched ahead has expired or left."""
         copy = self._copies.pop(url)
         self._would_expire[url] = copy.would_expire_s
-        self.price.settle(copy)
+        self.budget.settle(copy)
         if not copy.was_used:
-            self.bill.wasted_bytes += copy.size_bytes
+            self.counters.wasted_bytes += copy.size_bytes
 
-    def _begin_life(self, url: int, now_s: int, hits: int, age_s: int = 0) -> None:
+    def _begin_lifetime(self, url: int, now_s: int, hits: int, age_s: int = 0) -> None:
         before = self._lives.get(url)
         hits_before = before.hits if before and before.expires_s == now_s else 0
         expires_s = now_s - age_s + self._lifetime_s
-        self._lives[url] = _Life(expires_s, hits, hits_before)
+        self._lives[url] = _Lifetime(expires_s, hits, hits_before)
         heappush(self._expiries, (expires_s, url))
 
     def _holds(self, url: int, now_s: int) -> bool:

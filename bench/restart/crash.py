@@ -21,9 +21,9 @@ from bench.restart.oracle import (
     MIB,
     NEVER,
     Actor,
-    Fault,
+    IntegrityError,
     Oracle,
-    found_objects,
+    iterate_objects,
     key_of,
     wait_until_attached,
 )
@@ -75,21 +75,21 @@ class History:
             # Durable at some moment before this copy: which pages may be older is not known.
             self.arena_base = self.journal_base = len(self.copies) - 1
 
-    def image(self, chance: random.Random) -> bytearray:
+    def image(self, rng: random.Random) -> bytearray:
         """A state in which the file may be after a crash."""
         last = len(self.copies) - 1
         image = bytearray(self.copies[last])
-        is_calm = chance.random() < 0.3  # most pages are new, as after a while without work
+        is_calm = rng.random() < 0.3  # most pages are new, as after a while without work
         for page in range(len(image) // PAGE_BYTES):
             base = self.journal_base if page in _JOURNAL else self.arena_base
-            if base == last or (is_calm and chance.random() < 0.95):
+            if base == last or (is_calm and rng.random() < 0.95):
                 continue
             start = page * PAGE_BYTES
-            if chance.random() < 0.05:
+            if rng.random() < 0.05:
                 for sector in range(start, start + PAGE_BYTES, SECTOR_BYTES):
-                    self._take(image, chance.randint(base, last), sector, SECTOR_BYTES)
+                    self._take(image, rng.randint(base, last), sector, SECTOR_BYTES)
             else:
-                self._take(image, chance.randint(base, last), start, PAGE_BYTES)
+                self._take(image, rng.randint(base, last), start, PAGE_BYTES)
         reboot(image)
         return image
 
@@ -109,7 +109,7 @@ def reboot(image: bytearray) -> None:
         image[start + _CRC_OFFSET : start + 88] = crc32c(block).to_bytes(4, "little")
 
 
-def damage(image: bytearray, chance: random.Random) -> bytearray:
+def damage(image: bytearray, rng: random.Random) -> bytearray:
     """Faults that no crash of ours explains."""
     areas = (
         (0, 2 * PAGE_BYTES),
@@ -117,17 +117,17 @@ def damage(image: bytearray, chance: random.Random) -> bytearray:
         (_JOURNAL.start * PAGE_BYTES, _JOURNAL.stop * PAGE_BYTES),
         (MIB, len(image)),
     )
-    kind = chance.randrange(6)
+    kind = rng.randrange(6)
     if kind == 0:
-        return image[: chance.randrange(len(image))]
-    for _ in range(chance.choice((1, 10, 1_000))):
-        start, end = areas[kind % 4] if chance.random() < 0.8 else (0, len(image))
-        place = chance.randrange(start, end)
+        return image[: rng.randrange(len(image))]
+    for _ in range(rng.choice((1, 10, 1_000))):
+        start, end = areas[kind % 4] if rng.random() < 0.8 else (0, len(image))
+        place = rng.randrange(start, end)
         if kind == 5:
-            run = chance.randbytes(chance.randrange(1, 2_000))
+            run = rng.randbytes(rng.randrange(1, 2_000))
             image[place : place + len(run)] = run[: len(image) - place]
         else:
-            image[place] ^= 1 << chance.randrange(8)
+            image[place] ^= 1 << rng.randrange(8)
     return image
 
 
@@ -141,13 +141,13 @@ def run_crashes(directory: Path, count: int, seed: int, *, is_damaged: bool = Fa
     started = time.monotonic()
     history_number = 0
     while report.images < count:
-        chance = random.Random(seed * 1_000_003 + history_number)
+        rng = random.Random(seed * 1_000_003 + history_number)
         oracle = Oracle(KEY_COUNT + 3)  # the last three count for the report
-        history = _make_history(directory / f"live-{history_number}", oracle, chance)
+        history = _make_history(directory / f"live-{history_number}", oracle, rng)
         for _ in range(min(25, count - report.images)):
-            image = history.image(chance)
+            image = history.image(rng)
             if is_damaged:
-                image = damage(image, chance)
+                image = damage(image, rng)
             _attach_in_child(directory / "image", image, oracle, report, is_damaged=is_damaged)
             report.images += 1
         report.objects += oracle.started(KEY_COUNT)
@@ -158,19 +158,19 @@ def run_crashes(directory: Path, count: int, seed: int, *, is_damaged: bool = Fa
     return report
 
 
-def _make_history(path: Path, oracle: Oracle, chance: random.Random) -> History:
+def _make_history(path: Path, oracle: Oracle, rng: random.Random) -> History:
     history = History()
     slab = Slab(ARENA_BYTES, path=str(path), object_bytes_max=4 * MIB, hash_key=(7, 9))
     try:
-        actor = Actor(slab, oracle, chance)
+        actor = Actor(slab, oracle, rng)
         history.copy(path, slab)
         acknowledged: dict[int, int] = {}
-        for _ in range(chance.randrange(2, COPY_COUNT)):
-            for _ in range(chance.randrange(1, 150)):
+        for _ in range(rng.randrange(2, COPY_COUNT)):
+            for _ in range(rng.randrange(1, 150)):
                 _step(actor, acknowledged)
-            if chance.random() < 0.1:
-                _storm(slab, chance)
-            if chance.random() < 0.6:
+            if rng.random() < 0.1:
+                _wrap_journal(slab, rng)
+            if rng.random() < 0.6:
                 slab.flush()
                 for index, version in acknowledged.items():
                     oracle.raise_floor(index, version)
@@ -185,11 +185,11 @@ def _make_history(path: Path, oracle: Oracle, chance: random.Random) -> History:
 
 def _step(actor: Actor, acknowledged: dict[int, int]) -> None:
     """One change; what of it the next flush makes durable goes to `acknowledged`."""
-    index = actor.chance.randrange(KEY_COUNT)
-    kind = actor.chance.random()
+    index = actor.rng.randrange(KEY_COUNT)
+    kind = actor.rng.random()
     if kind < 0.6:
         version = actor.put(index)
-        if version is not None and actor.chance.random() < 0.3:
+        if version is not None and actor.rng.random() < 0.3:
             found = actor.slab.acquire(key_of(index))
             if found is not None:
                 found.confirm()
@@ -202,9 +202,9 @@ def _step(actor: Actor, acknowledged: dict[int, int]) -> None:
         actor.read(index)
 
 
-def _storm(slab: Slab, chance: random.Random) -> None:
+def _wrap_journal(slab: Slab, rng: random.Random) -> None:
     """So many removals that the journal goes round."""
-    for number in range(chance.choice((1_000, 20_000, 60_000))):
+    for number in range(rng.choice((1_000, 20_000, 60_000))):
         slab.delete(b"storm-%d" % number)
 
 
@@ -223,7 +223,7 @@ def _attach_in_child(
         os._exit(0)
     _, status = os.waitpid(child, 0)
     if status != 0:
-        raise Fault(f"image {report.images}: status {status}: {oracle.message()}")
+        raise IntegrityError(f"image {report.images}: status {status}: {oracle.message()}")
 
 
 def _check_image(path: str, oracle: Oracle, *, is_damaged: bool) -> None:
@@ -231,7 +231,7 @@ def _check_image(path: str, oracle: Oracle, *, is_damaged: bool) -> None:
     attachment = wait_until_attached(slab)
     if attachment["previous"] != "crashed":
         if not is_damaged:
-            raise Fault(f"a crash is not recognised: {attachment}")
+            raise IntegrityError(f"a crash is not recognised: {attachment}")
         oracle.begin(KEY_COUNT + 2)
     _check_all(slab, oracle)
     for _ in range(int(str(slab.stats()["objects_corrupt"]))):
@@ -248,25 +248,25 @@ def _check_image(path: str, oracle: Oracle, *, is_damaged: bool) -> None:
     slab = Slab(ARENA_BYTES, path=path, object_bytes_max=4 * MIB)
     attachment = wait_until_attached(slab)
     if attachment["previous"] != "clean":
-        raise Fault(f"an orderly end is not recognised: {attachment}")
+        raise IntegrityError(f"an orderly end is not recognised: {attachment}")
     for index in range(40):
         if slab.acquire(key_of(index)) is not None:
-            raise Fault(f"key {index} came back after it was removed")
+            raise IntegrityError(f"key {index} came back after it was removed")
     _check_all(slab, oracle)
-    _press(slab)
+    _force_eviction(slab)
     _check_all(slab, oracle)
     slab.close()
 
 
-def _press(slab: Slab) -> None:
+def _force_eviction(slab: Slab) -> None:
     """More than the arena holds: everything that was taken over has to leave in good order."""
     for number in range(40):
         body = bytes(300_000 + number)
         fill = slab.begin_fill(
             b"press-%d" % number,
             status=200,
-            fields=b"",
-            fields_304=b"",
+            headers=b"",
+            headers_304=b"",
             meta=b"",
             body_length=len(body),
             born=1,
@@ -283,9 +283,9 @@ def _press(slab: Slab) -> None:
 def _check_all(slab: Slab, oracle: Oracle) -> None:
     """All objects, as the scan finds them and as a request does."""
     seen: set[bytes] = set()
-    for found in found_objects(slab):
+    for found in iterate_objects(slab):
         if found.key in seen:
-            raise Fault(f"{found.key!r} is there twice")
+            raise IntegrityError(f"{found.key!r} is there twice")
         seen.add(found.key)
         _check_found(found, oracle)
     for index in range(KEY_COUNT):

@@ -24,7 +24,7 @@ _META: Final = struct.Struct("<II")
 _PIECE_BYTES: Final = 50_000
 
 
-class Fault(AssertionError):
+class IntegrityError(AssertionError):
     """Something was served that must not be."""
 
 
@@ -39,14 +39,14 @@ def body_of(index: int, version: int, length: int) -> bytes:
     return (unit * (length // len(unit) + 1))[:length]
 
 
-def length_of(chance: random.Random) -> int:
+def random_length(rng: random.Random) -> int:
     """Mostly small, some in extents, few of several pages."""
-    kind = chance.random()
+    kind = rng.random()
     if kind < 0.70:
-        return chance.randrange(3_000)
+        return rng.randrange(3_000)
     if kind < 0.90:
-        return chance.randrange(60_000)
-    return chance.randrange(600_000) if kind < 0.99 else chance.randrange(3 * MIB)
+        return rng.randrange(60_000)
+    return rng.randrange(600_000) if kind < 0.99 else rng.randrange(3 * MIB)
 
 
 class Oracle:
@@ -95,21 +95,21 @@ class Oracle:
         """
         version, length = _META.unpack(found.meta)
         name = f"key {index} version {version}"
-        if found.key != key_of(index) or found.fields != FIELDS:
-            raise Fault(f"{name}: the head is another's")
+        if found.key != key_of(index) or found.headers != FIELDS:
+            raise IntegrityError(f"{name}: the head is another's")
         if not floor <= version <= self.started(index):
-            raise Fault(f"{name}: not in {floor}..{self.started(index)}: it came back")
+            raise IntegrityError(f"{name}: not in {floor}..{self.started(index)}: it came back")
         if found.read() != body_of(index, version, length):
-            raise Fault(f"{name}: the body is not what was written")
+            raise IntegrityError(f"{name}: the body is not what was written")
 
 
 class Actor:
     """Does random things to its share of the keys."""
 
-    def __init__(self, slab: Slab, oracle: Oracle, chance: random.Random) -> None:
+    def __init__(self, slab: Slab, oracle: Oracle, rng: random.Random) -> None:
         self.slab = slab
         self.oracle = oracle
-        self.chance = chance
+        self.rng = rng
 
     def read(self, index: int) -> bool:
         """Looks a key up and checks what is there; whether there was something."""
@@ -126,22 +126,22 @@ class Actor:
     def put(self, index: int) -> int | None:
         """Stores a new version; its number, or None where there was no room or it was given up."""
         version = self.oracle.begin(index)
-        length = length_of(self.chance)
+        length = random_length(self.rng)
         body = body_of(index, version, length)
         try:
             fill = self.slab.begin_fill(
                 key_of(index),
                 status=200,
-                fields=FIELDS,
-                fields_304=b'ETag: "v1"\r\n',
+                headers=FIELDS,
+                headers_304=b'ETag: "v1"\r\n',
                 meta=_META.pack(version, length),
-                body_length=length if self.chance.random() < 0.6 else None,
+                body_length=length if self.rng.random() < 0.6 else None,
                 born=int(time.time()),
                 expires=NEVER,
             )
             for start in range(0, length, _PIECE_BYTES):
                 fill.write(body[start : start + _PIECE_BYTES])
-            if self.chance.random() < 0.05:
+            if self.rng.random() < 0.05:
                 fill.abort()
                 return None
             stored = fill.publish()
@@ -149,7 +149,7 @@ class Actor:
             if type(error).__name__ != "SlabFull":
                 raise
             return None
-        if self.chance.random() < 0.2:
+        if self.rng.random() < 0.2:
             stored.confirm()
         stored.release()
         return version
@@ -163,15 +163,15 @@ def wait_until_attached(slab: Slab, deadline_s: float = 60.0) -> dict[str, objec
     """
     end = time.monotonic() + deadline_s
     while True:
-        attachment = slab.attachment()
+        attachment = slab.recovery()
         if not attachment["is_scanning"]:
             return attachment
         if time.monotonic() > end:
-            raise Fault("the scan does not end")
+            raise IntegrityError("the scan does not end")
         time.sleep(0.001)
 
 
-def found_objects(slab: Slab) -> Iterator[Object]:
+def iterate_objects(slab: Slab) -> Iterator[Object]:
     """Every object of a slab, each released when the next is taken."""
     cursor = 0
     while True:

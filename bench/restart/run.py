@@ -26,7 +26,7 @@ from bench.restart.oracle import (
     NEVER,
     OBJECT_BYTES_MAX,
     Actor,
-    Fault,
+    IntegrityError,
     Oracle,
     key_of,
     wait_until_attached,
@@ -94,7 +94,7 @@ def main(arguments: list[str]) -> int:
     ):
         try:
             _run(options, Path(speed_directory), Path(directory), tables)
-        except Fault as fault:
+        except IntegrityError as fault:
             print(f"FAULT: {fault}\nrepeat with --seed {options.seed}", file=sys.stderr)
             return 1
     if options.write:
@@ -109,7 +109,7 @@ def _run(
     directory: Path,
     tables: dict[str, list[str]],
 ) -> None:
-    def note(title: str, *lines: str) -> None:
+    def add_table(title: str, *lines: str) -> None:
         print(title, *lines, sep="\n", flush=True)
         tables[title] = list(lines)
 
@@ -117,7 +117,7 @@ def _run(
     if options.objects:
         runs = [measure_speed(speed_directory, options.objects) for _ in range(options.rounds)]
         speed = sorted(runs, key=lambda run: run.scan_s)[len(runs) // 2]
-        note(
+        add_table(
             SPEED,
             *(
                 f"| {SPEED_LABELS[key]} | {round(value, 3):,} |"
@@ -128,7 +128,7 @@ def _run(
         )
     if options.kills:
         kills = run_kills(directory, options.kills, seed)
-        note(
+        add_table(
             KILLS,
             f"| kills | {kills.kills:,} in {kills.seconds:,.0f} s |",
             f"| objects recovered (counted for half of the kills) | {kills.restored:,} |",
@@ -138,7 +138,7 @@ def _run(
     for title, count in ((CRASHES, options.crashes), (DAMAGED, options.damaged)):
         if count:
             crash = run_crashes(directory, count, seed, is_damaged=title == DAMAGED)
-            note(
+            add_table(
                 title,
                 f"| disk images | {crash.images:,} in {crash.seconds:,.0f} s |",
                 f"| objects served and verified | {crash.objects:,} |",
@@ -180,7 +180,7 @@ def to_page(tables: dict[str, list[str]]) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Speed:
+class RecoveryTimes:
     """Of one attach; `scan_cpu_s` is over all threads of the process."""
 
     objects: int
@@ -192,7 +192,7 @@ class Speed:
     flush_us: float
 
 
-def measure_speed(directory: Path, object_count: int) -> Speed:
+def measure_speed(directory: Path, object_count: int) -> RecoveryTimes:
     """Fills a slab in a child, kills it, and attaches what it left."""
     path = str(directory / "arena")
     arena_bytes = max(16 * MIB, object_count * 2_048)
@@ -209,7 +209,7 @@ def measure_speed(directory: Path, object_count: int) -> Speed:
     slab.close()
     close_s = time.perf_counter() - close_started
     Path(path).unlink()
-    return Speed(
+    return RecoveryTimes(
         objects=int(str(attachment["objects"])),
         first_hit_s=first,
         hit_in_the_middle_s=middle,
@@ -233,8 +233,8 @@ def _fill_and_die(path: str, arena_bytes: int, object_count: int) -> None:
             fill = slab.begin_fill(
                 _key(number),
                 status=200,
-                fields=FIELDS,
-                fields_304=FIELDS[42:],
+                headers=FIELDS,
+                headers_304=FIELDS[42:],
                 meta=bytes(100),
                 body_length=len(body),
                 born=1,
@@ -293,26 +293,28 @@ def run_kills(directory: Path, count: int, seed: int) -> KillReport:
     Raises:
         Fault: an object was served that must not be, or a child failed otherwise.
     """
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     oracle = Oracle(KEY_COUNT + 2)  # the last two keys count for the report
     path = str(directory / "arena")
     started = time.monotonic()
     for number in range(count):
         child = os.fork()
         if child == 0:
-            _live(path, oracle, seed * 1_000_003 + number)
-        time.sleep(chance.uniform(LIFE_MS_MIN, LIFE_MS_MAX) / 1_000)
+            _run_child(path, oracle, seed * 1_000_003 + number)
+        time.sleep(rng.uniform(LIFE_MS_MIN, LIFE_MS_MAX) / 1_000)
         os.kill(child, signal.SIGKILL)
         _, status = os.waitpid(child, 0)
         if not os.WIFSIGNALED(status) or os.WTERMSIG(status) != signal.SIGKILL:
-            raise Fault(f"kill {number} of seed {seed}: status {status}: {oracle.message()}")
+            raise IntegrityError(
+                f"kill {number} of seed {seed}: status {status}: {oracle.message()}"
+            )
     report = KillReport(kills=count, seconds=time.monotonic() - started)
     report.restored = oracle.started(KEY_COUNT)
     report.checked = oracle.started(KEY_COUNT + 1)
     return report
 
 
-def _live(path: str, oracle: Oracle, seed: int) -> None:
+def _run_child(path: str, oracle: Oracle, seed: int) -> None:
     """A child: never returns."""
     try:
         slab = Slab(ARENA_BYTES, path=path, object_bytes_max=OBJECT_BYTES_MAX, hash_key=(seed, 1))
@@ -320,9 +322,9 @@ def _live(path: str, oracle: Oracle, seed: int) -> None:
             threading.Thread(target=_write, args=(slab, oracle, number, seed), daemon=True)
             for number in range(WRITER_COUNT)
         ]
-        chance = random.Random(seed)
-        reader = Actor(slab, oracle, chance)
-        if chance.random() < 0.5:
+        rng = random.Random(seed)
+        reader = Actor(slab, oracle, rng)
+        if rng.random() < 0.5:
             attachment = wait_until_attached(slab)
             _add(oracle, KEY_COUNT, int(str(attachment["objects"])))
             for index in range(KEY_COUNT):
@@ -330,7 +332,7 @@ def _live(path: str, oracle: Oracle, seed: int) -> None:
         for thread in threads:
             thread.start()
         while True:
-            reader.read(chance.randrange(KEY_COUNT))
+            reader.read(rng.randrange(KEY_COUNT))
     except BaseException as error:  # noqa: BLE001 (the parent reports it)
         oracle.report(repr(error))
         os._exit(1)
@@ -342,18 +344,18 @@ def _add(oracle: Oracle, counter: int, amount: int) -> None:
 
 
 def _write(slab: Slab, oracle: Oracle, number: int, seed: int) -> None:
-    chance = random.Random(seed * 8 + number)
-    actor = Actor(slab, oracle, chance)
+    rng = random.Random(seed * 8 + number)
+    actor = Actor(slab, oracle, rng)
     try:
         while True:
-            index = chance.randrange(number, KEY_COUNT, WRITER_COUNT)
-            if chance.random() < 0.75:
+            index = rng.randrange(number, KEY_COUNT, WRITER_COUNT)
+            if rng.random() < 0.75:
                 version = actor.put(index)
                 if version is not None:
                     oracle.raise_floor(index, version)
             else:
                 slab.delete(key_of(index))
-                if chance.random() < 0.02:
+                if rng.random() < 0.02:
                     slab.flush()
                 oracle.raise_floor(index, oracle.started(index) + 1)
     except BaseException as error:  # noqa: BLE001 (the parent reports it)

@@ -18,7 +18,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from bench.results import PAGES, keep_figures, read_figures
+from bench.results import PAGES, load_results, save_results
 from bench.slab.sizes import load_mix
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -161,14 +161,14 @@ def main(arguments: list[str] | None = None) -> int:
             call(program, "fills", threads, options.fills // threads) for threads in options.threads
         ]
     if options.write:
-        results = (read_figures("slab") or {}) | results
+        results = (load_results("slab") or {}) | results
     summary = summarize(results)
     text = to_markdown(results, summary)
     print(text)
     if options.write:
-        keep_figures("slab", results)
+        save_results("slab", results)
         (PAGES / "slab.md").write_text(text)
-    faults = judge(results, summary)
+    faults = check_targets(results, summary)
     for fault in faults:
         print(f"target missed: {fault}", file=sys.stderr)
     return 1 if faults and options.judge else 0
@@ -193,7 +193,7 @@ def metadata_bytes(lookup: dict[str, Any]) -> float:
     return float(lookup["header_bytes"] + lookup["index_bytes"] + lookup["side_bytes"])
 
 
-def judge(results: dict[str, Any], summary: Summary) -> list[str]:
+def check_targets(results: dict[str, Any], summary: Summary) -> list[str]:
     """What misses the bar, a sentence each; of the parts that there are."""
     faults = []
     for (limit, threads), figures in summary.items():
@@ -242,7 +242,7 @@ def to_markdown(results: dict[str, Any], summary: Summary) -> str:
             f"| {run['threads']} | {run['wall_ns_per_fill']:.0f} | {run['cpu_ns_per_fill']:.0f} |"
             for run in results["fills"]
         ]
-    faults = judge(results, summary)
+    faults = check_targets(results, summary)
     lines += ["", "## Targets", ""]
     lines += [f"- missed: {fault}" for fault in faults] or ["- all targets met"]
     return "\n".join(lines) + "\n"

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, NotRequired, Protoc
 
 from starlette.responses import Response, StreamingResponse
 
-from neuro.admin.api.operation import EVENTS, Access, Call, Operation, Parameter
-from neuro.admin.authorization import fault
+from neuro.admin.api.operation import EVENT_STREAM_TYPE, Access, Call, Operation, Parameter
+from neuro.admin.authorization import error_response
 from neuro.telemetry.access_log_format import AccessLine, format_json
 from neuro.telemetry.access_log_tail import PATTERN_LENGTH_MAX, TapInvalid, parse_filter
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from neuro.telemetry.access_log_tail import AccessTap, LineFilter
 
-SILENCE_S: Final = 10.0
+HEARTBEAT_INTERVAL_S: Final = 10.0
 """Idle time after which an SSE comment is sent, so that a disconnected client is detected."""
 _FILTERS: Final = (
     ("site", "Site name"),
@@ -43,52 +43,52 @@ class LogView(Protocol):
 def list_log_operations(view: LogView) -> Iterator[Operation]:
     """Yield the admin API operation that streams the access log."""
 
-    async def follow(call: Call) -> Response:
+    async def stream_log(call: Call) -> Response:
         tap = view.find_access_tap()
         if tap is None:
             text = "access log not available: the node is still starting; try again shortly"
-            return fault(409, "access_log_off", text)
+            return error_response(409, "access_log_off", text)
         try:
-            body = _follow(tap, parse_filter(dict(call.request.query_params), view.is_host_of))
+            body = _stream_log(tap, parse_filter(dict(call.request.query_params), view.is_host_of))
             # Run the generator up to its first yield, so that an error can still set the HTTP
             # status.
             await anext(body)
         except TapInvalid as error:
-            return fault(400, error.code, error.message)
-        return StreamingResponse(body, media_type=EVENTS)
+            return error_response(400, error.code, error.message)
+        return StreamingResponse(body, media_type=EVENT_STREAM_TYPE)
 
     yield Operation(
         path="/api/v1/log",
         text="Stream the access log as server-sent events, to at most 8 clients. An `event: "
         "lost` reports how many entries were dropped because the client read too slowly",
-        run=follow,
-        access=Access.LOOK,
+        run=stream_log,
+        access=Access.READ,
         code=TapInvalid.code,
         parameters=tuple(
             Parameter(name, text, "", maximum=PATTERN_LENGTH_MAX) for name, text in _FILTERS
         ),
-        form=LogLine,
-        media_type=EVENTS,
-        refusals={409: "The node is still starting"},
+        response_type=LogLine,
+        media_type=EVENT_STREAM_TYPE,
+        errors={409: "The node is still starting"},
     )
 
 
-async def _follow(tap: AccessTap, wanted: LineFilter) -> AsyncIterator[str]:
-    listener = tap.listen(wanted)
+async def _stream_log(tap: AccessTap, line_filter: LineFilter) -> AsyncIterator[str]:
+    listener = tap.subscribe(line_filter)
     try:
         yield ""
         yield ": follows\n\n"
-        async for lines, lost in listener.follow(SILENCE_S):
+        async for lines, lost in listener.follow(HEARTBEAT_INTERVAL_S):
             events = [f"event: lost\ndata: {json.dumps({'lost': lost})}\n\n"] if lost else []
             events += [f"data: {_format(line)}\n\n" for line in lines]
             yield "".join(events) or ": silence\n\n"
     finally:
-        tap.leave(listener)
+        tap.unsubscribe(listener)
 
 
 def _format(line: AccessLine) -> str:
-    fields = [text.split(":", 1) for text in line.selecting.split("\n") if text]
-    return format_json(line, headers=fields)
+    headers = [text.split(":", 1) for text in line.selecting.split("\n") if text]
+    return format_json(line, headers=headers)
 
 
 class LogLine(TypedDict):

@@ -11,24 +11,24 @@ from typing import TYPE_CHECKING, Protocol
 from starlette.applications import Starlette
 
 from neuro.admin.access_log import LogView, list_log_operations
-from neuro.admin.api.openapi import describe_itself
+from neuro.admin.api.openapi import make_openapi_operation
 from neuro.admin.api.operation import Operation, make_routes
-from neuro.admin.authorization import fault
+from neuro.admin.authorization import error_response
 from neuro.admin.config_revisions import RevisionsView, list_revision_operations
 from neuro.admin.explain import ExplainView, list_explain_operations
-from neuro.admin.inspection import LookView, list_look_operations, list_site_operations
+from neuro.admin.inspection import InspectionView, list_inspection_operations, list_site_operations
 from neuro.admin.live_stream import LiveView, list_live_operations
 from neuro.admin.members import MembersView, list_members_operations
 from neuro.admin.models import ModelsView, list_model_operations
 from neuro.admin.node_status import HealthView, list_health_operations, list_node_operations
-from neuro.admin.overload import LineView, list_line_operations
+from neuro.admin.overload import OverloadView, list_overload_operations
 from neuro.admin.policy import PolicyView, list_policy_operations
 from neuro.admin.prediction import PredictionView, list_prediction_operations
 from neuro.admin.purge import PurgeView, list_purge_operations
 from neuro.admin.session_routes import list_session_operations
-from neuro.admin.session_store import Sessions
-from neuro.admin.static_files import make_pages
-from neuro.http.host import is_name_of
+from neuro.admin.session_store import SessionStore
+from neuro.admin.static_files import make_static_routes
+from neuro.http.host import is_allowed_host
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container
@@ -37,16 +37,16 @@ if TYPE_CHECKING:
 
     from neuro.http.bearer import Tokens
 
-_POLICY = (
+_CONTENT_SECURITY_POLICY = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; "
     b"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 )
-_SECURITY_FIELDS = (
-    (b"content-security-policy", _POLICY),
+_SECURITY_HEADERS = (
+    (b"content-security-policy", _CONTENT_SECURITY_POLICY),
     (b"x-content-type-options", b"nosniff"),
     (b"referrer-policy", b"no-referrer"),
 )
-_FOREIGN_NAME = (
+_HOST_NOT_ALLOWED = (
     "host name not allowed on the admin port: use the node's IP address, or allow the "
     "name with `--admin-names NAME`"
 )
@@ -54,13 +54,13 @@ _PROBES = ("/healthz", "/readyz", "/readyz/store")
 """Paths exempt from the host check: load balancers use any host name, and the responses reveal
 nothing sensitive.
 """
-_NOT_KEPT = (b"cache-control", b"no-store")
+_NO_STORE = (b"cache-control", b"no-store")
 
 
 class NodeView(
     HealthView,
-    LookView,
-    LineView,
+    InspectionView,
+    OverloadView,
     LiveView,
     LogView,
     ExplainView,
@@ -92,9 +92,9 @@ def list_operations(view: NodeView, tokens: Tokens) -> list[Operation]:
         *list_live_operations(view),
         *list_log_operations(view),
         *list_explain_operations(view),
-        *list_look_operations(view),
+        *list_inspection_operations(view),
         *list_site_operations(view),
-        *list_line_operations(view),
+        *list_overload_operations(view),
         *list_purge_operations(view),
         *list_prediction_operations(view),
         *list_policy_operations(view),
@@ -102,11 +102,15 @@ def list_operations(view: NodeView, tokens: Tokens) -> list[Operation]:
         *list_members_operations(view),
         *list_session_operations(tokens),
     ]
-    return [*operations, describe_itself(operations)]
+    return [*operations, make_openapi_operation(operations)]
 
 
 def make_app(
-    view: NodeView, *, is_loopback: bool, tokens: Tokens, find_names: Callable[[], Container[str]]
+    view: NodeView,
+    *,
+    is_loopback: bool,
+    tokens: Tokens,
+    get_allowed_hosts: Callable[[], Container[str]],
 ) -> ASGIApp:
     """Build the ASGI application that serves the dashboard and the admin API.
 
@@ -119,48 +123,50 @@ def make_app(
     """
 
     operations = list_operations(view, tokens)
-    app = Starlette(routes=[*make_pages(), *make_routes(operations, tokens)])
-    app.state.sessions = Sessions()
-    return _Guard(app, find_names, is_loopback=is_loopback)
+    app = Starlette(routes=[*make_static_routes(), *make_routes(operations, tokens)])
+    app.state.sessions = SessionStore()
+    return _SecurityMiddleware(app, get_allowed_hosts, is_loopback=is_loopback)
 
 
-class _Guard:
+class _SecurityMiddleware:
     """ASGI middleware that adds security headers and checks `Origin` and `Host`."""
 
     def __init__(
-        self, app: ASGIApp, find_names: Callable[[], Container[str]], *, is_loopback: bool
+        self, app: ASGIApp, get_allowed_hosts: Callable[[], Container[str]], *, is_loopback: bool
     ) -> None:
         self._app = app
-        self._find_names = find_names
+        self._get_allowed_hosts = get_allowed_hosts
         self._is_loopback = is_loopback
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        async def send_with_fields(message: Message) -> None:
+        async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
-                fields = [*message["headers"], *_SECURITY_FIELDS]
-                if all(name != b"cache-control" for name, _ in fields):
-                    fields.append(_NOT_KEPT)
-                message["headers"] = fields
+                headers = [*message["headers"], *_SECURITY_HEADERS]
+                if all(name != b"cache-control" for name, _ in headers):
+                    headers.append(_NO_STORE)
+                message["headers"] = headers
             await send(message)
 
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
-        fields = dict(scope["headers"])
-        host = fields.get(b"host", b"").decode("latin-1")
-        origin = fields.get(b"origin")
+        headers = dict(scope["headers"])
+        host = headers.get(b"host", b"").decode("latin-1")
+        origin = headers.get(b"origin")
         if origin is not None and origin.partition(b"://")[2].decode("latin-1") != host:
-            refusal = fault(
+            rejection = error_response(
                 403,
                 "cross_origin",
                 "cross-origin request rejected: the `Origin` header does not match the "
                 "`Host` header. Behind a reverse proxy, forward `Host` unchanged",
             )
-            await refusal(scope, receive, send_with_fields)
+            await rejection(scope, receive, send_with_headers)
             return
         is_probe = scope["path"] in _PROBES
-        if not is_probe and not is_name_of(host, self._find_names(), is_loopback=self._is_loopback):
-            refusal = fault(421, "host_not_allowed", _FOREIGN_NAME)
-            await refusal(scope, receive, send_with_fields)
+        if not is_probe and not is_allowed_host(
+            host, self._get_allowed_hosts(), is_loopback=self._is_loopback
+        ):
+            rejection = error_response(421, "host_not_allowed", _HOST_NOT_ALLOWED)
+            await rejection(scope, receive, send_with_headers)
             return
-        await self._app(scope, receive, send_with_fields)
+        await self._app(scope, receive, send_with_headers)

@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from neuro.admin.session_store import Session
     from neuro.http.bearer import Tokens
 
-ACTION_FIELD = "x-neurocache-action"
+ACTION_HEADER = "x-neurocache-action"
 """CSRF protection header. It forces a CORS preflight on cross-origin requests, which is denied."""
 
 
-def refuse_token(
-    request: Request, tokens: Tokens, what: str, *, is_operator: bool = False
+def require_token(
+    request: Request, tokens: Tokens, subject: str, *, is_operator: bool = False
 ) -> Response | None:
     """Check that a request has a valid bearer token or an equivalent dashboard session.
 
@@ -38,22 +38,22 @@ def refuse_token(
         A 401 or 403 response, or None if the request is authorized.
     """
     session = find_session(request)
-    if session is not None and (session.may_operate if is_operator else session.may_change):
+    if session is not None and (session.may_operate if is_operator else session.may_purge):
         return None
     given = request.headers.get("authorization", "").encode("latin-1")
-    if tokens.admit(given, is_operator=is_operator):
+    if tokens.authorizes(given, is_operator=is_operator):
         return None
-    status = tokens.refusal_status
+    status = tokens.rejection_status
     problem = "invalid or insufficient token" if given else "missing token"
     document = {
         "code": "wrong_token" if status == 401 else "no_token",
-        "error": f"{problem}: {what} require the header `Authorization: Bearer TOKEN`",
+        "error": f"{problem}: {subject} require the header `Authorization: Bearer TOKEN`",
     }
-    if tokens.own_file and is_from_here(request):
+    if tokens.own_file and is_local_request(request):
         document["token_file"] = tokens.own_file  # For operators and earlier versions of `ctl`.
-    answer = JSONResponse(document, status_code=status)
-    answer.headers["www-authenticate"] = 'Bearer realm="neurocache"'
-    return answer
+    response = JSONResponse(document, status_code=status)
+    response.headers["www-authenticate"] = 'Bearer realm="neurocache"'
+    return response
 
 
 def find_session(request: Request) -> Session | None:
@@ -64,43 +64,43 @@ def find_session(request: Request) -> Session | None:
     """
     sessions = request.app.state.sessions
     cookie = request.cookies.get(sessions.cookie_name, "")
-    proof = request.headers.get(ACTION_FIELD, "")
+    proof = request.headers.get(ACTION_HEADER, "")
     found: Session | None = sessions.find(cookie, proof, asyncio.get_running_loop().time())
     return found
 
 
-def is_from_here(request: Request) -> bool:
+def is_local_request(request: Request) -> bool:
     """Whether a request comes from a client on this host, and not from a third-party web page.
 
     The `Host` header is checked too, because a page can send any header after DNS rebinding.
     """
     peer = request.client.host if request.client is not None else ""
-    has_named_us = is_direct(request.headers.get("host", ""))
-    return has_named_us and Address(peer, 0).is_loopback and ACTION_FIELD in request.headers
+    is_direct_host = is_direct(request.headers.get("host", ""))
+    return is_direct_host and Address(peer, 0).is_loopback and ACTION_HEADER in request.headers
 
 
-def refuse_stranger(request: Request, what: str) -> Response | None:
+def require_local(request: Request, subject: str) -> Response | None:
     """Return a 403 response unless the request comes from this host; None if it does."""
-    if is_from_here(request):
+    if is_local_request(request):
         return None
     text = (
-        f"request rejected: {what} are accepted only from the node's own host, with the "
+        f"request rejected: {subject} are accepted only from the node's own host, with the "
         "header `X-NeuroCache-Action: 1`"
     )
-    return fault(403, "not_local", text)
+    return error_response(403, "not_local", text)
 
 
-def refuse_look(request: Request, tokens: Tokens) -> Response | None:
+def require_read_access(request: Request, tokens: Tokens) -> Response | None:
     """Check that a request may read URLs and client addresses.
 
     Returns:
         None for a local request or one with a session or token; otherwise an error response.
     """
-    if is_from_here(request) or find_session(request) is not None:
+    if is_local_request(request) or find_session(request) is not None:
         return None
-    return refuse_token(request, tokens, "non-local requests")
+    return require_token(request, tokens, "non-local requests")
 
 
-def fault(status: int, code: str, text: str) -> Response:
+def error_response(status: int, code: str, text: str) -> Response:
     """Build a JSON error response of the admin API, with a stable code and a message."""
     return JSONResponse({"code": code, "error": text}, status_code=status)

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, NotRequired, P
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.api.operation import Access, Call, Operation, Parameter, name_type
-from neuro.admin.authorization import fault
-from neuro.errors import ConfigError, RevisionRefused
+from neuro.admin.api.operation import Access, Call, Operation, Parameter, describe_json_type
+from neuro.admin.authorization import error_response
+from neuro.errors import ConfigError, RevisionRejected
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 BODY_BYTES_MAX: Final = 32 << 20
 """Size limit of a push: the largest configuration text plus its files in Base64."""
 NOTE_LENGTH_MAX: Final = 200
-TASTE_S_MAX: Final = 3_600
+CANARY_S_MAX: Final = 3_600
 _NUMBER_MAX: Final = 999_999_999
-_FAULTS_MAX: Final = 50
+_ERRORS_MAX: Final = 50
 _CODE: Final = "revision_invalid"
-_NONE: Final = {404: "The node uses a local configuration, or the revision does not exist"}
-_REFUSALS: Final = {
-    **_NONE,
+_NOT_FOUND: Final = {404: "The node uses a local configuration, or the revision does not exist"}
+_ERRORS: Final = {
+    **_NOT_FOUND,
     409: "Conflict with another revision; the message lists that revision's changes",
     503: "No quorum",
 }
@@ -55,31 +55,31 @@ class RevisionsView(Protocol):
         """
         ...
 
-    async def push(self, order: Mapping[str, Any], *, by: str) -> dict[str, Any]:
+    async def push(self, request: Mapping[str, Any], *, by: str) -> dict[str, Any]:
         """Start rolling out a new revision, given a `PushRequest` with decoded files."""
         ...
 
-    async def go_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
+    async def roll_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
         """Roll back to configuration revision `number`; 0 means the previous revision."""
         ...
 
-    async def stop(self, number: int, *, by: str) -> dict[str, Any]:
+    async def abort(self, number: int, *, by: str) -> dict[str, Any]:
         """Abort the rollout of configuration revision `number` if it is still in progress."""
         ...
 
 
-def list_revision_operations(find_view: Callable[[], RevisionsView | None]) -> Iterator[Operation]:
+def list_revision_operations(get_view: Callable[[], RevisionsView | None]) -> Iterator[Operation]:
     """Yield the admin API operations that read and change the cluster configuration."""
 
     def serve(
-        work: Callable[[RevisionsView, Call], Awaitable[dict[str, Any]]],
+        handler: Callable[[RevisionsView, Call], Awaitable[dict[str, Any]]],
     ) -> Callable[[Call], Awaitable[Response]]:
-        return lambda call: _answer(find_view(), work, call)
+        return lambda call: _respond(get_view(), handler, call)
 
     def number(name: str, text: str) -> Parameter:
         return Parameter(name, text, default=0, maximum=_NUMBER_MAX)
 
-    guarded: dict[str, Any] = {
+    operator_only: dict[str, Any] = {
         "access": Access.OPERATE,
         "what": "cluster configuration requests",
         "code": _CODE,
@@ -88,18 +88,18 @@ def list_revision_operations(find_view: Callable[[], RevisionsView | None]) -> I
         path="/api/v1/config/history",
         text="List the revisions of the cluster configuration and the revision that each node runs",
         run=serve(_describe),
-        access=Access.LOOK,
-        form=Revisions,
-        refusals=_NONE,
+        access=Access.READ,
+        response_type=Revisions,
+        errors=_NOT_FOUND,
     )
     yield Operation(
         path="/api/v1/config/revision",
         text="Get the text of a revision, like `neurocache ctl config get`",
         run=serve(lambda view, call: view.show(call.values["number"])),
         parameters=(number("number", "Revision number; 0 for the active revision"),),
-        form=RevisionText,
-        refusals=_NONE,
-        **guarded,
+        response_type=RevisionText,
+        errors=_NOT_FOUND,
+        **operator_only,
     )
     yield Operation(
         path="/api/v1/config/diff",
@@ -109,9 +109,9 @@ def list_revision_operations(find_view: Callable[[], RevisionsView | None]) -> I
             number("old", "Revision number; 0 for the revision before `new`"),
             number("new", "Revision number; 0 for the active revision"),
         ),
-        form=Difference,
-        refusals=_NONE,
-        **guarded,
+        response_type=Difference,
+        errors=_NOT_FOUND,
+        **operator_only,
     )
     yield Operation(
         path="/api/v1/config/push",
@@ -120,26 +120,26 @@ def list_revision_operations(find_view: Callable[[], RevisionsView | None]) -> I
         run=serve(lambda view, call: view.push(_read_push(call.document), by=call.actor)),
         body=PushRequest,
         body_bytes_max=BODY_BYTES_MAX,
-        form=Pushed,
-        refusals=_REFUSALS,
-        **guarded,
+        response_type=Pushed,
+        errors=_ERRORS,
+        **operator_only,
     )
     yield Operation(
         path="/api/v1/config/rollback",
         method="POST",
         text="Abort the current rollout or roll back to an earlier revision, like "
         "`neurocache ctl config rollback`",
-        run=serve(_go_back),
+        run=serve(_roll_back),
         body=RollbackRequest,
-        form=Pushed,
-        refusals=_REFUSALS,
-        **guarded,
+        response_type=Pushed,
+        errors=_ERRORS,
+        **operator_only,
     )
 
 
-async def _answer(
+async def _respond(
     view: RevisionsView | None,
-    work: Callable[[RevisionsView, Call], Awaitable[dict[str, Any]]],
+    handler: Callable[[RevisionsView, Call], Awaitable[dict[str, Any]]],
     call: Call,
 ) -> Response:
     if view is None:
@@ -147,56 +147,56 @@ async def _answer(
             "cluster configuration is disabled: this node uses a local configuration; "
             "start it with `--shared-config`"
         )
-        return fault(404, "no_shared_config", text)
+        return error_response(404, "no_shared_config", text)
     try:
-        return JSONResponse(await work(view, call))
-    except RevisionRefused as error:
-        return fault(error.status, error.code, error.message)
+        return JSONResponse(await handler(view, call))
+    except RevisionRejected as error:
+        return error_response(error.status, error.code, error.message)
     except ConfigError as error:
-        return fault(400, _CODE, "\n".join(error.faults[:_FAULTS_MAX]) or error.message)
+        return error_response(400, _CODE, "\n".join(error.faults[:_ERRORS_MAX]) or error.message)
 
 
 async def _describe(view: RevisionsView, _: Call) -> dict[str, Any]:
     return view.describe()
 
 
-async def _go_back(view: RevisionsView, call: Call) -> dict[str, Any]:
-    order = {"to": 0, "keep_cache": False} | call.document
-    _check_types(order, to=int, keep_cache=bool, stop=int)
-    if "stop" in order:
-        return await view.stop(order["stop"], by=call.actor)
-    return await view.go_back(order["to"], keeps_cache=order["keep_cache"], by=call.actor)
+async def _roll_back(view: RevisionsView, call: Call) -> dict[str, Any]:
+    request = {"to": 0, "keep_cache": False} | call.document
+    _check_types(request, to=int, keep_cache=bool, stop=int)
+    if "stop" in request:
+        return await view.abort(request["stop"], by=call.actor)
+    return await view.roll_back(request["to"], keeps_cache=request["keep_cache"], by=call.actor)
 
 
 def _read_push(document: dict[str, Any]) -> dict[str, Any]:
-    order = {"text": None, "name": "text", "files": {}, "note": "", "dry_run": False} | document
+    request = {"text": None, "name": "text", "files": {}, "note": "", "dry_run": False} | document
     _check_types(
-        order, text=str, name=str, files=dict, note=str, dry_run=bool, base=int, canary_s=int
+        request, text=str, name=str, files=dict, note=str, dry_run=bool, base=int, canary_s=int
     )
-    if len(order["note"]) > NOTE_LENGTH_MAX or not order["note"].isprintable():
+    if len(request["note"]) > NOTE_LENGTH_MAX or not request["note"].isprintable():
         raise ConfigError(
             f"invalid field `note`: expected one line of up to {NOTE_LENGTH_MAX} "
             "printable characters"
         )
-    if not 0 <= order.get("canary_s", 0) <= TASTE_S_MAX:
+    if not 0 <= request.get("canary_s", 0) <= CANARY_S_MAX:
         raise ConfigError(
-            f"invalid field `canary_s`: expected 0 to {TASTE_S_MAX}, got {order['canary_s']}"
+            f"invalid field `canary_s`: expected 0 to {CANARY_S_MAX}, got {request['canary_s']}"
         )
     try:
-        files = {name: base64.b64decode(data) for name, data in order["files"].items()}
+        files = {name: base64.b64decode(data) for name, data in request["files"].items()}
     except (ValueError, TypeError):
         raise ConfigError(
             "invalid field `files`: expected the content of each file in Base64"
         ) from None
-    return order | {"files": files}
+    return request | {"files": files}
 
 
-def _check_types(order: Mapping[str, Any], **types: type) -> None:
-    for name, value in order.items():
+def _check_types(request: Mapping[str, Any], **types: type) -> None:
+    for name, value in request.items():
         if name not in types:
             raise ConfigError(f"unknown field `{name}`: expected one of {', '.join(types)}")
         if type(value) is not types[name]:
-            expected, found = name_type(types[name]()), name_type(value)
+            expected, found = describe_json_type(types[name]()), describe_json_type(value)
             raise ConfigError(f"invalid field `{name}`: expected {expected}, got {found}")
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.operation import Access, Call, Operation
-from neuro.admin.authorization import fault
+from neuro.admin.authorization import error_response
 from neuro.admin.schemas.explain import ExplainRequest, ExplainResponse, Reasons
 from neuro.explain.reasons import REASONS
 from neuro.proxy.explain_request import ExplainInvalid
@@ -31,25 +31,25 @@ def list_explain_operations(view: ExplainView) -> Iterator[Operation]:
         try:
             return JSONResponse(view.explain(call.document))
         except ExplainInvalid as error:
-            return fault(400, error.code, error.message)
+            return error_response(400, error.code, error.message)
 
-    async def tell_reasons(_: Call) -> Response:
-        return JSONResponse({"reasons": {word: rule.text for word, rule in REASONS.items()}})
+    async def list_reasons(_: Call) -> Response:
+        return JSONResponse({"reasons": {reason: rule.text for reason, rule in REASONS.items()}})
 
     yield Operation(
         path="/api/v1/reasons",
         text="List the reasons that appear in the access log, with explanations. `peer-N` "
         "(fetched from node N) is not listed",
-        run=tell_reasons,
-        form=Reasons,
+        run=list_reasons,
+        response_type=Reasons,
     )
     yield Operation(
         path="/api/v1/explain",
         method="POST",
         text="Explain the cache state of a URL and how a request for it would be handled",
         run=explain,
-        access=Access.LOOK,
+        access=Access.READ,
         code=ExplainInvalid.code,
         body=ExplainRequest,
-        form=ExplainResponse,
+        response_type=ExplainResponse,
     )

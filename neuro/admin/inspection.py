@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.operation import Access, Call, Operation, Parameter
-from neuro.admin.authorization import fault
+from neuro.admin.authorization import error_response
 from neuro.admin.schemas.objects import ObjectList, SlabPages
 from neuro.admin.schemas.stats import Analytics, Settings, Site, Top
 from neuro.telemetry.site_rollups import SPANS
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 TOP_COUNT: Final = 20
-TOP_KEPT_S: Final = 1.0
+TOP_CACHE_TTL_S: Final = 1.0
 """How long the top URLs response is cached, so that many open dashboards share one computation."""
 SEARCH_LENGTH_MAX: Final = 1_024
 SLAB_PAGES_DEFAULT: Final = 4_096
@@ -27,7 +27,7 @@ _PAGE_MAX: Final = 999_999_999
 _SITE: Final = Parameter("site", "Site name; empty for all sites", "", maximum=SEARCH_LENGTH_MAX)
 
 
-class LookView(Protocol):
+class InspectionView(Protocol):
     """The node interface for inspecting traffic, settings and cache contents."""
 
     def describe_top(self, count: int, site: str) -> dict[str, Any]:
@@ -38,7 +38,7 @@ class LookView(Protocol):
         """Return the hosts and origins of the named site, or None if it does not exist."""
         ...
 
-    async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
+    async def describe_analytics(self, span: str, site: str, node: int) -> dict[str, Any]:
         """Return traffic statistics for the period `span`.
 
         Args:
@@ -60,24 +60,24 @@ class LookView(Protocol):
         ...
 
 
-def list_site_operations(view: LookView) -> Iterator[Operation]:
+def list_site_operations(view: InspectionView) -> Iterator[Operation]:
     """Yield the admin API operations for traffic analytics and site details."""
     spans = ", ".join(f"`{span}`" for span in SPANS)
 
     async def show(call: Call) -> Response:
-        return JSONResponse(await view.describe_numbers(**call.values))
+        return JSONResponse(await view.describe_analytics(**call.values))
 
     async def show_site(call: Call) -> Response:
         name = call.values["name"]
         if (found := view.describe_site(name)) is None:
-            return fault(404, "no_site", f"site `{name}` does not exist on this node")
+            return error_response(404, "no_site", f"site `{name}` does not exist on this node")
         return JSONResponse(found)
 
     yield Operation(
         path="/api/v1/analytics",
         text="Get the traffic of the cluster by site, by node and over time",
         run=show,
-        access=Access.LOOK,
+        access=Access.READ,
         code="analytics_invalid",
         parameters=(
             Parameter(
@@ -86,27 +86,27 @@ def list_site_operations(view: LookView) -> Iterator[Operation]:
             _SITE,
             Parameter("node", "Node ID; 0 for all nodes", 0, maximum=_PAGE_MAX),
         ),
-        form=Analytics,
+        response_type=Analytics,
     )
     yield Operation(
         path="/api/v1/site",
         text="Get the hosts and origins of a site",
         run=show_site,
-        access=Access.LOOK,
+        access=Access.READ,
         code="site_invalid",
         parameters=(
             Parameter(
                 "name", "Site name, as in `/api/v1/analytics`", "", maximum=SEARCH_LENGTH_MAX
             ),
         ),
-        form=Site,
-        refusals={404: "Site not found"},
+        response_type=Site,
+        errors={404: "Site not found"},
     )
 
 
-def list_look_operations(view: LookView) -> Iterator[Operation]:
+def list_inspection_operations(view: InspectionView) -> Iterator[Operation]:
     """Yield the admin API operations for top URLs, settings, object search and slab pages."""
-    turn = asyncio.Lock()  # Only one search scans the cache at a time.
+    search_lock = asyncio.Lock()  # Only one search scans the cache at a time.
 
     rankings: dict[str, bytes] = {}
 
@@ -114,14 +114,14 @@ def list_look_operations(view: LookView) -> Iterator[Operation]:
         site = call.values["site"]
         if site not in rankings:
             rankings[site] = bytes(JSONResponse(view.describe_top(TOP_COUNT, site)).body)
-            asyncio.get_running_loop().call_later(TOP_KEPT_S, rankings.pop, site)
+            asyncio.get_running_loop().call_later(TOP_CACHE_TTL_S, rankings.pop, site)
         return Response(rankings[site], media_type="application/json")
 
     async def show_settings(_: Call) -> Response:
         return JSONResponse(view.describe_settings())
 
     async def search(call: Call) -> Response:
-        async with turn:
+        async with search_lock:
             return JSONResponse(
                 await view.search_objects(call.values["contains"], call.values["site"])
             )
@@ -133,24 +133,24 @@ def list_look_operations(view: LookView) -> Iterator[Operation]:
         path="/api/v1/top",
         text="List the most requested URLs and hosts of the last minutes",
         run=show_top,
-        access=Access.LOOK,
+        access=Access.READ,
         code="top_invalid",
         parameters=(_SITE,),
-        form=Top,
+        response_type=Top,
     )
     yield Operation(
         path="/api/v1/settings",
         text="List the active settings with their sources, descriptions and whether a reload "
         "can change them",
         run=show_settings,
-        access=Access.LOOK,
-        form=Settings,
+        access=Access.READ,
+        response_type=Settings,
     )
     yield Operation(
         path="/api/v1/objects",
         text="Search cached objects by URL. At most 500,000 objects are scanned",
         run=search,
-        access=Access.LOOK,
+        access=Access.READ,
         code="search_invalid",
         parameters=(
             Parameter(
@@ -161,7 +161,7 @@ def list_look_operations(view: LookView) -> Iterator[Operation]:
             ),
             _SITE,
         ),
-        form=ObjectList,
+        response_type=ObjectList,
     )
     yield Operation(
         path="/api/v1/slab/pages",
@@ -172,5 +172,5 @@ def list_look_operations(view: LookView) -> Iterator[Operation]:
             Parameter("first", "Index of the first page", 0, maximum=_PAGE_MAX),
             Parameter("count", "Number of pages", SLAB_PAGES_DEFAULT, 1, SLAB_PAGES_MAX),
         ),
-        form=SlabPages,
+        response_type=SlabPages,
     )

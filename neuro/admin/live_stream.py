@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from starlette.responses import JSONResponse, Response, StreamingResponse
 
-from neuro.admin.api.operation import EVENTS, Call, Operation
-from neuro.admin.authorization import fault
+from neuro.admin.api.operation import EVENT_STREAM_TYPE, Call, Operation
+from neuro.admin.authorization import error_response
 from neuro.admin.schemas.stats import History, LiveEvent
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterator
 
-FOLLOWERS_MAX: Final = 64
-TURN_S: Final = 1.0
+SUBSCRIBERS_MAX: Final = 64
+INTERVAL_S: Final = 1.0
 
 
 class LiveView(Protocol):
@@ -40,31 +40,31 @@ class LiveFeed:
     def __init__(self, view: LiveView) -> None:
         self._view = view
         self._next: asyncio.Future[str] | None = None
-        self.followers = 0
+        self.subscribers = 0
 
-    async def follow(self) -> AsyncGenerator[str, None]:
+    async def subscribe(self) -> AsyncGenerator[str, None]:
         """Yield server-sent events indefinitely: one immediately, then one per second."""
-        self.followers += 1
+        self.subscribers += 1
         try:
-            yield self._make()
+            yield self._format_event()
             while True:
-                yield await asyncio.shield(self._find_next())
+                yield await asyncio.shield(self._next_event())
         finally:
-            self.followers -= 1
+            self.subscribers -= 1
 
-    def _find_next(self) -> asyncio.Future[str]:
+    def _next_event(self) -> asyncio.Future[str]:
         if self._next is None:
             loop = asyncio.get_running_loop()
             self._next = loop.create_future()
-            loop.call_later(TURN_S - loop.time() % TURN_S, self._tell)
+            loop.call_later(INTERVAL_S - loop.time() % INTERVAL_S, self._publish)
         return self._next
 
-    def _tell(self) -> None:
-        told, self._next = self._next, None
-        if told is not None:
-            told.set_result(self._make())
+    def _publish(self) -> None:
+        future, self._next = self._next, None
+        if future is not None:
+            future.set_result(self._format_event())
 
-    def _make(self) -> str:
+    def _format_event(self) -> str:
         return f"data: {json.dumps(self._view.describe_live(), separators=(',', ':'))}\n\n"
 
 
@@ -75,14 +75,14 @@ def list_live_operations(view: LiveView) -> Iterator[Operation]:
     """
     feed = LiveFeed(view)
 
-    async def follow(_: Call) -> Response:
-        if feed.followers >= FOLLOWERS_MAX:
-            return fault(
+    async def subscribe(_: Call) -> Response:
+        if feed.subscribers >= SUBSCRIBERS_MAX:
+            return error_response(
                 503,
                 "live_busy",
-                f"too many live streams: the limit is {FOLLOWERS_MAX}; close a dashboard tab",
+                f"too many live streams: the limit is {SUBSCRIBERS_MAX}; close a dashboard tab",
             )
-        return StreamingResponse(feed.follow(), media_type=EVENTS)
+        return StreamingResponse(feed.subscribe(), media_type=EVENT_STREAM_TYPE)
 
     async def show_history(_: Call) -> Response:
         return JSONResponse(view.describe_history())
@@ -90,15 +90,15 @@ def list_live_operations(view: LiveView) -> Iterator[Operation]:
     yield Operation(
         path="/api/v1/live",
         text="Stream the node's state as one server-sent event per second, to at most "
-        f"{FOLLOWERS_MAX} clients",
-        run=follow,
-        form=LiveEvent,
-        media_type=EVENTS,
-        refusals={503: "Too many open streams"},
+        f"{SUBSCRIBERS_MAX} clients",
+        run=subscribe,
+        response_type=LiveEvent,
+        media_type=EVENT_STREAM_TYPE,
+        errors={503: "Too many open streams"},
     )
     yield Operation(
         path="/api/v1/history",
         text="Get request rates and latencies of the last 5 minutes, hour and day",
         run=show_history,
-        form=History,
+        response_type=History,
     )

@@ -6,19 +6,19 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol, TypedDict
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.api.operation import Access, Call, Operation, show_value
-from neuro.admin.authorization import fault
+from neuro.admin.api.operation import Access, Call, Operation, format_value
+from neuro.admin.authorization import error_response
 from neuro.admin.schemas.stats import Readiness
-from neuro.errors import GroupRefused
+from neuro.errors import ClusterChangeRejected
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
 
-_REFUSALS = {
+_ERRORS = {
     409: "The cluster rejected the change",
     503: "There is no leader, or the outcome of the change is unknown",
 }
-_UNSURE = ("not_leader", "cluster_unreachable", "request_timeout")
+_UNKNOWN_OUTCOME_REASONS = ("not_leader", "cluster_unreachable", "request_timeout")
 
 
 class MembersView(Protocol):
@@ -43,10 +43,10 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
     async def drain(call: Call) -> Response:
         is_drained = call.document.get("drained")
         if not isinstance(is_drained, bool):
-            return fault(
+            return error_response(
                 400,
                 "members_invalid",
-                f"invalid field `drained`: expected true or false, got {show_value(is_drained)}",
+                f"invalid field `drained`: expected true or false, got {format_value(is_drained)}",
             )
         return JSONResponse(await view.drain(is_drained=is_drained, by=call.actor))
 
@@ -59,8 +59,8 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
         what="cluster changes",
         code="members_invalid",
         body=MemberRequest,
-        form=Leader,
-        refusals=_REFUSALS,
+        response_type=Leader,
+        errors=_ERRORS,
     )
     yield Operation(
         path="/api/v1/members/remove",
@@ -72,8 +72,8 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
         what="cluster changes",
         code="members_invalid",
         body=MemberRequest,
-        form=MemberList,
-        refusals=_REFUSALS,
+        response_type=MemberList,
+        errors=_ERRORS,
     )
     yield Operation(
         path="/api/v1/drain",
@@ -86,7 +86,7 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
         what="cluster changes",
         code="members_invalid",
         body=DrainRequest,
-        form=Readiness,
+        response_type=Readiness,
     )
 
 
@@ -96,16 +96,16 @@ def _change(
     async def run(call: Call) -> Response:
         node = call.document.get("node")
         if type(node) is not int or node < 1:
-            return fault(
+            return error_response(
                 400,
                 "members_invalid",
-                f"invalid field `node`: expected a positive node ID, got {show_value(node)}",
+                f"invalid field `node`: expected a positive node ID, got {format_value(node)}",
             )
         try:
             return JSONResponse(await change(node, by=call.actor))
-        except GroupRefused as error:
-            is_open = not error.is_certain or error.reason in _UNSURE
-            return fault(503 if is_open else 409, error.reason, error.message)
+        except ClusterChangeRejected as error:
+            is_outcome_unknown = not error.is_certain or error.reason in _UNKNOWN_OUTCOME_REASONS
+            return error_response(503 if is_outcome_unknown else 409, error.reason, error.message)
 
     return run
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Protocol, TypedDict
 from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.operation import Access, Call, Operation, Parameter
-from neuro.admin.authorization import fault
+from neuro.admin.authorization import error_response
 from neuro.errors import NeuroCacheError
 from neuro.prefetch.predictors.model_card import MODEL_BYTES_MAX, ModelInvalid
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 PATH: Final = "/api/v1/models"
 _CODE: Final = "model_invalid"
 _OFF: Final = {409: "Prediction is disabled"}
-_REFUSALS: Final = {
+_ERRORS: Final = {
     **_OFF,
     500: "Disk error",
     503: "No quorum",
@@ -32,15 +32,15 @@ class ModelsView(Protocol):
         """Return the list of the cluster's trained models."""
         ...
 
-    async def show(self, start: str) -> dict[str, Any]:
+    async def show(self, id_prefix: str) -> dict[str, Any]:
         """Return the model whose ID starts with `id_prefix`; empty means the active model."""
         ...
 
-    async def add(self, data: bytes, *, is_for_use: bool) -> dict[str, Any]:
+    async def add(self, data: bytes, *, should_activate: bool) -> dict[str, Any]:
         """Upload a model file to the cluster, and activate it if `should_activate` is set."""
         ...
 
-    async def put_in_use(self, start: str) -> dict[str, Any]:
+    async def activate(self, id_prefix: str) -> dict[str, Any]:
         """Activate the model with this ID prefix on all nodes; empty deactivates it."""
         ...
 
@@ -49,96 +49,98 @@ class ModelsView(Protocol):
         ...
 
 
-Ask = Callable[[ModelsView, Call], Awaitable[dict[str, Any]]]
+Handler = Callable[[ModelsView, Call], Awaitable[dict[str, Any]]]
 
 
-def list_model_operations(find_view: Callable[[], ModelsView | None]) -> Iterator[Operation]:
+def list_model_operations(get_view: Callable[[], ModelsView | None]) -> Iterator[Operation]:
     """Yield the admin API operations for models. `get_view` returns None if prediction is off."""
     yield Operation(
         path=PATH,
         text="List the trained prediction models of the cluster, newest first",
-        run=_answer(find_view, lambda view, _: view.describe()),
-        form=ModelList,
-        refusals=_OFF,
+        run=make_endpoint(get_view, lambda view, _: view.describe()),
+        response_type=ModelList,
+        errors=_OFF,
     )
     yield Operation(
         path=f"{PATH}/show",
         method="POST",
         text="Get a model's training report and URLs",
-        run=_answer(find_view, lambda view, call: view.show(_read_name(call.document))),
-        access=Access.LOOK,
+        run=make_endpoint(get_view, lambda view, call: view.show(_read_name(call.document))),
+        access=Access.READ,
         code=_CODE,
         body=ModelRequest,
-        form=ShownModel,
-        refusals=_REFUSALS,
+        response_type=ShownModel,
+        errors=_ERRORS,
     )
-    yield from _list_changes(find_view)
+    yield from _list_changes(get_view)
 
 
-def _list_changes(find_view: Callable[[], ModelsView | None]) -> Iterator[Operation]:
+def _list_changes(get_view: Callable[[], ModelsView | None]) -> Iterator[Operation]:
     async def add(view: ModelsView, call: Call) -> dict[str, Any]:
-        return await view.add(call.document, is_for_use=call.values["activate"])
+        return await view.add(call.document, should_activate=call.values["activate"])
 
     yield Operation(
         path=PATH,
         method="POST",
         text="Upload a model to the cluster",
-        run=_answer(find_view, add),
+        run=make_endpoint(get_view, add),
         access=Access.OPERATE,
         what="model uploads",
         code=_CODE,
         parameters=(Parameter("activate", "Also activate the model on all nodes", default=False),),
         body=bytes,
         body_bytes_max=MODEL_BYTES_MAX,
-        form=KnownModel,
-        refusals=_REFUSALS,
+        response_type=KnownModel,
+        errors=_ERRORS,
     )
     yield Operation(
         path=f"{PATH}/activate",
         method="POST",
         text="Activate a model on all nodes, or deactivate the active one",
-        run=_answer(find_view, lambda view, call: view.put_in_use(_read_name(call.document))),
+        run=make_endpoint(get_view, lambda view, call: view.activate(_read_name(call.document))),
         access=Access.OPERATE,
         what="model changes",
         code=_CODE,
         body=ModelRequest,
-        form=ActiveModel,
-        refusals=_REFUSALS,
+        response_type=ActiveModel,
+        errors=_ERRORS,
     )
     yield Operation(
         path=f"{PATH}/rollback",
         method="POST",
         text="Reactivate the previously active model",
-        run=_answer(find_view, lambda view, _: view.roll_back()),
+        run=make_endpoint(get_view, lambda view, _: view.roll_back()),
         access=Access.OPERATE,
         what="model changes",
         code=_CODE,
-        form=ActiveModel,
-        refusals={400: "There is no previous model", **_REFUSALS},
+        response_type=ActiveModel,
+        errors={400: "There is no previous model", **_ERRORS},
     )
 
 
-def _answer(
-    find_view: Callable[[], ModelsView | None], ask: Ask
+def make_endpoint(
+    get_view: Callable[[], ModelsView | None], handler: Handler
 ) -> Callable[[Call], Awaitable[Response]]:
-    async def answer(call: Call) -> Response:
-        view = find_view()
+    async def respond(call: Call) -> Response:
+        view = get_view()
         if view is None:
-            return fault(
+            return error_response(
                 409,
                 "prediction_off",
                 "prediction is disabled on this node; see docs/guides/prefetch/prediction.md",
             )
         try:
-            return JSONResponse(await ask(view, call))
+            return JSONResponse(await handler(view, call))
         except ModelInvalid as error:
-            return fault(400, _CODE, error.message)
+            return error_response(400, _CODE, error.message)
         except NeuroCacheError as error:
-            return fault(503, error.code, f"cannot update the cluster's models: {error.message}")
+            return error_response(
+                503, error.code, f"cannot update the cluster's models: {error.message}"
+            )
         except OSError as error:
-            return fault(500, "disk", f"cannot access the model file: {error.strerror}")
+            return error_response(500, "disk", f"cannot access the model file: {error.strerror}")
 
-    return answer
+    return respond
 
 
 def _read_name(document: dict[str, Any]) -> str:

@@ -16,23 +16,23 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-class LineView(Protocol):
+class OverloadView(Protocol):
     """The node interface that the overload protection endpoint needs."""
 
-    def describe_lines(self) -> dict[str, Any]:
+    def describe_overload(self) -> dict[str, Any]:
         """Return the overload protection state and counters of each origin."""
         ...
 
 
-def list_line_operations(view: LineView) -> Iterator[Operation]:
+def list_overload_operations(view: OverloadView) -> Iterator[Operation]:
     """Yield the read-only admin API operation that reports overload protection state."""
 
     async def show(_: Call) -> Response:
-        return JSONResponse(view.describe_lines())
+        return JSONResponse(view.describe_overload())
 
     yield Operation(
         path="/api/v1/overload",
         text="Get the overload protection state and counters of each origin",
         run=show,
-        form=Overload,
+        response_type=Overload,
     )

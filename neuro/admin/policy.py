@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.operation import Access, Call, Operation
-from neuro.admin.authorization import fault
+from neuro.admin.authorization import error_response
 from neuro.admin.schemas.policy import KnobRequest, Policy, WeightsFile
 from neuro.tuning.core.knobs import KnobInvalid
-from neuro.tuning.core.learned_policy import FILE_BYTES_MAX, AdviserConfigured, AdviserInvalid
+from neuro.tuning.core.learned_policy import FILE_BYTES_MAX, WeightsConfigured, WeightsInvalid
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,11 +33,11 @@ class PolicyView(Protocol):
         """Set or reset the knobs in a `KnobRequest`, and return the new tuning state."""
         ...
 
-    def show_adviser(self) -> dict[str, Any]:
+    def export_weights(self) -> dict[str, Any]:
         """Return the weights file of the learned policy that fine-tuning starts from."""
         ...
 
-    async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
+    async def import_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
         """Install uploaded policy weights for a switchback test; return the tuning state."""
         ...
 
@@ -52,13 +52,13 @@ def list_policy_operations(view: PolicyView) -> Iterator[Operation]:
         try:
             return JSONResponse(view.change_policy(call.document, by=call.actor))
         except KnobInvalid as error:
-            return fault(400, error.code, error.message)
+            return error_response(400, error.code, error.message)
 
     yield Operation(
         path=PATH,
         text="Get the tuning goal, the active policy and the value of each knob",
         run=show,
-        form=Policy,
+        response_type=Policy,
     )
     yield Operation(
         path=PATH,
@@ -69,27 +69,27 @@ def list_policy_operations(view: PolicyView) -> Iterator[Operation]:
         what="policy changes",
         code=KnobInvalid.code,
         body=KnobRequest,
-        form=Policy,
+        response_type=Policy,
     )
-    yield from _list_adviser_operations(view)
+    yield from _list_weights_operations(view)
 
 
-def _list_adviser_operations(view: PolicyView) -> Iterator[Operation]:
+def _list_weights_operations(view: PolicyView) -> Iterator[Operation]:
     async def show(_: Call) -> Response:
         try:
-            return JSONResponse(view.show_adviser())
-        except (AdviserConfigured, AdviserInvalid) as error:
-            return fault(409, error.code, error.message)
+            return JSONResponse(view.export_weights())
+        except (WeightsConfigured, WeightsInvalid) as error:
+            return error_response(409, error.code, error.message)
 
-    async def take(call: Call) -> Response:
+    async def upload(call: Call) -> Response:
         try:
-            return JSONResponse(await view.take_adviser(call.document, by=call.actor))
-        except AdviserInvalid as error:
-            return fault(400, error.code, error.message)
-        except AdviserConfigured as error:
-            return fault(409, error.code, error.message)
+            return JSONResponse(await view.import_weights(call.document, by=call.actor))
+        except WeightsInvalid as error:
+            return error_response(400, error.code, error.message)
+        except WeightsConfigured as error:
+            return error_response(409, error.code, error.message)
         except OSError as error:
-            return fault(500, "disk", f"cannot write the weights file: {error.strerror}")
+            return error_response(500, "disk", f"cannot write the weights file: {error.strerror}")
 
     path = f"{PATH}/weights"
     configured = {409: "The weights are set by `policy.weights_file`"}
@@ -99,20 +99,20 @@ def _list_adviser_operations(view: PolicyView) -> Iterator[Operation]:
         run=show,
         access=Access.OPERATE,  # Fail before training, not at the upload.
         what="policy weight downloads",
-        form=WeightsFile,
-        refusals=configured,
+        response_type=WeightsFile,
+        errors=configured,
     )
     yield Operation(
         path=path,
         method="POST",
         text="Upload policy weights. The node compares them with the baseline policy in a "
         "switchback test",
-        run=take,
+        run=upload,
         access=Access.OPERATE,
         what="policy weight uploads",
-        code=AdviserInvalid.code,
+        code=WeightsInvalid.code,
         body=bytes,
         body_bytes_max=FILE_BYTES_MAX,
-        form=Policy,
-        refusals={**configured, 500: "Disk error"},
+        response_type=Policy,
+        errors={**configured, 500: "Disk error"},
     )

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.operation import Access, Call, Operation, Parameter
-from neuro.admin.authorization import fault
+from neuro.admin.authorization import error_response
 from neuro.admin.schemas.explain import ExplainRequest
 from neuro.admin.schemas.prediction import (
     Forget,
@@ -45,7 +45,7 @@ class PredictionView(Protocol):
         """Return prefetch results and the remaining prefetch budgets."""
         ...
 
-    async def foresee(self, document: Any) -> dict[str, Any] | None:
+    async def predict_next(self, document: Any) -> dict[str, Any] | None:
         """Return the URLs that clients request after a given URL, or None if prediction is off."""
         ...
 
@@ -64,7 +64,7 @@ def list_prediction_operations(view: PredictionView) -> Iterator[Operation]:
     async def show_patterns(call: Call) -> Response:
         found = await view.describe_patterns(call.values["count"], call.values["skip"])
         if found is None:
-            return fault(
+            return error_response(
                 409,
                 "patterns_off",
                 "access patterns are not available: they are kept in the KV store, "
@@ -80,43 +80,43 @@ def list_prediction_operations(view: PredictionView) -> Iterator[Operation]:
         method="POST",
         text="List the most recent stored access patterns, newest last",
         run=show_patterns,
-        access=Access.LOOK,
+        access=Access.READ,
         code="patterns_invalid",
         parameters=(
             Parameter("count", "Number of sessions", PATTERNS_DEFAULT, 1, PATTERNS_MAX),
             Parameter("skip", "Number of newest sessions to skip", 0, 0, PATTERNS_SKIP_MAX),
         ),
-        form=Patterns,
-        refusals={409: "The KV store is disabled"},
+        response_type=Patterns,
+        errors={409: "The KV store is disabled"},
     )
     yield Operation(
         path="/api/v1/prediction",
         text="Get prefetch results and the remaining prefetch budgets",
         run=show,
-        form=Prediction,
+        response_type=Prediction,
     )
     yield Operation(
         path="/api/v1/prediction/next",
         method="POST",
         text="List the URLs that clients request after a given URL",
-        run=_answer(view.foresee),
-        access=Access.LOOK,
+        run=make_endpoint(view.predict_next),
+        access=Access.READ,
         code=CODE,
         body=ExplainRequest,
-        form=Successors,
-        refusals={409: "Prediction is disabled"},
+        response_type=Successors,
+        errors={409: "Prediction is disabled"},
     )
     yield Operation(
         path="/api/v1/prediction/forget",
         method="POST",
         text="Delete what the predictor has learned about a URL prefix or a client",
-        run=_answer(lambda document: _forget(view, document)),
+        run=make_endpoint(lambda document: _forget(view, document)),
         access=Access.OPERATE,
         what="deletions of learned data",
         code=CODE,
         body=Forget,
-        form=Forgotten,
-        refusals={409: "Prediction is disabled"},
+        response_type=Forgotten,
+        errors={409: "Prediction is disabled"},
     )
 
 
@@ -134,14 +134,14 @@ async def _forget(view: PredictionView, document: Any) -> dict[str, Any] | None:
     return await view.forget_urls(prefix)
 
 
-def _answer(
-    find: Callable[[Any], Awaitable[dict[str, Any] | None]],
+def make_endpoint(
+    handler: Callable[[Any], Awaitable[dict[str, Any] | None]],
 ) -> Callable[[Call], Awaitable[Response]]:
-    async def answer(call: Call) -> Response:
+    async def respond(call: Call) -> Response:
         try:
-            found = await find(call.document)
+            found = await handler(call.document)
         except ExplainInvalid as error:
-            return fault(400, CODE, error.message)
-        return fault(409, "prediction_off", _OFF) if found is None else JSONResponse(found)
+            return error_response(400, CODE, error.message)
+        return error_response(409, "prediction_off", _OFF) if found is None else JSONResponse(found)
 
-    return answer
+    return respond

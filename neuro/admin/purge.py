@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, Protocol
 from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.operation import Access, Call, Operation
-from neuro.admin.authorization import fault
+from neuro.admin.authorization import error_response
 from neuro.admin.schemas.objects import PurgeReport, PurgeRequest
 from neuro.cache.purge_rule import PurgeInvalid
-from neuro.cluster.metadata.directory_api import PurgeRefused, PurgeUncertain
+from neuro.cluster.metadata.directory_api import PurgeRejected, PurgeUncertain
 from neuro.purge.request import BODY_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -31,12 +31,14 @@ def list_purge_operations(view: PurgeView) -> Iterator[Operation]:
     async def purge(call: Call) -> Response:
         try:
             return JSONResponse(await view.purge(call.document, by=call.actor))
-        except (PurgeRefused, PurgeUncertain) as error:
-            return fault(503, error.code, error.message)
+        except (PurgeRejected, PurgeUncertain) as error:
+            return error_response(503, error.code, error.message)
         except PurgeInvalid as error:
-            return fault(503 if error.code == "purge_busy" else 400, error.code, error.message)
+            return error_response(
+                503 if error.code == "purge_busy" else 400, error.code, error.message
+            )
         except OSError as error:
-            return fault(
+            return error_response(
                 500,
                 "disk",
                 f"cannot write the purge to disk: {error.strerror}; check the disk, then "
@@ -48,13 +50,13 @@ def list_purge_operations(view: PurgeView) -> Iterator[Operation]:
         method="POST",
         text="Purge cached objects on all nodes by URL, prefix, host or tag",
         run=purge,
-        access=Access.CHANGE,
+        access=Access.PURGE,
         what="purges",
         code=PurgeInvalid.code,
         body=PurgeRequest,
         body_bytes_max=BODY_BYTES_MAX,
-        form=PurgeReport,
-        refusals={
+        response_type=PurgeReport,
+        errors={
             500: "Disk error; repeat the purge",
             503: "No quorum, or too many purges in progress",
         },

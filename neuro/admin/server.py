@@ -17,7 +17,7 @@ import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from neuro.admin.app import NodeView, make_app
-from neuro.fd_limits import share_files
+from neuro.fd_limits import cap_connections
 from neuro.http.bearer import Tokens
 from neuro.local_node import discovery_address
 from neuro.units import Address
@@ -31,14 +31,14 @@ STOP_TIMEOUT_S = 1  # Responses come from memory; slower readers are disconnecte
 KEEP_ALIVE_S = 20
 """Idle timeout. Dashboards and scrapers poll every few seconds and should reuse their connections.
 """
-HEAD_S = 20
+HEADER_TIMEOUT_S = 20
 """Timeout for reading request headers. uvicorn has none, and file descriptors are limited."""
 _BACKLOG = 32
 """Kept small: pending connections are accepted in a burst, and each uses a file descriptor before
 the excess can be closed.
 """
 _CONNECTIONS_MAX = 256  # Only operators and scrapers connect here.
-_PROXIES = ["127.0.0.1", "::1"]
+_TRUSTED_PROXIES = ["127.0.0.1", "::1"]
 """Proxies whose `X-Forwarded-For` is trusted, so that requests through a local reverse proxy do not
 count as local. Set explicitly so that no environment variable overrides it.
 """
@@ -52,15 +52,15 @@ class _Protocol(H11Protocol):
     """
 
     _deadline: asyncio.TimerHandle | None = None
-    _heard_s = 0.0
+    _last_active_s = 0.0
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        self._heard_s = self.loop.time()
-        self._deadline = self.loop.call_later(HEAD_S, transport.abort)
-        if len(self.connections) > share_files(_CONNECTIONS_MAX, 32):
+        self._last_active_s = self.loop.time()
+        self._deadline = self.loop.call_later(HEADER_TIMEOUT_S, transport.abort)
+        if len(self.connections) > cap_connections(_CONNECTIONS_MAX, 32):
             others = [one for one in self.connections if isinstance(one, _Protocol) and one.is_idle]
-            longest = min(others, key=lambda one: one._heard_s)
+            longest = min(others, key=lambda one: one._last_active_s)
             self.connections.discard(longest)
             longest.transport.abort()
 
@@ -70,24 +70,24 @@ class _Protocol(H11Protocol):
         return self.cycle is None or self.cycle.response_complete  # type: ignore[redundant-expr]
 
     def data_received(self, data: bytes) -> None:
-        self._heard_s = self.loop.time()
+        self._last_active_s = self.loop.time()
         super().data_received(data)
         if self.conn.their_state is not h11.IDLE:
-            self._end_deadline()
+            self._cancel_deadline()
         elif self._deadline is None:
-            self._deadline = self.loop.call_later(HEAD_S, self.transport.abort)
+            self._deadline = self.loop.call_later(HEADER_TIMEOUT_S, self.transport.abort)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._end_deadline()
+        self._cancel_deadline()
         super().connection_lost(exc)
 
-    def _end_deadline(self) -> None:
+    def _cancel_deadline(self) -> None:
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None
 
 
-class _QuietServer(uvicorn.Server):
+class _EmbeddedServer(uvicorn.Server):
     def __init__(self, config: uvicorn.Config) -> None:
         super().__init__(config)
         self.listening = asyncio.Event()
@@ -109,14 +109,14 @@ class AdminServer:
         self,
         view: NodeView,
         tokens: Tokens = NO_TOKENS,
-        find_names: Callable[[], Container[str]] = tuple,
+        get_allowed_hosts: Callable[[], Container[str]] = tuple,
     ) -> None:
         """Create the server. `get_allowed_hosts` returns the lowercase host names it accepts."""
         self._view = view
         self._tokens = tokens
-        self._find_names = find_names
+        self._get_allowed_hosts = get_allowed_hosts
         self._socket: socket.socket | None = None
-        self._server: _QuietServer | None = None
+        self._server: _EmbeddedServer | None = None
         self._task: asyncio.Task[None] | None = None
         self._discovery: asyncio.Server | None = None
 
@@ -151,7 +151,7 @@ class AdminServer:
                 self._view,
                 is_loopback=Address(host, 0).is_loopback,
                 tokens=self._tokens,
-                find_names=self._find_names,
+                get_allowed_hosts=self._get_allowed_hosts,
             ),
             loop="none",
             http=_Protocol,
@@ -160,13 +160,13 @@ class AdminServer:
             log_config=None,
             access_log=False,
             server_header=False,
-            forwarded_allow_ips=_PROXIES,
+            forwarded_allow_ips=_TRUSTED_PROXIES,
             backlog=_BACKLOG,
             limit_concurrency=_CONNECTIONS_MAX + 1,
             timeout_keep_alive=KEEP_ALIVE_S,
             timeout_graceful_shutdown=STOP_TIMEOUT_S,
         )
-        self._server = _QuietServer(config)
+        self._server = _EmbeddedServer(config)
         self._task = asyncio.create_task(self._server.serve(sockets=[listener]), name="admin")
         listening = asyncio.create_task(self._server.listening.wait())
         await asyncio.wait({self._task, listening}, return_when=asyncio.FIRST_COMPLETED)

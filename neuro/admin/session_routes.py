@@ -12,8 +12,14 @@ from typing import TYPE_CHECKING, Annotated, Final, NotRequired, TypedDict
 from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.operation import Access, Call, Operation
-from neuro.admin.authorization import fault, find_session, is_from_here, refuse_look, refuse_token
-from neuro.admin.session_store import CODE_LIFE_S, SESSION_LIFE_S
+from neuro.admin.authorization import (
+    error_response,
+    find_session,
+    is_local_request,
+    require_read_access,
+    require_token,
+)
+from neuro.admin.session_store import CODE_TTL_S, SESSION_TTL_S
 from neuro.units import Address
 
 if TYPE_CHECKING:
@@ -34,21 +40,21 @@ def list_session_operations(tokens: Tokens) -> Iterator[Operation]:
     async def make_code(call: Call) -> Response:
         is_read_only = call.document.get("read_only") is True
         now_s = asyncio.get_running_loop().time()
-        is_operator = refuse_token(call.request, tokens, "", is_operator=True) is None
-        code = call.request.app.state.sessions.invite(
-            now_s, may_change=not is_read_only, may_operate=is_operator and not is_read_only
+        is_operator = require_token(call.request, tokens, "", is_operator=True) is None
+        code = call.request.app.state.sessions.create_code(
+            now_s, may_purge=not is_read_only, may_operate=is_operator and not is_read_only
         )
-        return JSONResponse({"code": code, "valid_s": CODE_LIFE_S, "read_only": is_read_only})
+        return JSONResponse({"code": code, "valid_s": CODE_TTL_S, "read_only": is_read_only})
 
     async def show(call: Call) -> Response:
         """Report the caller's permissions, so that the dashboard can hide unavailable actions."""
         session = find_session(call.request)
         return JSONResponse(
             {
-                "can_read": refuse_look(call.request, tokens) is None,
-                "can_purge": session is not None and session.may_change,
+                "can_read": require_read_access(call.request, tokens) is None,
+                "can_purge": session is not None and session.may_purge,
                 "can_operate": session is not None and session.may_operate,
-                "is_local": is_from_here(call.request),
+                "is_local": is_local_request(call.request),
             }
         )
 
@@ -57,18 +63,18 @@ def list_session_operations(tokens: Tokens) -> Iterator[Operation]:
         method="POST",
         text="Create a single-use login code for the dashboard, like `neurocache ctl dashboard`",
         run=make_code,
-        access=Access.CHANGE,
+        access=Access.PURGE,
         what="login codes",
         code="session_invalid",
         body=CodeRequest,
         body_bytes_max=BODY_BYTES_MAX,
-        form=Code,
+        response_type=Code,
     )
     yield Operation(
         path="/api/v1/session",
         text="Get the permissions of the caller",
         run=show,
-        form=Session,
+        response_type=Session,
     )
     yield Operation(
         path="/api/v1/session",
@@ -78,8 +84,8 @@ def list_session_operations(tokens: Tokens) -> Iterator[Operation]:
         code="session_invalid",
         body=CodeUse,
         body_bytes_max=BODY_BYTES_MAX,
-        form=Opened,
-        refusals={403: "The code is used or expired, or it was sent unencrypted from another host"},
+        response_type=Opened,
+        errors={403: "The code is used or expired, or it was sent unencrypted from another host"},
     )
 
 
@@ -87,7 +93,7 @@ async def _open(call: Call) -> Response:
     request = call.request
     peer = request.client.host if request.client is not None else ""
     if request.url.scheme != "https" and not Address(peer, 0).is_loopback:
-        return fault(403, "session_requires_tls", _HINT)
+        return error_response(403, "session_requires_tls", _HINT)
     sessions = request.app.state.sessions
     now_s = asyncio.get_running_loop().time()
     secrets = sessions.open(str(call.document.get("code", "")), now_s)
@@ -96,19 +102,19 @@ async def _open(call: Call) -> Response:
             "login link is invalid, expired or already used; create a new one with "
             "`neurocache ctl dashboard`"
         )
-        return fault(403, "code_invalid", text)
+        return error_response(403, "code_invalid", text)
     cookie, proof = secrets
-    answer = JSONResponse({"proof": proof})
-    answer.set_cookie(
+    response = JSONResponse({"proof": proof})
+    response.set_cookie(
         sessions.cookie_name,
         cookie,
-        max_age=int(SESSION_LIFE_S),
+        max_age=int(SESSION_TTL_S),
         path=None,  # Defaults to the API's path, even under a proxy's path prefix.
         httponly=True,
         samesite="strict",
         secure=request.url.scheme == "https",
     )
-    return answer
+    return response
 
 
 class CodeRequest(TypedDict):

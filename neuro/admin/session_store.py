@@ -15,11 +15,11 @@ import secrets
 from dataclasses import dataclass, replace
 from typing import Final
 
-from neuro.http.proxying.ignored_cookies import OWN_COOKIES
+from neuro.http.proxying.ignored_cookies import OWN_COOKIE_PREFIX
 
-CODE_LIFE_S: Final = 300.0
+CODE_TTL_S: Final = 300.0
 """Lifetime of a login code: long enough to open a link that was just printed."""
-SESSION_LIFE_S: Final = 12 * 3_600.0
+SESSION_TTL_S: Final = 12 * 3_600.0
 """Lifetime of a session: one working day."""
 CODES_MAX: Final = 16
 SESSIONS_MAX: Final = 256
@@ -33,23 +33,23 @@ class Session:
     `may_purge` allows purges. `may_operate` allows changes to knobs, models and the cluster.
     """
 
-    ends_s: float
-    may_change: bool
+    expires_s: float
+    may_purge: bool
     may_operate: bool = False
 
 
-class Sessions:
+class SessionStore:
     """The bounded set of a node's dashboard sessions and login codes. Callers supply the time."""
 
     def __init__(self) -> None:
         # Cookies are shared across ports, so each node on a host needs its own cookie name.
-        self.cookie_name: Final = OWN_COOKIES.decode("ascii") + secrets.token_hex(4)
+        self.cookie_name: Final = OWN_COOKIE_PREFIX.decode("ascii") + secrets.token_hex(4)
         self._codes: dict[str, Session] = {}
         self._sessions: dict[str, Session] = {}
 
-    def invite(self, now_s: float, *, may_change: bool, may_operate: bool = False) -> str:
+    def create_code(self, now_s: float, *, may_purge: bool, may_operate: bool = False) -> str:
         """Create a single-use login code with these permissions, valid for `CODE_TTL_S`."""
-        session = Session(now_s + CODE_LIFE_S, may_change, may_operate)
+        session = Session(now_s + CODE_TTL_S, may_purge, may_operate)
         return _add(self._codes, session, CODES_MAX)
 
     def open(self, code: str, now_s: float) -> tuple[str, str] | None:
@@ -58,10 +58,10 @@ class Sessions:
         Returns:
             The cookie value and the proof, or None if the code is unknown, used or expired.
         """
-        invited = self._codes.pop(code, None)
-        if invited is None or invited.ends_s < now_s:
+        pending = self._codes.pop(code, None)
+        if pending is None or pending.expires_s < now_s:
             return None
-        session = replace(invited, ends_s=now_s + SESSION_LIFE_S)
+        session = replace(pending, expires_s=now_s + SESSION_TTL_S)
         secret = _add(self._sessions, session, SESSIONS_MAX)
         return secret[: len(secret) // 2], secret[len(secret) // 2 :]
 
@@ -69,7 +69,7 @@ class Sessions:
         """Return the session for a cookie and proof, or None if it is unknown or expired."""
         secret = cookie + proof
         session = self._sessions.get(secret) if len(cookie) == len(proof) else None
-        if session is not None and session.ends_s < now_s:
+        if session is not None and session.expires_s < now_s:
             del self._sessions[secret]
             return None
         return session

@@ -22,8 +22,8 @@ _TYPES: Final = {
     "js": "text/javascript; charset=utf-8",
     "svg": "image/svg+xml",
 }
-_FOR_EVER: Final = "public, max-age=31536000, immutable"
-_LAST_BUILT: Final = "sources.txt"
+_IMMUTABLE: Final = "public, max-age=31536000, immutable"
+_BUILD_COMPLETE_MARKER: Final = "sources.txt"
 _MISSING: Final = b"""<!doctype html><html lang="en"><title>NeuroCache</title>
 <meta http-equiv="refresh" content="3"><h1>The dashboard is not built yet</h1>
 <p><code>make build</code> builds it. <code>make serve</code> also builds it, and prints any build
@@ -31,7 +31,7 @@ error in its terminal. This page reloads automatically.
 The node's status is also available <a href="api/v1/status">as JSON</a>."""
 
 
-def make_pages() -> list[Route]:
+def make_static_routes() -> list[Route]:
     """Return the routes for the dashboard's HTML page and assets.
 
     The files are read into memory once, as soon as a complete build exists.
@@ -47,21 +47,21 @@ def make_pages() -> list[Route]:
             return Response(_MISSING, 200, {"cache-control": "no-store"}, _TYPES["html"])
         if name not in files or name.endswith(".gz"):
             raise HTTPException(404)
-        fields = {
+        headers = {
             "content-type": _TYPES[name.rpartition(".")[2]],
-            "cache-control": "no-cache" if is_page else _FOR_EVER,
+            "cache-control": "no-cache" if is_page else _IMMUTABLE,
             "vary": "accept-encoding",
         }
         if f"{name}.gz" in files and "gzip" in request.headers.get("accept-encoding", ""):
-            return Response(files[f"{name}.gz"], headers={**fields, "content-encoding": "gzip"})
-        return Response(files[name], headers=fields)
+            return Response(files[f"{name}.gz"], headers={**headers, "content-encoding": "gzip"})
+        return Response(files[name], headers=headers)
 
     return [Route("/", get_file), Route("/assets/{name}", get_file)]
 
 
 def _read_files() -> dict[str, bytes]:
     static = resources.files("neuro.admin") / "static"
-    if not (static / _LAST_BUILT).is_file():
+    if not (static / _BUILD_COMPLETE_MARKER).is_file():
         return {}
     names = [f"assets/{file.name}" for file in (static / "assets").iterdir()]
     return {name: (static / name).read_bytes() for name in ("index.html", "index.html.gz", *names)}

@@ -11,7 +11,7 @@ A request goes through these steps:
    continue with the marker.
 
 2. `plan_request` returns `Serve` (possibly with a background revalidation), `Revalidate`, `Fetch`,
-   `PassThrough` or `Refuse`.
+   `PassThrough` or `Reject`.
 
 3. If the plan allows request collapsing, call `CollapseTable.join`. The leader fetches, and the
    other requests wait for a `Wake` and then plan again from the cache.
@@ -28,7 +28,7 @@ A request goes through these steps:
 
 from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.cached_response import build_first_reply, build_reply
-from neuro.cache.collapse import CollapseTable, Role, Verdict, Wake
+from neuro.cache.collapse import CollapseTable, Role, Wake, WakeAction
 from neuro.cache.entry_meta import EntryMalformed, EntryMeta
 from neuro.cache.key import object_key, site_key, target_uri_keys, variant_key
 from neuro.cache.messages import (
@@ -50,7 +50,7 @@ from neuro.cache.plans import (
     PassThrough,
     Plan,
     Refetch,
-    Refuse,
+    Reject,
     Reply,
     ResponsePlan,
     Revalidate,
@@ -82,7 +82,7 @@ __all__ = [
     "PassThrough",
     "Plan",
     "Refetch",
-    "Refuse",
+    "Reject",
     "Reply",
     "ResponsePlan",
     "Revalidate",
@@ -93,7 +93,7 @@ __all__ = [
     "StorePlan",
     "StoredResponse",
     "StreamOnly",
-    "Verdict",
+    "WakeAction",
     "Wake",
     "Write",
     "build_first_reply",

@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 GROUPS_MAX: Final = 65_536
 KEYS_PER_GROUP_MAX: Final = 65_536
 
-Group = tuple[bytes, bytes]
+CacheGroup = tuple[bytes, bytes]
 """A cache group's origin and name."""
 
 
-class GroupIndex:
+class CacheGroupIndex:
     """Bounded map from cache group to primary cache keys, with O(1) insertion per group."""
 
     def __init__(
@@ -28,12 +28,12 @@ class GroupIndex:
     ) -> None:
         self._groups_max = groups_max
         self._keys_per_group_max = keys_per_group_max
-        self._keys: OrderedDict[Group, dict[bytes, None]] = OrderedDict()
+        self._keys: OrderedDict[CacheGroup, dict[bytes, None]] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._keys)
 
-    def add(self, key: bytes, groups: Iterable[Group]) -> None:
+    def add(self, key: bytes, groups: Iterable[CacheGroup]) -> None:
         """Record that the response with primary key `key` belongs to the given cache groups."""
         for group in groups:
             keys = self._keys.setdefault(group, {})
@@ -45,7 +45,7 @@ class GroupIndex:
             if len(self._keys) > self._groups_max:
                 self._keys.popitem(last=False)
 
-    def take(self, groups: Iterable[Group]) -> list[bytes]:
+    def pop_keys(self, groups: Iterable[CacheGroup]) -> list[bytes]:
         """Remove the given cache groups from the index, and return the keys that they contained."""
         found: dict[bytes, None] = {}
         for group in groups:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from neuro.http.caching.cache_control import DEFAULT_TARGETS
 from neuro.http.caching.freshness import DEFAULT_HEURISTIC, HeuristicRule
-from neuro.http.proxying.implicit_vary import ASKING_NAMES
+from neuro.http.proxying.implicit_vary import IMPLICIT_VARY_NAMES
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class SharedCachePolicy:
     stores_bad_request: bool = False
     # Whether a 304 with a different strong validator revalidates the stored response. RFC 9111
     # section 4.3.4 forbids this, but deployed caches do it.
-    renews_on_other_etag: bool = False
+    revalidates_on_other_etag: bool = False
     # Whether to combine fresh partial responses that lack the strong validator required by RFC 9110
     # section 15.3.7.3.
     combines_without_validator: bool = False
@@ -53,7 +53,7 @@ class SharedCachePolicy:
     selects_language: bool = True
     # Whether to skip storing a response whose Content-Type contradicts the path's extension (web
     # cache deception).
-    refuses_deceptive_types: bool = False
+    rejects_deceptive_types: bool = False
     # Whether to store responses with a validator but no TTL, so that revalidation saves a transfer.
     stores_for_validation: bool = True
     # How long to serve stale while the origin is unreachable, unless the response forbids it (RFC
@@ -67,7 +67,7 @@ class SharedCachePolicy:
     selecting_names: tuple[bytes, ...] = ()
     handled_vary: frozenset[bytes] = frozenset()
     # Lowercase request headers that mark XHR, JSON or prefetch requests (implicit Vary).
-    asking_names: frozenset[bytes] = ASKING_NAMES
+    implicit_vary_names: frozenset[bytes] = IMPLICIT_VARY_NAMES
     # Lowercase request headers that the site's rules modify before forwarding to the origin.
     edited_names: Container[bytes] = frozenset()
     # Hash of the site rules that affect stored responses, compared between nodes; empty if none.

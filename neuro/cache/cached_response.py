@@ -14,7 +14,7 @@ from neuro.http.caching.validation import is_not_modified, not_modified_fields
 from neuro.http.content.digest import OF_WHOLE_CONTENT
 from neuro.http.content.ranges import Span, Unsatisfiable, select_spans, unsatisfied_content_range
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 
 def build_reply(
@@ -39,7 +39,7 @@ def build_reply(
             return _partial_reply(stored, spans[0], total, now_s, status)
         return _multipart_reply(stored, spans, total, now_s, status)
     if isinstance(spans, Unsatisfiable) and total is not None:
-        head = Fields(
+        head = Headers(
             (
                 (b"Date", format_date(now_s)),
                 (b"Content-Range", unsatisfied_content_range(total)),
@@ -74,7 +74,7 @@ def _multipart_reply(
 
 def build_first_reply(
     request: CacheRequest,
-    head: Fields,
+    head: Headers,
     stored: StoredResponse,
     now_s: int,
     status: CacheStatus,
@@ -96,7 +96,7 @@ def build_first_reply(
     return build_reply(request, own, now_s, status)
 
 
-def _with_age(fields: Fields, stored: StoredResponse, now_s: int, status: CacheStatus) -> Fields:
+def _with_age(fields: Headers, stored: StoredResponse, now_s: int, status: CacheStatus) -> Headers:
     # Ours is the last member of Cache-Status, nearest to the client (RFC 9211 section 2).
     return fields.without(b"age").extend(
         ((b"Age", b"%d" % stored.age_s(now_s)), (b"Cache-Status", status.to_bytes()))

@@ -38,7 +38,7 @@ class Role(Enum):
     ALONE = "alone"
 
 
-class Verdict(Enum):
+class WakeAction(Enum):
     """What a woken follower does: use the leader's response, fetch for itself at once, or lead."""
 
     USE = "use"
@@ -51,7 +51,7 @@ class Wake:
     """A follower to wake and what it shall do."""
 
     waiter: int
-    verdict: Verdict
+    action: WakeAction
 
 
 @dataclass(slots=True)
@@ -119,7 +119,7 @@ class CollapseTable:
 
         The flight ends: whoever comes now finds the fill or the stored response.
         """
-        return self._land(key, leader, Verdict.USE)
+        return self._land(key, leader, WakeAction.USE)
 
     def restart(self, is_meant: Callable[[bytes], bool]) -> list[Wake]:
         """Flights whose answer is of no use to others any more: who waits looks again, and who
@@ -133,7 +133,7 @@ class CollapseTable:
 
     def release(self, key: bytes, leader: int) -> list[Wake]:
         """The leader's response is of no use to others: all fetch for themselves, in parallel."""
-        return self._land(key, leader, Verdict.FETCH)
+        return self._land(key, leader, WakeAction.FETCH)
 
     def leave(self, key: bytes, waiter: int) -> bool:
         """A follower's client has gone; False when it was not waiting."""
@@ -156,7 +156,7 @@ class CollapseTable:
                     break
                 del flight.waiters[waiter]
                 self._waiter_count -= 1
-                woken.append(Wake(waiter, Verdict.FETCH))
+                woken.append(Wake(waiter, WakeAction.FETCH))
         return woken
 
     def _deputize(self, flight: _Flight, now_ms: int) -> list[Wake]:
@@ -167,7 +167,7 @@ class CollapseTable:
         flight.deputies.update(chosen)
         flight.deputize_ms = now_ms + COLD_STEP_MS
         flight.deputize_count *= 2
-        return [Wake(waiter, Verdict.LEAD) for waiter in chosen]
+        return [Wake(waiter, WakeAction.LEAD) for waiter in chosen]
 
     def leads(self, key: bytes, request: int) -> bool:
         """Whether it is the first leader of the key's flight."""
@@ -205,10 +205,12 @@ class CollapseTable:
 
     def _land_all(self, keys: list[bytes]) -> list[Wake]:
         return [
-            wake for key in keys for wake in self._land(key, self._flights[key].leader, Verdict.USE)
+            wake
+            for key in keys
+            for wake in self._land(key, self._flights[key].leader, WakeAction.USE)
         ]
 
-    def _land(self, key: bytes, leader: int, verdict: Verdict) -> list[Wake]:
+    def _land(self, key: bytes, leader: int, action: WakeAction) -> list[Wake]:
         flight = self._flights.get(key)
         if flight is None or (flight.leader != leader and leader not in flight.deputies):
             return []
@@ -218,4 +220,4 @@ class CollapseTable:
             if not self._kin[primary]:
                 del self._kin[primary]
         self._waiter_count -= len(flight.waiters)
-        return [Wake(waiter, verdict) for waiter in flight.waiters]
+        return [Wake(waiter, action) for waiter in flight.waiters]

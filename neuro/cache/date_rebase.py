@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from neuro.http.dates import format_date, parse_date_s
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 MOVED_BODY_BYTES: Final = 16_384
 """Only heads of longer bodies are moved: the engine copies shorter ones with their head."""
@@ -24,7 +24,7 @@ KEPT_BODY_BYTES: Final = 65_536
 _DATES: Final = (b"date", b"expires")
 
 
-def moved_fields(fields: Fields, body_length: int | None, born_s: int) -> Fields:
+def moved_fields(fields: Headers, body_length: int | None, born_s: int) -> Headers:
     """The fields of a stored response as they are sent."""
     if body_length is None or body_length <= MOVED_BODY_BYTES:
         return fields
@@ -41,10 +41,10 @@ def moved_fields(fields: Fields, body_length: int | None, born_s: int) -> Fields
             lines.append((name, format_date(expires_s + born_s - date_s)))
         else:
             lines.append((name, value))
-    return Fields(lines)
+    return Headers(lines)
 
 
-def are_only_later(stored: Fields, confirmed: Fields, born_s: int) -> bool:
+def are_only_later(stored: Headers, confirmed: Headers, born_s: int) -> bool:
     """Whether the new fields are what `moved_fields` makes of the stored ones, give or take the
     time that the answer took."""
     if stored.without(*_DATES) != confirmed.without(*_DATES):
@@ -60,7 +60,7 @@ def are_only_later(stored: Fields, confirmed: Fields, born_s: int) -> bool:
     return ends[0] is not None and ends[1] is not None and ends[1] - ends[0] == now_s - then_s
 
 
-def _moment_s(fields: Fields, name: bytes, now_s: int) -> int | None:
+def _moment_s(fields: Headers, name: bytes, now_s: int) -> int | None:
     value = fields.get_single(name)
     moment_s = None if value is None else parse_date_s(value, now_s)
     return moment_s if moment_s is not None and format_date(moment_s) == value else None

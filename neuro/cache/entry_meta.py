@@ -27,7 +27,7 @@ class EntryMalformed(NeuroCacheError):
     code = "entry_malformed"
 
 
-class Template(NamedTuple):
+class MetaTemplate(NamedTuple):
     """Encoded object metadata with gaps for the timestamps and variant data that the engine fills
     in.
     """
@@ -86,12 +86,12 @@ class EntryMeta:
             )
         return packed
 
-    def to_template(self) -> Template:
+    def to_template(self) -> MetaTemplate:
         """Encode the metadata as a template for zig/src/fastpath/entry_meta.zig to complete."""
         items = [_PACKER.pack(item) for item in self._to_list()]
         end = items[_VARIANTS_AT + self.is_marker :]
         start = _PACKER.pack_array_header(len(items)) + items[0]
-        return Template(start, b"".join(items[_SOURCE_AT:_NONCE_AT]), b"".join(end))
+        return MetaTemplate(start, b"".join(items[_SOURCE_AT:_NONCE_AT]), b"".join(end))
 
     def _to_list(self) -> list[Any]:
         return [

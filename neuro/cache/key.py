@@ -24,15 +24,15 @@ OBJECT_PATH: Final = b"/cache/"
 KEY_BYTES_MAX: Final = 16_384
 PARAMETERS_MAX: Final = 128
 """A query with more parameters is not normalized, which bounds the cost of sorting."""
-_OTHERWISE: Final = b"#"
+_IMPLICIT_VARY_SUFFIX: Final = b"#"
 """Key suffix for XHR, JSON and prefetch requests (implicit Vary). No request target contains it."""
 # No site or object key has this prefix, so a client cannot request a variant key directly.
 _VARIANT_PREFIX: Final = b"vary:"
 # A pseudo-header name that cannot collide with a real header.
-_FLIGHT_NAME: Final = b":flight"
+_COLLAPSE_NAME: Final = b":flight"
 _DIGEST_BYTES: Final = 16
 
-PLACE: Final = b"/cache/.nodes/"
+BLOB_PATH_PREFIX: Final = b"/cache/.nodes/"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,10 +55,10 @@ class QueryRules:
         """Whether these rules leave every query string unchanged."""
         return self.keeps_query and self.allow is None and not self.deny and not self.sorts
 
-    def normalise(self, target: bytes) -> bytes:
+    def normalize(self, target: bytes) -> bytes:
         """Filter and sort the query of a request target. The origin also receives this result."""
-        path, mark, query = target.partition(b"?")
-        if self.is_plain or not mark:
+        path, separator, query = target.partition(b"?")
+        if self.is_plain or not separator:
             return target
         if not self.keeps_query:
             return path
@@ -69,10 +69,10 @@ class QueryRules:
             kept.sort(key=_name_of)
         return path + b"?" + b"&".join(kept) if kept else path
 
-    def account(self, target: bytes) -> list[tuple[bytes, bool]]:
+    def classify_parameters(self, target: bytes) -> list[tuple[bytes, bool]]:
         """Return each query parameter of `target` and whether it is part of the cache key."""
         parts = [part for part in target.partition(b"?")[2].split(b"&") if part]
-        kept = self.normalise(target).partition(b"?")[2].split(b"&")
+        kept = self.normalize(target).partition(b"?")[2].split(b"&")
         return [(part, part in kept) for part in parts]
 
     def _keeps(self, name: bytes) -> bool:
@@ -100,7 +100,7 @@ def site_key(
     query: QueryRules = PLAIN_QUERY,
     *,
     scheme: bytes = b"http",
-    is_otherwise: bool = False,
+    has_implicit_vary: bool = False,
 ) -> bytes:
     """Build the primary cache key of a request for a site.
 
@@ -112,8 +112,8 @@ def site_key(
     """
     if not query.counts_scheme:
         scheme = b"http"
-    mark = _OTHERWISE if is_otherwise else b""
-    return scheme + b"://" + authority + query.normalise(remove_dot_segments(target)) + mark
+    suffix = _IMPLICIT_VARY_SUFFIX if has_implicit_vary else b""
+    return scheme + b"://" + authority + query.normalize(remove_dot_segments(target)) + suffix
 
 
 def normalize_prefix(prefix: bytes) -> bytes:
@@ -124,14 +124,14 @@ def normalize_prefix(prefix: bytes) -> bytes:
     return prefix.removesuffix(target) + remove_dot_segments(directory) + target[len(directory) :]
 
 
-def is_otherwise(key: bytes) -> bool:
+def has_implicit_vary(key: bytes) -> bool:
     """Whether a primary key is the separate one for XHR, JSON and prefetch requests."""
-    return key.endswith(_OTHERWISE)
+    return key.endswith(_IMPLICIT_VARY_SUFFIX)
 
 
 def url_of(key: bytes) -> bytes:
     """Return the URL of a primary cache key, without any implicit Vary suffix."""
-    return key.removesuffix(_OTHERWISE)
+    return key.removesuffix(_IMPLICIT_VARY_SUFFIX)
 
 
 def target_of_key(key: bytes, authority: bytes) -> bytes:
@@ -153,7 +153,11 @@ def all_keys(url: bytes) -> tuple[bytes, ...]:
     Purges and invalidations must cover all of them. An object API key is returned unchanged.
     """
     schemes = both_schemes(url)
-    return schemes if len(schemes) == 1 else (*schemes, *(key + _OTHERWISE for key in schemes))
+    return (
+        schemes
+        if len(schemes) == 1
+        else (*schemes, *(key + _IMPLICIT_VARY_SUFFIX for key in schemes))
+    )
 
 
 def object_key(path: bytes) -> bytes:
@@ -203,13 +207,13 @@ def variant_suffix(names: tuple[bytes, ...], values: SelectingValues) -> bytes:
     return b"".join(parts)
 
 
-def flight_key(primary: bytes, names: tuple[bytes, ...], values: SelectingValues) -> bytes:
+def collapse_key(primary: bytes, names: tuple[bytes, ...], values: SelectingValues) -> bytes:
     """Build the request collapsing key for one variant of a URL. Nothing is stored under it.
 
     The header values are hashed, because clients control their length and some keys are retained.
     """
     digest = hashlib.blake2b(variant_suffix(names, values), digest_size=_DIGEST_BYTES).digest()
-    suffix = variant_suffix((_FLIGHT_NAME,), (digest,))
+    suffix = variant_suffix((_COLLAPSE_NAME,), (digest,))
     return b"%b0:%b%d:%b" % (_VARIANT_PREFIX, suffix, len(primary), primary)
 
 
@@ -222,10 +226,10 @@ def variant_key(primary: bytes, nonce: int, suffix: bytes) -> bytes | None:
 def nonce_of(key: bytes, name: bytes) -> int | None:
     """Return the nonce of a variant key whose first selecting header is `name`; otherwise None."""
     nonce, _, suffix = key.removeprefix(_VARIANT_PREFIX).partition(b":")
-    is_meant = key.startswith(_VARIANT_PREFIX) and suffix.startswith(b"%d:%b" % (len(name), name))
-    return int(nonce) if is_meant else None
+    is_match = key.startswith(_VARIANT_PREFIX) and suffix.startswith(b"%d:%b" % (len(name), name))
+    return int(nonce) if is_match else None
 
 
-def is_of_nodes(key: bytes) -> bool:
+def is_blob_key(key: bytes) -> bool:
     """Whether an object API key is in the internal namespace that only nodes may access."""
-    return key.startswith(object_key(PLACE))
+    return key.startswith(object_key(BLOB_PATH_PREFIX))

@@ -11,10 +11,10 @@ from typing import Final, Protocol
 
 from neuro.cache.date_rebase import moved_fields
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.key import flight_key, is_otherwise
+from neuro.cache.key import collapse_key, has_implicit_vary
 from neuro.http.caching.vary import ENCODING, selecting_values
-from neuro.http.headers import Fields
-from neuro.http.proxying.implicit_vary import ASKING_NAMES
+from neuro.http.headers import Headers
+from neuro.http.proxying.implicit_vary import IMPLICIT_VARY_NAMES
 from neuro.record_decorator import record
 
 # Object flags of the native library; tests/cache compares them with neuro._core.slab.
@@ -44,7 +44,7 @@ class CacheRequest:
 
     method: bytes
     key: bytes
-    fields: Fields
+    fields: Headers
     has_body: bool = False
     unkeyed: frozenset[bytes] = frozenset()
     has_own_cookie: bool = False
@@ -61,14 +61,14 @@ class CacheRequest:
         Who may have signed in waits for his like: strangers' answers may not be for him, nor his
         for them.
         """
-        selecting = ASKING_NAMES if is_otherwise(self.key) else frozenset()
+        selecting = IMPLICIT_VARY_NAMES if has_implicit_vary(self.key) else frozenset()
         if not self.unkeyed and not self.has_own_cookie and not selecting:
             return self.key
         names = tuple(sorted(self.unkeyed | selecting))
         values = selecting_values(names, self.fields)
         if self.has_own_cookie:
             names, values = (*names, b"cookie"), (*values, None)
-        return flight_key(self.key, names, values)
+        return collapse_key(self.key, names, values)
 
     def for_all(self, selecting: Iterable[bytes]) -> CacheRequest:
         """The question that this node asks for whoever comes, where these names select."""
@@ -101,7 +101,7 @@ class OriginResponse:
     """The final head of an origin's response, as it came."""
 
     status: int
-    fields: Fields
+    fields: Headers
     body_length: int | None = None
 
 
@@ -113,7 +113,7 @@ class ObjectView(Protocol):
     @property
     def status(self) -> int: ...
     @property
-    def fields(self) -> bytes: ...
+    def headers(self) -> bytes: ...
     @property
     def meta(self) -> bytes: ...
     @property
@@ -139,7 +139,7 @@ class StoredResponse:
 
     key: bytes
     status: int
-    fields: Fields
+    fields: Headers
     body_length: int | None
     born_s: int
     expires_s: int
@@ -156,7 +156,7 @@ class StoredResponse:
             EntryMalformed: the object's meta is not ours or of another version.
             InvalidFieldError: the field lines are damaged.
         """
-        fields, meta = Fields.from_bytes(view.fields), EntryMeta.from_bytes(view.meta)
+        fields, meta = Headers.from_bytes(view.headers), EntryMeta.from_bytes(view.meta)
         born_s = view.born
         if born_s == 0 and (age := fields.get(b"age")) is not None:
             born_s = meta.response_time_s - int(
@@ -176,7 +176,7 @@ class StoredResponse:
             meta=meta,
         )
 
-    def with_fields(self, fields: Fields) -> StoredResponse:
+    def with_fields(self, fields: Headers) -> StoredResponse:
         """The same response under other field lines."""
         return StoredResponse(
             self.key,

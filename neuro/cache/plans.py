@@ -12,7 +12,7 @@ from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.messages import StoredResponse
 from neuro.cache.slices.partial_content import JoinPlan
 from neuro.http.content.ranges import Span
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.record_decorator import record
 
 
@@ -46,7 +46,7 @@ class Reply:
     """
 
     status: int
-    fields: Fields
+    fields: Headers
     offset: int
     length: int | None
     parts: tuple[tuple[bytes, Span], ...] = ()
@@ -72,7 +72,7 @@ class Revalidate:
 
     stored: StoredResponse
     method: bytes
-    fields: Fields
+    fields: Headers
     forward: bytes
     reason: str
     may_collapse: bool
@@ -89,7 +89,7 @@ class Fetch:
     """
 
     method: bytes
-    fields: Fields
+    fields: Headers
     forward: bytes
     reason: str
     may_collapse: bool
@@ -116,20 +116,20 @@ class PassThrough:
     """Ask the origin and store nothing."""
 
     method: bytes
-    fields: Fields
+    fields: Headers
     forward: bytes
     reason: str
 
 
 @record(frozen=True, slots=True)
-class Refuse:
+class Reject:
     """Answer with an error of our own."""
 
     status: int
     reason: str
 
 
-Plan = Serve | Revalidate | Fetch | PassThrough | Refuse
+Plan = Serve | Revalidate | Fetch | PassThrough | Reject
 
 
 @record(frozen=True, slots=True)
@@ -163,7 +163,7 @@ class StorePlan:
 
     key: bytes
     status: int
-    fields: Fields
+    fields: Headers
     body_length: int | None
     born_s: int
     expires_s: int

@@ -35,7 +35,7 @@ class PurgeInvalid(NeuroCacheError):
     code = "purge_invalid"
 
 
-class Kind(StrEnum):
+class SelectorKind(StrEnum):
     """The type of a purge selector: exact URL, URL prefix, host, tag or everything."""
 
     URL = "url"
@@ -53,30 +53,30 @@ class Selector:
     authority, a tag, or empty.
     """
 
-    kind: Kind
+    kind: SelectorKind
     text: bytes
 
     def matches(self, primary_key: bytes, tags: tuple[bytes, ...]) -> bool:
         """Whether this selector matches a cached response with the given primary key and tags."""
-        if self.kind is Kind.URL:
+        if self.kind is SelectorKind.URL:
             return primary_key in self.urls()
-        if self.kind is Kind.TAG:
+        if self.kind is SelectorKind.TAG:
             return self.text in tags
         return primary_key.startswith(self.prefixes())
 
     def urls(self) -> tuple[bytes, ...]:
         """Return the exact primary keys that a URL selector matches; empty for other kinds."""
-        return all_keys(self.text) if self.kind is Kind.URL else ()
+        return all_keys(self.text) if self.kind is SelectorKind.URL else ()
 
     def prefixes(self) -> tuple[bytes, ...]:
         """Return the primary key prefixes that this selector matches; empty for a URL or tag."""
-        if self.kind is Kind.ALL:
+        if self.kind is SelectorKind.ALL:
             return SITE_PREFIXES
-        if self.kind is Kind.HOST:
+        if self.kind is SelectorKind.HOST:
             # A host without a port matches every port.
             ends = (b"/", b"?") if _has_port(self.text) else (b"/", b"?", b":")
             return tuple(prefix + self.text + end for prefix in SITE_PREFIXES for end in ends)
-        return both_schemes(self.text) if self.kind is Kind.PREFIX else ()
+        return both_schemes(self.text) if self.kind is SelectorKind.PREFIX else ()
 
 
 def parse_selector(kind: str, text: str) -> Selector:
@@ -86,25 +86,25 @@ def parse_selector(kind: str, text: str) -> Selector:
         PurgeInvalid: `kind` is unknown, or `text` is not valid for it.
     """
     try:
-        parsed = Kind(kind)
+        parsed = SelectorKind(kind)
     except ValueError as error:
-        kinds = ", ".join(member.value for member in Kind)
+        kinds = ", ".join(member.value for member in SelectorKind)
         raise PurgeInvalid(f"unknown purge type `{kind[:80]}`: expected one of {kinds}") from error
-    if parsed is Kind.ALL:
+    if parsed is SelectorKind.ALL:
         return Selector(parsed, b"")
     if not text.isascii() or not text.isprintable() or " " in text or not text:
         raise PurgeInvalid(
             f"invalid {kind} `{text[:80]}`: expected visible ASCII characters; percent-encode all "
             "others"
         )
-    if parsed is Kind.TAG:
+    if parsed is SelectorKind.TAG:
         if not is_tag(text.encode("ascii")):
             raise PurgeInvalid(
                 f"invalid tag `{text[:80]}`: expected at most {TAG_BYTES_MAX} characters and no "
                 "comma"
             )
         return Selector(parsed, text.encode("ascii"))
-    if parsed is Kind.HOST:
+    if parsed is SelectorKind.HOST:
         return Selector(parsed, _authority(text, f"//{text}", is_bare=True))
     return Selector(parsed, _site_key(text))
 
@@ -227,7 +227,7 @@ def _read_selectors(values: list[Any]) -> tuple[Selector, ...]:
         if not isinstance(value, list) or len(value) != 2 or not isinstance(value[1], bytes):
             raise PurgeInvalid("invalid purge message: malformed selector")
         try:
-            selectors.append(Selector(Kind(value[0]), value[1]))
+            selectors.append(Selector(SelectorKind(value[0]), value[1]))
         except ValueError as error:
             raise PurgeInvalid("invalid purge message: unknown selector type") from error
     return tuple(selectors)
@@ -261,12 +261,12 @@ def pack_rules(purges: Iterable[tuple[Purge, int]]) -> PackedRules:
     for purge, generation in purges:
         wall_s = max(wall_s, purge.at_s)
         for selector in purge.selectors:
-            if selector.kind is Kind.TAG:
-                _reach(tags, selector.text, generation, is_soft=purge.is_soft)
+            if selector.kind is SelectorKind.TAG:
+                _add_rule(tags, selector.text, generation, is_soft=purge.is_soft)
             for key in selector.urls():
-                _reach(keys, key, generation, is_soft=purge.is_soft)
+                _add_rule(keys, key, generation, is_soft=purge.is_soft)
             for prefix in selector.prefixes():
-                _reach(prefixes, prefix, generation, is_soft=purge.is_soft)
+                _add_rule(prefixes, prefix, generation, is_soft=purge.is_soft)
     text = bytearray()
     rules = bytearray()
     for table in (keys, prefixes, tags):
@@ -278,10 +278,12 @@ def pack_rules(purges: Iterable[tuple[Purge, int]]) -> PackedRules:
     return PackedRules(bytes(text), bytes(rules), (len(keys), len(prefixes), len(tags)), wall_s)
 
 
-def _reach(table: dict[bytes, list[int]], text: bytes, generation: int, *, is_soft: bool) -> None:
-    reaches = table.setdefault(text, [0, 0])
-    if _is_later(generation, reaches[is_soft]):
-        reaches[is_soft] = generation
+def _add_rule(
+    table: dict[bytes, list[int]], text: bytes, generation: int, *, is_soft: bool
+) -> None:
+    generations = table.setdefault(text, [0, 0])
+    if _is_later(generation, generations[is_soft]):
+        generations[is_soft] = generation
 
 
 def _is_later(generation: int, other: int) -> bool:

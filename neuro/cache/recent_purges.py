@@ -18,7 +18,7 @@ SELECTORS_MAX: Final = 16_384
 """Total selectors retained: more than an operator sends during the slowest origin fetch."""
 
 
-class PurgeWindow:
+class RecentPurges:
     """History of recently applied purges, indexed by `mark`, the number of purges so far."""
 
     def __init__(self, *, selectors_max: int = SELECTORS_MAX) -> None:
@@ -29,7 +29,7 @@ class PurgeWindow:
         self.on_mark: Callable[[int], object] = lambda _mark: None
         """Called with each new mark, before its purge is applied."""
         self._pending: deque[int] = deque()
-        self.on_pending: Callable[[bool], object] = lambda _is_so: None
+        self.on_pending: Callable[[bool], object] = lambda _is_pending: None
 
     @property
     def settled_mark(self) -> int:
@@ -56,7 +56,7 @@ class PurgeWindow:
         while self._selector_count > self._selectors_max and self._purges:
             self._selector_count -= len(self._purges.popleft())
 
-    def is_struck(self, since: int, primary_key: bytes, tags: tuple[bytes, ...]) -> bool:
+    def is_purged(self, since: int, primary_key: bytes, tags: tuple[bytes, ...]) -> bool:
         """Whether a purge after mark `since` matches a response with this key and these tags.
 
         Also true if the history no longer reaches back to `since`.

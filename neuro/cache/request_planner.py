@@ -13,7 +13,7 @@ from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.cached_response import build_reply
 from neuro.cache.key import variant_key, variant_suffix
 from neuro.cache.messages import NEEDS_PYTHON, SOFT_PURGED, CacheRequest, StoredResponse
-from neuro.cache.plans import Fetch, Outcome, PassThrough, Plan, Refuse, Revalidate, Serve
+from neuro.cache.plans import Fetch, Outcome, PassThrough, Plan, Reject, Revalidate, Serve
 from neuro.cache.shareability import includes, is_for_one
 from neuro.cache.slices import manifest, partial_content
 from neuro.cache.variants import selecting_names
@@ -23,7 +23,7 @@ from neuro.http.caching.freshness import HEURISTIC
 from neuro.http.caching.surrogate import SURROGATE_CONTROL
 from neuro.http.caching.validation import ORIGIN_CONDITIONALS, validators_of
 from neuro.http.caching.vary import fitting_values, is_language_match, is_match
-from neuro.http.headers import FieldLine, Fields
+from neuro.http.headers import Header, Headers
 from neuro.http.semantics import CACHEABLE_METHODS, GATEWAY_STATUSES, SERVER_ERROR_STATUSES
 
 CLIENT_CONDITIONALS: Final = frozenset(
@@ -33,7 +33,13 @@ CLIENT_CONDITIONALS: Final = frozenset(
     )
 )
 _NO_DIRECTIVES: Final = Directives()
-_NEVER_LENT: Final = (b"must-revalidate", b"proxy-revalidate", b"no-cache", b"no-store", b"private")
+_NEVER_STALE: Final = (
+    b"must-revalidate",
+    b"proxy-revalidate",
+    b"no-cache",
+    b"no-store",
+    b"private",
+)
 BY_BUDGET: Final = "stale-by-budget"
 
 
@@ -102,7 +108,7 @@ def plan_request(
         if may_slice and isinstance(plan, Revalidate):
             plan = manifest.as_sliced_again(plan, request, now_s)
     if b"only-if-cached" in directives and not isinstance(plan, Serve):
-        return Refuse(504, "only-if-cached")
+        return Reject(504, "only-if-cached")
     return plan
 
 
@@ -232,7 +238,7 @@ def _revalidate(
     stored: StoredResponse,
     forward: bytes,
     reason: str,
-    validators: list[FieldLine],
+    validators: list[Header],
     is_uncacheable: bool,
 ) -> Plan:
     if not validators:
@@ -243,7 +249,7 @@ def _revalidate(
     return Revalidate(stored, method, fields, forward, reason, may_collapse)
 
 
-def _validators(stored: StoredResponse, now_s: int, policy: SharedCachePolicy) -> list[FieldLine]:
+def _validators(stored: StoredResponse, now_s: int, policy: SharedCachePolicy) -> list[Header]:
     """By what the origin may confirm it; nothing where the site's rules have changed since: what
     the old ones made of it would stay for as long as the origin has nothing new. Large files
     may."""
@@ -261,7 +267,7 @@ def _background(
     return manifest.with_slice(plan, 0) if manifest.is_manifest(stored) else plan
 
 
-def plan_renewal(
+def plan_refresh_ahead(
     request: CacheRequest,
     stored: StoredResponse,
     now_s: int,
@@ -278,7 +284,7 @@ def plan_renewal(
     return replace(_background(request, stored, now_s, policy), reason=reason)
 
 
-def may_be_lent(stored: StoredResponse, policy: SharedCachePolicy) -> bool:
+def may_use_stale_budget(stored: StoredResponse, policy: SharedCachePolicy) -> bool:
     """Whether an operator's budget of outdated answers is for this response: a whole page that had
     a lifetime, and whose origin forbids nothing. Beside s-maxage it takes the grace of a rule.
 
@@ -294,7 +300,7 @@ def may_be_lent(stored: StoredResponse, policy: SharedCachePolicy) -> bool:
     if meta.surrogate_control:
         fields = fields.append(SURROGATE_CONTROL, meta.surrogate_control)
     directives = response_directives(fields)
-    return not any(name in directives for name in _NEVER_LENT)
+    return not any(name in directives for name in _NEVER_STALE)
 
 
 def may_borrow(request: CacheRequest) -> bool:
@@ -302,7 +308,7 @@ def may_borrow(request: CacheRequest) -> bool:
     return not request.is_personal and not request_directives(request.fields).members
 
 
-def plan_loan(
+def plan_stale_hit(
     request: CacheRequest, plan: Fetch | Revalidate, now_s: int, policy: SharedCachePolicy
 ) -> Serve | None:
     """A stale answer by that budget, and its renewal, in the place of a plan to wait for that."""
@@ -326,7 +332,7 @@ def _fetch(
     may_slice: bool = False,
 ) -> Fetch:
     may_collapse = _may_collapse(request, is_uncacheable) and b"range" not in request.fields
-    fields: Fields = request.fields
+    fields: Headers = request.fields
     if may_collapse:
         # Others wait for this answer and it is to be stored: ask for the whole response.
         fields = fields.without_set(CLIENT_CONDITIONALS)
@@ -379,7 +385,7 @@ def on_origin_failure(
     *,
     status: int | None = None,
     is_timeout: bool = False,
-) -> Serve | Refuse:
+) -> Serve | Reject:
     """What to answer when the origin gave an error `status` (500, 502 to 504) or nothing at all.
 
     A stale answer needs stale-if-error, or no answer at all and an operator who allows it; a proxy
@@ -388,18 +394,18 @@ def on_origin_failure(
     Source: RFC 9111 sections 4.2.4, 4.3.3 and 5.2.2.2 (504 where validation is compulsory);
     RFC 5861 section 4.
     """
-    refusal = Refuse(
+    rejection = Reject(
         504 if is_timeout else 502, "origin-timeout" if is_timeout else "origin-failed"
     )
     if stored is None or request.method not in CACHEABLE_METHODS or request.has_body:
-        return refusal
+        return rejection
     usable, objection = _usable(request, stored, policy)
     if usable is None or objection is not None:
-        return refusal
+        return rejection
     if partial_content.is_part(usable) and not partial_content.covers(request, usable, now_s):
-        return refusal
+        return rejection
     if not usable.meta.may_serve_stale:
-        return Refuse(504, "must-revalidate") if status is None else refusal
+        return Reject(504, "must-revalidate") if status is None else rejection
     stale_s = -usable.ttl_s(now_s)
     if stale_s <= 0 and status is None:
         return serve(request, usable, now_s, Outcome.HIT, "origin-failed")
@@ -409,4 +415,4 @@ def on_origin_failure(
     is_disconnected = status is None or status in GATEWAY_STATUSES
     if is_disconnected and stale_s < policy.stale_when_disconnected_s:
         return serve(request, usable, now_s, Outcome.STALE, "disconnected")
-    return refusal
+    return rejection

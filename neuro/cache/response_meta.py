@@ -36,13 +36,13 @@ from neuro.http.caching.freshness import (
 from neuro.http.caching.invalidation import parse_groups
 from neuro.http.caching.storability import (
     BY_RULE,
-    Verdict,
+    Storability,
+    evaluate_storability,
     is_for_authorized,
-    judge_storability,
     listed_names,
 )
 from neuro.http.caching.surrogate import SURROGATE_CONTROL, TAG_FIELDS, parse_tags
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.proxying.hop_by_hop import remove_unstorable
 
 # Written anew on every answer, or by whoever frames the message; never stored.
@@ -55,7 +55,7 @@ _NEVER_STORED: Final = _WRITTEN_ANEW | _OURS_ALONE
 def measure_terms(
     request: CacheRequest,
     status: int,
-    fields: Fields,
+    fields: Headers,
     now_s: int,
     policy: SharedCachePolicy,
     *,
@@ -74,7 +74,7 @@ def measure_terms(
     )
 
 
-def _find_grace(fields: Fields) -> tuple[int | None, ...]:
+def _find_grace(fields: Headers) -> tuple[int | None, ...]:
     """The two windows that an operator gives; empty: he gives none."""
     grace = parse_targeted(fields, GRACE_FIELD) if GRACE_FIELD in fields else None
     return () if grace is None else tuple(map(grace.seconds, WINDOWS))
@@ -83,7 +83,7 @@ def _find_grace(fields: Fields) -> tuple[int | None, ...]:
 def measure_freshness(
     request: CacheRequest,
     status: int,
-    fields: Fields,
+    fields: Headers,
     times: tuple[int, int],
     policy: SharedCachePolicy,
     *,
@@ -102,7 +102,7 @@ def measure_freshness(
     return freshness
 
 
-def _is_spent_by_making(freshness: Freshness, fields: Fields, times: tuple[int, int]) -> bool:
+def _is_spent_by_making(freshness: Freshness, fields: Headers, times: tuple[int, int]) -> bool:
     """Whether a response that was made for this request has lost half of its lifetime, or more, to
     the time that this took. It is born at its arrival then: else the slower an origin gets, the
     less of it is cached. Source: docs/development/decisions/0349.
@@ -128,11 +128,13 @@ def _with_grace(
     return freshness if failing_s is None else replace(freshness, stale_if_error_s=failing_s)
 
 
-def judge(request: CacheRequest, status: int, fields: Fields, policy: SharedCachePolicy) -> Verdict:
+def evaluate(
+    request: CacheRequest, status: int, fields: Headers, policy: SharedCachePolicy
+) -> Storability:
     no_store = policy.respects_request_directives and (
         b"no-store" in request_directives(request.fields)
     )
-    verdict = judge_storability(
+    decision = evaluate_storability(
         b"GET",
         request.fields,
         status,
@@ -143,16 +145,16 @@ def judge(request: CacheRequest, status: int, fields: Fields, policy: SharedCach
         allow_bad_request=policy.stores_bad_request,
         allow_part=True,
     )
-    return Verdict(True, BY_RULE) if verdict.storable and RULE_FIELD in fields else verdict
+    return Storability(True, BY_RULE) if decision.storable and RULE_FIELD in fields else decision
 
 
-def storable_fields(fields: Fields, response_time_s: int, policy: SharedCachePolicy) -> Fields:
+def storable_fields(fields: Headers, response_time_s: int, policy: SharedCachePolicy) -> Headers:
     named = listed_names(fields, policy.targets)
     kept = remove_unstorable(fields, named).without_set(_NEVER_STORED)
     return with_date(kept, response_time_s)
 
 
-def with_ancient_age(fields: Fields, born_s: int, response_time_s: int) -> Fields:
+def with_ancient_age(fields: Headers, born_s: int, response_time_s: int) -> Headers:
     """Keeps the age of what was born before 1970, a moment that the slab cannot hold."""
     return fields if born_s >= 0 else fields.append(b"Age", b"%d" % (response_time_s - born_s))
 
@@ -161,7 +163,7 @@ def clamp_s(moment_s: int) -> int:
     return min(max(0, moment_s), TIME_MAX_S - 1)  # the last moment means slices: never stale
 
 
-def facts_of(fields: Fields, freshness: Freshness, times: tuple[int, int]) -> dict[str, Any]:
+def facts_of(fields: Headers, freshness: Freshness, times: tuple[int, int]) -> dict[str, Any]:
     """What an EntryMeta says of a response that was just received."""
     source = freshness.provenance
     if FOR_ALL in (fields.get(RULE_FIELD) or b""):
@@ -180,7 +182,7 @@ def facts_of(fields: Fields, freshness: Freshness, times: tuple[int, int]) -> di
 
 
 def flags_of(
-    status: int, fields: Fields, policy: SharedCachePolicy, freshness: Freshness, meta: EntryMeta
+    status: int, fields: Headers, policy: SharedCachePolicy, freshness: Freshness, meta: EntryMeta
 ) -> int:
     flags = AUTHORIZED_OK if is_for_authorized(fields, policy.targets) else 0
     if is_for_all(fields, meta, freshness.lifetime_s):

@@ -36,9 +36,9 @@ from neuro.cache.plans import (
 from neuro.cache.request_planner import on_origin_failure
 from neuro.cache.response_meta import (
     clamp_s,
+    evaluate,
     facts_of,
     flags_of,
-    judge,
     measure_freshness,
     storable_fields,
     with_ancient_age,
@@ -58,11 +58,11 @@ from neuro.http.caching.cache_deception import is_deceptive
 from neuro.http.caching.freshness import Freshness, single_date_s, with_date
 from neuro.http.caching.invalidation import (
     REPEAT_STATUSES,
+    invalidated_destination,
+    invalidated_groups,
+    invalidated_uris,
     origin_of,
     same_origin_uri,
-    spoiled_destination,
-    spoiled_groups,
-    spoiled_uris,
 )
 from neuro.http.caching.surrogate import SURROGATE_CONTROL, SURROGATE_KEY, TAG_FIELDS
 from neuro.http.caching.validation import (
@@ -73,11 +73,11 @@ from neuro.http.caching.validation import (
 )
 from neuro.http.caching.vary import add_vary
 from neuro.http.content.ranges import parse_content_range
-from neuro.http.headers import Fields
-from neuro.http.proxying.implicit_vary import asks_otherwise
+from neuro.http.headers import Headers
+from neuro.http.proxying.implicit_vary import needs_implicit_vary
 from neuro.http.semantics import (
+    BAD_REQUEST_STATUSES,
     FORBIDDEN_STATUSES,
-    REQUEST_FAULT_STATUSES,
     SERVER_ERROR_STATUSES,
     is_live_stream,
     is_successful,
@@ -87,7 +87,7 @@ from neuro.record_decorator import record
 # Describe the content of a request, which a GET has not.
 _OF_BODY: Final = (b"content-type", b"content-encoding", b"content-length", b"content-language")
 # These report a problem with one request or one client, not the state of the URL.
-_CLIENT_STATUSES: Final = FORBIDDEN_STATUSES | REQUEST_FAULT_STATUSES | {405, 414}
+_CLIENT_STATUSES: Final = FORBIDDEN_STATUSES | BAD_REQUEST_STATUSES | {405, 414}
 
 
 def plan_response(
@@ -112,11 +112,11 @@ def plan_response(
     """
     times = (request_time_s, response_time_s)
     if isinstance(plan, PassThrough):
-        spoiled = _spoiled_keys(request, plan.method, response)
-        stored = _store_answer_to_post(request, response, plan, times, policy, marker, nonce)
-        names = spoiled_groups(plan.method, response.status, response.fields)
+        invalidated = _invalidated_keys(request, plan.method, response)
+        stored = _store_post_response(request, response, plan, times, policy, marker, nonce)
+        names = invalidated_groups(plan.method, response.status, response.fields)
         groups = tuple((origin_of(request.key), name) for name in names)
-        plain = StreamOnly(plan.reason, delete=spoiled, delete_groups=groups)
+        plain = StreamOnly(plan.reason, delete=invalidated, delete_groups=groups)
         return plain if stored is None else replace(stored, delete_groups=groups)
     if response.status in SERVER_ERROR_STATUSES and plan.stored is not None:
         fallback = on_origin_failure(
@@ -124,16 +124,16 @@ def plan_response(
         )
         if isinstance(fallback, Serve):
             return fallback
-    renewal = Renewal(request, response, times, policy, marker, nonce)
+    revalidation = Revalidation(request, response, times, policy, marker, nonce)
     own = keep_from_others(request, response, plan, policy)
     if own is not None:
         return own
     if response.status == 304:
         if isinstance(plan, Revalidate):
-            return renew_by_304(renewal, plan.stored)
+            return renew_by_304(revalidation, plan.stored)
         return StreamOnly("client-precondition")
     if plan.method == b"HEAD":
-        return renew_by_head(renewal, plan.stored)
+        return renew_by_head(revalidation, plan.stored)
     sliced = plan_slices(
         request,
         response,
@@ -154,12 +154,12 @@ def plan_response(
     return _store_or_stream(request, response, plan, times, policy, marker, nonce)
 
 
-def _spoiled_keys(
+def _invalidated_keys(
     request: CacheRequest, method: bytes, response: OriginResponse
 ) -> tuple[bytes, ...]:
     # Site keys are target URIs themselves; the object API invalidates by its own rules.
-    uris = spoiled_uris(method, request.key, response.status, response.fields)
-    uris += spoiled_destination(method, request.key, response.status, request.fields)
+    uris = invalidated_uris(method, request.key, response.status, response.fields)
+    uris += invalidated_destination(method, request.key, response.status, request.fields)
     keys = tuple(key for uri in uris for key in target_uri_keys(uri))
     if response.status in REPEAT_STATUSES:
         # Nothing has changed. In particular, a redirect to HTTPS must not drop the HTTPS copy.
@@ -167,7 +167,7 @@ def _spoiled_keys(
     return keys
 
 
-def _store_answer_to_post(
+def _store_post_response(
     request: CacheRequest,
     response: OriginResponse,
     plan: PassThrough,
@@ -185,20 +185,20 @@ def _store_answer_to_post(
     location = response.fields.get_single(b"content-location")
     if location is None or same_origin_uri(request.key, location) != request.key:
         return None
-    asked = replace(
+    requested = replace(
         request, method=b"GET", has_body=False, fields=request.fields.without(*_OF_BODY)
     )
-    fetch = Fetch(b"GET", asked.fields, plan.forward, "post", False)
+    fetch = Fetch(b"GET", requested.fields, plan.forward, "post", False)
     # The origin has seen the name of an app, too, which a GET for the page does not tell it.
-    if b"x-requested-with" in asked.fields or asks_otherwise(asked.fields):
+    if b"x-requested-with" in requested.fields or needs_implicit_vary(requested.fields):
         return None
-    if keep_from_others(asked, response, fetch, policy):
+    if keep_from_others(requested, response, fetch, policy):
         return None
-    stored = _store_or_stream(asked, response, fetch, times, policy, marker, nonce)
+    stored = _store_or_stream(requested, response, fetch, times, policy, marker, nonce)
     if not isinstance(stored, StorePlan) or not stored.meta.is_explicit:
         return None
-    spoiled = _spoiled_keys(request, plan.method, response)
-    return replace(stored, delete=(*spoiled, *stored.delete))
+    invalidated = _invalidated_keys(request, plan.method, response)
+    return replace(stored, delete=(*invalidated, *stored.delete))
 
 
 def _refetch(plan: Fetch | Revalidate) -> Refetch:
@@ -217,9 +217,9 @@ def _store_or_stream(
     marker: StoredResponse | None,
     nonce: int,
 ) -> StorePlan | StreamOnly:
-    verdict = judge(request, response.status, response.fields, policy)
-    if not verdict.storable:
-        return _refusal(verdict.reason, request, response, plan)
+    decision = evaluate(request, response.status, response.fields, policy)
+    if not decision.storable:
+        return _rejection_reason(decision.reason, request, response, plan)
     freshness = measure_freshness(request, response.status, response.fields, times, policy)
     fields = storable_fields(response.fields, times[1], policy)
     part = None
@@ -233,10 +233,10 @@ def _store_or_stream(
     if denial is None and is_his:
         denial = "cookie-without-freshness"
     if denial is None and b"authorization" in request.fields:
-        is_public = verdict.reason == "public"
+        is_public = decision.reason == "public"
         denial = None if may_keep_authorized(meta, is_public=is_public) else "authorization"
     if denial is not None or isinstance(part, str):
-        return _refusal(denial or str(part), request, response, plan)
+        return _rejection_reason(denial or str(part), request, response, plan)
     status, body_length = response.status, response.body_length
     if part is not None:
         meta = replace(meta, part_offset=part.span.offset, complete_length=part.total)
@@ -245,7 +245,7 @@ def _store_or_stream(
         fields = with_ancient_age(fields, freshness.born_s, times[1])
     place = place_variant(request, meta, marker, nonce, times[1], policy, fields)
     if isinstance(place, str):
-        return _refusal(place, request, response, plan)
+        return _rejection_reason(place, request, response, plan)
     modified_s = single_date_s(fields, b"last-modified", times[1])
     return StorePlan(
         key=place.key,
@@ -259,7 +259,7 @@ def _store_or_stream(
         last_modified_s=0 if modified_s is None else clamp_s(modified_s),
         flags=flags_of(status, response.fields, policy, freshness, place.meta),
         meta=place.meta,
-        reason=verdict.reason,
+        reason=decision.reason,
         may_share=freshness.expires_s > times[1],
         marker=place.marker,
         delete=place.delete,
@@ -267,7 +267,7 @@ def _store_or_stream(
     )
 
 
-def _refusal(
+def _rejection_reason(
     reason: str, request: CacheRequest, response: OriginResponse, plan: Fetch | Revalidate
 ) -> StreamOnly:
     # A response that describes the URL supersedes the stored one. A server error does not, and
@@ -286,7 +286,7 @@ def _refusal(
 
 
 @record(frozen=True, slots=True)
-class Renewal:
+class Revalidation:
     """An answer that speaks of `stored`: `times` are when its request was sent and it was received,
     `marker` and `nonce` are as for `plan_response`."""
 
@@ -298,36 +298,40 @@ class Renewal:
     nonce: int
 
 
-def renew_by_304(renewal: Renewal, stored: StoredResponse) -> Freshen:
+def renew_by_304(revalidation: Revalidation, stored: StoredResponse) -> Freshen:
     """What a 304 makes of the response whose validators were sent."""
-    selection = select_for_update(stored.fields, renewal.response.fields, renewal.times[1])
-    if not selection.is_selected and not renewal.policy.renews_on_other_etag:
+    selection = select_for_update(
+        stored.fields, revalidation.response.fields, revalidation.times[1]
+    )
+    if not selection.is_selected and not revalidation.policy.revalidates_on_other_etag:
         # The origin confirmed the validator that was sent, so this one reuse is right; to update
         # from a 304 that speaks of another representation is not (RFC 9111 section 4.3.4).
         return Freshen(stored, Write.NOTHING, selection.reason, False)
-    return _renew(renewal, stored, selection.reason)
+    return _renew(revalidation, stored, selection.reason)
 
 
-def renew_by_head(renewal: Renewal, stored: StoredResponse | None) -> Freshen | StreamOnly:
+def renew_by_head(
+    revalidation: Revalidation, stored: StoredResponse | None
+) -> Freshen | StreamOnly:
     """What the answer to a HEAD makes of the stored response to GET."""
-    if stored is None or stored.status != 200 or renewal.response.status != 200:
+    if stored is None or stored.status != 200 or revalidation.response.status != 200:
         return StreamOnly("method")
-    if not includes(renewal.request, stored):
+    if not includes(revalidation.request, stored):
         return StreamOnly("bypass")
-    if not matches_head(stored.fields, stored.whole_length, renewal.response.fields):
-        delete = () if renewal.request.is_personal else (stored.key,)
+    if not matches_head(stored.fields, stored.whole_length, revalidation.response.fields):
+        delete = () if revalidation.request.is_personal else (stored.key,)
         return StreamOnly("head-mismatch", delete=delete)
-    return _renew(renewal, stored, "head")
+    return _renew(revalidation, stored, "head")
 
 
-def _renew(renewal: Renewal, stored: StoredResponse, reason: str) -> Freshen:
+def _renew(revalidation: Revalidation, stored: StoredResponse, reason: str) -> Freshen:
     """The stored response under the fields of a 304, or of a 200 to HEAD.
 
     Source: RFC 9111 sections 3.2, 4.3.4 and 4.3.5.
     """
-    request, times, policy = renewal.request, renewal.times, renewal.policy
-    merged = _merge(renewal, stored)
-    age_lines = ((b"Age", value) for value in renewal.response.fields.get_all(b"age"))
+    request, times, policy = revalidation.request, revalidation.times, revalidation.policy
+    merged = _merge(revalidation, stored)
+    age_lines = ((b"Age", value) for value in revalidation.response.fields.get_all(b"age"))
     told = merged.extend(age_lines)
     freshness = measure_freshness(request, stored.status, told, times, policy, is_public=True)
     kept = storable_fields(merged, times[1], policy)
@@ -344,23 +348,23 @@ def _renew(renewal: Renewal, stored: StoredResponse, reason: str) -> Freshen:
         | (NEEDS_PYTHON if is_manifest(stored) else 0),
         meta=meta,
     )
-    verdict = judge(request, stored.status, merged, policy)
-    if not verdict.storable:
+    decision = evaluate(request, stored.status, merged, policy)
+    if not decision.storable:
         # A 304 describes the stored representation itself, whichever client it is sent to.
-        delete = () if verdict.reason == "request-no-store" else (stored.key,)
-        return Freshen(fresh, Write.NOTHING, verdict.reason, False, delete=delete)
+        delete = () if decision.reason == "request-no-store" else (stored.key,)
+        return Freshen(fresh, Write.NOTHING, decision.reason, False, delete=delete)
     may_share = freshness.expires_s > times[1]
     names = selecting_names(request.key, merged, policy)
     if not set(names).issubset(stored.meta.vary_names):
-        return _move(renewal, fresh, names, reason, may_share=may_share)
+        return _move(revalidation, fresh, names, reason, may_share=may_share)
     write = Write.TIMES if _is_same(stored, fresh) else Write.FIELDS
     return Freshen(fresh, write, reason, may_share)
 
 
-def _merge(renewal: Renewal, stored: StoredResponse) -> Fields:
+def _merge(revalidation: Revalidation, stored: StoredResponse) -> Headers:
     """All that is known of the response now, what is for this cache alone included."""
-    update = with_date(renewal.response.fields, renewal.times[1])
-    merged = merge_fields(stored.fields, update, renewal.policy.targets)
+    update = with_date(revalidation.response.fields, revalidation.times[1])
+    merged = merge_fields(stored.fields, update, revalidation.policy.targets)
     # What chose the response once still does, though many a 304 leaves it out; what is new counts
     # from now on.
     merged = add_vary(merged, *update.list_members(b"vary"))
@@ -372,7 +376,7 @@ def _merge(renewal: Renewal, stored: StoredResponse) -> Fields:
 
 
 def _move(
-    renewal: Renewal,
+    revalidation: Revalidation,
     fresh: StoredResponse,
     names: tuple[bytes, ...],
     reason: str,
@@ -382,8 +386,10 @@ def _move(
     """The response has turned out to be one of several: it is right for this request, and is kept
     for those that are like it."""
     meta = replace(fresh.meta, vary_names=names)
-    request, now_s, policy = renewal.request, renewal.times[1], renewal.policy
-    place = place_variant(request, meta, renewal.marker, renewal.nonce, now_s, policy, fresh.fields)
+    request, now_s, policy = revalidation.request, revalidation.times[1], revalidation.policy
+    place = place_variant(
+        request, meta, revalidation.marker, revalidation.nonce, now_s, policy, fresh.fields
+    )
     if isinstance(place, str):
         return Freshen(fresh, Write.NOTHING, place, False, delete=(fresh.key,))
     moved = replace(fresh, key=place.key, meta=place.meta)
@@ -414,7 +420,7 @@ def find_uselessness(
     request: CacheRequest,
     response: OriginResponse,
     freshness: Freshness,
-    fields: Fields,
+    fields: Headers,
     now_s: int,
     policy: SharedCachePolicy,
 ) -> str | None:
@@ -423,7 +429,7 @@ def find_uselessness(
         return "live-stream"
     if response.status == 200 and _is_only_part(response):
         return "range-malformed"
-    if policy.refuses_deceptive_types and is_deceptive(
+    if policy.rejects_deceptive_types and is_deceptive(
         request.key, response.fields.get(b"content-type")
     ):
         return "content-type"

@@ -11,13 +11,13 @@ import re
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from neuro.cache.key import SITE_PREFIXES, is_otherwise
+from neuro.cache.key import SITE_PREFIXES, has_implicit_vary
 
 URL_BYTES_MAX: Final = 512
 """Longer URLs usually carry per-user state."""
 _TOKEN_BYTES_MIN: Final = 20
 """Shortest token: 100 random bits in base 32. Anything shorter can be guessed."""
-_PIECE_BYTES_MIN: Final = 10
+_RUN_BYTES_MIN: Final = 10
 """Shortest run of mixed letters and digits that looks random. The last part of a UUID has 12."""
 
 _SECRET_NAMES: Final = re.compile(
@@ -30,13 +30,13 @@ _SECRET_NAMES: Final = re.compile(
     re.IGNORECASE,
 )
 """Query parameter names, or words within them, that indicate a secret or personal value."""
-_MARKS: Final = re.compile(rb";|[^/@]@[^/@]*\.[A-Za-z]{2,}|eyJ[A-Za-z0-9_-]{8}")
+_SECRET_PATTERNS: Final = re.compile(rb";|[^/@]@[^/@]*\.[A-Za-z]{2,}|eyJ[A-Za-z0-9_-]{8}")
 """Matches path parameters such as `;jsessionid=`, email addresses, and the start of a JWT."""
-_PIECES: Final = re.compile(rb"[A-Za-z0-9+=]{%d,}" % _PIECE_BYTES_MIN)
-_BUILT: Final = (b".css", b".js", b".mjs", b".wasm", b".woff", b".woff2", b".ttf")
+_ALPHANUMERIC_RUNS: Final = re.compile(rb"[A-Za-z0-9+=]{%d,}" % _RUN_BYTES_MIN)
+_ASSET_EXTENSIONS: Final = (b".css", b".js", b".mjs", b".wasm", b".woff", b".woff2", b".ttf")
 """Extensions of static assets, whose names often contain a content hash that is not a secret."""
 
-HIDDEN: Final = b"REDACTED"
+REDACTED: Final = b"REDACTED"
 """Replacement for sensitive values, as in OpenTelemetry's conventions for `url.query`."""
 
 
@@ -51,7 +51,7 @@ def find_secret(url: bytes, excluded: tuple[str, ...] = ()) -> str:
     """
     if not url.startswith(SITE_PREFIXES):
         return "object"
-    if is_otherwise(url):
+    if has_implicit_vary(url):
         return "implicit_vary"  # Data or a page fragment, not a navigation.
     if len(url) > URL_BYTES_MAX:
         return "long"
@@ -72,21 +72,23 @@ def find_secret(url: bytes, excluded: tuple[str, ...] = ()) -> str:
     return ""
 
 
-def hide_values(query: bytes) -> bytes:
+def redact_query(query: bytes) -> bytes:
     """Redact the values of query parameters that look secret or personal."""
-    return b"&".join(map(_hide_value, query.split(b"&")))
+    return b"&".join(map(_redact_parameter, query.split(b"&")))
 
 
-def _hide_value(part: bytes) -> bytes:
+def _redact_parameter(part: bytes) -> bytes:
     name, _, value = part.partition(b"=")
     is_hidden = _SECRET_NAMES.search(unquote_to_bytes(name)) or _is_secret(unquote_to_bytes(value))
-    return name + b"=" + HIDDEN if is_hidden else part
+    return name + b"=" + REDACTED if is_hidden else part
 
 
 def _is_secret(text: bytes) -> bool:
     """Whether `text` has a known secret pattern, or is long and looks randomly generated."""
-    if _MARKS.search(text):
+    if _SECRET_PATTERNS.search(text):
         return True
-    if len(text) < _TOKEN_BYTES_MIN or text.endswith(_BUILT):
+    if len(text) < _TOKEN_BYTES_MIN or text.endswith(_ASSET_EXTENSIONS):
         return False
-    return any(not piece.isalpha() and not piece.isdigit() for piece in _PIECES.findall(text))
+    return any(
+        not piece.isalpha() and not piece.isdigit() for piece in _ALPHANUMERIC_RUNS.findall(text)
+    )

@@ -6,8 +6,8 @@ gives a lifetime says with it that all who ask may share the response. Where the
 signed in. So requests with a cookie that may mean a person neither get such a response nor leave
 one behind. What pages are made of is the same for all and stays shared.
 
-Never: which cookies those are (neuro.http.proxying.ignored_cookies). The engine asks the same by the
-object's flags: zig/src/proxy/shareability.zig.
+Never: which cookies those are (neuro.http.proxying.ignored_cookies). The engine asks the same by
+the object's flags: zig/src/proxy/shareability.zig.
 Source: docs/development/decisions/0011-cookies-and-explicit-freshness.md.
 """
 
@@ -27,7 +27,7 @@ from neuro.cache.messages import (
 )
 from neuro.cache.plans import Fetch, Freshen, Revalidate, StreamOnly, Write
 from neuro.cache.variants import selecting_names
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 RULE_FIELD: Final = b"neurocache-control"
 """In which the operator's rules speak; it never leaves the node (neuro.rules.ttl)."""
@@ -46,7 +46,7 @@ _MEDIA: Final = (b"image/", b"audio/", b"video/")
 """The rest of what is static. A PDF or an archive may be an invoice, JSON an account."""
 
 
-def is_for_all(fields: Fields, meta: EntryMeta, lifetime_s: int) -> bool:
+def is_for_all(fields: Headers, meta: EntryMeta, lifetime_s: int) -> bool:
     """Whether a response may answer requests with any cookie.
 
     Args:
@@ -58,7 +58,7 @@ def is_for_all(fields: Fields, meta: EntryMeta, lifetime_s: int) -> bool:
     return _has_leave(meta, by_origin=meta.is_explicit and lifetime_s > 0)
 
 
-def is_static(fields: Fields) -> bool:
+def is_static(fields: Headers) -> bool:
     """Whether the media type is that of a stylesheet, script, font, image, audio or video."""
     return _is_type(fields, _OF_PAGES + _MEDIA)
 
@@ -78,7 +78,7 @@ def _has_leave(meta: EntryMeta, *, by_origin: bool) -> bool:
     return by_origin
 
 
-def may_guess(request: CacheRequest, fields: Fields) -> bool:
+def may_guess(request: CacheRequest, fields: Headers) -> bool:
     """Whether a lifetime may be guessed for what this request was answered with.
 
     Not for what was given to a person, but for what pages are made of: where an application greets
@@ -87,7 +87,7 @@ def may_guess(request: CacheRequest, fields: Fields) -> bool:
     return not request.has_own_cookie or _is_type(fields, _OF_PAGES)
 
 
-def _is_type(fields: Fields, types: tuple[bytes, ...]) -> bool:
+def _is_type(fields: Headers, types: tuple[bytes, ...]) -> bool:
     media_type = fields.get_single(b"content-type") or b""
     return b"," not in media_type and media_type.lower().startswith(types)
 

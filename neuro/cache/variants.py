@@ -15,12 +15,12 @@ from itertools import accumulate
 
 from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.key import is_otherwise, variant_key, variant_suffix
+from neuro.cache.key import has_implicit_vary, variant_key, variant_suffix
 from neuro.cache.messages import NEEDS_PYTHON, VARIANTS, CacheRequest, StoredResponse
 from neuro.cache.plans import MarkerPlan
 from neuro.http.caching.validation import stored_etag
 from neuro.http.caching.vary import SelectingValues, fitting_values, kept_values, parse_vary
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding import is_rewritten
 from neuro.record_decorator import record
 
@@ -31,7 +31,7 @@ _FRAME_BYTES = 3  # of a suffix in msgpack
 
 
 @record(frozen=True, slots=True)
-class Place:
+class VariantPlacement:
     """The key for a response, its meta, the marker to write and the keys to drop."""
 
     key: bytes
@@ -40,7 +40,7 @@ class Place:
     delete: tuple[bytes, ...] = ()
 
 
-def selecting_names(key: bytes, fields: Fields, policy: SharedCachePolicy) -> tuple[bytes, ...]:
+def selecting_names(key: bytes, fields: Headers, policy: SharedCachePolicy) -> tuple[bytes, ...]:
     """The names by which a response with these fields is selected, sorted; `*` counts as none.
 
     Args:
@@ -48,8 +48,8 @@ def selecting_names(key: bytes, fields: Fields, policy: SharedCachePolicy) -> tu
     """
     named = parse_vary(fields) or ()
     shown = _shown_names(fields)
-    if is_otherwise(key):
-        shown.update(policy.asking_names)
+    if has_implicit_vary(key):
+        shown.update(policy.implicit_vary_names)
     if not shown.issubset(named):
         named = tuple(sorted(shown.union(named)))
     if policy.handled_vary or policy.selecting_names:
@@ -58,7 +58,7 @@ def selecting_names(key: bytes, fields: Fields, policy: SharedCachePolicy) -> tu
     return named
 
 
-def _shown_names(fields: Fields) -> set[bytes]:
+def _shown_names(fields: Headers) -> set[bytes]:
     """What a response shows to have chosen it, though many a server leaves it out of Vary.
 
     nginx does by default (gzip_vary), and then whoever asked first decided for clients that cannot
@@ -74,7 +74,7 @@ def _shown_names(fields: Fields) -> set[bytes]:
 
 def needs_wider_selection(
     key: bytes,
-    response: Fields,
+    response: Headers,
     variants: Sequence[StoredResponse],
     now_s: int,
     policy: SharedCachePolicy,
@@ -100,7 +100,7 @@ def needs_wider_selection(
     return None in wide or not wide <= narrow
 
 
-def _identify(fields: Fields) -> tuple[bytes, bytes | None] | None:
+def _identify(fields: Headers) -> tuple[bytes, bytes | None] | None:
     """Return what identifies a representation, or None if it has no validator."""
     validator = stored_etag(fields) or fields.get(b"last-modified")
     # Object stores send the same validator with and without CORS headers.
@@ -114,8 +114,8 @@ def place_variant(
     nonce: int,
     now_s: int,
     policy: SharedCachePolicy,
-    fields: Fields,
-) -> Place | str:
+    fields: Headers,
+) -> VariantPlacement | str:
     """Where a response with `fields` and the Vary names of `meta` is stored, or why not.
 
     A marker that exists keeps its nonce as long as it selects by all names; when a response brings
@@ -124,10 +124,10 @@ def place_variant(
     Source: RFC 9111 section 4.1.
     """
     if not meta.vary_names:
-        return Place(request.key, meta)
+        return VariantPlacement(request.key, meta)
     names_max = policy.vary_names_max
-    if is_otherwise(request.key):
-        names_max += len(policy.asking_names)
+    if has_implicit_vary(request.key):
+        names_max += len(policy.implicit_vary_names)
     if len(meta.vary_names) > names_max:
         return "vary-names"
     known = marker.meta if marker is not None and marker.meta.is_marker else None
@@ -146,7 +146,7 @@ def place_variant(
     own = replace(meta, vary_names=names, vary_values=values, nonce=tag)
     hiding = () if known is None else _find_hiding(request, known, values)
     if known is not None and suffix in known.variants:
-        return Place(key, own, delete=hiding)
+        return VariantPlacement(key, own, delete=hiding)
     variants = (*(known.variants if known is not None else ()), suffix)
     first, end = _find_surplus(variants, policy.variants_max)
     plan = MarkerPlan(
@@ -163,7 +163,7 @@ def place_variant(
         is_native=not any(name in policy.edited_names or is_rewritten(name) for name in names),
     )
     gone = (variant_key(request.key, tag, old) for old in variants[first:end])
-    return Place(key, own, plan, (*hiding, *(key for key in gone if key is not None)))
+    return VariantPlacement(key, own, plan, (*hiding, *(key for key in gone if key is not None)))
 
 
 def _find_hiding(

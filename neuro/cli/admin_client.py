@@ -15,7 +15,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from neuro.cli.local_token import read_own_token, read_token
-from neuro.errors import AdminError, AdminRefused, AdminTimeout, AdminUnreachable
+from neuro.errors import AdminError, AdminRejected, AdminTimeout, AdminUnreachable
 from neuro.units import Address, format_duration_ms
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ class AdminClient:
     def request(self, path: str, body: bytes | None) -> dict[str, Any]:
         """Send a POST request, or a GET request if `body` is None; return the JSON response."""
         token = read_token(self.token_file)
-        return ask(self.address, path, timeout_ms=self.timeout_ms, body=body, token=token)
+        return request_json(self.address, path, timeout_ms=self.timeout_ms, body=body, token=token)
 
     def fetch(self, path: str, method: str = "GET") -> tuple[int, bytes]:
         """Return the status and body of a response, whatever the status is."""
@@ -114,7 +114,7 @@ def fetch(
         return response.status, bytes(data)
 
 
-def ask(
+def request_json(
     address: Address, path: str, *, timeout_ms: int, body: bytes | None, token: str | None
 ) -> dict[str, Any]:
     """Send a POST request, or a GET request if `body` is None; return the JSON response.
@@ -239,4 +239,4 @@ def _raise_rejection(
         raise AdminError(f"`{address}` rejected the request (status {status})", url=path)
     text = str(document.get("error", f"status {status}"))
     hint = "pass the node's token with `--token-file FILE`" if status in _DENIED else ""
-    raise AdminRefused(text, url=path, is_question=status == HTTPStatus.BAD_REQUEST, hint=hint)
+    raise AdminRejected(text, url=path, is_question=status == HTTPStatus.BAD_REQUEST, hint=hint)

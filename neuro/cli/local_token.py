@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
-from neuro.errors import AdminRefused
+from neuro.errors import AdminRejected
 from neuro.local_node import find_local_node
 
 if TYPE_CHECKING:
@@ -27,10 +27,10 @@ def read_token(file: str | None) -> str | None:
             token = stream.read(TOKEN_BYTES_MAX).strip()
     except (OSError, UnicodeDecodeError) as error:
         text = f"cannot read the token file `{file}`"
-        raise AdminRefused(text, url=file, is_question=True) from error
+        raise AdminRejected(text, url=file, is_question=True) from error
     if not token.isprintable():
         text = f"invalid token file `{file}`: expected one line of printable ASCII"
-        raise AdminRefused(text, url=file, is_question=True)
+        raise AdminRejected(text, url=file, is_question=True)
     return token
 
 
@@ -55,7 +55,7 @@ def read_own_token(address: Address) -> str | None:
         text = (
             f"the node's token `{node.token_file}` can only be read by the user that runs the node"
         )
-        raise AdminRefused(text, url=node.token_file, hint=_name_user(node.uid)) from error
+        raise AdminRejected(text, url=node.token_file, hint=_name_user(node.uid)) from error
     except (OSError, ValueError, TypeError):
         return None
     return token if token.isprintable() else None

@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from neuro.cluster.protocol.json_bytes import take_bytes
+from neuro.cluster.protocol.json_bytes import parse_bytes
 
 Row = dict[str, Any]
 FORMATS: Final = ("plain", "table", "json", "jsonl")
@@ -25,13 +25,13 @@ def print_rows(output: str, columns: Sequence[str], rows: Iterable[Row]) -> None
         print(json.dumps(list(rows), indent=2))
     elif output == "table":
         cells = [[name.upper().replace("_", " ") for name in columns]]
-        cells += [[show_cell(row, name) for name in columns] for row in rows]
+        cells += [[format_cell(row, name) for name in columns] for row in rows]
         widths = [max(len(line[at]) for line in cells) for at in range(len(columns))]
         for line in cells:
             print("  ".join(cell.ljust(w) for cell, w in zip(line, widths, strict=True)).rstrip())
     else:
         for row in rows:
-            print("\t".join(show_cell(row, name) for name in columns), flush=True)
+            print("\t".join(format_cell(row, name) for name in columns), flush=True)
 
 
 def print_one(output: str, columns: Sequence[str], row: Row) -> None:
@@ -47,10 +47,10 @@ def print_json(output: str, document: object) -> None:
     print(json.dumps(document, indent=2 if output == "json" else None))
 
 
-def show_cell(row: Row, name: str) -> str:
+def format_cell(row: Row, name: str) -> str:
     """One cell as text that stays on its line."""
     if name not in row and f"{name}_b64" in row:
-        return escape(take_bytes(row, name) or b"")
+        return escape(parse_bytes(row, name) or b"")
     value = row.get(name, "")
     if isinstance(value, bool):
         return "yes" if value else "no"

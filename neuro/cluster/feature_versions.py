@@ -41,11 +41,11 @@ class BuildTooOld(ReplicaError):
     code = "build_too_old"
 
 
-def find_needed(payload: bytes) -> int:
+def get_required_version(payload: bytes) -> int:
     """Return the lowest feature version that supports an encoded command."""
     return FIRST_VERSIONS.get(payload[:HEAD_BYTES], FIRST_VERSION)
 
 
-def find_spoken_version() -> int:
+def get_supported_version() -> int:
     """Return this build's feature version, which tests can lower through the environment."""
     return min(VERSION, int(os.environ.get(VARIABLE, VERSION)))

@@ -25,7 +25,7 @@ from neuro.raft import (
     Configuration,
     LogIndex,
     NodeId,
-    PeerPosition,
+    PeerStatus,
     Role,
     Term,
 )
@@ -158,7 +158,7 @@ class ReplicaStatus:
     is_removed: bool
     is_voteless: bool
     disk: DiskStatus
-    peers: tuple[PeerPosition, ...] = ()
+    peers: tuple[PeerStatus, ...] = ()
     """Replication progress of the other members. Empty except on the leader."""
     version: int = 1
     versions: Mapping[NodeId, int] = field(default_factory=dict)

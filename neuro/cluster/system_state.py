@@ -85,7 +85,7 @@ def encode_hash_request() -> bytes:
     return _encode({"record": True})
 
 
-class Control:
+class SystemState:
     """Replicated alarms, versions and hash check progress, plus this member's recent hashes."""
 
     def __init__(self, known_version: int = VERSION) -> None:
@@ -109,7 +109,7 @@ class Control:
         self._compared: LogIndex = 0
         self._states: dict[NodeId, str] = {}
         """State hashes that members reported for index `_compared`."""
-        self.is_asked = False
+        self.has_new_report = False
         """Whether a member has reported a hash since this flag was last cleared."""
         self._hashes: OrderedDict[LogIndex, str] = OrderedDict()
 
@@ -182,37 +182,37 @@ class Control:
     @property
     def is_undecided(self) -> bool:
         """Whether the reported hashes differ and none has a majority of the voters."""
-        return len(set(self._states.values())) > 1 and self._find_right() is None
+        return len(set(self._states.values())) > 1 and self._find_majority_hash() is None
 
-    def find_answer(self, node: NodeId) -> HashCheck | None:
+    def find_hash_to_report(self, node: NodeId) -> HashCheck | None:
         """Return the hash that this member must report in the current check, or None."""
         held = self._hashes.get(self._compared)
         if held is None or node in self._states:
             return None
-        is_needed = self.has_corrupt or any(said != held for said in self._states.values())
+        is_needed = self.has_corrupt or any(reported != held for reported in self._states.values())
         return HashCheck(self._compared, held) if is_needed else None
 
     def _compare(self, index: LogIndex, node: NodeId, state_hash: str) -> None:
         if index < self._compared or node in self._gone:
             return
-        self.is_asked = True
+        self.has_new_report = True
         if index > self._compared:
             if self.is_undecided:
                 self.alarms |= {Alarm(each, AlarmKind.CORRUPT) for each in self._states}
             self._compared, self._states = index, {}
         self._states.setdefault(node, state_hash)
-        right = self._find_right()
-        if right is None:
+        majority_hash = self._find_majority_hash()
+        if majority_hash is None:
             return
-        for each, said in self._states.items():
-            change = self.alarms.discard if said == right else self.alarms.add
+        for each, reported in self._states.items():
+            change = self.alarms.discard if reported == majority_hash else self.alarms.add
             change(Alarm(each, AlarmKind.CORRUPT))
 
-    def _find_right(self) -> str | None:
+    def _find_majority_hash(self) -> str | None:
         """Return the hash reported by a majority of the voters, or None."""
-        said = [self._states[voter] for voter in self._voters if voter in self._states]
-        for state_hash in said:
-            if 2 * said.count(state_hash) > len(self._voters):
+        reported = [self._states[voter] for voter in self._voters if voter in self._states]
+        for state_hash in reported:
+            if 2 * reported.count(state_hash) > len(self._voters):
                 return state_hash
         return None
 
@@ -228,7 +228,7 @@ class Control:
         """Discard the recorded hashes after a snapshot has replaced the state."""
         self._hashes.clear()
 
-    def keep_members(self, configuration: Configuration) -> None:
+    def update_members(self, configuration: Configuration) -> None:
         """Update the voter list, and drop the alarms, hashes and addresses of removed members."""
         witnesses = configuration.witnesses
         self._voters = tuple(node for node in configuration.voters if node not in witnesses)
@@ -259,7 +259,7 @@ class Control:
             fields["version"] = self.version
         if self._compared:
             fields["compared"] = self._compared
-            fields["states"] = sorted([node, said] for node, said in self._states.items())
+            fields["states"] = sorted([node, reported] for node, reported in self._states.items())
         return fields
 
     def restore(self, fields: dict[str, object]) -> None:
@@ -285,7 +285,7 @@ class Control:
         self.clients = {int(node): str(address) for node, address in clients}
         self._gone = frozenset(map(int, gone))
         self._compared = compared
-        self._states = {int(node): str(said) for node, said in states}
+        self._states = {int(node): str(reported) for node, reported in states}
         self.forget_hashes()
 
 
@@ -293,7 +293,7 @@ def verify_snapshot_fields(fields: dict[str, object]) -> None:
     """Raise `ValueError` if `SystemState.restore` would fail because of malformed fields."""
     try:
         # A version that is too new is not malformed: the restore reports it to the operator.
-        Control(known_version=sys.maxsize).restore(fields)
+        SystemState(known_version=sys.maxsize).restore(fields)
     except (TypeError, OverflowError, BuildTooOld) as error:
         raise ValueError(f"invalid control state: {error}") from error
 

@@ -29,7 +29,7 @@ class SnapshotOffer:
     digest: bytes
 
 
-def find_peers(
+def list_peers(
     configuration: Configuration, seeds: Mapping[NodeId, str], own: NodeId
 ) -> dict[NodeId, str]:
     """Return the address of each peer from the configuration, falling back to `seeds`."""

@@ -9,7 +9,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from neuro.config.deprecated import FORMER, REMOVED_VALUES, describe_former, describe_removed_value
+from neuro.config.deprecated import (
+    REMOVED_KEYS,
+    REMOVED_VALUES,
+    describe_removed_key,
+    describe_removed_value,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -115,8 +120,10 @@ def resolve_aliases(
     """
     resolved: dict[str, Setting] = {}
     for written, value in given.items():
-        if written in FORMER:
-            diagnostics.warnings.setdefault(written, describe_former(source_of(written), written))
+        if written in REMOVED_KEYS:
+            diagnostics.warnings.setdefault(
+                written, describe_removed_key(source_of(written), written)
+            )
             continue
         path = RENAMED_KEYS[written].path if written in RENAMED_KEYS else written
         if path != written:

@@ -17,7 +17,7 @@ from neuro.units import format_size_bytes, format_size_rounded
 
 _MIB: Final = 1 << 20
 
-OTHER_BYTES: Final = 256 * _MIB
+RESERVED_BYTES: Final = 256 * _MIB
 """Memory reserved for everything except the cache, including kernel socket buffers. 25% of the
 host's memory is reserved instead if that is more.
 """
@@ -46,10 +46,10 @@ writes.
 _LIMIT_FILES: Final = ("memory.max", "memory.high", "memory.limit_in_bytes")
 
 
-class Trouble(NamedTuple):
+class CapacityWarning(NamedTuple):
     """A warning about memory or disk capacity: a stable code, a description and a suggested fix."""
 
-    word: str
+    code: str
     text: str
     fix: str
 
@@ -63,17 +63,17 @@ def choose_size_bytes(data_dir: Path, memory_bytes: int | None) -> int:
     """
     if memory_bytes is not None:
         return memory_bytes
-    size = min(find_machine_bytes() // 8, DEFAULT_BYTES_MAX)
+    size = min(read_memory_limit_bytes() // 8, DEFAULT_BYTES_MAX)
     with contextlib.suppress(OSError):  # Errors are reported when the cache is opened.
         arena = data_dir.absolute() / ARENA_FILE_NAME
         if arena.exists() and SIZE_BYTES_MIN <= arena.stat().st_size <= SIZE_BYTES_MAX:
             return arena.stat().st_size
-        folder = next(folder for folder in arena.parents if folder.exists())
-        size = min(size, shutil.disk_usage(folder).free // 4)
+        directory = next(directory for directory in arena.parents if directory.exists())
+        size = min(size, shutil.disk_usage(directory).free // 4)
     return 1 << max(size, DEFAULT_BYTES_MIN).bit_length() - 1
 
 
-def choose_memory_bytes(size_bytes: int, memory_bytes: int | None, machine_bytes: int) -> int:
+def choose_memory_bytes(size_bytes: int, memory_bytes: int | None, host_bytes: int) -> int:
     """Return how many bytes of the cache are kept in memory.
 
     Args:
@@ -81,18 +81,20 @@ def choose_memory_bytes(size_bytes: int, memory_bytes: int | None, machine_bytes
         memory_bytes: Configured memory size, or None for as much of the cache as fits.
         host_bytes: Memory limit of the host or cgroup.
     """
-    spare = machine_bytes - max(OTHER_BYTES, machine_bytes // 4)
-    return min(size_bytes, memory_bytes or size_bytes, max(MEMORY_BYTES_MIN, spare // _MIB * _MIB))
+    available = host_bytes - max(RESERVED_BYTES, host_bytes // 4)
+    return min(
+        size_bytes, memory_bytes or size_bytes, max(MEMORY_BYTES_MIN, available // _MIB * _MIB)
+    )
 
 
-def choose_buffer_bytes(size_bytes: int, memory_bytes: int | None, machine_bytes: int) -> int:
+def choose_buffer_bytes(size_bytes: int, memory_bytes: int | None, host_bytes: int) -> int:
     """Compute the default buffer budget from the arguments of `choose_memory_bytes`.
 
     The budget is half of the memory that the cache and the process leave. The other half covers
     allocator overhead, temporary copies and growth between two measurements.
     """
-    cache_bytes = choose_memory_bytes(size_bytes, memory_bytes, machine_bytes)
-    return max(BUFFER_BYTES_MIN, (machine_bytes - cache_bytes - PROCESS_BYTES) // 2)
+    cache_bytes = choose_memory_bytes(size_bytes, memory_bytes, host_bytes)
+    return max(BUFFER_BYTES_MIN, (host_bytes - cache_bytes - PROCESS_BYTES) // 2)
 
 
 def describe_sizes(size_bytes: int, memory_bytes: int) -> str:
@@ -101,9 +103,9 @@ def describe_sizes(size_bytes: int, memory_bytes: int) -> str:
     return f"{format_size_rounded(size_bytes)} on disk, {part} of it also in memory"
 
 
-def judge_sizes(
-    data_dir: Path, size_bytes: int, asked_bytes: int | None, memory_bytes: int
-) -> Iterator[Trouble]:
+def check_memory_size(
+    data_dir: Path, size_bytes: int, requested_bytes: int | None, memory_bytes: int
+) -> Iterator[CapacityWarning]:
     """Yield a warning if the cache uses more or less memory than configured.
 
     Args:
@@ -114,27 +116,27 @@ def judge_sizes(
     size, memory = format_size_bytes(size_bytes), format_size_bytes(memory_bytes)
     if size_bytes - memory_bytes < _MIB:  # The slab rounds to whole slab pages.
         return
-    if lies_in_memory(data_dir):
-        yield Trouble(
+    if is_memory_backed(data_dir):
+        yield CapacityWarning(
             "disk_is_memory",
             "the data directory is on tmpfs, so the cache uses its full "
             f"{format_size_rounded(size_bytes)} of memory instead of "
             f"{format_size_rounded(memory_bytes)}",
             f"move `--data` to a disk, or set `--cache-size {memory}`",
         )
-    elif asked_bytes is not None and asked_bytes - memory_bytes >= _MIB:
-        yield Trouble(
+    elif requested_bytes is not None and requested_bytes - memory_bytes >= _MIB:
+        yield CapacityWarning(
             "memory_lowered",
-            f"`--memory` is {format_size_rounded(asked_bytes)}, but the host or cgroup can "
+            f"`--memory` is {format_size_rounded(requested_bytes)}, but the host or cgroup can "
             f"provide only {format_size_rounded(memory_bytes)}; the rest is read from disk",
             f"set `--cache-size {size}` and remove `--memory`, or give the node more memory",
         )
 
 
-def judge_room(free_bytes: int) -> Iterator[Trouble]:
+def check_free_space(free_bytes: int) -> Iterator[CapacityWarning]:
     """Yield a warning if too little disk space is left for the KV store and logs."""
     if free_bytes < FREE_BYTES_MIN:
-        yield Trouble(
+        yield CapacityWarning(
             "disk_full",
             f"low disk space: only {format_size_rounded(free_bytes)} is left for the KV store and "
             "logs",
@@ -142,7 +144,7 @@ def judge_room(free_bytes: int) -> Iterator[Trouble]:
         )
 
 
-def lies_in_memory(path: Path) -> bool:
+def is_memory_backed(path: Path) -> bool:
     """Whether `path` is on a memory-backed file system such as tmpfs.
 
     A path that does not exist yet is checked by its nearest existing parent.
@@ -158,7 +160,7 @@ def lies_in_memory(path: Path) -> bool:
     return False
 
 
-def find_machine_bytes(root: Path = Path("/")) -> int:
+def read_memory_limit_bytes(root: Path = Path("/")) -> int:
     """Return the memory limit in bytes: the host's physical memory, or a lower cgroup limit."""
     return min((os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *_read_limits(root)))
 
@@ -174,9 +176,9 @@ def _read_limits(root: Path) -> Iterator[int]:
         if controllers and "memory" not in controllers.split(","):
             continue
         own = Path(name.lstrip("/"))
-        for group in (own, *own.parents):
+        for cgroup in (own, *own.parents):
             for file in _LIMIT_FILES:
                 try:
-                    yield int((root / "sys/fs/cgroup" / controllers / group / file).read_bytes())
+                    yield int((root / "sys/fs/cgroup" / controllers / cgroup / file).read_bytes())
                 except (OSError, ValueError):  # The file is missing or contains `max`.
                     continue

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-FORMER: Final = {
+REMOVED_KEYS: Final = {
     "edge.field_count_max": "",
     "edge.client_bytes_per_s_min": "",
     "origin.idle_connections_max": "",
@@ -46,16 +46,16 @@ REMOVED_VALUES: Final[set[tuple[str, str]]] = {
 """Removed values, as (path, value). The key falls back to its default, so do not list values of
 required keys.
 """
-FORMER_FLAGS: Final = {
+REMOVED_FLAGS: Final = {
     f"--{path}".replace(".", "-").replace("_", "-"): path
-    for path in FORMER
+    for path in REMOVED_KEYS
     if not path.startswith("site.")
 }
 
 
-def describe_former(source: str, path: str) -> str:
+def describe_removed_key(source: str, path: str) -> str:
     """Return the warning for a removed key."""
-    rest = f"; see `{FORMER[path]}`" if FORMER[path] else ""
+    rest = f"; see `{REMOVED_KEYS[path]}`" if REMOVED_KEYS[path] else ""
     return f"{source}: {path}: this setting was removed and is ignored; delete it{rest}"
 
 

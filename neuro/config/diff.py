@@ -22,7 +22,7 @@ time.
 _CONTEXT_LINES: Final = 2
 
 
-def tell_difference(old: Revision, new: Revision) -> list[str]:
+def diff_revisions(old: Revision, new: Revision) -> list[str]:
     """Return the changes from revision `old` to `new` as lines in the style of `diff -u`.
 
     Each `@@` line shows the `hosts` of the affected site. Added, removed and changed files are
@@ -53,10 +53,10 @@ def tell_difference(old: Revision, new: Revision) -> list[str]:
 
 
 def _align(before: list[str], after: list[str]) -> Iterator[str]:
-    for group in difflib.SequenceMatcher(None, before, after).get_grouped_opcodes(_CONTEXT_LINES):
-        above = (line for line in reversed(before[: group[0][1]]) if line.startswith("hosts"))
+    for hunk in difflib.SequenceMatcher(None, before, after).get_grouped_opcodes(_CONTEXT_LINES):
+        above = (line for line in reversed(before[: hunk[0][1]]) if line.startswith("hosts"))
         yield f"@@ {next(above, '')}".rstrip()
-        for kind, start, stop, new_start, new_stop in group:
+        for kind, start, stop, new_start, new_stop in hunk:
             yield from (f"{' ' if kind == 'equal' else '-'}{line}" for line in before[start:stop])
             if kind != "equal":
                 yield from (f"+{line}" for line in after[new_start:new_stop])

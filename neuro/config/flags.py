@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.config.aliases import RENAMED_KEYS, Diagnostics, resolve_aliases, warn_deprecated
-from neuro.config.deprecated import FORMER_FLAGS
+from neuro.config.deprecated import REMOVED_FLAGS
 from neuro.config.schema import OPTIONS
 from neuro.config.value_types import BOOLEAN
 
@@ -33,7 +33,7 @@ class Argument(NamedTuple):
     source: str
 
 
-def name_variable(flag: str) -> str:
+def variable_for_flag(flag: str) -> str:
     """Return the environment variable that corresponds to a flag."""
     return "NEUROCACHE_" + flag.removeprefix("--").replace("-", "_").upper()
 
@@ -62,16 +62,16 @@ EXTRA_FLAGS: Final = (
     ),
     ExtraFlag(_TLS_CA),
     *(ExtraFlag(flag, _OPTIONS[key.path].kind is BOOLEAN) for flag, key in RENAMED_FLAGS.items()),
-    *map(ExtraFlag, FORMER_FLAGS),
+    *map(ExtraFlag, REMOVED_FLAGS),
 )
 _OLD_FLAGS: Final = {key.old_path: flag for flag, key in RENAMED_FLAGS.items()} | {
-    path: flag for flag, path in FORMER_FLAGS.items()
+    path: flag for flag, path in REMOVED_FLAGS.items()
 }
 _FLAGS: Final = {option.path: option.flag for option in OPTIONS} | _OLD_FLAGS
 _VARIABLES: Final = {option.path: option.environment_name for option in OPTIONS} | {
-    path: name_variable(flag) for path, flag in _OLD_FLAGS.items()
+    path: variable_for_flag(flag) for path, flag in _OLD_FLAGS.items()
 }
-KNOWN_VARIABLES: Final = {*_VARIABLES.values(), *map(name_variable, OLD_CLUSTER_TLS_FLAGS)}
+KNOWN_VARIABLES: Final = {*_VARIABLES.values(), *map(variable_for_flag, OLD_CLUSTER_TLS_FLAGS)}
 
 
 def resolve_arguments(
@@ -89,8 +89,8 @@ def resolve_arguments(
     """
     from_environment = _resolve(environ, _VARIABLES, diagnostics)
     from_flags = _resolve(flags, _FLAGS, diagnostics)
-    if _TLS_CA in flags or name_variable(_TLS_CA) in environ or lacks_cluster_certificate:
-        _add_cluster_tls(environ, name_variable, from_environment, diagnostics)
+    if _TLS_CA in flags or variable_for_flag(_TLS_CA) in environ or lacks_cluster_certificate:
+        _add_cluster_tls(environ, variable_for_flag, from_environment, diagnostics)
         _add_cluster_tls(flags, str, from_flags, diagnostics)
     else:
         has_flag = _TLS_CERT in flags or _TLS_KEY in flags
@@ -140,7 +140,7 @@ def _add_site_certificate(
     files = [
         Argument(texts[name], name)
         for flag in (_TLS_CERT, _TLS_KEY)
-        for texts, name in [(flags, flag) if flag in flags else (environ, name_variable(flag))]
+        for texts, name in [(flags, flag) if flag in flags else (environ, variable_for_flag(flag))]
         if name in texts
     ]
     if not files:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from neuro.config.aliases import Diagnostics, resolve_aliases
 from neuro.config.flags import KNOWN_VARIABLES, resolve_arguments
-from neuro.config.revision import SharedText, is_shared, load_kept, read_text
+from neuro.config.revision import SharedText, is_shared, load_saved_revision, read_text
 from neuro.config.schema import OPTIONS, SECTIONS, Config
 from neuro.config.sections.https import ACME, find_https_conflicts
 from neuro.config.sites.site_loader import (
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
     from neuro.config.option import Option
     from neuro.config.sites.schema import SiteConfig
-    from neuro.config.toml_table import Locate, Where
+    from neuro.config.toml_table import KeyLocator, PathResolver
 
 _OPTIONS = {option.path: option for option in OPTIONS}
 _ENVIRONMENT_PREFIX = "NEUROCACHE_"
@@ -90,7 +90,7 @@ class LoadedConfig:
     file: Path | None
     warnings: tuple[str, ...]
     """Deprecated and removed settings, each with its first location."""
-    own: _Gathering = field(repr=False, compare=False)
+    local: _LoadState = field(repr=False, compare=False)
     """Settings from the file, the environment and the flags, without the cluster configuration."""
     shared: SharedText | None = None
 
@@ -102,7 +102,7 @@ class LoadedConfig:
         Raises:
             ConfigError: The merged configuration is invalid. The exception lists all errors.
         """
-        return _finish(self.own, self.file, shared)
+        return _finish(self.local, self.file, shared)
 
     def describe(self) -> dict[str, str]:
         """Return `{path: formatted value}` for all node options and all non-default site keys."""
@@ -112,14 +112,14 @@ class LoadedConfig:
     def describe_settings(self) -> list[dict[str, str]]:
         """Return one row per setting, with its `path`, `value`, `source` and help `text`."""
         known = {item.option.path: item for item in self.values}
-        of_sites = str(self.file or "flags")
-        if self.shared is not None and not self.own.sites:
-            of_sites = self.shared.name
+        sites_source = str(self.file or "flags")
+        if self.shared is not None and not self.local.sites:
+            sites_source = self.shared.name
         return [
             {
                 "path": path,
                 "value": value,
-                "source": known[path].source if path in known else of_sites,
+                "source": known[path].source if path in known else sites_source,
                 "text": known[path].option.help if path in known else "",
             }
             for path, value in self.describe().items()
@@ -127,27 +127,27 @@ class LoadedConfig:
 
 
 @dataclass(slots=True)
-class _Gathering:
+class _LoadState:
     values: dict[str, Any] = field(default_factory=dict)
     sources: dict[str, str] = field(default_factory=dict)
-    faults: list[str] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
     warnings: dict[str, str] = field(default_factory=dict)
-    broken: set[str] = field(default_factory=set)
+    invalid_paths: set[str] = field(default_factory=set)
     sites: tuple[SiteConfig, ...] = ()
     sites_source: str = ""
     has_read_file: bool = False
 
     @property
     def diagnostics(self) -> Diagnostics:
-        return Diagnostics(self.faults, self.warnings)
+        return Diagnostics(self.errors, self.warnings)
 
     def set(self, option: Option, value: Any, source: str) -> None:
         self.values[option.path] = value
         self.sources[option.path] = source
 
-    def fault(self, option: Option, source: str, reason: str) -> None:
-        self.faults.append(f"{source}: {option.path}: {reason}")
-        self.broken.add(option.path)
+    def add_error(self, option: Option, source: str, reason: str) -> None:
+        self.errors.append(f"{source}: {option.path}: {reason}")
+        self.invalid_paths.add(option.path)
 
 
 def load_config(
@@ -168,100 +168,103 @@ def load_config(
     Raises:
         ConfigError: The configuration is invalid. The exception lists all errors.
     """
-    gathering = _Gathering()
+    state = _LoadState()
     base = directory if directory is not None else Path.cwd()
-    file = _find_file(gathering, environ, config_file, base)
+    file = _find_file(state, environ, config_file, base)
     if file is not None:
-        _read_file(gathering, file, base)
-    _read_arguments(gathering, flags, environ, base)
-    return _finish(gathering, file, _find_shared(gathering))
+        _read_file(state, file, base)
+    _read_arguments(state, flags, environ, base)
+    return _finish(state, file, _find_shared(state))
 
 
-def _find_shared(own: _Gathering) -> SharedText | None:
+def _find_shared(local: _LoadState) -> SharedText | None:
     """Return the cluster configuration to start with: the saved revision, or the initial one."""
-    if not own.values.get("cluster.shared_config"):
+    if not local.values.get("cluster.shared_config"):
         return None
-    whole = _copy(own)
-    _fill_defaults(whole)
-    kept, first = load_kept(whole.values["node.data_dir"]), whole.values["cluster.initial_config"]
-    if kept is not None or first is None:
-        return kept
+    complete = _copy(local)
+    _fill_defaults(complete)
+    saved, first = (
+        load_saved_revision(complete.values["node.data_dir"]),
+        complete.values["cluster.initial_config"],
+    )
+    if saved is not None or first is None:
+        return saved
     try:
         return SharedText(str(first), read_text(first), first.parent)
     except ConfigError as error:
-        own.faults.append(f"{first}: {error.message}")
+        local.errors.append(f"{first}: {error.message}")
         return None
 
 
-def _copy(own: _Gathering) -> _Gathering:
+def _copy(local: _LoadState) -> _LoadState:
     return replace(
-        own,
-        values=dict(own.values),
-        sources=dict(own.sources),
-        faults=list(own.faults),
-        warnings=dict(own.warnings),
-        broken=set(own.broken),
+        local,
+        values=dict(local.values),
+        sources=dict(local.sources),
+        errors=list(local.errors),
+        warnings=dict(local.warnings),
+        invalid_paths=set(local.invalid_paths),
     )
 
 
-def _add_shared(gathering: _Gathering, shared: SharedText) -> None:
+def _add_shared(state: _LoadState, shared: SharedText) -> None:
     """Merge the cluster configuration into the node's local settings, and report overlaps."""
-    theirs = _Gathering(faults=gathering.faults, warnings=gathering.warnings)
-    _read_document(theirs, shared.name, shared.text, shared.locate)
-    gathering.broken |= theirs.broken
+    cluster_state = _LoadState(errors=state.errors, warnings=state.warnings)
+    _read_document(cluster_state, shared.name, shared.text, shared.locate)
+    state.invalid_paths |= cluster_state.invalid_paths
     twice = (
         "also set in {}; a setting can be in the cluster configuration or on the node, not both: "
         "remove one"
     )
-    for path, source in theirs.sources.items():
+    for path, source in cluster_state.sources.items():
         if not is_shared(path):
             reason = "not allowed in the cluster configuration; move it to the node's own file"
-            gathering.faults.append(f"{source}: {path}: {reason}")
-        elif path in gathering.sources:
-            gathering.faults.append(f"{source}: {path}: {twice.format(gathering.sources[path])}")
+            state.errors.append(f"{source}: {path}: {reason}")
+        elif path in state.sources:
+            state.errors.append(f"{source}: {path}: {twice.format(state.sources[path])}")
         else:
-            gathering.values[path], gathering.sources[path] = theirs.values[path], source
-    if theirs.sites and gathering.sites:
-        reason = twice.format(gathering.sites_source)
-        gathering.faults.append(f"{theirs.sites_source}: {SITES_KEY}: {reason}")
-    gathering.sites = theirs.sites or gathering.sites
+            state.values[path], state.sources[path] = cluster_state.values[path], source
+    if cluster_state.sites and state.sites:
+        reason = twice.format(state.sites_source)
+        state.errors.append(f"{cluster_state.sites_source}: {SITES_KEY}: {reason}")
+    state.sites = cluster_state.sites or state.sites
 
 
-def _finish(own: _Gathering, file: Path | None, shared: SharedText | None) -> LoadedConfig:
-    gathering = _copy(own)
+def _finish(local: _LoadState, file: Path | None, shared: SharedText | None) -> LoadedConfig:
+    state = _copy(local)
     if shared is not None:
-        _add_shared(gathering, shared)
-    _fill_defaults(gathering)
-    if not gathering.broken:
-        values = gathering.values
+        _add_shared(state, shared)
+    _fill_defaults(state)
+    if not state.invalid_paths:
+        values = state.values
         if shared is None and values["cluster.shared_config"]:
             # Without a revision the node serves nothing yet. Certificates are checked for each
             # revision.
             values = values | {"https.certificates": ACME}
-        gathering.faults.extend(find_conflicts(values, gathering.sources))
-        source = gathering.sources["origin.url"]
-        gathering.faults.extend(
+        state.errors.extend(find_conflicts(values, state.sources))
+        source = state.sources["origin.url"]
+        state.errors.extend(
             f"{source}: origin.url: {reason}"
-            for reason in find_origin_conflicts(gathering.values, gathering.sites)
+            for reason in find_origin_conflicts(state.values, state.sites)
         )
-        source = gathering.sources["https.certificates"]
-        gathering.faults.extend(
+        source = state.sources["https.certificates"]
+        state.errors.extend(
             f"{source}: https.certificates: {reason}"
-            for reason in find_https_conflicts(gathering.values, gathering.sites)
+            for reason in find_https_conflicts(state.values, state.sites)
         )
-    if gathering.faults:
-        count = len(gathering.faults)
+    if state.errors:
+        count = len(state.errors)
         raise ConfigError(
             f"the configuration has {count} error{'s' if count > 1 else ''}",
-            faults=tuple(gathering.faults),
+            faults=tuple(state.errors),
         )
     effective = tuple(
-        EffectiveValue(option, gathering.values[option.path], gathering.sources[option.path])
+        EffectiveValue(option, state.values[option.path], state.sources[option.path])
         for option in OPTIONS
     )
-    sites = join_sites(gathering.values, gathering.sites)
-    config = _build_config(gathering.values, sites)
-    return LoadedConfig(config, effective, file, tuple(gathering.warnings.values()), own, shared)
+    sites = join_sites(state.values, state.sites)
+    config = _build_config(state.values, sites)
+    return LoadedConfig(config, effective, file, tuple(state.warnings.values()), local, shared)
 
 
 def load_values(file: Path, environ: Mapping[str, str]) -> dict[str, Any]:
@@ -272,17 +275,17 @@ def load_values(file: Path, environ: Mapping[str, str]) -> dict[str, Any]:
     Raises:
         ConfigError: The file cannot be read or is not valid TOML.
     """
-    gathering = _Gathering()
-    _read_file(gathering, file.absolute(), Path.cwd())
-    if not gathering.has_read_file:
-        raise ConfigError(gathering.faults[0], faults=tuple(gathering.faults))
-    _read_arguments(gathering, {}, environ, Path.cwd())
-    _fill_defaults(gathering)
-    return gathering.values
+    state = _LoadState()
+    _read_file(state, file.absolute(), Path.cwd())
+    if not state.has_read_file:
+        raise ConfigError(state.errors[0], faults=tuple(state.errors))
+    _read_arguments(state, {}, environ, Path.cwd())
+    _fill_defaults(state)
+    return state.values
 
 
 def _find_file(
-    gathering: _Gathering, environ: Mapping[str, str], config_file: Path | None, base: Path
+    state: _LoadState, environ: Mapping[str, str], config_file: Path | None, base: Path
 ) -> Path | None:
     source = "--config"
     named = config_file
@@ -293,32 +296,32 @@ def _find_file(
         path = base / named.expanduser()
         if path.is_file():
             return path
-        gathering.faults.append(f"{source}: file not found: `{named}`")
+        state.errors.append(f"{source}: file not found: `{named}`")
         return None
     return next((path for path in default_files(environ, base) if path.is_file()), None)
 
 
-def _read_file(gathering: _Gathering, file: Path, base: Path) -> None:
+def _read_file(state: _LoadState, file: Path, base: Path) -> None:
     name = str(file.relative_to(base)) if file.is_relative_to(base) else str(file)
     try:
         text = read_text(file)
     except ConfigError as error:
-        gathering.faults.append(f"{name}: {error.message}")
+        state.errors.append(f"{name}: {error.message}")
         return
-    _read_document(gathering, name, text, _locate_in(file.parent))
+    _read_document(state, name, text, _locate_in(file.parent))
 
 
-def _read_document(gathering: _Gathering, name: str, text: str, locate: Locate) -> None:
+def _read_document(state: _LoadState, name: str, text: str, locate: PathResolver) -> None:
     try:
         document, rest = parse_text(text)
     except tomllib.TOMLDecodeError as error:
         match = re.search(r"\(at line (\d+), column (\d+)\)", str(error))
-        place = f"{name}:{match[1]}" if match else name
+        location = f"{name}:{match[1]}" if match else name
         reason = re.sub(r" \(at .*\)", "", str(error))
         reason = reason[:1].lower() + reason[1:]
-        gathering.faults.append(f"{place}: invalid TOML: {reason}")
+        state.errors.append(f"{location}: invalid TOML: {reason}")
         return
-    gathering.has_read_file = True
+    state.has_read_file = True
     find_lines = functools.cache(find_key_lines)
 
     def where(*path: str) -> str:
@@ -330,28 +333,28 @@ def _read_document(gathering: _Gathering, name: str, text: str, locate: Locate) 
 
     for section, table in document.items():
         if section == SITES_KEY:
-            gathering.sites, faults, warnings = read_sites(table, where, locate)
+            state.sites, errors, warnings = read_sites(table, where, locate)
             before, found, _ = f"\n{text}".partition(f"\n[[{SITES_KEY}")
             line = before.count("\n") + 1
-            gathering.sites_source = f"{name}:{line}" if found else name
-            gathering.faults.extend(faults)
-            gathering.warnings.update(warnings)
+            state.sites_source = f"{name}:{line}" if found else name
+            state.errors.extend(errors)
+            state.warnings.update(warnings)
             continue
-        _read_table(gathering, where, section, table, locate)
+        _read_table(state, where, section, table, locate)
 
 
 def _read_table(
-    gathering: _Gathering, where: Where, section: str, table: object, locate: Locate
+    state: _LoadState, where: KeyLocator, section: str, table: object, locate: PathResolver
 ) -> None:
     if section not in SECTIONS:
         is_section = isinstance(table, dict)
         kind = "section" if is_section else "key"
-        gathering.faults.append(
+        state.errors.append(
             f"{where(section)}: unknown {kind} `{section}`{_suggest(section, is_section)}"
         )
         return
     if not isinstance(table, dict):
-        gathering.faults.append(
+        state.errors.append(
             f"{where(section)}: `{section}` must be a section; write `[{section}]` above its keys"
         )
         return
@@ -360,44 +363,44 @@ def _read_table(
         return where(section, path.partition(".")[2])
 
     given = {f"{section}.{key}": item for key, item in table.items()}
-    for path, (item, written) in resolve_aliases(given, gathering.diagnostics, source_of).items():
+    for path, (item, written) in resolve_aliases(given, state.diagnostics, source_of).items():
         source, option = source_of(written), _OPTIONS.get(path)
         if option is None:
-            gathering.faults.append(f"{source}: unknown key `{path}`{_suggest(path, False)}")
+            state.errors.append(f"{source}: unknown key `{path}`{_suggest(path, False)}")
             continue
         try:
             value = option.kind.parse_toml(item)
         except UnitError as error:
-            gathering.fault(option, source, error.message)
+            state.add_error(option, source, error.message)
             continue
-        _accept(gathering, option, value, source, locate)
+        _accept(state, option, value, source, locate)
 
 
 def _read_arguments(
-    gathering: _Gathering, flags: Mapping[str, str], environ: Mapping[str, str], base: Path
+    state: _LoadState, flags: Mapping[str, str], environ: Mapping[str, str], base: Path
 ) -> None:
     """Apply the environment, then the flags."""
-    _check_variable_names(gathering, environ)
-    in_file = gathering.values.keys()
+    _check_variable_names(state, environ)
+    in_file = state.values.keys()
     has_ca = "cluster.tls_ca_file" in in_file
     lacks_certificate = has_ca and not (
         in_file >= {"cluster.tls_certificate_file", "cluster.tls_key_file"}
     )
     for arguments in resolve_arguments(
-        flags, environ, gathering.diagnostics, lacks_cluster_certificate=lacks_certificate
+        flags, environ, state.diagnostics, lacks_cluster_certificate=lacks_certificate
     ):
         for path, (text, source) in arguments.items():
-            _read_text(gathering, _OPTIONS[path], text, source, base)
+            _read_text(state, _OPTIONS[path], text, source, base)
             is_ambiguous = source in ("--tls-cert", "NEUROCACHE_TLS_CERT")
             if has_ca and is_ambiguous and path == "https.certificates":
-                gathering.diagnostics.warnings["--tls-cert"] = (
+                state.diagnostics.warnings["--tls-cert"] = (
                     f"{source}: this certificate is served to clients and no longer overrides "
                     "`cluster.tls_certificate_file`; use `--tls CERT,KEY` for clients, or "
                     "`--cluster-tls-cert` and `--cluster-tls-key` for TLS between nodes"
                 )
 
 
-def _check_variable_names(gathering: _Gathering, environ: Mapping[str, str]) -> None:
+def _check_variable_names(state: _LoadState, environ: Mapping[str, str]) -> None:
     for name in sorted(environ.keys() - KNOWN_VARIABLES):
         if not name.startswith(_ENVIRONMENT_PREFIX) or name == CONFIG_VARIABLE:
             continue
@@ -406,46 +409,46 @@ def _check_variable_names(gathering: _Gathering, environ: Mapping[str, str]) -> 
         current = [option.environment_name for option in OPTIONS]
         near = difflib.get_close_matches(name, current, n=1, cutoff=0.6)
         hint = f"; did you mean `{near[0]}`?" if near else ""
-        gathering.faults.append(f"environment: unknown variable `{name}`{hint}")
+        state.errors.append(f"environment: unknown variable `{name}`{hint}")
 
 
-def _read_text(
-    gathering: _Gathering, option: Option, text: str, source: str, directory: Path
-) -> None:
+def _read_text(state: _LoadState, option: Option, text: str, source: str, directory: Path) -> None:
     try:
         value = option.kind.parse(text)
     except UnitError as error:
-        gathering.fault(option, source, error.message)
+        state.add_error(option, source, error.message)
         return
-    _accept(gathering, option, value, source, _locate_in(directory))
+    _accept(state, option, value, source, _locate_in(directory))
 
 
-def _accept(gathering: _Gathering, option: Option, value: Any, source: str, locate: Locate) -> None:
+def _accept(
+    state: _LoadState, option: Option, value: Any, source: str, locate: PathResolver
+) -> None:
     """Check the range, make paths absolute, and override any value of lower precedence."""
     if (error_text := option.check_range(value)) is not None:
-        gathering.fault(option, source, error_text)
+        state.add_error(option, source, error_text)
         return
     if option.kind.is_path:
         value = _make_absolute(value, locate)
-    gathering.set(option, value, source)
+    state.set(option, value, source)
 
 
-def _make_absolute(value: Any, locate: Locate) -> Any:
+def _make_absolute(value: Any, locate: PathResolver) -> Any:
     """Resolve a path or a tuple of paths. Keywords such as `auto` are returned unchanged."""
     if isinstance(value, tuple):
         return tuple(_make_absolute(item, locate) for item in value)
     return locate(value) if isinstance(value, Path) else value
 
 
-def _locate_in(directory: Path) -> Locate:
+def _locate_in(directory: Path) -> PathResolver:
     return lambda path: (directory / path.expanduser()).absolute()
 
 
-def _fill_defaults(gathering: _Gathering) -> None:
+def _fill_defaults(state: _LoadState) -> None:
     for option in OPTIONS:
-        if option.path not in gathering.values:
-            value = option.default if option.derive is None else option.derive(gathering.values)
-            gathering.set(option, value, "default")
+        if option.path not in state.values:
+            value = option.default if option.derive is None else option.derive(state.values)
+            state.set(option, value, "default")
 
 
 def _suggest(path: str, is_section: bool) -> str:
@@ -497,7 +500,7 @@ def find_key_lines(text: str) -> dict[KeyPath, int]:
             header = _HEADER.match(original) if line.lstrip().startswith("[") else None
             if header:
                 is_array = line.lstrip().startswith("[[")
-                table = _place(_split_key(header[1])[0], counts, is_array=is_array)
+                table = _index_table_path(_split_key(header[1])[0], counts, is_array=is_array)
                 lines.setdefault(table, number)
                 continue
             path, rest = _split_key(original)
@@ -508,7 +511,7 @@ def find_key_lines(text: str) -> dict[KeyPath, int]:
     return lines
 
 
-def _place(path: KeyPath, counts: dict[KeyPath, int], *, is_array: bool) -> KeyPath:
+def _index_table_path(path: KeyPath, counts: dict[KeyPath, int], *, is_array: bool) -> KeyPath:
     """Insert array indices into a table's path. A `[[table]]` header also advances `counts`."""
     placed: KeyPath = ()
     for depth, part in enumerate(path):

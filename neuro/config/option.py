@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 if TYPE_CHECKING:
-    from neuro.config.value_types import Kind
+    from neuro.config.value_types import ValueType
 
 T = TypeVar("T")
 Values = Mapping[str, Any]
@@ -52,7 +52,7 @@ class Option:
     """Name in the file. Defaults to the attribute name without the suffix `_ms`."""
     attribute: str = ""
     """Name of the dataclass field that holds the value."""
-    kind: Kind
+    kind: ValueType
     help: str
     reason: str
     """Rationale for the default, shown on the reference page."""
@@ -102,7 +102,7 @@ class Option:
 
 
 def option(
-    kind: Kind,
+    kind: ValueType,
     text: str,
     *,
     reason: str = "",

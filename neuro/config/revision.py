@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from neuro.config.sections.https import ACME, AUTO, OFF
-from neuro.config.sites.site_loader import NAMES_FILE, split_sites
+from neuro.config.sites.site_loader import FILE_KEY_PATTERN, split_sites
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -45,15 +45,15 @@ TEXT_BYTES_MAX: Final = 16 << 20
 FILES_BYTES_MAX: Final = 8 << 20
 DIRECTORY_NAME: Final = "config"
 """Subdirectory of the data directory that holds the saved revision and its files."""
-KEPT_NAME: Final = "revision"
+SAVED_FILE_NAME: Final = "revision"
 _FILES_NAME: Final = "files"
-_OWN_OPTION: Final = "cache.object_bytes_max"  # Each node opens its slab with this value.
+_LOCAL_OPTION: Final = "cache.object_bytes_max"  # Each node opens its slab with this value.
 _CERTIFICATES: Final = re.compile("certificates")
 
 
 def is_shared(path: str) -> bool:
     """Whether the option with this dotted path may be set in the cluster configuration."""
-    return path.partition(".")[0] in SHARED_SECTIONS and path != _OWN_OPTION
+    return path.partition(".")[0] in SHARED_SECTIONS and path != _LOCAL_OPTION
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +64,7 @@ class SharedText:
     """Name used in messages: `revision 17`, or the path of a file."""
     text: str = field(repr=False)
     directory: Path
-    places: Mapping[str, Path] | None = None
+    local_paths: Mapping[str, Path] | None = None
     """Local path of each referenced file. None if the text was read from a plain file, whose
     references are resolved relative to `directory`.
     """
@@ -73,9 +73,9 @@ class SharedText:
 
     def locate(self, named: Path) -> Path:
         """Return the path on this node of a file that the configuration references."""
-        if self.places is None:
+        if self.local_paths is None:
             return (self.directory / named.expanduser()).absolute()
-        return self.places.get(str(named), self.directory / "missing" / named.name)
+        return self.local_paths.get(str(named), self.directory / "missing" / named.name)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,11 +104,11 @@ class Revision:
             text, files, *_ = msgpack.unpackb(zlib.decompress(data))
             return cls(str(text), dict(files))
         except (ValueError, TypeError, zlib.error) as error:
-            raise refuse(
+            raise make_config_error(
                 "cannot decode the revision: its data is corrupt; push it again"
             ) from error
 
-    def find_inside(self, name: str) -> dict[str, bytes]:
+    def files_under(self, name: str) -> dict[str, bytes]:
         """Return the contents of the file or directory `name`, indexed by the path suffix after it.
 
         A single file has the key `""`. The result is empty if the revision does not contain `name`.
@@ -121,32 +121,36 @@ class Revision:
             if path.startswith(f"{name}/") and ".." not in path.removeprefix(name).split("/")
         }
 
-    def place(self, data_dir: Path, name: str, number: int = 0, digest: str = "") -> SharedText:
+    def to_shared_text(
+        self, data_dir: Path, name: str, number: int = 0, digest: str = ""
+    ) -> SharedText:
         """Assign each referenced file its local path below `data_dir`, without writing anything.
 
         Paths contain a hash of the contents, so a rule compares as changed exactly when its file
         has changed.
         """
         root = data_dir / DIRECTORY_NAME / _FILES_NAME
-        places = {
-            named: root / name_bytes(msgpack.packb(sorted(inside.items()))) / _name_place(named)
-            for named in find_named_files(self.text)
-            if (inside := self.find_inside(named))
+        local_paths = {
+            named: root
+            / hash_bytes(msgpack.packb(sorted(inside.items())))
+            / _local_file_name(named)
+            for named in find_referenced_files(self.text)
+            if (inside := self.files_under(named))
         }
-        return SharedText(name, self.text, root, places, number, digest)
+        return SharedText(name, self.text, root, local_paths, number, digest)
 
 
-def name_bytes(data: bytes) -> str:
+def hash_bytes(data: bytes) -> str:
     """Return the 128-bit BLAKE2b digest of `data` as 32 hexadecimal digits."""
     return blake2b(data, digest_size=16).hexdigest()
 
 
-def refuse(*faults: str) -> ConfigError:
+def make_config_error(*errors: str) -> ConfigError:
     """Build a `ConfigError` from one or more error messages."""
-    return ConfigError("; ".join(faults), faults=faults)
+    return ConfigError("; ".join(errors), faults=errors)
 
 
-def _name_place(named: str) -> str:
+def _local_file_name(named: str) -> str:
     """Return the local file name, keeping the extension because it determines the content type."""
     return Path(named).name.lstrip(".") or "folder"
 
@@ -154,7 +158,7 @@ def _name_place(named: str) -> str:
 # -- Files that a configuration references.
 
 
-def find_named_files(text: str) -> dict[str, bool]:
+def find_referenced_files(text: str) -> dict[str, bool]:
     """Return the file paths referenced in `text`, each mapped to whether it contains a secret.
 
     The result is empty if `text` is not valid TOML.
@@ -167,7 +171,7 @@ def _find_uses(text: str) -> dict[str, set[str]]:
     naming = (
         piece
         for piece in split_sites(text)
-        if NAMES_FILE.search(piece) or _CERTIFICATES.search(piece)
+        if FILE_KEY_PATTERN.search(piece) or _CERTIFICATES.search(piece)
     )
     try:
         documents = [tomllib.loads(piece) for piece in naming]
@@ -208,12 +212,12 @@ def read_text(file: Path) -> str:
         with file.open("rb") as stream:
             data = stream.read(TEXT_BYTES_MAX + 1)
         if len(data) > TEXT_BYTES_MAX:
-            raise refuse(f"the file exceeds the limit of {TEXT_BYTES_MAX >> 20} MiB")
+            raise make_config_error(f"the file exceeds the limit of {TEXT_BYTES_MAX >> 20} MiB")
         return data.decode("utf-8")
     except OSError as error:
-        raise refuse(f"cannot be read: {error.strerror}") from error
+        raise make_config_error(f"cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:
-        raise refuse(f"invalid UTF-8 at byte {error.start}") from error
+        raise make_config_error(f"invalid UTF-8 at byte {error.start}") from error
 
 
 def gather_files(text: str, directory: Path) -> Revision:
@@ -225,22 +229,24 @@ def gather_files(text: str, directory: Path) -> Revision:
         ConfigError: A file is unreadable, or the files exceed `FILES_BYTES_MAX` in total.
     """
     files: dict[str, bytes] = {}
-    room = FILES_BYTES_MAX
-    for name in find_named_files(text):
+    remaining_bytes = FILES_BYTES_MAX
+    for name in find_referenced_files(text):
         path = directory / Path(name).expanduser()
         try:
             for file in _list_files(path):
                 with file.open("rb") as stream:
-                    data = stream.read(room + 1)
-                if (room := room - len(data)) < 0:
+                    data = stream.read(remaining_bytes + 1)
+                if (remaining_bytes := remaining_bytes - len(data)) < 0:
                     limit = f"{FILES_BYTES_MAX >> 20} MiB"
-                    raise refuse(
+                    raise make_config_error(
                         f"`{name}` takes the referenced files above the total limit of {limit}; "
                         "reference fewer or smaller files"
                     )
                 files[name if file == path else f"{name}/{file.relative_to(path)}"] = data
         except OSError as error:
-            raise refuse(f"`{error.filename}` cannot be read: {error.strerror}") from error
+            raise make_config_error(
+                f"`{error.filename}` cannot be read: {error.strerror}"
+            ) from error
     return Revision(text, files)
 
 
@@ -255,14 +261,16 @@ def complete_files(text: str, files: Mapping[str, bytes], stable: Revision) -> R
     allowed: dict[str, set[str]] = {}
     for name, keys in _find_uses(stable.text).items() if stable.files else ():
         if any(map(FILE_KEYS.get, keys)):
-            for rest in stable.find_inside(name):
+            for rest in stable.files_under(name):
                 allowed.setdefault(name + rest, set()).update(keys)
     for name, keys in _find_uses(text).items():
-        if not (inside := given.find_inside(name)):
-            if not (inside := stable.find_inside(name)):
-                raise refuse(f"file not found: `{name}`; push from a host that has this file")
+        if not (inside := given.files_under(name)):
+            if not (inside := stable.files_under(name)):
+                raise make_config_error(
+                    f"file not found: `{name}`; push from a host that has this file"
+                )
             if any(keys - allowed.get(name + rest, keys) for rest in inside):
-                raise refuse(
+                raise make_config_error(
                     f"`{name}` contains a secret and cannot be reused for another setting; use a "
                     "different file"
                 )
@@ -280,39 +288,41 @@ def _list_files(path: Path) -> list[Path]:
 # is unreachable.
 
 
-def pack_kept(number: int, packed: bytes) -> bytes:
+def pack_saved_revision(number: int, packed: bytes) -> bytes:
     """Return the contents of the saved revision file: the number, a newline and the revision."""
     return b"%d\n%b" % (number, packed)
 
 
-def read_kept(data_dir: Path) -> tuple[int, bytes] | None:
+def read_saved_revision(data_dir: Path) -> tuple[int, bytes] | None:
     """Return the number and bytes of the revision saved on disk, or None if it is unreadable."""
     try:
-        number, _, packed = (data_dir / DIRECTORY_NAME / KEPT_NAME).read_bytes().partition(b"\n")
+        number, _, packed = (
+            (data_dir / DIRECTORY_NAME / SAVED_FILE_NAME).read_bytes().partition(b"\n")
+        )
         return int(number), packed
     except (OSError, ValueError):
         return None
 
 
-def load_kept(data_dir: Path) -> SharedText | None:
+def load_saved_revision(data_dir: Path) -> SharedText | None:
     """Load the revision that is saved in `data_dir`.
 
     Return None if it is missing, corrupt or lacks a file; the cluster has another copy.
     """
-    if (kept := read_kept(data_dir)) is None:
+    if (saved := read_saved_revision(data_dir)) is None:
         return None
-    number, packed = kept
+    number, packed = saved
     try:
         revision = Revision.from_bytes(packed)
     except ConfigError:
         return None
-    shared = revision.place(data_dir, f"revision {number}", number, name_bytes(packed))
-    return shared if all(place.exists() for place in (shared.places or {}).values()) else None
+    shared = revision.to_shared_text(data_dir, f"revision {number}", number, hash_bytes(packed))
+    return shared if all(path.exists() for path in (shared.local_paths or {}).values()) else None
 
 
 def remove_other_files(data_dir: Path, used: SharedText) -> None:
     """Delete the files of all revisions except `used`, because they may contain private keys."""
-    kept = {place.parent for place in (used.places or {}).values()}
-    for folder in (data_dir / DIRECTORY_NAME / _FILES_NAME).glob("*"):
-        if folder not in kept:
-            shutil.rmtree(folder, ignore_errors=True)
+    in_use = {path.parent for path in (used.local_paths or {}).values()}
+    for directory in (data_dir / DIRECTORY_NAME / _FILES_NAME).glob("*"):
+        if directory not in in_use:
+            shutil.rmtree(directory, ignore_errors=True)

@@ -30,7 +30,7 @@ from neuro.config.value_types import (
     ADDRESSES,
     BOOLEAN,
     DURATION,
-    HOST_FIELD,
+    HOST_HEADER,
     INTEGER,
     ORIGIN_URL,
     PATH,
@@ -241,7 +241,7 @@ class OriginConfig:
         flag="--origin",
     )
     host: str | None = option(
-        HOST_FIELD,
+        HOST_HEADER,
         "`Host` header sent to the origin. If unset, the client's `Host` is forwarded, unless "
         "`origin.url` has a public host name such as `example.org`, which is then used",
     )

@@ -49,14 +49,14 @@ def read_secret(file: Path, *, bytes_min: int = SECRET_BYTES_MIN) -> Secret:
         with file.open("rb") as stream:
             data = stream.read(SECRET_BYTES_MAX + 1)
     except OSError as error:
-        raise _fault(file, f"cannot be read: {error.strerror}") from error
+        raise _make_error(file, f"cannot be read: {error.strerror}") from error
     text = data.strip()
     if len(data) > SECRET_BYTES_MAX or len(text) < bytes_min:
-        raise _fault(file, f"must contain {bytes_min} to {SECRET_BYTES_MAX} characters")
+        raise _make_error(file, f"must contain {bytes_min} to {SECRET_BYTES_MAX} characters")
     if any(not 0x21 <= byte <= 0x7E for byte in text):
-        raise _fault(file, "must contain one line of printable ASCII without spaces")
+        raise _make_error(file, "must contain one line of printable ASCII without spaces")
     return Secret(text.decode("ascii"))
 
 
-def _fault(file: Path, reason: str) -> ConfigError:
+def _make_error(file: Path, reason: str) -> ConfigError:
     return ConfigError(f"secret file `{file}` {reason}", faults=(f"`{file}` {reason}",))

@@ -12,15 +12,15 @@ from typing import Any, Protocol
 
 from neuro.config.aliases import RENAMED_KEYS, Diagnostics, resolve_aliases
 from neuro.config.option import Option, keys_of, subtables_of
-from neuro.config.value_types import ArrayKind, toml_name
+from neuro.config.value_types import ArrayType, describe_toml_type
 from neuro.errors import UnitError
 
 TABLES_MAX = 1_000
-Locate = Callable[[Path], Path]
+PathResolver = Callable[[Path], Path]
 """Function that resolves a path, as written in the configuration, to a local file."""
 
 
-class Where(Protocol):
+class KeyLocator(Protocol):
     """Function that returns the location of a key as `FILE:LINE`, for error messages."""
 
     def __call__(self, *path: str) -> str: ...
@@ -29,11 +29,11 @@ class Where(Protocol):
 class TableReader:
     """Converter from TOML tables to dataclasses. It collects errors with their file and line."""
 
-    def __init__(self, where: Where, locate: Locate) -> None:
+    def __init__(self, where: KeyLocator, locate: PathResolver) -> None:
         self._where = where
         self._locate = locate
         self.diagnostics = Diagnostics()
-        self.faults = self.diagnostics.errors
+        self.errors = self.diagnostics.errors
 
     def read_array(
         self, table_type: type[Any], value: object, *path: str, count_max: int = TABLES_MAX
@@ -45,11 +45,13 @@ class TableReader:
         """
         kinds = (dict, table_type)
         if not isinstance(value, list) or not all(isinstance(item, kinds) for item in value):
-            name = _generic(path)
-            self.fault(path, f"expected an array of tables; write `[[{name}]]` above its keys")
+            name = _path_without_indices(path)
+            self.add_error(path, f"expected an array of tables; write `[[{name}]]` above its keys")
             return ()
         if len(value) > count_max:
-            self.fault(path, f"too many entries: found {len(value)}, expected at most {count_max}")
+            self.add_error(
+                path, f"too many entries: found {len(value)}, expected at most {count_max}"
+            )
             return ()
         found = [
             self.read(table_type, item, *path, str(index)) if isinstance(item, dict) else item
@@ -59,11 +61,11 @@ class TableReader:
 
     def read(self, table_type: type[Any], value: Mapping[str, Any], *path: str) -> Any:
         """Convert one table into a `table_type` instance, or record its errors and return None."""
-        count = len(self.faults)
+        count = len(self.errors)
         keys = keys_of(table_type)
         inner = subtables_of(table_type)
         values: dict[str, Any] = {}
-        prefix = _current_prefix(_generic(path))
+        prefix = _current_prefix(_path_without_indices(path))
         settings = resolve_aliases(
             {prefix + name: item for name, item in value.items()},
             self.diagnostics,
@@ -80,50 +82,50 @@ class TableReader:
                 elif isinstance(item, dict):
                     values[name] = self.read(inner_type, item, *at)
                 else:
-                    self.fault(at, f"expected a table, found {toml_name(item)}")
+                    self.add_error(at, f"expected a table, found {describe_toml_type(item)}")
             else:
                 near = difflib.get_close_matches(name, [*keys, *inner], n=1, cutoff=0.6)
                 hint = f"; did you mean `{near[0]}`?" if near else ""
-                self.faults.append(f"{self._where(*at)}: unknown key `{_dotted(at)}`{hint}")
+                self.errors.append(f"{self._where(*at)}: unknown key `{_dotted(at)}`{hint}")
         for key in keys.values():
             if key.is_required and prefix + key.key not in settings:
-                self.fault((*path, key.key), "required key is missing", at=path)
-        if len(self.faults) > count:
+                self.add_error((*path, key.key), "required key is missing", at=path)
+        if len(self.errors) > count:
             return None
-        made = table_type(**values)
-        for name, reason in _find_errors(made):
-            self.fault((*path, name), reason)
-        return made if len(self.faults) == count else None
+        instance = table_type(**values)
+        for name, reason in _find_errors(instance):
+            self.add_error((*path, name), reason)
+        return instance if len(self.errors) == count else None
 
-    def fault(self, path: tuple[str, ...], reason: str, *, at: tuple[str, ...] = ()) -> None:
+    def add_error(self, path: tuple[str, ...], reason: str, *, at: tuple[str, ...] = ()) -> None:
         """Record an error for the key at `path`. If `at` is given, report the line of that key."""
-        self.faults.append(f"{self._where(*(at or path))}: {_dotted(path)}: {reason}")
+        self.errors.append(f"{self._where(*(at or path))}: {_dotted(path)}: {reason}")
 
     def _read_key(self, key: Option, item: object, values: dict[str, Any], *path: str) -> None:
         try:
             value = key.kind.parse_toml(item)
         except UnitError as error:
-            self.fault(path, error.message)
+            self.add_error(path, error.message)
             return
         if (error_text := key.check_range(value)) is not None:
-            self.fault(path, error_text)
+            self.add_error(path, error_text)
             return
-        if isinstance(key.kind, ArrayKind) and len(set(value)) != len(value):
-            self.fault(path, "the list has a duplicate item; remove it")
+        if isinstance(key.kind, ArrayType) and len(set(value)) != len(value):
+            self.add_error(path, "the list has a duplicate item; remove it")
             return
         if key.kind.is_path:
             value = self._locate(value)
         values[key.attribute] = value
 
 
-def _find_errors(made: Any) -> Iterator[tuple[str, str]]:
+def _find_errors(instance: Any) -> Iterator[tuple[str, str]]:
     """Yield (key, message) from the table's own `find_errors` method, if it has one."""
-    check = getattr(made, "find_errors", None)
+    check = getattr(instance, "find_errors", None)
     if check is not None:
         yield from check()
 
 
-def _generic(path: tuple[str, ...]) -> str:
+def _path_without_indices(path: tuple[str, ...]) -> str:
     """Return a dotted path without array indices, such as `site.key.query`."""
     return ".".join(part for part in path if not part.isdecimal())
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from neuro.units import Address
 
 _MS_PER_S = 1_000
-_FURTHER_ADDRESSES_MAX = 8  # Mirrors `count_max` in zig/src/engine/listeners.zig.
+_EXTRA_BINDS_MAX = 8  # Mirrors `count_max` in zig/src/engine/listeners.zig.
 _WHOLE_SECONDS = (
     *("cache.default_ttl", "cache.negative_ttl", "cache.stale_when_disconnected", "zone.ttl"),
 )
@@ -40,126 +40,130 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
         sources: Where each option was set, by path.
     """
 
-    def fault(path: str, reason: str) -> str:
+    def format_error(path: str, reason: str) -> str:
         return f"{sources[path]}: {path}: {reason}"
 
     edge: Address = values["edge.bind"]
     admin: Address = values["admin.bind"]
-    also = [("edge.extra_binds", address) for address in values["edge.extra_binds"]]
-    for path, address in (("edge.bind", edge), *also, ("admin.bind", admin)):
+    extra_binds = [("edge.extra_binds", address) for address in values["edge.extra_binds"]]
+    for path, address in (("edge.bind", edge), *extra_binds, ("admin.bind", admin)):
         if not _is_numeric(address.host):
-            yield fault(
+            yield format_error(
                 path, f"`{address.host}` is a host name; expected an IP address to listen on"
             )
         elif not address.is_loopback and not values["node.insecure"]:
             has_tls = path != "admin.bind"
             if has_tls and values["https.certificates"] not in (AUTO, OFF):
                 continue
-            way_out = "configure a certificate with `--tls acme` or `--tls CERTIFICATE,KEY`, "
-            yield fault(
+            tls_hint = "configure a certificate with `--tls acme` or `--tls CERTIFICATE,KEY`, "
+            yield format_error(
                 path,
                 f"`{address}` would be reachable from other hosts without TLS; listen on "
-                f"`127.0.0.1`, {way_out if has_tls else ''}or allow it with `--insecure`",
+                f"`127.0.0.1`, {tls_hint if has_tls else ''}or allow it with `--insecure`",
             )
-    if len(also) > _FURTHER_ADDRESSES_MAX:
-        yield fault(
+    if len(extra_binds) > _EXTRA_BINDS_MAX:
+        yield format_error(
             "edge.extra_binds",
-            f"too many addresses: found {len(also)}, expected at most {_FURTHER_ADDRESSES_MAX}",
+            f"too many addresses: found {len(extra_binds)}, expected at most {_EXTRA_BINDS_MAX}",
         )
     families = {":" in address.host for address in (edge, *values["edge.extra_binds"])}
     for host in values["dns.addresses"]:
         if (":" in host) not in families and not values["edge.proxy_protocol"]:
             wanted = f"{'[::]' if ':' in host else '0.0.0.0'}:{edge.port}"  # noqa: S104
-            yield fault(
+            yield format_error(
                 "dns.addresses",
                 f"the node does not listen on the IP version of `{host}`; add `{wanted}` to "
                 "`edge.extra_binds`",
             )
     if edge.port and edge == admin:
-        yield fault("admin.bind", f"`{admin}` is already used by `edge.bind`; choose another port")
+        yield format_error(
+            "admin.bind", f"`{admin}` is already used by `edge.bind`; choose another port"
+        )
     if values["edge.proxy_protocol"] and not values["edge.trusted_proxies"]:
-        yield fault(
+        yield format_error(
             "edge.proxy_protocol", "requires `edge.trusted_proxies`; list the load balancers there"
         )
     if values["edge.trust_forwarded_host"] and not values["edge.trusted_proxies"]:
-        yield fault("edge.trust_forwarded_host", "has no effect without `edge.trusted_proxies`")
+        yield format_error(
+            "edge.trust_forwarded_host", "has no effect without `edge.trusted_proxies`"
+        )
     if values["cache.object_bytes_max"] > values["node.cache_size"]:
-        yield fault(
+        yield format_error(
             "cache.object_bytes_max", "exceeds `node.cache_size`; reduce it or enlarge the cache"
         )
     for path in _WHOLE_SECONDS:
         if values[path] % _MS_PER_S:
-            yield fault(path, f"expected whole seconds, found {values[path]}ms")
+            yield format_error(path, f"expected whole seconds, found {values[path]}ms")
     origin = values["origin.url"]
     if origin is not None and origin.rpartition("://")[2] == str(edge):
-        yield fault(
+        yield format_error(
             "origin.url",
             f"`{origin}` is this node's own `edge.bind`, so requests would loop; use the address "
             "of your origin server",
         )
     if values["cluster.shared_config"] and not values["cluster.enabled"]:
-        yield fault("cluster.shared_config", "requires the KV store; remove `--no-cluster`")
+        yield format_error("cluster.shared_config", "requires the KV store; remove `--no-cluster`")
     if values["cluster.initial_config"] is not None and not values["cluster.shared_config"]:
-        yield fault("cluster.initial_config", "requires `cluster.shared_config = true`")
+        yield format_error("cluster.initial_config", "requires `cluster.shared_config = true`")
     if values["cluster.enabled"]:
-        yield from _find_cluster_faults(values, fault_of=fault)
-        yield from _find_etcd_faults(values, fault_of=fault)
-    yield from _find_file_faults(values, fault_of=fault)
+        yield from _find_cluster_errors(values, format_error=format_error)
+        yield from _find_etcd_errors(values, format_error=format_error)
+    yield from _find_file_errors(values, format_error=format_error)
 
 
-def _find_cluster_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
+def _find_cluster_errors(values: Values, *, format_error: Any) -> Iterator[str]:
     tls = [path for path in _TLS_FILES if values[path] is not None]
     for path in _TLS_FILES:
         if tls and path not in tls:
-            yield fault_of(path, f"not set, but required by `{tls[0]}`")
+            yield format_error(path, f"not set, but required by `{tls[0]}`")
     for path in ("cluster.raft_bind", "cluster.client_bind"):
         address: Address = values[path]
         if not _is_numeric(address.host):
-            yield fault_of(
+            yield format_error(
                 path,
                 f"`{address.host}` is a host name; expected an IP address to listen on",
             )
         elif not address.is_loopback and not tls and not values["node.insecure"]:
-            yield fault_of(
+            yield format_error(
                 path,
                 f"`{address}` would be reachable from other hosts without TLS; create "
                 "certificates with `neurocache ctl ca`, or allow it with `--insecure`",
             )
     if values["cluster.transport"] == "quic" and not tls:
-        yield fault_of("cluster.transport", f"`quic` requires {_TLS_KEYS}")
+        yield format_error("cluster.transport", f"`quic` requires {_TLS_KEYS}")
     if values["cluster.managed_ca"] and not tls:
-        yield fault_of("cluster.managed_ca", f"requires {_TLS_KEYS}")
+        yield format_error("cluster.managed_ca", f"requires {_TLS_KEYS}")
     if values["cluster.witness"] and not values["cluster.join"]:
-        yield fault_of(
+        yield format_error(
             "cluster.witness", "requires `cluster.join`: a witness cannot bootstrap a cluster"
         )
     peers = values["cluster.peers"]
     if values["cluster.join"] and not peers:
-        yield fault_of(
+        yield format_error(
             "cluster.join",
             "requires `cluster.peers`; list the members of the existing cluster there",
         )
     nodes = [peer.node for peer in peers or ()]
     if nodes and not values["cluster.join"] and values["node.id"] not in nodes:
-        yield fault_of(
+        yield format_error(
             "cluster.peers",
             f"does not include this node (ID {values['node.id']}); add it, or correct `node.id`",
         )
 
 
-def _find_etcd_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
+def _find_etcd_errors(values: Values, *, format_error: Any) -> Iterator[str]:
     endpoints: tuple[Address, ...] = values["cluster.control_plane"]
     if not endpoints:
         return
     for path in ("cluster.peers", "cluster.join", "cluster.managed_ca"):
         if values[path]:
-            yield fault_of(
+            yield format_error(
                 path, "cannot be used with etcd, where nodes discover each other; remove it"
             )
     if values["etcd.tls_ca_file"] is None and not values["node.insecure"]:
         for endpoint in endpoints:
             if not endpoint.is_loopback:
-                yield fault_of(
+                yield format_error(
                     "cluster.control_plane",
                     f"the connection to `{endpoint}` would not use TLS; set etcd's CA with "
                     "`--etcd-ca FILE`, or allow it with `--insecure`",
@@ -173,17 +177,17 @@ def _find_etcd_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
     )
     for given, other in needed:
         if values[given] is not None and values[other] is None:
-            yield fault_of(other, f"not set, but required by `{given}`")
+            yield format_error(other, f"not set, but required by `{given}`")
     content: Address = values["sharing.content_bind"]
     if values["sharing.enabled"] and content.host in ("0.0.0.0", "::"):  # noqa: S104
-        yield fault_of(
+        yield format_error(
             "sharing.content_bind",
             f"`{content}` is advertised to other nodes, which cannot connect to it; use this "
             "node's own IP address",
         )
 
 
-def _find_file_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
+def _find_file_errors(values: Values, *, format_error: Any) -> Iterator[str]:
     files = ("objects.token_file", "origin.tls_ca_file", "etcd.password_file")
     for path in (*files, *_TLS_FILES, *_ETCD_FILES):
         file: Path | None = values[path]
@@ -192,12 +196,12 @@ def _find_file_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
         try:
             mode = file.stat().st_mode
         except OSError as error:
-            yield fault_of(path, f"`{file}` cannot be read: {error.strerror}")
+            yield format_error(path, f"`{file}` cannot be read: {error.strerror}")
             continue
         if not stat.S_ISREG(mode):
-            yield fault_of(path, f"`{file}` is not a file")
+            yield format_error(path, f"`{file}` is not a file")
         elif path in _PRIVATE_FILES and mode & stat.S_IROTH:
-            yield fault_of(path, f"`{file}` is world-readable; run `chmod 600 {file}`")
+            yield format_error(path, f"`{file}` is world-readable; run `chmod 600 {file}`")
 
 
 def _is_numeric(host: str) -> bool:

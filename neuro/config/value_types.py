@@ -32,14 +32,14 @@ ITEMS_MAX = 1_000
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class ValueType:
     """Parser and formatter for one type of option value, such as a size or a duration.
 
     `expected` describes valid values, and completes the error message "expected ...".
     """
 
     name: str
-    wants: str
+    expected: str
     metavar: str
     parse: Callable[[str], Any]
     format: Callable[[Any], str]
@@ -64,19 +64,21 @@ class Kind:
             return self.parse(str(value))
         if isinstance(value, str) and self.is_text_in_toml:
             return self.parse(value)
-        raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
+        raise UnitError(
+            f"expected {self.expected}, found {describe_toml_type(value)}", text=str(value)
+        )
 
 
-def choice(*names: str) -> Kind:
+def choice(*names: str) -> ValueType:
     """Return a value type that accepts exactly one of `names`."""
 
     def parse(text: str) -> str:
         if text in names:
             return text
-        raise UnitError(f"expected {wants}, found `{text}`", text=text)
+        raise UnitError(f"expected {expected}, found `{text}`", text=text)
 
-    wants = "one of " + ", ".join(f"`{name}`" for name in names)
-    return Kind("choice", wants, "|".join(names), parse, str, choices=names)
+    expected = "one of " + ", ".join(f"`{name}`" for name in names)
+    return ValueType("choice", expected, "|".join(names), parse, str, choices=names)
 
 
 def _parse_integer(text: str) -> int:
@@ -118,7 +120,7 @@ _OTHER_PROTOCOLS = {
 def _parse_origin_url(text: str) -> str:
     if _PLAIN_ORIGIN.fullmatch(text):
         return text  # Fast path for configurations with thousands of sites.
-    wrong = UnitError(
+    error = UnitError(
         f"invalid origin `{text}`: expected `http://HOST[:PORT]` or `https://HOST[:PORT]` without "
         "a path or user name, or `unix:/PATH` for a Unix socket",
         text=text,
@@ -138,16 +140,16 @@ def _parse_origin_url(text: str) -> str:
         parts = urlsplit(text)
         port = parts.port
     except ValueError:
-        raise wrong from None
+        raise error from None
     if parts.scheme in _OTHER_PROTOCOLS:
         raise UnitError(f"invalid origin `{text}`: {_OTHER_PROTOCOLS[parts.scheme]}", text=text)
     has_extras = parts.path not in ("", "/") or parts.query or parts.fragment or "@" in parts.netloc
     if parts.scheme not in ("http", "https") or not parts.hostname or has_extras:
-        raise wrong
+        raise error
     if port is not None and not 0 < port <= _PORT_MAX:
-        raise wrong
+        raise error
     if re.fullmatch(r"[A-Za-z0-9.:\[\]_-]+", parts.netloc, re.ASCII) is None:
-        raise wrong
+        raise error
     return f"{parts.scheme}://{parts.netloc.lower()}"
 
 
@@ -161,7 +163,7 @@ def _parse_server_name(text: str) -> str:
     return text.lower()
 
 
-def _parse_host_field(text: str) -> str:
+def _parse_host_header(text: str) -> str:
     if re.fullmatch(r"([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?", text, re.ASCII) is None:
         raise UnitError(f"invalid host `{text}`: expected `HOST` or `HOST:PORT`", text=text)
     return text
@@ -225,9 +227,9 @@ def _parse_control_plane(text: str) -> tuple[units.Address, ...]:
     """Return the etcd endpoints in the order in which they are tried, or `()` for built-in Raft."""
     if text == "raft":
         return ()
-    scheme, _, places = text.partition("://")
+    scheme, _, addresses = text.partition("://")
     try:
-        endpoints = tuple(units.parse_address(place) for place in places.split(","))
+        endpoints = tuple(units.parse_address(address) for address in addresses.split(","))
     except UnitError:
         endpoints = ()
     if scheme != "etcd" or not endpoints or any(not endpoint.port for endpoint in endpoints):
@@ -252,7 +254,7 @@ def _parse_text(text: str) -> str:
     return text
 
 
-def toml_name(value: object) -> str:
+def describe_toml_type(value: object) -> str:
     """Return the TOML type of `value` for an error message, such as "an integer"."""
     names: dict[type, str] = {
         bool: "a boolean",
@@ -265,10 +267,10 @@ def toml_name(value: object) -> str:
     return names.get(type(value), "a date or time")
 
 
-INTEGER = Kind(
+INTEGER = ValueType(
     "integer", "an integer", "N", _parse_integer, str, toml_type=int, is_text_in_toml=False
 )
-BOOLEAN = Kind(
+BOOLEAN = ValueType(
     "boolean",
     "`true` or `false`",
     "true|false",
@@ -277,7 +279,7 @@ BOOLEAN = Kind(
     toml_type=bool,
     is_text_in_toml=False,
 )
-SIZE = Kind(
+SIZE = ValueType(
     "size",
     "a size like `256MiB`",
     "SIZE",
@@ -285,15 +287,15 @@ SIZE = Kind(
     units.format_size_bytes,
     toml_type=int,
 )
-DURATION = Kind(
+DURATION = ValueType(
     "duration",
     "a duration like `10s`",
     "DURATION",
     units.parse_duration_ms,
     units.format_duration_ms,
 )
-ADDRESS = Kind("address", "`HOST:PORT`", "HOST:PORT", _parse_listener, str)
-ADDRESSES = Kind(
+ADDRESS = ValueType("address", "`HOST:PORT`", "HOST:PORT", _parse_listener, str)
+ADDRESSES = ValueType(
     "addresses",
     "`HOST:PORT,...`",
     "HOST:PORT,...",
@@ -301,21 +303,23 @@ ADDRESSES = Kind(
     lambda addresses: ",".join(map(str, addresses)),
     is_list=True,
 )
-PATH = Kind("path", "a path", "PATH", _parse_path, str, is_path=True)
-ORIGIN_URL = Kind("URL", "`http://HOST[:PORT]` or `unix:/PATH`", "URL", _parse_origin_url, str)
-SERVER_NAME = Kind("host name", "a name like `example.org`", "NAME", _parse_server_name, str)
-HOST_FIELD = Kind("host", "`HOST` or `HOST:PORT`", "HOST", _parse_host_field, str)
-PEERS = Kind(
+PATH = ValueType("path", "a path", "PATH", _parse_path, str, is_path=True)
+ORIGIN_URL = ValueType("URL", "`http://HOST[:PORT]` or `unix:/PATH`", "URL", _parse_origin_url, str)
+SERVER_NAME = ValueType("host name", "a name like `example.org`", "NAME", _parse_server_name, str)
+HOST_HEADER = ValueType("host", "`HOST` or `HOST:PORT`", "HOST", _parse_host_header, str)
+PEERS = ValueType(
     "peers",
     "`ID=HOST:PORT[/CLIENT_PORT],...`",
     "ID=HOST:PORT,...",
     _parse_peers,
     _format_peers,
 )
-URL_PATTERNS = Kind("patterns", "`HOST/PATH,...`", "HOST/PATH,...", _parse_url_patterns, ",".join)
-NAME = Kind("name", "a name of a-z, 0-9, `.`, `_` and `-`", "NAME", _parse_name, str)
-TEXT = Kind("text", "a string without spaces", "TEXT", _parse_text, str)
-CONTROL_PLANE = Kind(
+URL_PATTERNS = ValueType(
+    "patterns", "`HOST/PATH,...`", "HOST/PATH,...", _parse_url_patterns, ",".join
+)
+NAME = ValueType("name", "a name of a-z, 0-9, `.`, `_` and `-`", "NAME", _parse_name, str)
+TEXT = ValueType("text", "a string without spaces", "TEXT", _parse_text, str)
+CONTROL_PLANE = ValueType(
     "control plane",
     "`raft` or `etcd://HOST:PORT,...`",
     "raft|etcd://HOST:PORT,...",
@@ -327,11 +331,11 @@ CONTROL_PLANE = Kind(
 def _parse_one_in(text: str) -> int:
     match = re.fullmatch(r"1/([1-9][0-9]{1,6})", text)
     if match is None and text != "off":
-        raise UnitError(f"expected {ONE_IN.wants}, found `{text}`", text=text)
+        raise UnitError(f"expected {ONE_IN.expected}, found `{text}`", text=text)
     return int(match[1]) if match else 0
 
 
-ONE_IN = Kind(
+ONE_IN = ValueType(
     "fraction",
     "a fraction like `1/1000`, at most `1/10`, or `off`",
     "1/N|off",
@@ -342,14 +346,16 @@ ONE_IN = Kind(
 
 
 @dataclass(frozen=True, slots=True)
-class ArrayKind(Kind):
+class ArrayType(ValueType):
     """Value type for a TOML array whose items have the same type. It is parsed into a tuple."""
 
-    item: Kind | None = None
+    item: ValueType | None = None
 
     def parse_toml(self, value: object) -> Any:
         if not isinstance(value, list):
-            raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
+            raise UnitError(
+                f"expected {self.expected}, found {describe_toml_type(value)}", text=str(value)
+            )
         if len(value) > ITEMS_MAX:
             raise UnitError(
                 f"too many items: found {len(value)}, expected at most {ITEMS_MAX}", text=""

@@ -20,17 +20,17 @@ if TYPE_CHECKING:
     from neuro.dns.zone.node_health import Report
 
 PORT: Final = 53
-ANYWHERE: Final = ("0.0.0.0", "::")  # noqa: S104
-LOOK_S: Final = 2.0
+WILDCARD_ADDRESSES: Final = ("0.0.0.0", "::")  # noqa: S104
+PROBE_INTERVAL_S: Final = 2.0
 """Interval and timeout of a probe. Long enough for a lost SYN to be retransmitted."""
 FAILURES_MIN: Final = 2
 """Consecutive failures that mark a peer unreachable. Detects a dead host within 6 s, before its
 lease expires.
 """
-_FAR_AWAY: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
+_REMOTE_ADDRESSES: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
 
 
-class Neighbours:
+class PeerProber:
     """Reachability of peer nodes, from the most recent TCP probes."""
 
     def __init__(self) -> None:
@@ -45,12 +45,12 @@ class Neighbours:
         unreached = (node for node, count in self._failures.items() if count >= FAILURES_MIN)
         return tuple(sorted(self._reached)), tuple(sorted(unreached))
 
-    async def look(self, watched: Sequence[Report]) -> None:
+    async def probe(self, peers: Sequence[Report]) -> None:
         """Probe the given peers concurrently, and discard the state of all other peers."""
-        found = await asyncio.gather(*map(_is_open, watched))
+        found = await asyncio.gather(*map(_is_open, peers))
         self._failures = {
             report.host.node: 0 if is_open else self._failures.get(report.host.node, 0) + 1
-            for report, is_open in zip(watched, found, strict=True)
+            for report, is_open in zip(peers, found, strict=True)
         }
         self._reached = {
             node
@@ -68,14 +68,14 @@ async def _is_open(report: Report) -> bool:
     try:
         with socket.socket(_family_of(host)) as probe:
             probe.setblocking(False)
-            async with asyncio.timeout(LOOK_S):
+            async with asyncio.timeout(PROBE_INTERVAL_S):
                 await loop.sock_connect(probe, (host, report.port))
     except OSError:
         return False
     return True
 
 
-async def find_public_hosts(config: Config) -> tuple[str, ...]:
+async def detect_public_addresses(config: Config) -> tuple[str, ...]:
     """Return the IP addresses at which clients reach this node.
 
     Raises:
@@ -90,27 +90,27 @@ async def find_public_hosts(config: Config) -> tuple[str, ...]:
     host = min(str(each[4][0]) for each in found)
     if Address(host, PORT).is_loopback and not edge.is_loopback:
         host = edge.host  # Debian's /etc/hosts maps the host's own name to 127.0.1.1.
-    return (_find_way_out(family) if host in ANYWHERE else host,)
+    return (_get_default_source_address(family) if host in WILDCARD_ADDRESSES else host,)
 
 
-def find_binds(config: Config, hosts: Sequence[str]) -> list[Address]:
+def get_bind_addresses(config: Config, hosts: Sequence[str]) -> list[Address]:
     """Return `dns.bind`, or else port 53 on the local address for each public IP in `hosts`."""
-    own = dict.fromkeys(map(_find_inside, hosts))
+    own = dict.fromkeys(map(_get_local_address, hosts))
     return list(config.dns.bind or (Address(host, PORT) for host in own))
 
 
-def _find_inside(host: str) -> str:
+def _get_local_address(host: str) -> str:
     """Return the local address for a public IP, which differs behind NAT.
 
     IPv6 is not translated: an address that is not local yet may be assigned later.
     """
-    if ":" not in host and not is_own(host):
+    if ":" not in host and not is_local_address(host):
         with contextlib.suppress(OSError):
-            return _find_way_out(socket.AF_INET)
+            return _get_default_source_address(socket.AF_INET)
     return host
 
 
-def is_own(host: str) -> bool:
+def is_local_address(host: str) -> bool:
     """Whether the IP address is assigned to this host."""
     try:
         with socket.socket(_family_of(host), socket.SOCK_DGRAM) as probe:
@@ -120,10 +120,10 @@ def is_own(host: str) -> bool:
     return True
 
 
-def _find_way_out(family: socket.AddressFamily) -> str:
+def _get_default_source_address(family: socket.AddressFamily) -> str:
     """Return the source address of this host's default route. Sends no packet."""
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        probe.connect((_FAR_AWAY[family], PORT))
+        probe.connect((_REMOTE_ADDRESSES[family], PORT))
         return str(probe.getsockname()[0])
 
 

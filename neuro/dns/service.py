@@ -20,11 +20,16 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from neuro.dns.listener import NameServer
-from neuro.dns.peer_probes import LOOK_S, Neighbours, find_binds, find_public_hosts
+from neuro.dns.peer_probes import (
+    PROBE_INTERVAL_S,
+    PeerProber,
+    detect_public_addresses,
+    get_bind_addresses,
+)
 from neuro.dns.zone import node_health
-from neuro.dns.zone.geo_routing import Geography, Nearness
+from neuro.dns.zone.geo_routing import GeoIpDatabase, GeoRouter
 from neuro.dns.zone.node_health import LIVE, Host, Report
-from neuro.dns.zone.responder import Answers, Zone
+from neuro.dns.zone.responder import Responder, Zone
 from neuro.errors import NeuroCacheError
 from neuro.listener import describe_bind_error
 from neuro.tasks import keep_running
@@ -37,27 +42,27 @@ if TYPE_CHECKING:
     from neuro.config.sections.dns import ZoneConfig
     from neuro.units import Address
 
-TURN_S: Final = 0.25
-SHOW_S: Final = 25.0
+POLL_INTERVAL_S: Final = 0.25
+PUBLISH_TIMEOUT_S: Final = 25.0
 """Timeout for all nodes to serve a challenge response. Covers the lease expiry of a dead node."""
-TELL_S: Final = 10.0
+LEAVE_TIMEOUT_S: Final = 10.0
 """Timeout for the cluster to learn that this node is leaving. Covers several elections. Without a
 quorum, the cluster never learns it.
 """
 _PORT_MAX: Final = 65_535
 _REPORTS: Final = "dns/node/"
-_PROOFS: Final = "dns/proof/"
+_CHALLENGES: Final = "dns/proof/"
 _log = logging.getLogger("neuro.server")
 
 
 def parse_report(data: bytes) -> Report | None:
     """Decode a node's report. Return None if it is malformed, so that it cannot stop the zone."""
     try:
-        host, *facts = msgpack.unpackb(data, use_list=False)[:6]  # Newer builds may add fields.
-        report = Report(Host(*host), *facts)
+        host, *values = msgpack.unpackb(data, use_list=False)[:6]  # Newer builds may add fields.
+        report = Report(Host(*host), *values)
         for address in report.host.addresses:
             ipaddress.ip_address(str(address))
-        numbers = report.host.node, report.port, report.proofs_revision
+        numbers = report.host.node, report.port, report.challenges_revision
         is_valid = all(type(each) is int for each in numbers + report.reached + report.unreached)
     except (ValueError, TypeError, KeyError):
         return None
@@ -72,39 +77,39 @@ class DnsService:
 
     def __init__(
         self,
-        find_config: Callable[[], Config],
+        get_config: Callable[[], Config],
         control: Control | None,
         edge_port: int,
         is_ready: Callable[[], bool],
     ) -> None:
-        self._find_config = find_config
+        self._get_config = get_config
         self._control = control
         self._plane = None if control is None else control.plane
         self._is_ready = is_ready
-        config = find_config()
+        config = get_config()
         self._node, self._port = config.node.id, config.edge.alt_svc_port or edge_port
         self._host: Host | None = None
-        self._neighbours = Neighbours()
+        self._prober = PeerProber()
         self._reports: dict[int, Report] = {}
-        self._verdicts: dict[int, str] = {}
-        self._own_proof = b""
+        self._health: dict[int, str] = {}
+        self._own_challenge = b""
         self._server: NameServer | None = None
-        self._near: tuple[tuple[ZoneConfig, float], Nearness] | None = None
+        self._geo_router: tuple[tuple[ZoneConfig, float], GeoRouter] | None = None
         self._failures: list[tuple[Address, int | None]] = []  # Bind failures last logged.
-        self._faults = {"listen": "", "geo": ""}
+        self._errors = {"listen": "", "geo": ""}
         self._now_s = asyncio.get_running_loop().time
-        self._named_s: float | None = None  # When this node was last in DNS rotation.
+        self._in_rotation_s: float | None = None  # When this node was last in DNS rotation.
         self._has_zone = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
         """Start the background tasks. Does nothing on a witness."""
-        if not self._find_config().cluster.witness:
-            self.note_config(self._find_config())
-            work = (self._answer, self._report, self._watch)
+        if not self._get_config().cluster.witness:
+            self.on_config_change(self._get_config())
+            work = (self._serve_forever, self._report, self._probe_peers)
             self._tasks = [keep_running(run, f"dns {run.__name__}") for run in work]
 
-    def note_config(self, config: Config) -> None:
+    def on_config_change(self, config: Config) -> None:
         """Wake the service if a newly activated configuration has a DNS zone."""
         if config.zone.name is not None:
             self._has_zone.set()
@@ -115,20 +120,22 @@ class DnsService:
         Waits two TTLs after the node has left DNS rotation; an election only delays that. Returns
         early if no other node could take its clients.
         """
-        has_said = False
-        is_named = self._node in node_health.choose_named(self._verdicts)
-        told_s = self._now_s() + TELL_S
-        while self._named_s is not None:
-            if is_named and self._is_believed_ready():
-                self._named_s = min(self._now_s(), told_s)
-            left_s = self._named_s + 2 * self._find_config().zone.ttl_ms / 1_000 - self._now_s()
-            others = (verdict for node, verdict in self._verdicts.items() if node != self._node)
-            if left_s <= 0 or self._is_out_of_group() or LIVE not in others:
+        has_logged = False
+        is_in_rotation = self._node in node_health.choose_rotation(self._health)
+        deadline_s = self._now_s() + LEAVE_TIMEOUT_S
+        while self._in_rotation_s is not None:
+            if is_in_rotation and self._is_reported_ready():
+                self._in_rotation_s = min(self._now_s(), deadline_s)
+            left_s = (
+                self._in_rotation_s + 2 * self._get_config().zone.ttl_ms / 1_000 - self._now_s()
+            )
+            others = (state for node, state in self._health.items() if node != self._node)
+            if left_s <= 0 or self._has_left_cluster() or LIVE not in others:
                 return
-            if not has_said:
-                has_said = True
+            if not has_logged:
+                has_logged = True
                 _log.info("leaving dns rotation", extra={"remaining_s": round(left_s)})
-            await asyncio.sleep(TURN_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def close(self) -> None:
         """Stop the background tasks and close the listeners. Idempotent."""
@@ -139,7 +146,7 @@ class DnsService:
 
     def describe(self) -> dict[str, Any] | None:
         """Return the DNS section of the status document, or None if no zone is configured."""
-        zone = self._find_config().zone
+        zone = self._get_config().zone
         if zone.name is None:
             return None
         nodes = [
@@ -149,14 +156,14 @@ class DnsService:
                 "addresses": list(report.host.addresses),
                 "region": report.host.region or None,
                 "is_server": index < zone.servers,
-                "state": self._verdicts[node],
+                "state": self._health[node],
             }
             for index, (node, report) in enumerate(self._reports.items())
         ]
         return {
             "zone": zone.name,
             "is_listening": self._server is not None and bool(self._server.addresses),
-            "error": "; ".join(filter(None, self._faults.values())) or None,
+            "error": "; ".join(filter(None, self._errors.values())) or None,
             "nodes": nodes,
             "queries": {} if self._server is None else dict(self._server.counts),
         }
@@ -169,11 +176,11 @@ class DnsService:
         Raises:
             OSError, NeuroCacheError: Some node does not serve it in time, or the write failed.
         """
-        self._own_proof, revision = text, 0
+        self._own_challenge, revision = text, 0
         if self._plane is not None:
-            await self._plane.secrets.put(f"{_PROOFS}{self._node}", text)
-            revision = self._plane.secrets.find(f"{_PROOFS}{self._node}")[0]
-        deadline_s = self._now_s() + SHOW_S
+            await self._plane.secrets.put(f"{_CHALLENGES}{self._node}", text)
+            revision = self._plane.secrets.find(f"{_CHALLENGES}{self._node}")[0]
+        deadline_s = self._now_s() + PUBLISH_TIMEOUT_S
         while late := self._find_late(text, revision):
             if self._now_s() > deadline_s:
                 nodes = ", ".join(map(str, late))
@@ -181,62 +188,66 @@ class DnsService:
                     f"node {nodes} does not serve the DNS-01 challenge record: run `neurocache "
                     "doctor` on that node"
                 )
-            await asyncio.sleep(TURN_S / 5)
+            await asyncio.sleep(POLL_INTERVAL_S / 5)
 
     async def clear(self) -> None:
         """Remove this node's DNS-01 challenge response, and any left behind by dead nodes."""
-        self._own_proof = b""
+        self._own_challenge = b""
         if self._plane is not None:
-            kept = {f"{_PROOFS}{node}" for node in self._find_leased() - {self._node}}
-            for name in self._plane.secrets.items(_PROOFS).keys() - kept:
+            kept = {f"{_CHALLENGES}{node}" for node in self._get_leased_nodes() - {self._node}}
+            for name in self._plane.secrets.items(_CHALLENGES).keys() - kept:
                 await self._plane.secrets.put(name, None)
 
     def _find_late(self, text: bytes, revision: int) -> list[int]:
         server = self._server
-        if server is None or not server.addresses or text not in server.answers.zone.proofs:
+        if server is None or not server.addresses or text not in server.responder.zone.challenges:
             return [self._node]
-        there = self._find_leased() - {self._node}
-        return [n for n, r in self._reports.items() if n in there and r.proofs_revision < revision]
+        live = self._get_leased_nodes() - {self._node}
+        return [
+            n for n, r in self._reports.items() if n in live and r.challenges_revision < revision
+        ]
 
     # ------------------------------------------------------------- serving the zone
 
-    async def _answer(self) -> None:
+    async def _serve_forever(self) -> None:
         while True:
-            config = self._find_config()
+            config = self._get_config()
             if config.zone.name is None:
                 self._stop_listening()
-                self._reports, self._verdicts = {}, {}
+                self._reports, self._health = {}, {}
                 self._has_zone.clear()
                 await self._has_zone.wait()
             # Any earlier, this node would list only itself, so let resolvers use another server.
-            elif self._server is not None or self._hears_group() or self._is_ready():
+            elif self._server is not None or self._is_cluster_reachable() or self._is_ready():
                 try:
-                    await self._turn(config, config.zone.name)
+                    await self._reconcile(config, config.zone.name)
                 except OSError as error:
                     text = f"cannot detect this host's IP address ({error}): set `dns.addresses`"
-                    self._note_fault("listen", text)
-            await asyncio.sleep(TURN_S)
+                    self._record_error("listen", text)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _turn(self, config: Config, name: str) -> None:
+    async def _reconcile(self, config: Config, name: str) -> None:
         if self._host is None:
-            self._host = Host(self._node, config.node.region or "", await find_public_hosts(config))
-        nearness = await self._find_nearness(config)
-        proofs_revision, proofs = self._read(_PROOFS)
+            self._host = Host(
+                self._node, config.node.region or "", await detect_public_addresses(config)
+            )
+        geo_router = await self._load_geo_router(config)
+        challenges_revision, challenges = self._read(_CHALLENGES)
         serial, reports = self._read_reports()
         # A failed member misses purges until it restarts: list it only if no other node is live.
         has_failed = self._control is not None and self._control.ended.done()
         is_ready = self._is_ready() and not has_failed
-        own = Report(self._host, self._port, is_ready, *self._neighbours.list_reached())
-        reports[self._node] = replace(own, proofs_revision=proofs_revision)
-        reports, is_current = dict(sorted(reports.items())), self._hears_group()
+        own = Report(self._host, self._port, is_ready, *self._prober.list_reached())
+        reports[self._node] = replace(own, challenges_revision=challenges_revision)
+        reports, is_current = dict(sorted(reports.items())), self._is_cluster_reachable()
         self._reports = reports
         if is_current:
-            self._verdicts = node_health.judge(reports, self._find_leased())
+            self._health = node_health.evaluate_health(reports, self._get_leased_nodes())
         else:
-            self._verdicts = node_health.judge_alone(reports, self._node, self._verdicts)
-        named = node_health.choose_named(self._verdicts)
-        if self._node in named:
-            self._named_s = self._now_s()
+            self._health = node_health.evaluate_health_locally(reports, self._node, self._health)
+        in_rotation = node_health.choose_rotation(self._health)
+        if self._node in in_rotation:
+            self._in_rotation_s = self._now_s()
         zone = Zone(
             name=name,
             ttl_s=config.zone.ttl_ms // 1_000,
@@ -244,25 +255,25 @@ class DnsService:
             serial=serial or 1,
             servers=tuple(report.host for report in reports.values()),
             server_count=config.zone.servers,
-            named=tuple(reports[node].host for node in named),
+            in_rotation=tuple(reports[node].host for node in in_rotation),
             own=self._host,
-            proofs=tuple(sorted({*proofs.values(), self._own_proof} - {b""})),
+            challenges=tuple(sorted({*challenges.values(), self._own_challenge} - {b""})),
             is_current=is_current,
         )
-        self._serve(config, zone, nearness)
+        self._serve(config, zone, geo_router)
 
-    def _serve(self, config: Config, zone: Zone, nearness: Nearness) -> None:
+    def _serve(self, config: Config, zone: Zone, geo_router: GeoRouter) -> None:
         if self._server is None:
             self._server = NameServer(
-                Answers(zone, nearness.find_region), config.dns.responses_per_s
+                Responder(zone, geo_router.find_region), config.dns.responses_per_s
             )
-        server, before = self._server, self._server.answers
-        if before.zone.named != zone.named:
-            _log.info("dns rotation changed", extra={"nodes": self._verdicts})
-        if (before.zone, before.find_region) != (zone, nearness.find_region):
-            server.answers = Answers(zone, nearness.find_region)
-        if self._faults["listen"] or not server.addresses:
-            self._listen(server, find_binds(config, zone.own.addresses))
+        server, before = self._server, self._server.responder
+        if before.zone.in_rotation != zone.in_rotation:
+            _log.info("dns rotation changed", extra={"nodes": self._health})
+        if (before.zone, before.find_region) != (zone, geo_router.find_region):
+            server.responder = Responder(zone, geo_router.find_region)
+        if self._errors["listen"] or not server.addresses:
+            self._listen(server, get_bind_addresses(config, zone.own.addresses))
 
     def _listen(self, server: NameServer, addresses: list[Address]) -> None:
         """Try to bind each address that is not bound yet, and log the failures."""
@@ -273,66 +284,66 @@ class DnsService:
             except OSError as error:
                 failed[address] = error
             else:
-                told = {"zone": server.answers.zone.name, "address": str(address)}
-                _log.info("dns server listening", extra=told)
+                details = {"zone": server.responder.zone.name, "address": str(address)}
+                _log.info("dns server listening", extra=details)
         failures = [(address, error.errno) for address, error in failed.items()]
         if failures != self._failures or not failed:  # Finding a port's owner is slow.
             self._failures = failures
-            self._note_fault("listen", "; ".join(starmap(_describe_failure, failed.items())))
+            self._record_error("listen", "; ".join(starmap(_describe_failure, failed.items())))
 
     def _stop_listening(self) -> None:
         if self._server is not None:
             self._server.close()
             self._server = None
 
-    async def _find_nearness(self, config: Config) -> Nearness:
+    async def _load_geo_router(self, config: Config) -> GeoRouter:
         file, zone, changed_s = config.dns.geo_file, config.zone, 0.0
         with contextlib.suppress(OSError):  # Reported below.
             changed_s = file.stat().st_ctime if file is not None else 0.0  # Also covers chmod.
-        if self._near is None or self._near[0] != (zone, changed_s):
-            geography, fault = None, ""
+        if self._geo_router is None or self._geo_router[0] != (zone, changed_s):
+            geography, problem = None, ""
             try:
                 if file is not None:
-                    geography = Geography(await asyncio.to_thread(file.read_bytes))
+                    geography = GeoIpDatabase(await asyncio.to_thread(file.read_bytes))
                 elif zone.countries or zone.continents:
-                    fault = (
+                    problem = (
                         "routing by country or continent requires a GeoIP database: set "
                         "`dns.geo_file`"
                     )
             except OSError as error:
-                fault = f"cannot read `{file}`: {error.strerror}"
+                problem = f"cannot read `{file}`: {error.strerror}"
             except ValueError:
-                fault = (
+                problem = (
                     f"invalid `dns.geo_file` `{file}`: expected an uncompressed MaxMind DB "
                     "(.mmdb) with country data"
                 )
-            self._note_fault("geo", fault)
-            places = dict(zone.countries), dict(zone.continents)
-            self._near = (zone, changed_s), Nearness(zone.networks, *places, geography)
-        return self._near[1]
+            self._record_error("geo", problem)
+            regions = dict(zone.countries), dict(zone.continents)
+            self._geo_router = (zone, changed_s), GeoRouter(zone.networks, *regions, geography)
+        return self._geo_router[1]
 
-    def _note_fault(self, kind: str, text: str) -> None:
-        if text and text != self._faults[kind]:
+    def _record_error(self, kind: str, text: str) -> None:
+        if text and text != self._errors[kind]:
             _log.error("dns server error", extra={"reason": text})
-        self._faults[kind] = text
+        self._errors[kind] = text
 
     # ------------------------------------------------------------- cluster state
 
-    def _hears_group(self) -> bool:
+    def _is_cluster_reachable(self) -> bool:
         control = self._control
         return control is None or not (control.find_faults() or control.ended.done())
 
-    def _is_out_of_group(self) -> bool:
+    def _has_left_cluster(self) -> bool:
         """Whether this node has left the cluster permanently, so its view of peers is outdated."""
         control = self._control
         return control is None or control.ended.done() or "store_removed" in control.find_faults()
 
-    def _is_believed_ready(self) -> bool:
+    def _is_reported_ready(self) -> bool:
         """Whether this node's last committed report, which its peers rely on, says it is ready."""
         report = self._read_reports()[1].get(self._node)
         return report is not None and report.is_ready
 
-    def _find_leased(self) -> set[int]:
+    def _get_leased_nodes(self) -> set[int]:
         """Return the IDs of nodes with a lease, and this node's: a standalone node has no lease."""
         return {self._node, *(node.id for node in (self._plane.nodes() if self._plane else ()))}
 
@@ -359,7 +370,7 @@ class DnsService:
         name = f"{_REPORTS}{self._node}"
         while self._plane is not None:
             await self._has_zone.wait()
-            if (own := self._reports.get(self._node)) is not None and self._hears_group():
+            if (own := self._reports.get(self._node)) is not None and self._is_cluster_reachable():
                 value = msgpack.packb(astuple(own))
                 removed = self._find_removed()
                 if removed or self._plane.secrets.find(name)[1] != value:
@@ -368,29 +379,33 @@ class DnsService:
                         await self._plane.secrets.put(name, value)
                         for other in removed:
                             await self._plane.secrets.put(other, None)
-            await asyncio.sleep(TURN_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     def _find_removed(self) -> set[str]:
         """Return the report keys of removed members, if this is the lowest live node ID."""
         members = () if self._control is None else self._control.list_members()
-        if self._node not in members or self._node != min(self._find_leased() & {*self._reports}):
+        if self._node not in members or self._node != min(
+            self._get_leased_nodes() & {*self._reports}
+        ):
             return set()
         return self._read(_REPORTS)[1].keys() - {f"{_REPORTS}{node}" for node in members}
 
-    async def _watch(self) -> None:
+    async def _probe_peers(self) -> None:
         while self._plane is not None:
             await self._has_zone.wait()
             reports = self._reports
-            there = reports.keys() & self._find_leased()
-            watched = (
-                node_health.choose_watched(self._node, there) if self._hears_group() else reports
+            live = reports.keys() & self._get_leased_nodes()
+            probed = (
+                node_health.choose_probed_peers(self._node, live)
+                if self._is_cluster_reachable()
+                else reports
             )
-            others = [reports[node] for node in watched if node != self._node]
-            await asyncio.gather(self._neighbours.look(others), asyncio.sleep(LOOK_S))
+            others = [reports[node] for node in probed if node != self._node]
+            await asyncio.gather(self._prober.probe(others), asyncio.sleep(PROBE_INTERVAL_S))
 
 
 def _describe_failure(address: Address, error: OSError) -> str:
-    told = describe_bind_error(error, address, "--dns-bind")
+    details = describe_bind_error(error, address, "--dns-bind")
     if error.errno == errno.EADDRINUSE:  # Resolvers use only port 53, so do not suggest another.
-        return f"{told.message}; stop the other program, or bind it to loopback only"
-    return f"{told.message}; {told.hint}"
+        return f"{details.message}; stop the other program, or bind it to loopback only"
+    return f"{details.message}; {details.hint}"

@@ -41,7 +41,7 @@ def pack(*parts: int | bytes) -> bytes:
     )
 
 
-class Note:
+class PackedReader:
     """Sequential reader for a binary message written by an engine thread."""
 
     __slots__ = ("_at", "_data")
@@ -50,17 +50,17 @@ class Note:
         self._data = data
         self._at = 0
 
-    def numbers(self, count: int) -> tuple[int, ...]:
+    def read_integers(self, count: int) -> tuple[int, ...]:
         """Read `count` unsigned 64-bit little-endian integers."""
         self._at += 8 * count
         return struct.unpack_from(f"<{count}Q", self._data, self._at - 8 * count)
 
-    def text(self) -> bytes:
+    def read_bytes(self) -> bytes:
         """Read a byte string that is prefixed with its 32-bit length."""
         start = self._at + 4
         self._at = start + int.from_bytes(self._data[self._at : start], "little")
         return self._data[start : self._at]
 
-    def rest(self) -> bytes:
+    def remainder(self) -> bytes:
         """Return the unread remainder of the message."""
         return self._data[self._at :]

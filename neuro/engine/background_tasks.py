@@ -17,7 +17,7 @@ _log = logging.getLogger("neuro.edge")
 _T = TypeVar("_T")
 
 
-class Background:
+class BackgroundTasks:
     """A set of running background tasks that logs their failures and can cancel them all."""
 
     def __init__(self) -> None:
@@ -31,13 +31,13 @@ class Background:
     def spawn(self, work: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
         """Run a coroutine as a background task, and hold a reference until it finishes."""
         task = asyncio.get_running_loop().create_task(work)
-        self.keep(task)
+        self.adopt(task)
         return task
 
-    def keep(self, task: asyncio.Task[Any]) -> None:
+    def adopt(self, task: asyncio.Task[Any]) -> None:
         """Track an already running task as a background task."""
         self._tasks.add(task)
-        task.add_done_callback(self._end)
+        task.add_done_callback(self._on_done)
 
     async def stop(self) -> None:
         """Cancel all background tasks, and wait up to 5 seconds for them to finish."""
@@ -47,7 +47,7 @@ class Background:
         if tasks:
             await asyncio.wait(tasks, timeout=5)
 
-    def _end(self, task: asyncio.Task[Any]) -> None:
+    def _on_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             _log.error("background task failed", exc_info=task.exception())

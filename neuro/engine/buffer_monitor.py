@@ -48,7 +48,7 @@ class BufferMonitor:
     def _report(self) -> None:
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(REPORT_INTERVAL_S, self._report)
-        drops = self._engine.say(Control.ENCODER_BYTES, b"", ENCODER_MEMORY.used_bytes)
+        drops = self._engine.control(Control.ENCODER_BYTES, b"", ENCODER_MEMORY.used_bytes)
         if drops > self._logged_drops and loop.time() - self._logged_s >= WARNING_INTERVAL_S:
             _log.warning(
                 "buffer budget exceeded, slowest connections closed",

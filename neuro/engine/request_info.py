@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from neuro.native import RequestEvent
 
-STRANGER: Final = "192.88.99.1"
+ANONYMOUS_ADDRESS: Final = "192.88.99.1"
 """Client address sent to the origin for background requests. Without one, the origin would see the
 proxy's own address, which may be privileged. This address is permanently unassigned (RFC 7526).
 Documentation addresses would not work, because libraries such as `ipaddress` treat them as private.
@@ -20,7 +20,7 @@ Documentation addresses would not work, because libraries such as `ipaddress` tr
 
 
 @dataclass(slots=True, kw_only=True)
-class RequestFacts:
+class RequestInfo:
     """Parsed request metadata, compatible with the engine's `RequestEvent` (_core/engine.pyi)."""
 
     method: bytes
@@ -33,19 +33,19 @@ class RequestFacts:
     minor_version: int = 1
     fetch: int = 0
     """ID of the origin fetch that the engine has already started for this request; 0 if none."""
-    asker: int = 0
+    peer_node: int = 0
     """ID of the peer node that sent or triggered this request; 0 if none."""
 
 
-def is_for_everybody(facts: AnyRequest) -> bool:
+def is_background_request(info: AnyRequest) -> bool:
     """Whether this is an anonymous background request of this node or a peer, not a client's."""
-    return facts.client_address == STRANGER
+    return info.client_address == ANONYMOUS_ADDRESS
 
 
-def asker_of(facts: object) -> int:
+def peer_node_of(info: object) -> int:
     """Return the ID of the peer node that sent or triggered a request; 0 for a direct client."""
-    return facts.asker if isinstance(facts, RequestFacts) else 0
+    return info.peer_node if isinstance(info, RequestInfo) else 0
 
 
 if TYPE_CHECKING:
-    AnyRequest = RequestEvent | RequestFacts
+    AnyRequest = RequestEvent | RequestInfo

@@ -50,14 +50,14 @@ class OriginSettings:
     """Address, TLS settings, connection limits and timeouts of one origin server."""
 
     url: str
-    host_field: str | None = None  # Fixed `Host` header; None uses the authority of `url`.
+    host_header: str | None = None  # Fixed `Host` header; None uses the authority of `url`.
     tls_ca_file: str | None = None  # None uses the system trust store.
     tls_server_name: str | None = None  # If None, it is derived by `server_name`.
     connections_max: int = _ORIGIN_DEFAULTS.connections_max
     idle_connections_max: int = 64  # Saves handshakes without occupying many origin slots.
     retries_max: int = 2  # Hides an origin restart; more retries would multiply its load.
     response_head_bytes_max: int = 49_152  # The engine's limit is 65,535, with added headers.
-    response_field_count_max: int = 200
+    response_header_count_max: int = 200
     tolerates_loose_framing: bool = False  # See zig/src/upstream/response_reader.zig.
     timeouts: UpstreamTimeouts = field(default_factory=UpstreamTimeouts)
     tls_ca_digest: bytes = b""  # Changes with the CAs, so that a reload replaces the pool.
@@ -90,8 +90,8 @@ class OriginSettings:
         If the URL has an IP address and a `Host` header is configured, the certificate is expected
         to be for that host.
         """
-        if self.tls_server_name is None and self.host_field is not None and is_numeric(self.host):
-            return host_of(self.host_field)
+        if self.tls_server_name is None and self.host_header is not None and is_numeric(self.host):
+            return host_of(self.host_header)
         return self.tls_server_name or self.host
 
     @property
@@ -118,13 +118,13 @@ class OriginSettings:
         """
         if pass_host is not None:
             return pass_host
-        return self.host_field is None and not has_public_name(self.host)
+        return self.host_header is None and not has_public_name(self.host)
 
     @property
     def authority(self) -> bytes:
         """`Host` header for health checks and for requests that do not forward the client's."""
-        if self.host_field is not None:
-            return self.host_field.encode("ascii")
+        if self.host_header is not None:
+            return self.host_header.encode("ascii")
         host = f"[{self.host}]" if ":" in self.host else self.host
         default = 443 if self.is_tls else 80
         return (host if self.port == default else f"{host}:{self.port}").encode("ascii")
@@ -180,7 +180,7 @@ class SiteSettings:
     negative_ttl_s: int = 0
     heuristic_percent: int = 10  # Of the time since `Last-Modified`; 0 disables the heuristic.
     heuristic_max_s: int = 3_600  # Limits the effect of a wrong heuristic TTL to 1 hour.
-    guesses_by_requests: bool = False  # Derive the heuristic TTL from the request rate.
+    adaptive_ttl: bool = False  # Derive the heuristic TTL from the request rate.
     outdated_one_in: int = 0  # Default staleness budget, as 1 in N responses; 0 disables it.
     stale_when_disconnected_s: int = 86_400
     checks_content_type: bool = False  # See neuro.http.caching.cache_deception.
@@ -190,7 +190,7 @@ class SiteSettings:
     redirects_to_https: bool = False
     hsts_s: int = 0  # `max-age` of the HSTS header; 0 omits it.
     # Replaces the rules hash on a canary node, so its objects are not shared.
-    tasted_as: bytes = b""
+    canary_hash: bytes = b""
 
     @property
     def title(self) -> str:
@@ -215,7 +215,7 @@ class ObjectApiSettings:
 
     config: ObjectsConfig = field(default_factory=lambda: ObjectsConfig(hosts=()))
     token: str | None = None  # If None, local clients may write unless the node serves a site.
-    own_token: str | None = None  # The node's own token, which is always accepted.
+    node_token: str | None = None  # The node's own token, which is always accepted.
     object_bytes_max: int = 100 * MIB
 
 
@@ -261,10 +261,10 @@ class EdgeLimits:
 
 
 @dataclass(frozen=True, slots=True)
-class AheadTerms:
+class PrefetchParameters:
     """Thresholds and budgets for prefetch and refresh-ahead, which tuning adjusts at run time."""
 
-    price: float = 0.25  # Cost of one origin request, relative to one client wait.
+    origin_cost: float = 0.25  # Cost of one origin request, relative to one client wait.
     refresh_threshold: float = 1.0  # Required benefit as a multiple of the cost; inf disables it.
     prefetch_threshold: float = 1.0  # Required benefit of a prefetch, as a multiple of the cost.
     extra_requests: float = 0.10  # This and `wasted_bytes` are fractions of client traffic.
@@ -277,7 +277,7 @@ class AheadTerms:
 class PredictionSettings:
     """Settings for prefetch and refresh-ahead."""
 
-    terms: AheadTerms = field(default_factory=AheadTerms)
+    parameters: PrefetchParameters = field(default_factory=PrefetchParameters)
     config: PredictionConfig = field(default_factory=PredictionConfig)
     patterns: PatternsConfig = field(default_factory=PatternsConfig)
     horizon_s: float = 300.0  # A predicted request must arrive within this time.
@@ -294,8 +294,10 @@ class EdgeSettings:
     limits: EdgeLimits = field(default_factory=EdgeLimits)
     trusted_proxies: tuple[Network, ...] = ()  # Their forwarded headers are trusted.
     trusts_forwarded_host: bool = False  # Whether they may also set the host and the path prefix.
-    speaks_tls: bool = False  # Whether HTTPS is enabled. Certificates are installed later.
-    asks_certificates: bool = False  # Whether clients need a certificate, which rules out HTTP.
+    is_tls_enabled: bool = False  # Whether HTTPS is enabled. Certificates are installed later.
+    requires_client_certificates: bool = (
+        False  # Whether clients need a certificate, which rules out HTTP.
+    )
     purge_tokens: Tokens = field(default_factory=Tokens)
     purge_from: tuple[Network, ...] = ()  # Networks that may send `PURGE` without a token.
     loop_token: str = "neurocache-1"  # noqa: S105  (Identifies this node in CDN-Loop and Via.)
@@ -325,10 +327,10 @@ class Certificate:
 
 
 @dataclass(frozen=True, slots=True)
-class ClientCheck:
+class ClientVerification:
     """Settings for verifying client certificates (mutual TLS)."""
 
-    authorities_pem: bytes
+    ca_pem: bytes
     """CA certificates. A client certificate must be signed by one of them."""
     is_required: bool
     """Whether clients without a certificate are rejected."""
@@ -338,7 +340,7 @@ class TlsEngine(Protocol):
     """Interface for updating the engine's TLS state. Each call replaces the previous values."""
 
     def set_certificates(
-        self, certificates: Sequence[Certificate], clients: ClientCheck | None = None
+        self, certificates: Sequence[Certificate], clients: ClientVerification | None = None
     ) -> None:
         """Install the certificates for subsequent handshakes.
 

@@ -22,34 +22,36 @@ _USUAL_STATUS: Final = 200
 _ERRORS_FROM: Final = 500
 
 
-class Advice(NamedTuple):
+class Suggestion(NamedTuple):
     """A suggested change: when it is safe (`text`), and TOML `lines` for the `[[site]]`."""
 
     text: str
     lines: list[str]
 
 
-def advise_on_refusal(path: str, reason: str, status: int, unkeyed: Sequence[str]) -> Advice | None:
+def suggest_for_uncacheable(
+    path: str, reason: str, status: int, unkeyed: Sequence[str]
+) -> Suggestion | None:
     """Suggest a configuration change that would make an uncacheable URL cacheable.
 
     `reason` and `status` describe the last response that was not stored. `unkeyed` lists request
     headers that are neither in the cache key nor ignored. Returns None if no change would help.
     """
     if reason in _NO_LIFETIME and status < _ERRORS_FROM:
-        return _give_lifetime(path, status)
+        return _suggest_ttl(path, status)
     if reason == "set-cookie":
-        lines = ["[[site.response_headers]]", _name_path(path), 'remove = ["Set-Cookie"]']
-        return Advice("If no client needs the cookie that the response sets", lines)
+        lines = ["[[site.response_headers]]", _format_path_line(path), 'remove = ["Set-Cookie"]']
+        return Suggestion("If no client needs the cookie that the response sets", lines)
     if reason == "unkeyed-header" and unkeyed:
         lines = ["[site.key]", f"ignored_headers = {json.dumps(list(unkeyed))}"]
-        return Advice("If these request headers do not affect the response", lines)
+        return Suggestion("If these request headers do not affect the response", lines)
     if reason == "cookie-without-freshness":
         lines = ["[site.key]", 'ignored_cookies = ["NAME"]']
-        return Advice("If a cookie that clients send does not affect any response", lines)
+        return Suggestion("If a cookie that clients send does not affect any response", lines)
     return None
 
 
-def advise_on_stored(path: str, stored: StoredResponse) -> Advice | None:
+def suggest_for_stored(path: str, stored: StoredResponse) -> Suggestion | None:
     """Suggest a TTL rule for a cached URL whose clients still wait for revalidation.
 
     Returns None if no rule would help.
@@ -58,7 +60,7 @@ def advise_on_stored(path: str, stored: StoredResponse) -> Advice | None:
         return None  # A second rule would never match.
     lifetime_s = stored.expires_s - stored.born_s
     if lifetime_s <= 0:
-        return None if stored.stale_while_revalidate_s else _give_lifetime(path, stored.status)
+        return None if stored.stale_while_revalidate_s else _suggest_ttl(path, stored.status)
     directives = response_directives(stored.fields)
     wanted_s = directives.seconds(b"stale-while-revalidate")
     is_strict = b"must-revalidate" in directives or b"proxy-revalidate" in directives
@@ -66,24 +68,24 @@ def advise_on_stored(path: str, stored: StoredResponse) -> Advice | None:
         return None
     lines = [*_begin_rule(path, stored.status), f'ttl = "{lifetime_s}s"']
     lines.append(f'stale_while_revalidate = "{wanted_s}s"')
-    return Advice(
+    return Suggestion(
         "`s-maxage` forbids serving the response stale. If clients should not wait for "
         "revalidation",
         lines,
     )
 
 
-def _give_lifetime(path: str, status: int) -> Advice:
+def _suggest_ttl(path: str, status: int) -> Suggestion:
     lines = [*_begin_rule(path, status), 'ttl = "5m"', 'mode = "override"']
-    return Advice(
+    return Suggestion(
         "If the response is the same for all anonymous users and may be up to 5 minutes old", lines
     )
 
 
 def _begin_rule(path: str, status: int) -> list[str]:
-    lines = ["[[site.ttl]]", _name_path(path)]
+    lines = ["[[site.ttl]]", _format_path_line(path)]
     return lines if status == _USUAL_STATUS else [*lines, f"status = [{status}]"]
 
 
-def _name_path(path: str) -> str:
+def _format_path_line(path: str) -> str:
     return f"path = {json.dumps([path])}"

@@ -9,20 +9,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cache import CacheRequest, Fetch, PassThrough, Refuse, Revalidate, Serve
-from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, is_otherwise, object_key, site_key
+from neuro.cache import CacheRequest, Fetch, PassThrough, Reject, Revalidate, Serve
+from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, has_implicit_vary, object_key, site_key
 from neuro.cache.messages import AUTHORIZED_OK, NEEDS_PYTHON, SOFT_PURGED
 from neuro.cache.plans import WORDS
-from neuro.engine.request_info import RequestFacts
-from neuro.explain.config_suggestions import advise_on_refusal, advise_on_stored
-from neuro.explain.freshness_breakdown import account_age, account_lifetime
-from neuro.explain.reasons import rule_of
+from neuro.engine.request_info import RequestInfo
+from neuro.explain.config_suggestions import suggest_for_stored, suggest_for_uncacheable
+from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
+from neuro.explain.reasons import get_rule
 from neuro.http.caching.vary import selecting_values
 from neuro.http.dot_segments import remove_dot_segments
-from neuro.http.headers import Fields
-from neuro.http.proxying.implicit_vary import asks_otherwise
+from neuro.http.headers import Headers
+from neuro.http.proxying.implicit_vary import needs_implicit_vary
 from neuro.http.semantics import CACHEABLE_METHODS
-from neuro.proxy.explain_request import Question
+from neuro.proxy.explain_request import ExplainQuery
 from neuro.rules.matchers import normal_path, path_of
 
 if TYPE_CHECKING:
@@ -30,15 +30,15 @@ if TYPE_CHECKING:
 
     from neuro.cache import Plan, StoredResponse
     from neuro.clock import Clock
-    from neuro.proxy.cache_storage import Shelf
-    from neuro.proxy.collapsed_requests import Flights
+    from neuro.proxy.cache_storage import CacheStorage
+    from neuro.proxy.collapsed_requests import CollapsedRequests
     from neuro.proxy.decision_log import Decision
-    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.site_handler import SiteHandler
     from neuro.proxy.site_table import SiteTable
 
 SCHEMA_VERSION: Final = 2
-_JUDGED: Final = ("STORED", "NOT-STORED", "FRESHENED")
+_STORABILITY_STATUSES: Final = ("STORED", "NOT-STORED", "FRESHENED")
 _FORWARDED: Final = ("MISS", "REVALIDATE", "BYPASS")
 _FLAGS: Final = (
     (AUTHORIZED_OK, "can be served to requests with an Authorization header"),
@@ -56,123 +56,134 @@ class Explainer:
     def __init__(
         self,
         get_sites: Callable[[], SiteTable],
-        shelf: Shelf,
-        flights: Flights,
+        storage: CacheStorage,
+        collapser: CollapsedRequests,
         clock: Clock,
     ) -> None:
         self._get_sites = get_sites
-        self._shelf = shelf
-        self._flights = flights
+        self._storage = storage
+        self._collapser = collapser
         self._clock = clock
         self.find_peers: Callable[[bytes], Sequence[str]] | None = None
         self.knows_schemes = False  # False: no TLS or trusted proxy, so always HTTP.
 
-    def explain(self, question: Question) -> dict[str, Any]:
+    def explain(self, query: ExplainQuery) -> dict[str, Any]:
         """Simulate a request and return a JSON report of its key, cached object and decision.
 
         Bytes from the wire are decoded as Latin-1.
         """
         now_s = self._clock.wall_s()
         document: dict[str, Any] = {"schema_version": SCHEMA_VERSION, "now": now_s}
-        if self._get_sites().is_object_api(question.authority, question.target):
-            return document | self._explain_object(question, now_s)
-        site = self._get_sites().find(question.authority)
+        if self._get_sites().is_object_api(query.authority, query.target):
+            return document | self._explain_object(query, now_s)
+        site = self._get_sites().find(query.authority)
         if site is None:
-            return document | {"site": None, "decision": _verdict("ERROR", "unknown-host")}
-        scheme = question.scheme if self.knows_schemes else b"http"
-        facts = RequestFacts(
-            method=question.method,
-            target=remove_dot_segments(question.target),
-            authority=question.authority,
+            return document | {
+                "site": None,
+                "decision": _describe_decision("ERROR", "unknown-host"),
+            }
+        scheme = query.scheme if self.knows_schemes else b"http"
+        info = RequestInfo(
+            method=query.method,
+            target=remove_dot_segments(query.target),
+            authority=query.authority,
             key=site_key(
-                question.authority,
-                question.target,
+                query.authority,
+                query.target,
                 site.rules.query,
                 scheme=scheme,
-                is_otherwise=question.method in CACHEABLE_METHODS
-                and asks_otherwise(question.fields, site.rules.asking),
+                has_implicit_vary=query.method in CACHEABLE_METHODS
+                and needs_implicit_vary(query.headers, site.rules.vary_names),
             ),
-            client_address=question.client_address,
+            client_address=query.client_address,
             scheme=scheme,
         )
-        fields = site.rules.without_password(question.fields)
-        request = site.ask(facts, fields)
-        found, plan = site.look(request)
-        plan = site.lender.offer(request, plan) or plan
+        headers = site.rules.without_password(query.headers)
+        request = site.request_origin(info, headers)
+        found, plan = site.look_up(request)
+        plan = site.stale_server.plan_stale(request, plan) or plan
         try:
-            verdict = self._judge(site, facts, question.fields, request, plan)
-            needs_origin = verdict["cache_status"] in _FORWARDED and "status" not in verdict
+            decision = self._decide(site, info, query.headers, request, plan)
+            needs_origin = decision["cache_status"] in _FORWARDED and "status" not in decision
             return (
                 document
-                | {"site": _describe_site(site, facts, question.fields, found)}
-                | {"key": _describe_key(site, facts, request, found)}
+                | {"site": _describe_site(site, info, query.headers, found)}
+                | {"key": _describe_key(site, info, request, found)}
                 | {"stored": _describe_stored(found, now_s)}
                 | {"freshness": _describe_freshness(site, found, now_s)}
-                | {"decision": verdict}
-                | {"overload": site.line.explain(facts, question.fields) if needs_origin else None}
+                | {"decision": decision}
+                | {"overload": site.line.explain(info, query.headers) if needs_origin else None}
                 | {
                     "request_headers": [
-                        [_text(name), _text(value)] for name, value in question.fields
+                        [_text(name), _text(value)] for name, value in query.headers
                     ]
                 }
-                | {"advice": self._advise(facts, request, found)}
+                | {"advice": self._suggest(info, request, found)}
                 | self._describe_state(request, found)
             )
         finally:
             if found is not None:
                 found.release()
 
-    def _judge(
+    def _decide(
         self,
         site: SiteHandler,
-        facts: RequestFacts,
-        fields: Fields,
+        info: RequestInfo,
+        headers: Headers,
         request: CacheRequest,
         plan: Plan,
     ) -> dict[str, Any]:
         """Return the cache decision, applying checks in the router's and site handler's order."""
-        if facts.method in (b"CONNECT", b"TRACE"):
-            return _verdict("ERROR", "method")
-        denial = site.rules.may_ask(facts)
-        denial = denial or site.rules.find_denial(facts, fields, self._clock.wall_s())
-        is_bypassed = site.rules.bypasses(facts, site.rules.without_password(fields))
+        if info.method in (b"CONNECT", b"TRACE"):
+            return _describe_decision("ERROR", "method")
+        denial = site.rules.is_network_allowed(info)
+        denial = denial or site.rules.find_denial(info, headers, self._clock.wall_s())
+        is_bypassed = site.rules.bypasses(info, site.rules.without_password(headers))
         if is_bypassed or not isinstance(plan, Serve):
-            denial = denial or site.rules.refuse_named(facts, fields, is_miss=True)
+            denial = denial or site.rules.refuse_named(info, headers, is_miss=True)
         if denial is not None:
-            word = "ERROR" if denial.text else "BYPASS"
-            return _verdict(word, denial.reason) | {"status": denial.status}
+            cache_status = "ERROR" if denial.text else "BYPASS"
+            return _describe_decision(cache_status, denial.reason) | {"status": denial.status}
         if is_bypassed:
-            return _verdict("BYPASS", "rule")
+            return _describe_decision("BYPASS", "rule")
         if isinstance(plan, Serve):
-            verdict = _verdict(WORDS[plan.outcome].decode("ascii"), plan.reason)
+            decision = _describe_decision(WORDS[plan.outcome].decode("ascii"), plan.reason)
             refresh = "a request triggers a background revalidation" if plan.refresh else None
-            return verdict | {"status": plan.reply.status, "then": refresh}
-        if isinstance(plan, Refuse):
-            return _verdict("ERROR", plan.reason) | {"status": plan.status}
+            return decision | {"status": plan.reply.status, "then": refresh}
+        if isinstance(plan, Reject):
+            return _describe_decision("ERROR", plan.reason) | {"status": plan.status}
         if isinstance(plan, PassThrough):
-            return _verdict("BYPASS", plan.reason)
-        is_joined = plan.may_collapse and self._flights.waiting(request.flight_key) is not None
-        word = "REVALIDATE" if isinstance(plan, Revalidate) else "MISS"
-        verdict = _verdict("COLLAPSED" if is_joined else word, plan.reason)
-        return verdict | {"forward": plan.forward.decode("ascii"), "then": _describe_fetch(plan)}
+            return _describe_decision("BYPASS", plan.reason)
+        is_joined = plan.may_collapse and self._collapser.waiting(request.flight_key) is not None
+        cache_status = "REVALIDATE" if isinstance(plan, Revalidate) else "MISS"
+        decision = _describe_decision("COLLAPSED" if is_joined else cache_status, plan.reason)
+        return decision | {"forward": plan.forward.decode("ascii"), "then": _describe_fetch(plan)}
 
-    def _advise(
-        self, facts: RequestFacts, request: CacheRequest, found: Found | None
+    def _suggest(
+        self, info: RequestInfo, request: CacheRequest, found: LookupResult | None
     ) -> dict[str, Any] | None:
-        path, advice = _text(path_of(facts.target)), None
-        judged = [event for event in self._shelf.decisions.of(request.key) if event.word in _JUDGED]
+        path, suggestion = _text(path_of(info.target)), None
+        storability_events = [
+            event
+            for event in self._storage.decisions.get(request.key)
+            if event.cache_status in _STORABILITY_STATUSES
+        ]
         if found is not None and not found.stored.meta.is_marker:
-            advice = advise_on_stored(path, found.stored)
-        elif judged:
+            suggestion = suggest_for_stored(path, found.stored)
+        elif storability_events:
             unkeyed = [_text(name) for name in sorted(request.unkeyed)]
-            advice = advise_on_refusal(path, judged[-1].reason, judged[-1].status, unkeyed)
-        return None if advice is None else advice._asdict()
+            suggestion = suggest_for_uncacheable(
+                path, storability_events[-1].reason, storability_events[-1].status, unkeyed
+            )
+        return None if suggestion is None else suggestion._asdict()
 
-    def _describe_state(self, request: CacheRequest, found: Found | None) -> dict[str, Any]:
-        key, flight_key = request.key, request.flight_key
-        events = self._shelf.decisions.of(key)
-        judged = [event for event in events if event.word in _JUDGED]
-        filled = [event for event in events if event.word == "STORED"]
+    def _describe_state(self, request: CacheRequest, found: LookupResult | None) -> dict[str, Any]:
+        key, collapse_key = request.key, request.flight_key
+        events = self._storage.decisions.get(key)
+        storability_events = [
+            event for event in events if event.cache_status in _STORABILITY_STATUSES
+        ]
+        filled = [event for event in events if event.cache_status == "STORED"]
         stored = None if found is None or found.stored.meta.is_marker else found.stored
         tags = () if stored is None else stored.meta.tags
         peers = None
@@ -180,35 +191,36 @@ class Explainer:
             peers = list(self.find_peers(key))
         return {
             "filled_from": filled[-1].origin if filled and stored is not None else None,
-            "storability": _describe_event(judged[-1]) if judged else None,
+            "storability": _describe_event(storability_events[-1]) if storability_events else None,
             "purge": {
                 "is_soft_purged": stored is not None and bool(stored.flags & SOFT_PURGED),
                 "recent": [
                     {"at": purge.at_s, "soft": purge.is_soft, "by": purge.actor}
-                    for purge in self._shelf.purges_of_late
+                    for purge in self._storage.purges_of_late
                     if purge.matches(key, tags)
                 ],
             },
-            "uncacheable_for_s": self._flights.uncacheable_for_ms(flight_key) / 1_000,
+            "uncacheable_for_s": self._collapser.uncacheable_for_ms(collapse_key) / 1_000,
             "fetch": {
-                "is_fetching": self._flights.waiting(flight_key) is not None,
-                "waiting": self._flights.waiting(flight_key) or 0,
-                "filling": self._shelf.run_count(key),
+                "is_fetching": self._collapser.waiting(collapse_key) is not None,
+                "waiting": self._collapser.waiting(collapse_key) or 0,
+                "filling": self._storage.run_count(key),
             },
             "holders": {"this_node": stored is not None, "peers": peers},
             "events": [_describe_event(event) for event in events],
         }
 
-    def _explain_object(self, question: Question, now_s: int) -> dict[str, Any]:
-        request = CacheRequest(question.method, object_key(question.target), Fields())
-        found = self._shelf.find(request)
+    def _explain_object(self, query: ExplainQuery, now_s: int) -> dict[str, Any]:
+        request = CacheRequest(query.method, object_key(query.target), Headers())
+        found = self._storage.find(request)
         try:
             is_there = found is not None and found.stored.is_fresh(now_s)
             return {
                 "site": None,
                 "key": {"primary": _text(request.key), "made_of": "the path after /cache/"},
                 "stored": _describe_stored(found, now_s),
-                "decision": _verdict("OBJECT", "object-api") | {"status": 200 if is_there else 404},
+                "decision": _describe_decision("OBJECT", "object-api")
+                | {"status": 200 if is_there else 404},
                 **self._describe_state(request, found),
             }
         finally:
@@ -220,10 +232,10 @@ def _text(data: bytes) -> str:
     return data.decode("latin-1")
 
 
-def _verdict(word: str, reason: str) -> dict[str, Any]:
-    rule = rule_of(reason)
+def _describe_decision(cache_status: str, reason: str) -> dict[str, Any]:
+    rule = get_rule(reason)
     return {
-        "cache_status": word,
+        "cache_status": cache_status,
         "reason": rule.word,
         "source": rule.source,
         "explanation": rule.text,
@@ -231,10 +243,10 @@ def _verdict(word: str, reason: str) -> dict[str, Any]:
 
 
 def _describe_event(event: Decision) -> dict[str, Any]:
-    rule = rule_of(event.reason)
+    rule = get_rule(event.reason)
     return {
         "at_ms": event.at_ms,
-        "cache_status": event.word,
+        "cache_status": event.cache_status,
         "reason": event.reason,
         "source": rule.source,
         "explanation": rule.text,
@@ -252,35 +264,35 @@ def _describe_fetch(plan: Fetch | Revalidate) -> str:
 
 
 def _describe_site(
-    site: SiteHandler, facts: RequestFacts, fields: Fields, found: Found | None
+    site: SiteHandler, info: RequestInfo, headers: Headers, found: LookupResult | None
 ) -> dict[str, Any]:
     rules = site.rules
     stored = None if found is None or found.stored.meta.is_marker else found.stored
-    path = path_of(facts.target)
+    path = path_of(info.target)
     return {
         "title": rules.title,
         "hosts": list(rules.hosts),
-        "origin_target": _text(rules.origin_target(facts, is_cached=True)),
-        "rules": rules.name_matches(path, normal_path(path), fields, stored),
+        "origin_target": _text(rules.origin_target(info, is_cached=True)),
+        "rules": rules.name_matches(path, normal_path(path), headers, stored),
     }
 
 
 def _describe_key(
-    site: SiteHandler, facts: RequestFacts, request: CacheRequest, found: Found | None
+    site: SiteHandler, info: RequestInfo, request: CacheRequest, found: LookupResult | None
 ) -> dict[str, Any]:
-    parameters = site.rules.query.account(facts.target)
+    parameters = site.rules.query.classify_parameters(info.target)
     marker = None if found is None else found.marker
     stored = None if found is None else found.stored
     names = marker.meta.vary_names if marker is not None else ()
     if stored is not None and not stored.meta.is_marker:
         names = stored.meta.vary_names
     ours = dict.fromkeys(site.policy.selecting_names, "site.key")
-    if is_otherwise(request.key):
-        ours |= dict.fromkeys(site.policy.asking_names, "implicit Vary")
+    if has_implicit_vary(request.key):
+        ours |= dict.fromkeys(site.policy.implicit_vary_names, "implicit Vary")
     values = selecting_values(names, request.fields)
     return {
         "primary": _text(request.key),
-        "has_implicit_vary": is_otherwise(request.key),
+        "has_implicit_vary": has_implicit_vary(request.key),
         "parameters_kept": [_text(part) for part, is_kept in parameters if is_kept],
         "parameters_dropped": [_text(part) for part, is_kept in parameters if not is_kept],
         "selected_by": [
@@ -296,7 +308,7 @@ def _describe_key(
     }
 
 
-def _describe_stored(found: Found | None, now_s: int) -> dict[str, Any] | None:
+def _describe_stored(found: LookupResult | None, now_s: int) -> dict[str, Any] | None:
     if found is None or found.stored.meta.is_marker:
         return None
     stored: StoredResponse = found.stored
@@ -328,12 +340,12 @@ def _describe_stored(found: Found | None, now_s: int) -> dict[str, Any] | None:
 
 
 def _describe_freshness(
-    site: SiteHandler, found: Found | None, now_s: int
+    site: SiteHandler, found: LookupResult | None, now_s: int
 ) -> dict[str, Any] | None:
     if found is None or found.stored.meta.is_marker:
         return None
     stored = found.stored
-    lines = account_age(stored, now_s) + account_lifetime(stored, now_s, site.policy)
+    lines = explain_age(stored, now_s) + explain_lifetime(stored, now_s, site.policy)
     return {
         "is_fresh": stored.is_fresh(now_s) and not stored.meta.must_validate,
         "lines": [line._asdict() for line in lines],

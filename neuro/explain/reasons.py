@@ -276,11 +276,11 @@ _PEER: Final = re.compile(r"peer-(\d+)")
 _UNKNOWN_SOURCE: Final = "neurocache"
 
 
-def rule_of(word: str) -> Rule:
+def get_rule(code: str) -> Rule:
     """Return the explanation and source of a cache decision's reason code.
 
     An unknown code, such as an error code, yields a rule whose text is the code itself.
     """
-    if peer := _PEER.fullmatch(word):
-        return Rule(word, "docs/concepts/request-life-cycle.md", f"fetched from node {peer[1]}")
-    return REASONS.get(word) or Rule(word, _UNKNOWN_SOURCE, word.replace("_", " "))
+    if peer := _PEER.fullmatch(code):
+        return Rule(code, "docs/concepts/request-life-cycle.md", f"fetched from node {peer[1]}")
+    return REASONS.get(code) or Rule(code, _UNKNOWN_SOURCE, code.replace("_", " "))

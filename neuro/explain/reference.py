@@ -124,8 +124,8 @@ are one of these codes. The `Proxy-Status` header (RFC 9209) gives a more specif
 
 def render_page() -> str:
     """Render the Cache-Status reference page as Markdown."""
-    details = [(word, text, "") for word, text in OTHER_DETAILS.items() if word not in REASONS]
-    details += [(word, rule.text, _link_pages(rule.source)) for word, rule in REASONS.items()]
+    details = [(code, text, "") for code, text in OTHER_DETAILS.items() if code not in REASONS]
+    details += [(code, rule.text, _link_pages(rule.source)) for code, rule in REASONS.items()]
     forward = sorted((value.decode(), FORWARD_VALUES[value]) for value in FORWARD_REASONS)
     statuses = [(WORDS[outcome].decode(), CACHE_STATUSES[outcome]) for outcome in Outcome]
     return _PAGE.format(

@@ -16,16 +16,16 @@ from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import site_key
 from neuro.cache.request_planner import CLIENT_CONDITIONALS
 from neuro.engine.abi_constants import pack
-from neuro.engine.request_info import RequestFacts
+from neuro.engine.request_info import RequestInfo
 from neuro.http.caching.vary import ENCODING
-from neuro.http.headers import Fields
-from neuro.http.proxying.implicit_vary import ASKING_NAMES
+from neuro.http.headers import Headers
+from neuro.http.proxying.implicit_vary import IMPLICIT_VARY_NAMES
 from neuro.upstream.request import METHODS_WITH_CONTENT
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.http.headers import FieldLine
+    from neuro.http.headers import Header
     from neuro.native import RequestEvent
     from neuro.proxy.site_handler import SiteHandler
     from neuro.upstream.origin_set import Member
@@ -46,20 +46,20 @@ _OF_THE_HOP: Final = b"via cdn-loop x-forwarded-for x-forwarded-host x-forwarded
 
 
 @dataclass(slots=True, kw_only=True)
-class _Supposed(RequestFacts):
+class _SampleRequest(RequestInfo):
     request: int = 0
     content_length: int | None = 0
     expects_continue: bool = False
     is_upgrade: bool = False
 
 
-class Kind(NamedTuple):
+class RequestKind(NamedTuple):
     """All of a request that the verdict on its response depends on."""
 
     method: bytes
     scheme: bytes
     authority: bytes
-    is_otherwise: bool = False
+    has_implicit_vary: bool = False
     has_own_cookie: bool = False
     is_authorized: bool = False
     unkeyed: frozenset[bytes] = frozenset()
@@ -70,17 +70,19 @@ class Kind(NamedTuple):
         return b" ".join((self.method, self.scheme, self.authority, traits, *sorted(self.unkeyed)))
 
     @classmethod
-    def from_bytes(cls, data: bytes) -> Kind:
+    def from_bytes(cls, data: bytes) -> RequestKind:
         """What `to_bytes` gave."""
         method, scheme, authority, traits, *unkeyed = data.split(b" ")
-        is_otherwise, has_own_cookie, is_authorized = (trait == ord("1") for trait in traits)
-        kind = cls(method, scheme, authority, is_otherwise, has_own_cookie, is_authorized)
+        has_implicit_vary, has_own_cookie, is_authorized = (trait == ord("1") for trait in traits)
+        kind = cls(method, scheme, authority, has_implicit_vary, has_own_cookie, is_authorized)
         return kind._replace(unkeyed=frozenset(unkeyed))
 
     def suppose_facts(self, *, is_relayed: bool = False) -> RequestEvent:
         """Of some request of this kind."""
-        key = site_key(self.authority, b"/", scheme=self.scheme, is_otherwise=self.is_otherwise)
-        facts = _Supposed(
+        key = site_key(
+            self.authority, b"/", scheme=self.scheme, has_implicit_vary=self.has_implicit_vary
+        )
+        facts = _SampleRequest(
             method=self.method,
             target=b"/",
             authority=self.authority,
@@ -94,34 +96,34 @@ class Kind(NamedTuple):
     def suppose_request(self) -> CacheRequest:
         """The same as the cache sees it."""
         names = [*self.unkeyed, *([b"authorization"] if self.is_authorized else [])]
-        fields = Fields([(name, SUPPOSED) for name in names])
+        fields = Headers([(name, SUPPOSED) for name in names])
         key = self.suppose_facts().key
         return CacheRequest(self.method, key, fields, False, self.unkeyed, self.has_own_cookie)
 
 
-class Way(NamedTuple):
+class RequestSignature(NamedTuple):
     """How a request asks: the question of the engine."""
 
-    kind: Kind
+    kind: RequestKind
     is_relayed: bool
     has_body: bool
-    lines: list[FieldLine]
+    lines: list[Header]
 
     @classmethod
-    def from_bytes(cls, question: bytes) -> Way:
+    def from_bytes(cls, upcall: bytes) -> RequestSignature:
         """What follows its subject."""
-        is_secure, is_relayed, has_own_cookie, has_body, is_otherwise = (
-            trait == ord("1") for trait in question[:5]
+        is_secure, is_relayed, has_own_cookie, has_body, has_implicit_vary = (
+            trait == ord("1") for trait in upcall[:5]
         )
-        first, *rest = question[5:-1].split(b"\n")
+        first, *rest = upcall[5:-1].split(b"\n")
         method, _, authority = first.partition(b" ")
         scheme = b"https" if is_secure else b"http"
         lines = read_lines(rest, frozenset((b"connection",)))
-        kind = Kind(method, scheme, authority, is_otherwise, has_own_cookie)
+        kind = RequestKind(method, scheme, authority, has_implicit_vary, has_own_cookie)
         return cls(kind, is_relayed, has_body, lines)
 
 
-def read_lines(texts: Sequence[bytes], told: frozenset[bytes], start: int = 0) -> list[FieldLine]:
+def read_lines(texts: Sequence[bytes], told: frozenset[bytes], start: int = 0) -> list[Header]:
     """Lines of a question; those whose values it does not tell get one by which they are known."""
     pairs = (text.partition(b":")[::2] for text in texts)
     return [
@@ -130,7 +132,7 @@ def read_lines(texts: Sequence[bytes], told: frozenset[bytes], start: int = 0) -
     ]
 
 
-def find_route(site: SiteHandler, way: Way, nodes: Sequence[int]) -> bytes:
+def find_route(site: SiteHandler, way: RequestSignature, nodes: Sequence[int]) -> bytes:
     """The answer for the engine.
 
     Args:
@@ -141,7 +143,7 @@ def find_route(site: SiteHandler, way: Way, nodes: Sequence[int]) -> bytes:
         return PYTHONS
     facts = kind.suppose_facts(is_relayed=way.is_relayed)
     is_get = kind.method == b"GET"
-    request = site.ask(facts, Fields(way.lines))
+    request = site.request_origin(facts, Headers(way.lines))
     sent = site.forwarder.request(facts, kind.method, request.fields, is_cached=is_get).fields
     actions = bytes(_find_actions(way, sent))
     ending = _find_ending(way, actions, sent, compresses=site.rules.compression.is_needed)
@@ -150,7 +152,7 @@ def find_route(site: SiteHandler, way: Way, nodes: Sequence[int]) -> bytes:
     if is_get:
         kind = kind._replace(is_authorized=b"authorization" in request.fields)
         kind = kind._replace(unkeyed=request.unkeyed)
-    selecting = kind.unkeyed | (ASKING_NAMES if kind.is_otherwise else frozenset())
+    selecting = kind.unkeyed | (IMPLICIT_VARY_NAMES if kind.has_implicit_vary else frozenset())
     return struct.pack("<Q", member.pool.origin.number) + pack(
         _find_host(member),
         site.forwarder.cdn_id,
@@ -163,8 +165,8 @@ def find_route(site: SiteHandler, way: Way, nodes: Sequence[int]) -> bytes:
     )
 
 
-def _is_plain(way: Way) -> bool:
-    fields, method = Fields(way.lines), way.kind.method
+def _is_plain(way: RequestSignature) -> bool:
+    fields, method = Headers(way.lines), way.kind.method
     if method not in _METHODS or (way.has_body and method not in METHODS_WITH_CONTENT):
         return False
     if fields.has_any(_READ_NAMES) or (method == b"GET" and fields.has_any(_ORIGIN_CONDITIONALS)):
@@ -177,9 +179,9 @@ def _is_plain(way: Way) -> bool:
     return _PLAIN_OPTIONS.issuperset(map(bytes.lower, fields.list_members(b"connection")))
 
 
-def _find_actions(way: Way, sent: Sequence[FieldLine]) -> list[int]:
+def _find_actions(way: RequestSignature, sent: Sequence[Header]) -> list[int]:
     """By the letters of `Action` in request_template.zig."""
-    special = {b"cookie": "o", b"accept": "a" if way.kind.is_otherwise else "k"}
+    special = {b"cookie": "o", b"accept": "a" if way.kind.has_implicit_vary else "k"}
     if way.kind.method == b"GET":
         special |= dict.fromkeys(CLIENT_CONDITIONALS, "c")
     actions = []
@@ -193,7 +195,7 @@ def _find_actions(way: Way, sent: Sequence[FieldLine]) -> list[int]:
 
 
 def _find_ending(
-    way: Way, actions: bytes, sent: Sequence[FieldLine], *, compresses: bool
+    way: RequestSignature, actions: bytes, sent: Sequence[Header], *, compresses: bool
 ) -> bytes | None:
     """The lines behind those that the engine writes; None: it would not write what was sent."""
     dropped = b"de" if compresses else b"d"
@@ -202,7 +204,7 @@ def _find_ending(
     names += _OF_THE_HOP
     if [name.lower() for name, _ in sent[: len(names)]] != names:
         return None
-    ending = Fields(sent[len(names) :]).without(b"content-length").to_bytes()
+    ending = Headers(sent[len(names) :]).without(b"content-length").to_bytes()
     return None if SUPPOSED in ending else ending
 
 

@@ -26,13 +26,13 @@ from neuro.cache.plans import Fetch
 from neuro.cache.response_meta import measure_terms
 from neuro.cache.shareability import RULE_FIELD
 from neuro.cache.variants import selecting_names
-from neuro.engine.abi_constants import Note, pack
-from neuro.fastpath.request_templates import PYTHONS, SUPPOSED, Kind, read_lines
+from neuro.engine.abi_constants import PackedReader, pack
+from neuro.fastpath.request_templates import PYTHONS, SUPPOSED, RequestKind, read_lines
 from neuro.http.caching.freshness import EXPIRES, HEURISTIC, Terms
 from neuro.http.caching.surrogate import TAG_FIELDS
 from neuro.http.caching.validation import not_modified_fields
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding import remove_own_hop
 from neuro.http.semantics import is_live_stream
 from neuro.rules.caching_headers import SET_COOKIE_HEADERS
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from neuro.cache import CacheRequest, MarkerPlan, ResponsePlan
-    from neuro.http.headers import FieldLine
+    from neuro.http.headers import Header
     from neuro.proxy.site_handler import SiteHandler
 
 _WORD_MAX: Final = 2**32 - 1
@@ -67,18 +67,18 @@ Action = IntFlag("Action", "PASSED SHOWN STORED IN_304 UPDATES")
 Does = IntEnum("Does", "PYTHON PASS PASS_UNCACHEABLE PASS_INVALIDATING STORE", start=0)
 
 
-class _Unsure(Exception):
+class _NoTemplate(Exception):
     """The engine could not do what Python does."""
 
 
-class Speech(NamedTuple):
+class ResponseSignature(NamedTuple):
     """A head as the question has it."""
 
     status: int
     minor_version: int
-    lines: list[FieldLine]
+    lines: list[Header]
 
-    def suppose(self, *, has_lifetime: bool, earlier_s: int = 0) -> Fields:
+    def suppose(self, *, has_lifetime: bool, earlier_s: int = 0) -> Headers:
         """The fields of a response that speaks so, `earlier_s` before now."""
         date_s = _NOW_S - earlier_s
         values = {
@@ -90,7 +90,7 @@ class Speech(NamedTuple):
             b"last-modified": (b"", format_date(_NOW_S - 10_000_000 * has_lifetime)),
             b"location": (b"", b"/"),
         }
-        return Fields(
+        return Headers(
             [
                 (name, values[name.lower()][value == b"1"] if name.lower() in values else value)
                 for name, value in self.lines
@@ -98,89 +98,89 @@ class Speech(NamedTuple):
         )
 
 
-class Question(NamedTuple):
+class ResponseUpcall(NamedTuple):
     """How an origin has spoken to which kind of request."""
 
-    kind: Kind
+    kind: RequestKind
     is_stale: bool  # a stale response was there
-    told: Speech
-    renewed: Speech | None  # that one, where `told` is a 304 for it
+    told: ResponseSignature
+    revalidated: ResponseSignature | None  # that one, where `told` is a 304 for it
 
     @classmethod
-    def from_bytes(cls, question: bytes) -> Question:
+    def from_bytes(cls, upcall: bytes) -> ResponseUpcall:
         """What follows its subject."""
-        note = Note(question)
-        kind, rest = Kind.from_bytes(note.text()), note.rest()
+        note = PackedReader(upcall)
+        kind, rest = RequestKind.from_bytes(note.read_bytes()), note.remainder()
         heads = []
         for number, text in enumerate(rest[1:-2].split(b"\n\n")):
             first, *texts = text.split(b"\n")
             lines = read_lines(texts, _BY_VALUE | _BY_VALIDITY, 1_000 * number)
-            heads.append(Speech(int(first[:3]), int(first[4:]), lines))
+            heads.append(ResponseSignature(int(first[:3]), int(first[4:]), lines))
         return cls(kind, rest.startswith(b"1"), heads[-1], heads[0] if len(heads) > 1 else None)
 
 
 class _Case(NamedTuple):
     """What became of one supposed response."""
 
-    told: Fields
-    shown: Fields
-    judged: Fields
+    told: Headers
+    shown: Headers
+    evaluated: Headers
     plan: ResponsePlan
 
 
-def find_verdict(site: SiteHandler, question: Question) -> bytes:
+def build_response_template(site: SiteHandler, upcall: ResponseUpcall) -> bytes:
     """The answer for the engine."""
-    told = question.told
+    told = upcall.told
     if told.status < 200:
         fields = told.suppose(has_lifetime=False)
         passed, _ = _match(fields, remove_own_hop(fields))
         return _pack(site, bytes(passed), b"", _NO_TERMS, [], None)
     try:
-        _check(site, question)
-        return _Teacher(site, question).answer()
-    except _Unsure:
+        _check(site, upcall)
+        return _TemplateBuilder(site, upcall).build()
+    except _NoTemplate:
         return PYTHONS
 
 
-def _check(site: SiteHandler, question: Question) -> None:
-    status, rules = question.told.status, site.rules
-    fields = question.told.suppose(has_lifetime=True)
-    for speech in filter(None, (question.told, question.renewed)):
-        own = Fields(speech.lines)
+def _check(site: SiteHandler, upcall: ResponseUpcall) -> None:
+    status, rules = upcall.told.status, site.rules
+    fields = upcall.told.suppose(has_lifetime=True)
+    for signature in filter(None, (upcall.told, upcall.revalidated)):
+        own = Headers(signature.lines)
         is_repeated = any(len(own.get_all(name)) > 1 for name in _BY_VALIDITY)
         _require(not is_repeated and not own.has_any(_READ_NAMES))
         _require(not rules.x_cache or b"x-cache" not in own)
     _require(status not in (206, 416) and not site.origins.settings.is_failure(status))
-    _require(question.renewed is None or not fields.has_any(SET_COOKIE_HEADERS))
-    _require(not is_live_stream(fields) and (status < 500 or not question.is_stale))
-    _require(question.kind.method == b"GET" or b"location" not in fields)  # it spoils that, too
-    is_confirmed = status == 304 and question.renewed is None and rules.compression.is_needed
+    _require(upcall.revalidated is None or not fields.has_any(SET_COOKIE_HEADERS))
+    _require(not is_live_stream(fields) and (status < 500 or not upcall.is_stale))
+    _require(upcall.kind.method == b"GET" or b"location" not in fields)  # it spoils that, too
+    is_confirmed = status == 304 and upcall.revalidated is None and rules.compression.is_needed
     _require(not is_confirmed and not rules.compression.is_for(status, fields, None))
 
 
-class _Teacher:
-    def __init__(self, site: SiteHandler, question: Question) -> None:
+class _TemplateBuilder:
+    def __init__(self, site: SiteHandler, upcall: ResponseUpcall) -> None:
         self._site = site
-        self._question = question
-        self._facts = question.kind.suppose_facts()
-        self._request: CacheRequest = question.kind.suppose_request()
+        self._upcall = upcall
+        self._facts = upcall.kind.suppose_facts()
+        self._request: CacheRequest = upcall.kind.suppose_request()
         self._policy = replace(site.policy, find_rate=None)
 
-    def answer(self) -> bytes:
-        question = self._question
-        first = self._judge(has_lifetime=True)
+    def build(self) -> bytes:
+        upcall = self._upcall
+        first = self._evaluate(has_lifetime=True)
         terms = self._find_terms(first)
         # How often a stored response was asked for changes the guess at its successor.
-        is_guessed_anew = terms.source == HEURISTIC and question.is_stale
+        is_guessed_anew = terms.source == HEURISTIC and upcall.is_stale
         _require(not is_guessed_anew or self._site.policy.find_rate is None)
         stated_s = {EXPIRES: 1_000}.get(terms.source, terms.lifetime_s)
         window_s = max(terms.stale_while_revalidate_s, terms.stale_if_error_s)
         spent_s = min(stated_s + window_s + 1, _NOW_S)
         cases = [
-            self._judge(has_lifetime=False),
-            self._judge(has_lifetime=False, age_s=spent_s),
+            self._evaluate(has_lifetime=False),
+            self._evaluate(has_lifetime=False, age_s=spent_s),
             first,
-            self._judge(has_lifetime=True, age_s=spent_s),
+            self._evaluate(has_lifetime=True, age_s=spent_s),
         ]
         # A template has one action for each header, but stripping a cookie depends on the plan.
         outcomes = [
@@ -193,51 +193,51 @@ class _Teacher:
             outcomes[1] = outcomes[3] = (Does.PYTHON, 0, b"")
         pairs = zip(cases, outcomes, strict=True)
         kept = next((case for case, outcome in pairs if outcome[0] is Does.STORE), None)
-        if question.renewed is None:
+        if upcall.revalidated is None:
             actions, added = _find_actions(first, kept)
         elif kept is not None and isinstance(kept.plan, Freshen):
             has_lifetime = kept in cases[2:]
             actions, added = _find_updates(self._suppose_stale(has_lifetime).fields, kept), b""
-            actions = actions[: len(question.told.lines)] + actions[len(kept.told) :]
+            actions = actions[: len(upcall.told.lines)] + actions[len(kept.told) :]
         else:
-            raise _Unsure
+            raise _NoTemplate
         return _pack(self._site, actions, added, terms, outcomes, kept and kept.plan)
 
-    def _judge(self, *, has_lifetime: bool, age_s: int = 0) -> _Case:
-        told, request = self._question.told, self._request
+    def _evaluate(self, *, has_lifetime: bool, age_s: int = 0) -> _Case:
+        told, request = self._upcall.told, self._request
         fields = told.suppose(has_lifetime=has_lifetime)
         if age_s:
             fields = fields.replace(b"Age", b"%d" % age_s)
-        asked: Fetch | Revalidate | PassThrough
+        requested: Fetch | Revalidate | PassThrough
         if request.method != b"GET":
-            asked = PassThrough(request.method, request.fields, b"method", "method")
-        elif self._question.renewed is None:
-            asked = Fetch(b"GET", request.fields, b"uri-miss", "", True)
+            requested = PassThrough(request.method, request.fields, b"method", "method")
+        elif self._upcall.revalidated is None:
+            requested = Fetch(b"GET", request.fields, b"uri-miss", "", True)
         else:
             stale = self._suppose_stale(has_lifetime)
-            asked = Revalidate(stale, b"GET", request.fields, b"stale", "", True)
+            requested = Revalidate(stale, b"GET", request.fields, b"stale", "", True)
         head = ResponseHead(told.status, told.minor_version, fields, 1)
         response = HeadAlone(head, self._site.origin_url)
-        shaped = self._site.fetcher.shape(self._facts, request, response, asked, _NOW_S)
-        _require(shaped.response is response and RULE_FIELD not in shaped.judged)
-        plan, shown = shaped.plan(request, asked, (_NOW_S, _NOW_S), self._policy, nonce=1)
-        return _Case(fields, shown, shaped.judged, plan)
+        shaped = self._site.fetcher.shape(self._facts, request, response, requested, _NOW_S)
+        _require(shaped.response is response and RULE_FIELD not in shaped.evaluated)
+        plan, shown = shaped.plan(request, requested, (_NOW_S, _NOW_S), self._policy, nonce=1)
+        return _Case(fields, shown, shaped.evaluated, plan)
 
     def _suppose_stale(self, has_lifetime: bool) -> StoredResponse:
-        speech, key = self._question.renewed, self._request.key
-        assert speech is not None
-        has_expires = b"expires" in Fields(self._question.told.lines)
+        signature, key = self._upcall.revalidated, self._request.key
+        assert signature is not None
+        has_expires = b"expires" in Headers(self._upcall.told.lines)
         # An Expires that the 304 leaves as it is counts from the new Date.
-        fields = speech.suppose(has_lifetime=has_lifetime, earlier_s=5_000 if has_expires else 0)
+        fields = signature.suppose(has_lifetime=has_lifetime, earlier_s=5_000 if has_expires else 0)
         names = selecting_names(key, fields, self._policy)
         meta = EntryMeta(vary_names=names, rules_digest=self._policy.rules_digest)
-        return StoredResponse(key, speech.status, fields, 1, 1, 1, 0, 0, 0, meta)
+        return StoredResponse(key, signature.status, fields, 1, 1, 1, 0, 0, 0, meta)
 
     def _find_terms(self, case: _Case) -> Terms:
         request, plan = self._request, case.plan
         if not isinstance(plan, Freshen):
-            status = self._question.told.status
-            return measure_terms(request, status, case.judged, _NOW_S, self._policy)
+            status = self._upcall.told.status
+            return measure_terms(request, status, case.evaluated, _NOW_S, self._policy)
         stored = plan.stored
         _require(b"date" in case.told and not stored.meta.surrogate_control)
         return measure_terms(
@@ -247,10 +247,10 @@ class _Teacher:
     def _read_outcome(self, plan: ResponsePlan) -> tuple[Does, int, bytes]:
         """What the engine does, the flags of the object, and why."""
         does, flags = Does.PYTHON, 0
-        if isinstance(plan, StreamOnly) and not self._question.is_stale:
+        if isinstance(plan, StreamOnly) and not self._upcall.is_stale:
             does = Does.PASS_UNCACHEABLE if plan.is_uncacheable else Does.PASS
             does = Does.PASS_INVALIDATING if plan.delete else does
-        elif isinstance(plan, StorePlan) and not self._policy.refuses_deceptive_types:
+        elif isinstance(plan, StorePlan) and not self._policy.rejects_deceptive_types:
             if plan.marker is None or plan.marker.is_native:
                 does, flags = Does.STORE, plan.flags
         elif isinstance(plan, Freshen) and plan.write is not Write.NOTHING and not plan.marker:
@@ -282,7 +282,7 @@ def _find_actions(case: _Case, kept: _Case | None) -> tuple[bytes, bytes]:
     return bytes(actions), added.to_bytes()
 
 
-def _find_updates(known: Fields, case: _Case) -> bytes:
+def _find_updates(known: Headers, case: _Case) -> bytes:
     """For each line of a 304 whether it replaces a stored one; then which of those a 304 has."""
     assert isinstance(case.plan, Freshen)
     merged = case.plan.stored.fields
@@ -299,10 +299,10 @@ def _find_updates(known: Fields, case: _Case) -> bytes:
     return bytes((*told, *(Action.IN_304 * is_so for is_so in in_304)))
 
 
-def _match(lines: Iterable[FieldLine], result: Fields) -> tuple[list[bool], Fields]:
+def _match(lines: Iterable[Header], result: Headers) -> tuple[list[bool], Headers]:
     """Which of the lines the result begins with, in their order; and the rest of it."""
     rest = list(result)
-    return [bool(rest) and line == rest[0] and bool(rest.pop(0)) for line in lines], Fields(rest)
+    return [bool(rest) and line == rest[0] and bool(rest.pop(0)) for line in lines], Headers(rest)
 
 
 def _pack(
@@ -313,7 +313,7 @@ def _pack(
     outcomes: Sequence[tuple[Does, int, bytes]],
     kept: ResponsePlan | None,
 ) -> bytes:
-    meta, fields = EntryMeta(), Fields()
+    meta, fields = EntryMeta(), Headers()
     marker: MarkerPlan | None = None
     if isinstance(kept, StorePlan):
         meta, fields, marker = kept.meta, kept.fields, kept.marker
@@ -340,4 +340,4 @@ def _pack(
 
 def _require(is_so: object) -> None:
     if not is_so:
-        raise _Unsure
+        raise _NoTemplate

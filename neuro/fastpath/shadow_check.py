@@ -1,6 +1,7 @@
 """What the engine tells of a miss that it has answered itself, and whether Python would agree.
 
-Owns reading such a report (zig/src/fastpath/miss_report.zig), and judging its request again by the rules
+Owns reading such a report (zig/src/fastpath/miss_report.zig), and judging its request again by the
+rules
 themselves: what was sent, what was answered and what was stored must be the same to the byte.
 """
 
@@ -14,7 +15,7 @@ from neuro.cache import (
     Freshen,
     Outcome,
     PassThrough,
-    Refuse,
+    Reject,
     Serve,
     StoredResponse,
     StorePlan,
@@ -25,9 +26,9 @@ from neuro.cache import (
 )
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.messages import SOFT_PURGED
-from neuro.engine.abi_constants import Note
+from neuro.engine.abi_constants import PackedReader
 from neuro.http.caching.validation import not_modified_fields, stored_etag
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.proxy.responder import passed_status, stored_status
 from neuro.upstream.response import HeadAlone, ResponseHead
 
@@ -63,21 +64,21 @@ class Report(NamedTuple):
     is_checked: int  # `evidence` follows
     reason: str
     lines: bytes  # of the response
-    evidence: Note
+    evidence: PackedReader
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Report:
         """The note of its event."""
-        note = Note(data)
-        numbers = note.numbers(len(cls._fields) - 3)
-        return cls._make((*numbers, note.text().decode("ascii"), note.text(), note))
+        note = PackedReader(data)
+        numbers = note.read_integers(len(cls._fields) - 3)
+        return cls._make((*numbers, note.read_bytes().decode("ascii"), note.read_bytes(), note))
 
 
 class _Object(NamedTuple):
     """What was in the slab."""
 
     key: bytes
-    fields: bytes
+    headers: bytes
     fields_304: bytes
     meta: bytes
     etag: bytes
@@ -91,51 +92,55 @@ class _Object(NamedTuple):
     flags: int
 
     @classmethod
-    def read(cls, note: Note) -> _Object | None:
-        key = note.text()
-        return cls._make((key, *(note.text() for _ in range(4)), *note.numbers(8))) if key else None
+    def read(cls, note: PackedReader) -> _Object | None:
+        key = note.read_bytes()
+        return (
+            cls._make((key, *(note.read_bytes() for _ in range(4)), *note.read_integers(8)))
+            if key
+            else None
+        )
 
 
 def find_difference(site: SiteHandler, facts: RequestEvent, report: Report) -> str | None:
     """In what the engine has done otherwise than Python would have; None: in nothing."""
     stale, kept = _Object.read(report.evidence), _Object.read(report.evidence)
-    sent, shown = report.evidence.text(), report.evidence.text()
+    sent, shown = report.evidence.read_bytes(), report.evidence.read_bytes()
     policy = replace(site.policy, find_rate=None)
-    request = site.ask(facts, Fields(facts.fields), has_body=facts.has_body)
+    request = site.request_origin(facts, Headers(facts.headers), has_body=facts.has_body)
     stored = None if stale is None else StoredResponse.from_object(stale)
     now_s = report.response_time_s
-    asked = plan_request(request, stored, now_s, policy, is_uncacheable=not report.may_collapse)
-    if isinstance(asked, Serve | Refuse):
+    requested = plan_request(request, stored, now_s, policy, is_uncacheable=not report.may_collapse)
+    if isinstance(requested, Serve | Reject):
         return "decision to fetch"
-    if sent != _write_request(site, facts, asked):
+    if sent != _write_request(site, facts, requested):
         return "origin request"
-    fields = Fields.from_bytes(report.lines)
+    fields = Headers.from_bytes(report.lines)
     told = fields.get(b"content-length")
     length = kept.body_length if kept is not None else told and int(told)
     head = ResponseHead(report.origin_status, report.minor_version, fields, length or None)
-    shaped = site.fetcher.shape(facts, request, HeadAlone(head, site.origin_url), asked, now_s)
+    shaped = site.fetcher.shape(facts, request, HeadAlone(head, site.origin_url), requested, now_s)
     nonce = 0 if kept is None else EntryMeta.from_bytes(kept.meta).nonce
-    plan, own = shaped.plan(request, asked, (report.request_time_s, now_s), policy, nonce=nonce)
+    plan, own = shaped.plan(request, requested, (report.request_time_s, now_s), policy, nonce=nonce)
     if not _is_kept_alike(plan, kept, stale) or getattr(plan, "reason", "") != report.reason:
         return STORED_DIFFERS
-    status, lines = _write_answer(request, asked, plan, own, report)
+    status, lines = _format_response(request, requested, plan, own, report)
     if site.rules.x_cache:
         lines = lines.append(b"X-Cache", WORDS[report.outcome])
     return None if (status, lines.to_bytes()) == (report.status, shown) else "client response"
 
 
 def _write_request(
-    site: SiteHandler, facts: RequestEvent, asked: Fetch | Revalidate | PassThrough
+    site: SiteHandler, facts: RequestEvent, requested: Fetch | Revalidate | PassThrough
 ) -> bytes:
     async def body() -> AsyncIterator[bytes]:
         yield b""
 
     upstream = site.forwarder.request(
         facts,
-        asked.method,
-        asked.fields,
+        requested.method,
+        requested.fields,
         body() if facts.has_body else None,
-        is_cached=not isinstance(asked, PassThrough),
+        is_cached=not isinstance(requested, PassThrough),
     )
     member = site.origins.find_plain()
     return b"" if member is None else member.adapt(upstream).write_head()
@@ -145,12 +150,12 @@ def _is_kept_alike(plan: ResponsePlan, kept: _Object | None, stale: _Object | No
     if kept is None or not isinstance(plan, StorePlan | Freshen):
         return kept is None and isinstance(plan, StreamOnly)
     found = StoredResponse.from_object(kept)
-    fields = Fields.from_bytes(kept.fields)
+    fields = Headers.from_bytes(kept.headers)
     wanted = plan.as_stored() if isinstance(plan, StorePlan) else plan.stored
     wanted = replace(wanted, body_length=found.body_length, flags=wanted.flags & ~SOFT_PURGED)
     if wanted.fields == fields:  # whoever reads a large one moves a Date from before its birth
         found = replace(found, fields=fields)
-    is_untouched = stale is not None and (stale.meta, stale.fields) == (kept.meta, kept.fields)
+    is_untouched = stale is not None and (stale.meta, stale.headers) == (kept.meta, kept.headers)
     if isinstance(plan, Freshen) and is_untouched:
         # Only its times were written; its dates follow from those, give or take what it took.
         dates = (b"date", b"expires")
@@ -161,19 +166,19 @@ def _is_kept_alike(plan: ResponsePlan, kept: _Object | None, stale: _Object | No
     return found == wanted and beside == (kept.fields_304, kept.etag) and is_dated
 
 
-def _write_answer(
+def _format_response(
     request: CacheRequest,
-    asked: Fetch | Revalidate | PassThrough,
+    requested: Fetch | Revalidate | PassThrough,
     plan: ResponsePlan,
-    fields: Fields,
+    fields: Headers,
     report: Report,
-) -> tuple[int, Fields]:
-    status, now_s = stored_status(asked, report.origin_status), report.response_time_s
+) -> tuple[int, Headers]:
+    status, now_s = stored_status(requested, report.origin_status), report.response_time_s
     if isinstance(plan, StorePlan) and report.outcome == Outcome.MISS:
         reply = build_first_reply(request, fields, plan.as_stored(), now_s, status)
     elif isinstance(plan, Freshen) and report.outcome == Outcome.REVALIDATED:
         reply = build_reply(request, plan.stored, now_s, status)
     else:
-        said = passed_status(asked, report.origin_status, report.reason).to_bytes()
+        said = passed_status(requested, report.origin_status, report.reason).to_bytes()
         return report.origin_status, fields.without(b"content-length").append(b"Cache-Status", said)
     return reply.status, reply.fields

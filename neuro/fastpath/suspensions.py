@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from neuro.http.headers import FieldLine
+    from neuro.http.headers import Header
 
 SUSPENSION_S: Final = 300.0
 SUSPENSIONS_MAX: Final = 256
@@ -28,7 +28,7 @@ class Scope(NamedTuple):
     header_names: frozenset[bytes] = frozenset()
 
     @classmethod
-    def of_request(cls, hosts: Iterable[str], method: bytes, headers: Iterable[FieldLine]) -> Scope:
+    def of_request(cls, hosts: Iterable[str], method: bytes, headers: Iterable[Header]) -> Scope:
         """Return the scope of all requests with this site, method and set of header names."""
         return cls(tuple(hosts), method, frozenset(name.lower() for name, _ in headers))
 

@@ -23,7 +23,7 @@ class Tokens:
     for_purges: tuple[str, ...] = ()
     """Tokens that authorize only purges."""
 
-    def admit(self, authorization: bytes | None, *, is_operator: bool = False) -> bool:
+    def authorizes(self, authorization: bytes | None, *, is_operator: bool = False) -> bool:
         """Whether `Authorization` has a valid token; `is_operator` excludes purge tokens."""
         scheme, _, text = (authorization or b"").partition(b" ")
         others = () if is_operator else self.for_purges
@@ -33,6 +33,6 @@ class Tokens:
         return scheme.lower() == b"bearer" and any(matches)
 
     @property
-    def refusal_status(self) -> int:
+    def rejection_status(self) -> int:
         """The HTTP status for a failed authorization: 401, or 403 if no token is configured."""
         return 401 if self.given or self.for_purges else 403

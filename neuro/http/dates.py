@@ -80,22 +80,22 @@ def _resolve_two_digit_year(match: re.Match[str], year: int, now_s: int) -> int 
     # Near the end of a century, "01" may be in the next one, so start there and go backward.
     candidate = century + 100 + year
     while candidate >= 1:
-        moment = _seconds(match, candidate)
-        if moment is None or moment <= _add_years_s(now, _HALF_CENTURY_YEARS):
-            return moment if moment is not None else _seconds(match, candidate - 100)
+        timestamp = _seconds(match, candidate)
+        if timestamp is None or timestamp <= _add_years_s(now, _HALF_CENTURY_YEARS):
+            return timestamp if timestamp is not None else _seconds(match, candidate - 100)
         candidate -= 100
     return None
 
 
-def _add_years_s(moment: datetime, years: int) -> int:
-    day = 28 if (moment.month, moment.day) == (2, 29) else moment.day
-    return int(moment.replace(year=moment.year + years, day=day).timestamp())
+def _add_years_s(timestamp: datetime, years: int) -> int:
+    day = 28 if (timestamp.month, timestamp.day) == (2, 29) else timestamp.day
+    return int(timestamp.replace(year=timestamp.year + years, day=day).timestamp())
 
 
 def _seconds(match: re.Match[str], year: int) -> int | None:
     second = int(match["second"])
     try:
-        moment = datetime(
+        timestamp = datetime(
             year,
             _MONTHS.index(match["month"]) + 1,
             int(match["day"]),
@@ -106,16 +106,17 @@ def _seconds(match: re.Match[str], year: int) -> int | None:
         )
     except ValueError:
         return None
-    return int(moment.timestamp())
+    return int(timestamp.timestamp())
 
 
-def format_date(moment_s: int) -> bytes:
+def format_date(time_s: int) -> bytes:
     """Format Unix seconds as an HTTP-date (IMF-fixdate), up to year 9999.
 
     Source: RFC 9110 section 5.6.7.
     """
-    moment = datetime.fromtimestamp(moment_s, UTC)
+    timestamp = datetime.fromtimestamp(time_s, UTC)
     return (
-        f"{_DAYS[moment.weekday()].title()}, {moment.day:02} {_MONTHS[moment.month - 1].title()} "
-        f"{moment.year:04} {moment.hour:02}:{moment.minute:02}:{moment.second:02} GMT"
+        f"{_DAYS[timestamp.weekday()].title()}, {timestamp.day:02} "
+        f"{_MONTHS[timestamp.month - 1].title()} "
+        f"{timestamp.year:04} {timestamp.hour:02}:{timestamp.minute:02}:{timestamp.second:02} GMT"
     ).encode("ascii")

@@ -12,13 +12,13 @@ if TYPE_CHECKING:
     from collections.abc import Container
 
 # Domains reserved for private networks: RFC 6761, RFC 6762 (with appendix G) and RFC 8375.
-_INSIDE: Final = (
+_PRIVATE_DOMAINS: Final = (
     *("localhost", "local", "internal", "intranet", "private", "corp", "home", "lan"),
     "home.arpa",
 )
 _UNREGISTERED: Final = (".test", ".localdomain", ".svc", ".consul")
 """Other suffixes that cannot be registered: RFC 6761, and those of Linux, Kubernetes and Consul."""
-_INSIDE_ENDINGS: Final = tuple(f".{inside}" for inside in _INSIDE)
+_PRIVATE_SUFFIXES: Final = tuple(f".{inside}" for inside in _PRIVATE_DOMAINS)
 
 
 def is_direct(authority: str) -> bool:
@@ -31,7 +31,7 @@ def is_direct(authority: str) -> bool:
     return host in ("localhost", "") or is_numeric(host)
 
 
-def is_name_of(authority: str, names: Container[str], *, is_loopback: bool) -> bool:
+def is_allowed_host(authority: str, names: Container[str], *, is_loopback: bool) -> bool:
     """Whether a request's `Host` is safe from DNS rebinding and may be served.
 
     IP addresses, `localhost` and the server's own names are allowed. On a non-loopback port, so are
@@ -51,7 +51,7 @@ def is_name_of(authority: str, names: Container[str], *, is_loopback: bool) -> b
 def has_public_name(host: str) -> bool:
     """Whether `host` (without port) is a public DNS name, not a private name or an IP address."""
     name = host.rstrip(".")
-    return "." in name and not f".{name}".endswith(_INSIDE_ENDINGS) and not is_numeric(name)
+    return "." in name and not f".{name}".endswith(_PRIVATE_SUFFIXES) and not is_numeric(name)
 
 
 def host_of(authority: str) -> str:

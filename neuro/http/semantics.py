@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
 
 # As marked in the IANA HTTP Method Registry.
 SAFE_METHODS: Final = frozenset(b"GET HEAD OPTIONS PROPFIND QUERY REPORT SEARCH TRACE".split())
@@ -33,7 +33,7 @@ FORBIDDEN_STATUSES: Final = frozenset((428, 429, 431, 511))
 
 # Errors caused by request headers or content, which are not in the cache key. Caching them would
 # serve one client's error to all others (cache-poisoned denial of service).
-REQUEST_FAULT_STATUSES: Final = frozenset(
+BAD_REQUEST_STATUSES: Final = frozenset(
     (400, 406, 408, 411, 412, 413, 415, 416, 417, 421, 425, 426)
 )
 
@@ -64,6 +64,6 @@ def is_non_error(status: int) -> bool:
 # cached.
 
 
-def is_live_stream(fields: Fields) -> bool:
+def is_live_stream(headers: Headers) -> bool:
     """Whether a response's Content-Type marks an endless stream, such as server-sent events."""
-    return (fields.get(b"content-type") or b"").strip().lower().startswith(_LIVE_TYPES)
+    return (headers.get(b"content-type") or b"").strip().lower().startswith(_LIVE_TYPES)

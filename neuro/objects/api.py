@@ -18,7 +18,7 @@ from neuro.cache.cached_response import build_reply
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.messages import AUTHORIZED_OK, TIME_MAX_S, CacheRequest, StoredResponse
 from neuro.cache.purge_rule import PurgeInvalid
-from neuro.cluster.metadata.directory_api import PurgeRefused, PurgeUncertain
+from neuro.cluster.metadata.directory_api import PurgeRejected, PurgeUncertain
 from neuro.errors import ObjectTooLarge, SlabFull
 from neuro.http.bearer import Tokens
 from neuro.http.caching.cache_control import parse_cache_control
@@ -26,12 +26,12 @@ from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.freshness import explicit_lifetime_s
 from neuro.http.caching.validation import stored_etag, strongly_equal, weakly_equal
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields, split_list
+from neuro.http.headers import Headers, split_list
 from neuro.http.host import is_direct
 from neuro.http.proxying.forwarding import is_client_claim
 from neuro.proxy.passthrough import relay_entry
-from neuro.proxy.response_sender import answer_reply
-from neuro.proxy.synthetic_responses import answer_text, text_fields
+from neuro.proxy.response_sender import send_reply
+from neuro.proxy.synthetic_responses import send_text, text_headers
 from neuro.storage import ObjectHead
 from neuro.storage.head import SECONDS_MAX as TIME_NEVER
 
@@ -40,9 +40,9 @@ if TYPE_CHECKING:
 
     from neuro.clock import Clock
     from neuro.engine.settings import ObjectApiSettings
-    from neuro.http.headers import FieldLine
+    from neuro.http.headers import Header
     from neuro.native import Fill, Object
-    from neuro.objects.replication import ObjectGroup
+    from neuro.objects.replication import ObjectCluster
     from neuro.proxy.session import ClientExchange
     from neuro.storage import ObjectStore
 
@@ -50,7 +50,7 @@ _log = logging.getLogger("neuro.edge")
 
 ALLOW: Final = b"GET, HEAD, PUT, DELETE, OPTIONS"
 
-KEPT_FIELDS: Final = (
+STORED_HEADERS: Final = (
     b"Content-Type",
     b"Content-Encoding",
     b"Content-Language",
@@ -62,12 +62,12 @@ KEPT_FIELDS: Final = (
 excluded, so that an object cannot set policy for the host that serves it.
 """
 
-_SITES_REFUSAL: Final = (
+_SITE_WRITE_DENIED: Final = (
     "Write denied: this node serves a site, so writes require `Authorization: Bearer TOKEN`. The "
     "token is in the file `token` in the data directory, or in the file given by `--token-file "
     "FILE`. To allow local writes without a token, start the node with `--local-writes`"
 )
-_FAR_REFUSAL: Final = (
+_REMOTE_WRITE_DENIED: Final = (
     "Write denied: without a token, writes are accepted only directly from the node's own host, "
     "addressed to `localhost` or an IP address. To allow remote writes, start the node with "
     "`--token-file FILE`"
@@ -87,9 +87,9 @@ class ObjectApi:
         self._store = store
         self._settings = settings
         given = () if settings.token is None else (settings.token,)
-        self._tokens = Tokens(own=settings.own_token, given=given)
+        self._tokens = Tokens(own=settings.node_token, given=given)
         self._clock = clock
-        self.group: ObjectGroup | None = None
+        self.cluster: ObjectCluster | None = None
         self.serves_sites = False  # Updated from the active configuration.
 
     async def handle(self, exchange: ClientExchange) -> None:
@@ -98,11 +98,11 @@ class ObjectApi:
         if method in (b"GET", b"HEAD"):
             await self._read(exchange)
         elif method == b"OPTIONS":
-            lines = [(b"Allow", ALLOW)]
-            fields = text_fields(self._clock.wall_s(), CacheStatus(), lines)
-            exchange.start(204, fields, length=None, outcome=Outcome.OBJECT_API)
+            header_lines = [(b"Allow", ALLOW)]
+            headers = text_headers(self._clock.wall_s(), CacheStatus(), header_lines)
+            exchange.start(204, headers, length=None, outcome=Outcome.OBJECT_API)
         elif method not in (b"PUT", b"DELETE"):
-            self._say(
+            self._send_text(
                 exchange, 405, "Method not allowed: use GET, HEAD, PUT or DELETE", (b"Allow", ALLOW)
             )
         elif self._may_write(exchange):
@@ -116,32 +116,32 @@ class ObjectApi:
     async def _read(self, exchange: ClientExchange) -> None:
         found = self._find(exchange.request.key)
         if found is None:
-            await self._read_elsewhere(exchange)
+            await self._read_from_peer(exchange)
             return
         try:
-            if not await self._store.transfers.is_sound(found):
-                await self._read_elsewhere(exchange)
+            if not await self._store.transfers.verify(found):
+                await self._read_from_peer(exchange)
                 return
-            if not self._holds_preconditions(exchange, found.etag):
+            if not self._check_preconditions(exchange, found.etag):
                 return
             stored = StoredResponse.from_object(found)
-            request = CacheRequest(exchange.request.method, stored.key, exchange.fields)
+            request = CacheRequest(exchange.request.method, stored.key, exchange.headers)
             reply = build_reply(request, stored, self._clock.wall_s(), CacheStatus(is_hit=True))
-            answer_reply(exchange, reply, found.handle, outcome=Outcome.OBJECT_API)
+            send_reply(exchange, reply, found.handle, outcome=Outcome.OBJECT_API)
         finally:
             found.release()
 
-    async def _read_elsewhere(self, exchange: ClientExchange) -> None:
+    async def _read_from_peer(self, exchange: ClientExchange) -> None:
         """Serve the object from a peer, or respond with 404."""
-        entry = None if self.group is None else await self.group.find(exchange.request)
+        entry = None if self.cluster is None else await self.cluster.find(exchange.request)
         if entry is None:
-            self._say(exchange, 404, "No object is stored under this key")
+            self._send_text(exchange, 404, "No object is stored under this key")
             return
         stored = entry.entry.stored
         try:
-            if not self._holds_preconditions(exchange, stored_etag(stored.fields)):
+            if not self._check_preconditions(exchange, stored_etag(stored.fields)):
                 return
-            request = CacheRequest(exchange.request.method, stored.key, exchange.fields)
+            request = CacheRequest(exchange.request.method, stored.key, exchange.headers)
             status = CacheStatus(forward=b"uri-miss", detail=b"peer-%d" % entry.node)
             reply = build_reply(request, stored, self._clock.wall_s(), status)
             exchange.reason = f"peer-{entry.node}"
@@ -160,22 +160,22 @@ class ObjectApi:
     async def _find_etag_anywhere(self, exchange: ClientExchange) -> bytes | None:
         """Return the object's ETag from this node or a peer, or None if it does not exist."""
         etag = self._find_etag(exchange.request.key)
-        if etag is not None or self.group is None:
+        if etag is not None or self.cluster is None:
             return etag
-        entry = await self.group.find(exchange.request)
+        entry = await self.cluster.find(exchange.request)
         if entry is None:
             return None
         entry.body.close()
         return stored_etag(entry.entry.stored.fields)
 
-    async def _has_forgotten(self, exchange: ClientExchange) -> bool:
+    async def _purge_everywhere(self, exchange: ClientExchange) -> bool:
         """Purge the key on all nodes. On failure, send an error response and return False."""
-        if self.group is None:
+        if self.cluster is None:
             return True
         try:
-            await self.group.forget(exchange.request.key)
-        except (PurgeRefused, PurgeUncertain, PurgeInvalid) as error:
-            self._say(
+            await self.cluster.forget(exchange.request.key)
+        except (PurgeRejected, PurgeUncertain, PurgeInvalid) as error:
+            self._send_text(
                 exchange,
                 503,
                 "Cannot invalidate the object on the other nodes, so nothing was changed: "
@@ -185,7 +185,7 @@ class ObjectApi:
             return False
         except OSError as error:
             _log.error("cannot write an object deletion to disk", extra={"reason": str(error)})
-            self._say(
+            self._send_text(
                 exchange,
                 500,
                 "The object was invalidated on the other nodes, but this node could not write to "
@@ -210,16 +210,18 @@ class ObjectApi:
 
         Source: docs/development/decisions/0021.
         """
-        if self._tokens.admit(exchange.fields.get_single(b"authorization")):
+        if self._tokens.authorizes(exchange.headers.get_single(b"authorization")):
             return True
         token = self._settings.token
         is_open = self._settings.config.local_writes or (token is None and not self.serves_sites)
         if is_open and exchange.request.peer_is_loopback and _came_directly(exchange):
             return True
         if token is None:
-            self._say(exchange, 403, _SITES_REFUSAL if self.serves_sites else _FAR_REFUSAL)
+            self._send_text(
+                exchange, 403, _SITE_WRITE_DENIED if self.serves_sites else _REMOTE_WRITE_DENIED
+            )
             return False
-        self._say(
+        self._send_text(
             exchange,
             401,
             "Missing or invalid token: writes require `Authorization: Bearer TOKEN`",
@@ -228,11 +230,11 @@ class ObjectApi:
         return False
 
     async def _put(self, exchange: ClientExchange) -> None:
-        refusal = self._refuse_put(exchange)
-        if refusal is not None:
-            self._say(exchange, *refusal)
+        rejection = self._validate_put(exchange)
+        if rejection is not None:
+            self._send_text(exchange, *rejection)
             return
-        if not self._holds_preconditions(exchange, await self._find_etag_anywhere(exchange)):
+        if not self._check_preconditions(exchange, await self._find_etag_anywhere(exchange)):
             return
         upload = Upload(self._store, self._settings.object_bytes_max)
         try:
@@ -240,17 +242,19 @@ class ObjectApi:
             await self._publish(exchange, upload)
         except ObjectTooLarge as error:
             limit = error.bytes_max or self._settings.object_bytes_max
-            self._say(exchange, 413, f"Object too large: the limit is {limit} bytes")
+            self._send_text(exchange, 413, f"Object too large: the limit is {limit} bytes")
         except SlabFull:
-            self._say(exchange, 507, "Not enough free cache space for this object; try again later")
+            self._send_text(
+                exchange, 507, "Not enough free cache space for this object; try again later"
+            )
         finally:
             upload.close()
 
-    def _refuse_put(self, exchange: ClientExchange) -> tuple[int, str] | None:
+    def _validate_put(self, exchange: ClientExchange) -> tuple[int, str] | None:
         request = exchange.request
         if len(request.key) <= len(b"cache:/cache/"):
             return 400, "Missing object key: send the PUT to /cache/KEY"
-        if b"content-range" in exchange.fields:
+        if b"content-range" in exchange.headers:
             return 400, "PUT with Content-Range is not supported (RFC 9110 section 14.5)"
         limit = self._settings.object_bytes_max
         if request.content_length is not None and request.content_length > limit:
@@ -260,8 +264,8 @@ class ObjectApi:
     async def _publish(self, exchange: ClientExchange, upload: Upload) -> None:
         key = exchange.request.key
         now_s = self._clock.wall_s()
-        fields = self._object_fields(exchange, upload.etag, now_s)
-        lifetime = explicit_lifetime_s(fields, parse_cache_control(fields), now_s)
+        headers = self._build_headers(exchange, upload.etag, now_s)
+        lifetime = explicit_lifetime_s(headers, parse_cache_control(headers), now_s)
         expires = TIME_NEVER if lifetime is None else min(now_s + lifetime[0], TIME_MAX_S)
         meta = EntryMeta(
             request_time_s=now_s,
@@ -272,7 +276,7 @@ class ObjectApi:
         )
         head = ObjectHead(
             status=200,
-            fields=fields,
+            headers=headers,
             born=now_s,
             expires=expires,
             last_modified=now_s,
@@ -280,17 +284,17 @@ class ObjectApi:
             meta=meta.to_bytes(),
         )
         current = await self._find_etag_anywhere(exchange)  # Another PUT may have finished first.
-        if not self._holds_preconditions(exchange, current):
+        if not self._check_preconditions(exchange, current):
             return
         # Purge before the fill begins, because a purge also applies to fills in progress.
-        if not await self._has_forgotten(exchange):
+        if not await self._purge_everywhere(exchange):
             return
-        fill = await self._store.make_room(key, head, upload.length)
+        fill = await self._store.begin_async(key, head, upload.length)
         try:
             await upload.copy_into(fill)
-            if self.group is None:
+            if self.cluster is None:
                 current = self._find_etag(key)
-            holds = self.group is not None or self._holds_preconditions(exchange, current)
+            holds = self.cluster is not None or self._check_preconditions(exchange, current)
         except BaseException:
             fill.abort()
             raise
@@ -300,32 +304,32 @@ class ObjectApi:
         stored = fill.publish()
         stored.confirm()
         stored.release()
-        if not await self._is_durable(exchange):
+        if not await self._make_durable(exchange):
             return
-        lines = [(b"Date", format_date(now_s)), (b"ETag", upload.etag)]
-        lines.append((b"Cache-Status", CacheStatus(detail=b"stored").to_bytes()))
+        header_lines = [(b"Date", format_date(now_s)), (b"ETag", upload.etag)]
+        header_lines.append((b"Cache-Status", CacheStatus(detail=b"stored").to_bytes()))
         if current is None:
-            lines.append((b"Location", exchange.request.target))
+            header_lines.append((b"Location", exchange.request.target))
         exchange.start(
             201 if current is None else 204,
-            Fields(lines),
+            Headers(header_lines),
             length=0 if current is None else None,
             outcome=Outcome.OBJECT_API,
         )
 
-    def _object_fields(self, exchange: ClientExchange, etag: bytes, now_s: int) -> Fields:
-        given = exchange.fields
-        lines = [
+    def _build_headers(self, exchange: ClientExchange, etag: bytes, now_s: int) -> Headers:
+        given = exchange.headers
+        header_lines = [
             (name, value)
-            for name in KEPT_FIELDS
+            for name in STORED_HEADERS
             for value in given.get_all(name)
             if name != b"Content-Type"
         ]
-        return Fields(
+        return Headers(
             (
                 (b"Date", format_date(now_s)),
                 (b"Content-Type", _content_type(exchange)),
-                *lines,
+                *header_lines,
                 (b"ETag", etag),
                 (b"Last-Modified", format_date(now_s)),
                 (b"Accept-Ranges", b"bytes"),
@@ -335,62 +339,66 @@ class ObjectApi:
 
     async def _delete(self, exchange: ClientExchange) -> None:
         current = await self._find_etag_anywhere(exchange)
-        if not self._holds_preconditions(exchange, current):
+        if not self._check_preconditions(exchange, current):
             return
-        if not await self._has_forgotten(exchange):
+        if not await self._purge_everywhere(exchange):
             return
         # Delete even if nothing was found: the recovery scan may not have reached the object.
         self._store.delete(exchange.request.key)
-        if not await self._is_durable(exchange):
+        if not await self._make_durable(exchange):
             return
         if current is None:
-            self._say(exchange, 404, "No object is stored under this key")
+            self._send_text(exchange, 404, "No object is stored under this key")
             return
-        fields = text_fields(self._clock.wall_s(), CacheStatus(detail=b"deleted"))
+        headers = text_headers(self._clock.wall_s(), CacheStatus(detail=b"deleted"))
         exchange.start(
-            204, fields.without(b"content-type"), length=None, outcome=Outcome.OBJECT_API
+            204, headers.without(b"content-type"), length=None, outcome=Outcome.OBJECT_API
         )
 
-    async def _is_durable(self, exchange: ClientExchange) -> bool:
+    async def _make_durable(self, exchange: ClientExchange) -> bool:
         """Sync so that no older object survives a crash. On failure, send 500 and return False."""
         try:
             await self._store.make_durable()
         except OSError as error:
             _log.error("cannot write an object deletion to disk", extra={"reason": str(error)})
-            self._say(exchange, 500, "The change was applied, but could not be written to disk")
+            self._send_text(
+                exchange, 500, "The change was applied, but could not be written to disk"
+            )
             return False
         return True
 
     # -------------------------------------------------------- preconditions
 
-    def _holds_preconditions(self, exchange: ClientExchange, etag: bytes | None) -> bool:
+    def _check_preconditions(self, exchange: ClientExchange, etag: bytes | None) -> bool:
         """Check If-Match, and If-None-Match for writes. On failure, send 412 and return False.
 
         If-None-Match on GET and HEAD is handled later, with a 304.
 
         Source: RFC 9110 sections 13.1.1, 13.1.2 and 13.2.2.
         """
-        match = exchange.fields.combined(b"if-match")
-        none_match = exchange.fields.combined(b"if-none-match")
-        holds = match is None or _names(match, etag, is_strong=True)
+        match = exchange.headers.combined(b"if-match")
+        none_match = exchange.headers.combined(b"if-none-match")
+        holds = match is None or _matches_etag(match, etag, is_strong=True)
         if exchange.request.method in (b"PUT", b"DELETE") and none_match is not None:
-            holds = holds and not _names(none_match, etag, is_strong=False)
+            holds = holds and not _matches_etag(none_match, etag, is_strong=False)
         if not holds:
-            self._say(exchange, 412, "The stored object does not meet the precondition")
+            self._send_text(exchange, 412, "The stored object does not meet the precondition")
         return holds
 
-    def _say(self, exchange: ClientExchange, status: int, text: str, *lines: FieldLine) -> None:
-        answer_text(
+    def _send_text(
+        self, exchange: ClientExchange, status: int, text: str, *header_lines: Header
+    ) -> None:
+        send_text(
             exchange,
             status,
             text,
             now_s=self._clock.wall_s(),
-            lines=lines,
+            extra_headers=header_lines,
             outcome=Outcome.OBJECT_API,
         )
 
 
-def _names(value: bytes, etag: bytes | None, *, is_strong: bool) -> bool:
+def _matches_etag(value: bytes, etag: bytes | None, *, is_strong: bool) -> bool:
     """Whether a list of entity tags, or "*", matches the current ETag."""
     if etag is None:
         return False
@@ -403,7 +411,7 @@ def _content_type(exchange: ClientExchange) -> bytes:
 
     The form type counts as absent, because `curl --data-binary` sends it for any file.
     """
-    given = exchange.fields.get_single(b"content-type")
+    given = exchange.headers.get_single(b"content-type")
     if given and given.partition(b";")[0].strip().lower() != _FORM:
         return given
     path = exchange.request.key.decode("latin-1")
@@ -419,13 +427,15 @@ def _came_directly(exchange: ClientExchange) -> bool:
     It could be relayed by a local proxy, or by a web page in a local browser, including through DNS
     rebinding.
     """
-    facts = exchange.request
-    is_relayed = facts.is_relayed or any(
-        name.lower() == b"via" or is_client_claim(name) for name, _ in facts.fields
+    info = exchange.request
+    is_relayed = info.is_relayed or any(
+        name.lower() == b"via" or is_client_claim(name) for name, _ in info.headers
     )
-    page = exchange.fields.get(b"origin")
-    is_foreign = page is not None and page != facts.scheme + b"://" + facts.authority
-    return not is_relayed and not is_foreign and is_direct(facts.authority.decode("ascii"))
+    origin_header = exchange.headers.get(b"origin")
+    is_foreign = (
+        origin_header is not None and origin_header != info.scheme + b"://" + info.authority
+    )
+    return not is_relayed and not is_foreign and is_direct(info.authority.decode("ascii"))
 
 
 # The ETag is the hash of the body, but the slab needs the headers before the body. A small upload
@@ -501,8 +511,8 @@ class Upload:
         return self._slab.begin_fill(
             _SPOOL_KEY + b"%d" % id(self),
             status=200,
-            fields=b"",
-            fields_304=b"",
+            headers=b"",
+            headers_304=b"",
             meta=b"",
             body_length=None,
             born=0,

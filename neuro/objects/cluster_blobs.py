@@ -13,11 +13,11 @@ import logging
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.key import PLACE, object_key
+from neuro.cache.key import BLOB_PATH_PREFIX, object_key
 from neuro.cache.messages import AUTHORIZED_OK, NEEDS_PYTHON
-from neuro.engine.request_info import RequestFacts
+from neuro.engine.request_info import RequestInfo
 from neuro.errors import SlabError, UpstreamError
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.storage import ObjectHead
 from neuro.storage.head import SECONDS_MAX as TIME_NEVER
 
@@ -26,28 +26,28 @@ if TYPE_CHECKING:
 
     from neuro.clock import Clock
     from neuro.native import RequestEvent
-    from neuro.objects.replication import ObjectGroup
+    from neuro.objects.replication import ObjectCluster
     from neuro.storage import ObjectStore
 
 _log = logging.getLogger("neuro.edge")
 
-TURN_BYTES: Final = 1 << 20
+CHUNK_BYTES: Final = 1 << 20
 """Bytes copied per event loop iteration, which takes about 0.1 ms."""
 
 
-class GroupFiles:
+class ClusterBlobs:
     """Store for content-addressed files that are shared between cluster nodes."""
 
     def __init__(
-        self, store: ObjectStore, clock: Clock, find_group: Callable[[], ObjectGroup | None]
+        self, store: ObjectStore, clock: Clock, get_cluster: Callable[[], ObjectCluster | None]
     ) -> None:
         self._store = store
         self._clock = clock
-        self._find_group = find_group
+        self._get_cluster = get_cluster
 
     def is_offered(self, name: str) -> bool:
         """Whether the file with this SHA-256 hex digest is cached here for peers to fetch."""
-        found = self._store.find(key_of(name), touch=False)
+        found = self._store.find(blob_key(name), touch=False)
         if found is not None:
             found.release()
         return found is not None
@@ -68,20 +68,20 @@ class GroupFiles:
         )
         head = ObjectHead(
             status=200,
-            fields=Fields(),
+            headers=Headers(),
             born=now_s,
             expires=TIME_NEVER,
             flags=flags,
             meta=meta.to_bytes(),
         )
         try:
-            fill = await self._store.make_room(key_of(name), head, len(data))
+            fill = await self._store.begin_async(blob_key(name), head, len(data))
         except SlabError as error:
             _log.info("cannot cache a file for peers", extra={"reason": error.message})
             return False
         try:
-            for start in range(0, len(data), TURN_BYTES):
-                await self._store.transfers.write(fill, data[start : start + TURN_BYTES])
+            for start in range(0, len(data), CHUNK_BYTES):
+                await self._store.transfers.write(fill, data[start : start + CHUNK_BYTES])
                 await asyncio.sleep(0)
         except BaseException:
             fill.abort()
@@ -95,14 +95,14 @@ class GroupFiles:
         Returns None if no peer provides it, the transfer fails or the digest does not match.
         Reading stops once `bytes_max` is exceeded.
         """
-        group = self._find_group()
-        if group is None:
+        cluster = self._get_cluster()
+        if cluster is None:
             return None
-        target = PLACE + name.encode("ascii")
-        asked = RequestFacts(
-            method=b"GET", target=target, authority=b"-", key=key_of(name), client_address=""
+        target = BLOB_PATH_PREFIX + name.encode("ascii")
+        info = RequestInfo(
+            method=b"GET", target=target, authority=b"-", key=blob_key(name), client_address=""
         )
-        found = await group.find(cast("RequestEvent", asked))
+        found = await cluster.find(cast("RequestEvent", info))
         if found is None:
             return None
         data = bytearray()
@@ -122,6 +122,6 @@ class GroupFiles:
         return bytes(data)
 
 
-def key_of(name: str) -> bytes:
+def blob_key(name: str) -> bytes:
     """Return the cache key of the shared file with this SHA-256 hex digest."""
-    return object_key(PLACE + name.encode("ascii"))
+    return object_key(BLOB_PATH_PREFIX + name.encode("ascii"))

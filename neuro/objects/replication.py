@@ -10,25 +10,25 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 from neuro.cache import CacheRequest
-from neuro.cache.purge_rule import Kind, Selector
-from neuro.http.headers import Fields
+from neuro.cache.purge_rule import Selector, SelectorKind
+from neuro.http.headers import Headers
 from neuro.peers.client import PeerEntry
-from neuro.peers.request import peer_question
+from neuro.peers.request import peer_operation
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.native import RequestEvent
-    from neuro.peers.client import PeerSources
+    from neuro.peers.client import PeerClient
     from neuro.purge.purger import Purger
 
 _ACTOR = "object api"
 
 
-class ObjectGroup(Protocol):
+class ObjectCluster(Protocol):
     """Interface through which the object API reads and invalidates objects on other nodes."""
 
-    async def find(self, facts: RequestEvent) -> PeerEntry | None:
+    async def find(self, info: RequestEvent) -> PeerEntry | None:
         """Fetch the requested object from a peer, or return None if no peer has it.
 
         The caller must read or close the body.
@@ -48,25 +48,27 @@ class ObjectGroup(Protocol):
 class PeerObjects:
     """Cluster access for the object API, built on peer fetches and the purge log."""
 
-    def __init__(self, sources: PeerSources, purger: Purger, is_alone: Callable[[], bool]) -> None:
+    def __init__(
+        self, sources: PeerClient, purger: Purger, is_standalone: Callable[[], bool]
+    ) -> None:
         self._sources = sources
         self._purger = purger
-        self._is_alone = is_alone
+        self._is_standalone = is_standalone
 
-    async def find(self, facts: RequestEvent) -> PeerEntry | None:
+    async def find(self, info: RequestEvent) -> PeerEntry | None:
         """Fetch the object from a peer. Requests that came from a peer are not forwarded."""
-        if peer_question(facts) is not None:
+        if peer_operation(info) is not None:
             return None
-        request = CacheRequest(b"GET", facts.key, Fields())
-        answer = await self._sources.ask(facts, request, may_fetch=False)
-        if isinstance(answer, PeerEntry):
-            return answer
-        if answer is not None:
-            answer.close()
+        request = CacheRequest(b"GET", info.key, Headers())
+        response = await self._sources.fetch(info, request, may_fetch=False)
+        if isinstance(response, PeerEntry):
+            return response
+        if response is not None:
+            response.close()
         return None
 
     async def forget(self, key: bytes) -> None:
         """Purge a key on every node. Does nothing on a standalone node."""
-        if self._is_alone():
+        if self._is_standalone():
             return
-        await self._purger.purge((Selector(Kind.URL, key),), is_soft=False, actor=_ACTOR)
+        await self._purger.purge((Selector(SelectorKind.URL, key),), is_soft=False, actor=_ACTOR)

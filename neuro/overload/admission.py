@@ -20,29 +20,29 @@ import logging
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.errors import TurnedAway
-from neuro.overload.client_history import Recent
-from neuro.overload.concurrency_limit import Strain
+from neuro.errors import RequestShed
+from neuro.overload.client_history import ExpiringMap
+from neuro.overload.concurrency_limit import ConcurrencyLimiter
 from neuro.rules.client_identity import ClientCounts, networks_of
 
 if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.engine.request_info import AnyRequest
-    from neuro.overload.client_history import Visitors
-    from neuro.overload.rating import Rating
+    from neuro.overload.client_history import ClientHistory
+    from neuro.overload.rating import Priority
     from neuro.rules.client_identity import Networks
-    from neuro.upstream.fair_queue import Shares
+    from neuro.upstream.fair_queue import FairQueue
 
 _log = logging.getLogger("neuro.edge")
 
-TURN_S: Final = 0.1
+TICK_S: Final = 0.1
 """Interval between checks of queue timeouts and slots during overload."""
-SHARE: Final = 4
+SHARE_DIVISOR: Final = 4
 """While requests are queued, one client may hold 1/4 of the slots, as may all prioritized ones."""
-NEIGHBOURS_MAX: Final = 2
-NOTICED_S: Final = 1.0
+NEIGHBORS_MAX: Final = 2
+NOTICEABLE_WAIT_S: Final = 1.0
 """Queue time that a user notices."""
-DEAR_S: Final = 600.0
+EXPENSIVE_TTL_S: Final = 600.0
 """How long a client or URL stays marked as expensive: longer than a round of thousands of them."""
 KNOWN_WEIGHT: Final = 4
 """Weight of a known client's page latency. New addresses are free to a crawler and weigh 1."""
@@ -54,42 +54,42 @@ class SitePriorities(Protocol):
 
     title: str
     """The site's name in statistics."""
-    has_line: bool
+    is_enabled: bool
     """Whether overload protection is enforced for the site."""
-    is_watching: bool
+    is_dry_run: bool
     """Whether overload protection runs in dry-run mode."""
-    visitors: Visitors
+    clients: ClientHistory
 
-    def rate(self, claim: Claim) -> Rating:
+    def classify(self, admission: Admission) -> Priority:
         """Compute the priority of a request."""
 
-    def would_send_away(self, claim: Claim) -> bool:
+    def would_shed(self, admission: Admission) -> bool:
         """Return whether a full origin would shed the request if protection were enforced."""
 
-    def note_waited(self, facts: AnyRequest) -> None:
+    def record_queued(self, info: AnyRequest) -> None:
         """Record that a request was queued."""
 
 
-class Claim:
+class Admission:
     """State of one request that needs a concurrency slot at an origin."""
 
-    __slots__ = ("asked_s", "facts", "is_sequel", "line", "rating", "sent_s", "site")
+    __slots__ = ("arrived_s", "controller", "info", "is_continuation", "priority", "sent_s", "site")
 
-    def __init__(self, site: SitePriorities, facts: AnyRequest) -> None:
+    def __init__(self, site: SitePriorities, info: AnyRequest) -> None:
         self.site = site
-        self.facts = facts
-        self.is_sequel = False
+        self.info = info
+        self.is_continuation = False
         """Whether the client has already received part of the response, so it cannot be shed."""
-        self.line: Line | None = None
-        self.rating: Rating | None = None
+        self.controller: AdmissionController | None = None
+        self.priority: Priority | None = None
         """The request's priority, or None if it is not subject to admission control."""
-        self.asked_s = 0.0
+        self.arrived_s = 0.0
         self.sent_s: float | None = None
         """When the request was sent, or None if its latency does not reflect the origin's load."""
 
 
 @dataclass(slots=True)
-class LineCounts:
+class AdmissionCounts:
     """Cumulative counts of requests that arrived while the origin was overloaded."""
 
     requests: int = 0
@@ -103,158 +103,164 @@ class LineCounts:
 
 
 @dataclass(slots=True)
-class _Place:
+class _Slot:
     until_s: float
     networks: Networks
-    is_in_front: bool = False
-    is_beside: bool = False
-    is_dear: bool = False
+    is_prioritized: bool = False
+    is_overflow: bool = False
+    is_expensive: bool = False
 
 
-class Line:
+class AdmissionController:
     """Concurrency slots and request queues of one origin, shared by all sites and pools."""
 
     def __init__(self, url: str, clock: Clock) -> None:
         self.url = url
-        self.strain = Strain(clock)
-        self.strain.watch(self._note_change)
-        self.counts = LineCounts()
-        self._places: dict[Claim, _Place] = {}
+        self.limiter = ConcurrencyLimiter(clock)
+        self.limiter.add_listener(self._on_state_change)
+        self.counts = AdmissionCounts()
+        self._slots: dict[Admission, _Slot] = {}
         self._held = ClientCounts()
         self._present = ClientCounts()  # Counts only each client's widest network.
-        self._front_count = self._dear_count = 0
-        self._dear: Recent[bool] = Recent(DEAR_S)
-        self._queues: dict[Shares, None] = {}  # Ordered set of the non-empty queues.
-        self._loans: dict[bytes, Rating] = {}
+        self._prioritized_count = self._expensive_count = 0
+        self._expensive: ExpiringMap[bool] = ExpiringMap(EXPENSIVE_TTL_S)
+        self._queues: dict[FairQueue, None] = {}  # Ordered set of the non-empty queues.
+        self._inherited: dict[bytes, Priority] = {}
         self._timer: asyncio.TimerHandle | None = None
 
     # ------------------------------------------------------------- slots
 
-    def meet(self, claim: Claim) -> None:
+    def register(self, admission: Admission) -> None:
         """Record a request's arrival, and assign its priority if the origin is overloaded."""
-        if claim.line is not self:
-            claim.line, claim.asked_s = self, self.strain.now_s()
-        if self.strain.is_suffering and claim.rating is None:
-            self._rate(claim)
+        if admission.controller is not self:
+            admission.controller, admission.arrived_s = self, self.limiter.now_s()
+        if self.limiter.is_overloaded and admission.priority is None:
+            self._classify(admission)
 
-    def has_place_for(self, claim: Claim) -> bool:
+    def has_slot_for(self, admission: Admission) -> bool:
         """Whether the request may be sent to the origin once it is first in the queue."""
-        if claim.rating is None or claim in self._places:
+        if admission.priority is None or admission in self._slots:
             return True
-        return self.admits(claim.rating, claim.facts.client_address)
+        return self.admits(admission.priority, admission.info.client_address)
 
-    def admits(self, rating: Rating, address: str) -> bool:
+    def admits(self, priority: Priority, address: str) -> bool:
         """Whether a regular or overflow slot is available for this priority and client address."""
         if not self.is_full:
             return True
-        is_awaited = rating.is_of_client and rating.patience_s > 0
-        if not (is_awaited and self.has_room_beside(is_dear=rating.is_dear)):
+        is_awaited = priority.is_from_client and priority.timeout_s > 0
+        if not (is_awaited and self.has_overflow_capacity(is_expensive=priority.is_expensive)):
             return False
         return self._present.are_below(networks_of(address)[-1:], 1, 1)
 
-    def has_room_beside(self, *, is_dear: bool) -> bool:
+    def has_overflow_capacity(self, *, is_expensive: bool) -> bool:
         """Whether a request may exceed the concurrency limit in an overflow slot.
 
         This requires fewer active client networks than slots or, for an inexpensive request, fewer
         inexpensive requests than slots.
         """
-        places = self.strain.places
-        if self._present.name_count < places:
+        limit = self.limiter.limit
+        if self._present.name_count < limit:
             return True
-        if is_dear or self.strain.is_slow_for_all:
+        if is_expensive or self.limiter.is_slow_for_all:
             return False
-        return len(self._places) - self._dear_count < places
+        return len(self._slots) - self._expensive_count < limit
 
     @property
     def is_full(self) -> bool:
         """Whether the concurrency limit is enforced and all slots are in use."""
-        strain = self.strain
-        return strain.is_in_force and strain.count_taken(strain.now_s()) >= strain.places
+        limiter = self.limiter
+        return limiter.is_enforced and limiter.count_used_slots(limiter.now_s()) >= limiter.limit
 
     @property
-    def has_room_in_front(self) -> bool:
+    def has_priority_capacity(self) -> bool:
         """Whether prioritized requests hold less than their share of the slots."""
-        return self._front_count < self._share
+        return self._prioritized_count < self._share
 
-    def is_modest(self, networks: Networks) -> bool:
+    def is_within_share(self, networks: Networks) -> bool:
         """Whether the client in these networks holds less than its share of the slots."""
-        return self._held.are_below(networks, self._share, NEIGHBOURS_MAX)
+        return self._held.are_below(networks, self._share, NEIGHBORS_MAX)
 
-    def enter(self, claim: Claim, *, is_upload: bool) -> None:
+    def acquire(self, admission: Admission, *, is_upload: bool) -> None:
         """Assign a slot to a request that is about to be sent to the origin."""
-        strain, rating = self.strain, claim.rating
-        now_s = strain.now_s()
-        self._free(claim)
+        limiter, priority = self.limiter, admission.priority
+        now_s = limiter.now_s()
+        self._free(admission)
         # The client controls how long an upload takes.
-        until_s = now_s + (strain.latency_s if is_upload else strain.lease_s)
-        place = _Place(until_s, networks_of(claim.facts.client_address))
+        until_s = now_s + (limiter.latency_s if is_upload else limiter.lease_s)
+        slot = _Slot(until_s, networks_of(admission.info.client_address))
         # Until the limit is enforced, waiting for a connection counts as origin latency.
-        claim.sent_s = None if is_upload else now_s if strain.is_in_force else claim.asked_s
-        if rating is not None:
-            place.is_in_front, place.is_beside = rating.is_in_front, self.is_full
-            place.is_dear = rating.is_dear
-        self._places[claim] = place
-        self._count(place, 1)
-        if rating is not None and now_s - claim.asked_s >= TURN_S:
+        admission.sent_s = (
+            None if is_upload else now_s if limiter.is_enforced else admission.arrived_s
+        )
+        if priority is not None:
+            slot.is_prioritized, slot.is_overflow = priority.is_prioritized, self.is_full
+            slot.is_expensive = priority.is_expensive
+        self._slots[admission] = slot
+        self._count(slot, 1)
+        if priority is not None and now_s - admission.arrived_s >= TICK_S:
             self.counts.queued += 1
-            self.counts.returning_delayed += rating.is_regular and now_s - claim.asked_s > NOTICED_S
-            claim.site.note_waited(claim.facts)
+            self.counts.returning_delayed += (
+                priority.is_returning and now_s - admission.arrived_s > NOTICEABLE_WAIT_S
+            )
+            admission.site.record_queued(admission.info)
 
-    def note_head(self, claim: Claim, status: int) -> None:
+    def record_response(self, admission: Admission, status: int) -> None:
         """Release a request's slot when its response headers arrive, and record the latency."""
-        strain, rating = self.strain, claim.rating
-        self._free(claim)
-        if claim.sent_s is not None and status < _SERVER_ERRORS:
-            elapsed_s = strain.now_s() - claim.sent_s
-            if rating is not None and not rating.is_dear:
-                weight = 1 if rating.is_stranger else KNOWN_WEIGHT
-                strain.note_bystander(elapsed_s, weight * rating.is_page)
-            self.note_answers(claim.facts, elapsed_s, 1)
-        elif claim.sent_s is not None and strain.is_dear(strain.now_s() - claim.sent_s):
-            self._note_dear(_name_client(claim.facts))
+        limiter, priority = self.limiter, admission.priority
+        self._free(admission)
+        if admission.sent_s is not None and status < _SERVER_ERRORS:
+            elapsed_s = limiter.now_s() - admission.sent_s
+            if priority is not None and not priority.is_expensive:
+                weight = 1 if priority.is_new_client else KNOWN_WEIGHT
+                limiter.record_unaffected(elapsed_s, weight * priority.is_page)
+            self.record_latency(admission.info, elapsed_s, 1)
+        elif admission.sent_s is not None and limiter.is_expensive(
+            limiter.now_s() - admission.sent_s
+        ):
+            self._mark_expensive(_hash_client(admission.info))
         if self._queues:
-            self.serve()
+            self.dispatch()
 
-    def note_answers(self, facts: AnyRequest, elapsed_s: float, count: int) -> None:
+    def record_latency(self, info: AnyRequest, elapsed_s: float, count: int) -> None:
         """Record a time to first byte that represents `count` responses.
 
         If it is unusually slow, mark the request's client and URL as expensive.
         """
-        if self.strain.is_dear(elapsed_s):
-            self._note_dear(_name_client(facts), _name_url(facts))
-        self.strain.note(elapsed_s * count, count)
+        if self.limiter.is_expensive(elapsed_s):
+            self._mark_expensive(_hash_client(info), _hash_url(info))
+        self.limiter.record_latency(elapsed_s * count, count)
 
-    def add_past(self, rating: Rating, facts: AnyRequest) -> Rating:
+    def apply_history(self, priority: Priority, info: AnyRequest) -> Priority:
         """Return the priority, marked as expensive if the client or URL was recently slow."""
-        if rating.is_dear or not self._is_dear(facts):
-            return rating
-        return replace(rating, is_dear=True)
+        if priority.is_expensive or not self._is_expensive(info):
+            return priority
+        return replace(priority, is_expensive=True)
 
-    def leave(self, claim: Claim) -> None:
+    def release(self, admission: Admission) -> None:
         """Release the slot of a request whose origin exchange has ended.
 
         Most origins keep working on a cancelled request. While the limit is enforced, a request
         without a response therefore keeps its slot for the current typical latency.
         """
-        place = self._places.get(claim)
-        if place is None:
+        slot = self._slots.get(admission)
+        if slot is None:
             return
-        if not self.strain.is_in_force:
-            self._free(claim)
-        elif claim.sent_s is not None:  # An upload's slot already has this deadline.
-            place.until_s = min(place.until_s, claim.sent_s + self.strain.latency_s)
+        if not self.limiter.is_enforced:
+            self._free(admission)
+        elif admission.sent_s is not None:  # An upload's slot already has this deadline.
+            slot.until_s = min(slot.until_s, admission.sent_s + self.limiter.latency_s)
 
     # -------------------------------------------------------------- queues
 
-    def note_waiting(self, queue: Shares, count: int) -> None:
+    def record_queue_change(self, queue: FairQueue, count: int) -> None:
         """Record that the length of `queue` changed by `count`, which may be negative."""
-        self.strain.waiting_count += count
+        self.limiter.waiting_count += count
         if queue.waiting_count:
             self._queues[queue] = None
         else:
             self._queues.pop(queue, None)
 
-    def serve(self) -> None:
+    def dispatch(self) -> None:
         """Give free slots to queued requests by rank, round-robin among pools of equal rank."""
         while True:
             queues = sorted(self._queues, key=lambda queue: queue.first_rank)
@@ -264,53 +270,58 @@ class Line:
             if served in self._queues:
                 self._queues[served] = self._queues.pop(served)
 
-    def guess_wait_s(self, rank: int) -> float:
+    def estimate_wait_s(self, rank: int) -> float:
         """Estimate the queue time, in seconds, of a new request with this rank."""
         ahead = sum(queue.count_ahead(rank) for queue in self._queues)
-        return ahead / max(self.strain.answers_per_s, 1.0)
+        return ahead / max(self.limiter.responses_per_s, 1.0)
 
-    def is_hopeless(self, rating: Rating) -> bool:
+    def should_shed_now(self, priority: Priority) -> bool:
         """Whether a request should be shed at once instead of being queued.
 
         A page navigation is shed if its estimated wait exceeds half of its timeout, because later
         requests may overtake it. Other requests wait, since they cannot use the waiting page.
         """
-        if not rating.is_page:
-            return not rating.patience_s
-        return 2 * self.guess_wait_s(rating.rank) > rating.patience_s
+        if not priority.is_page:
+            return not priority.timeout_s
+        return 2 * self.estimate_wait_s(priority.rank) > priority.timeout_s
 
-    def lend(self, claim: Claim) -> None:
+    def donate_priority(self, admission: Admission) -> None:
         """Pass a collapsed request's priority to the origin fetch that it waits for."""
-        self.meet(claim)
-        rating, known = claim.rating, self._loans.get(claim.facts.key)
-        if rating is not None and (known is None or rating.rank < known.rank):
-            self._loans[claim.facts.key] = rating
+        self.register(admission)
+        priority, known = admission.priority, self._inherited.get(admission.info.key)
+        if priority is not None and (known is None or priority.rank < known.rank):
+            self._inherited[admission.info.key] = priority
 
-    def rate_again(self, claim: Claim, *, is_for_others: bool) -> Rating | None:
+    def reprioritize(self, admission: Admission, *, is_shared: bool) -> Priority | None:
         """Update and return the priority of a queued request, or None if it has none.
 
         The request may have arrived before the overload began. With `is_shared`, it inherits the
         best priority of the collapsed requests that wait for it.
         """
-        if claim.rating is None and claim.site.has_line:
-            self._rate(claim)
-        if claim.rating is not None:
-            claim.rating = self.add_past(claim.rating, claim.facts)
-        rating = claim.rating
-        loan = self._loans.get(claim.facts.key) if is_for_others and self._loans else None
-        if rating is not None and loan is not None:
-            rank, is_in_front = min(rating.rank, loan.rank), rating.is_in_front or loan.is_in_front
-            claim.rating = replace(rating, rank=rank, is_in_front=is_in_front)
-        return claim.rating
+        if admission.priority is None and admission.site.is_enabled:
+            self._classify(admission)
+        if admission.priority is not None:
+            admission.priority = self.apply_history(admission.priority, admission.info)
+        priority = admission.priority
+        inherited = (
+            self._inherited.get(admission.info.key) if is_shared and self._inherited else None
+        )
+        if priority is not None and inherited is not None:
+            rank, is_prioritized = (
+                min(priority.rank, inherited.rank),
+                priority.is_prioritized or inherited.is_prioritized,
+            )
+            admission.priority = replace(priority, rank=rank, is_prioritized=is_prioritized)
+        return admission.priority
 
-    def turn_away(self, claim: Claim | None) -> TurnedAway:
+    def make_shed_error(self, admission: Admission | None) -> RequestShed:
         """Return the error that sheds a request for which no slot became free."""
         text = f"request shed: origin {self.url} is overloaded"
-        return TurnedAway(text, origin=self.url, limit=self.strain.places, claim=claim)
+        return RequestShed(text, origin=self.url, limit=self.limiter.limit, claim=admission)
 
     def close(self) -> None:
         """Stop enforcing the limit and release queued requests, once no site uses the origin."""
-        self.strain.want_line(is_wanted=False)
+        self.limiter.set_enforcement(is_enabled=False)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -319,82 +330,90 @@ class Line:
 
     @property
     def _share(self) -> int:
-        return max(1, self.strain.places // SHARE)
+        return max(1, self.limiter.limit // SHARE_DIVISOR)
 
-    def _rate(self, claim: Claim) -> None:
-        site, strain, counts = claim.site, self.strain, self.counts
-        if site.is_watching:
-            is_full = strain.count_taken(strain.now_s()) >= strain.places
-            counts.would_shed += is_full and site.would_send_away(claim)
-        elif site.has_line:
-            rating = claim.rating = self.add_past(site.rate(claim), claim.facts)
-            counts.requests += rating.is_of_client
-            counts.returning += rating.is_regular
-            counts.retried += rating.has_come_back
+    def _classify(self, admission: Admission) -> None:
+        site, limiter, counts = admission.site, self.limiter, self.counts
+        if site.is_dry_run:
+            is_full = limiter.count_used_slots(limiter.now_s()) >= limiter.limit
+            counts.would_shed += is_full and site.would_shed(admission)
+        elif site.is_enabled:
+            priority = admission.priority = self.apply_history(
+                site.classify(admission), admission.info
+            )
+            counts.requests += priority.is_from_client
+            counts.returning += priority.is_returning
+            counts.retried += priority.is_first_retry
 
-    def _note_dear(self, *names: int) -> None:
+    def _mark_expensive(self, *names: int) -> None:
         for name in names:
-            self._dear.put(name, True, self.strain.now_s())
+            self._expensive.put(name, True, self.limiter.now_s())
 
-    def _is_dear(self, facts: AnyRequest) -> bool:
-        dear, now_s = self._dear, self.strain.now_s()
-        return bool(dear.get(_name_client(facts), now_s) or dear.get(_name_url(facts), now_s))
+    def _is_expensive(self, info: AnyRequest) -> bool:
+        expensive, now_s = self._expensive, self.limiter.now_s()
+        return bool(
+            expensive.get(_hash_client(info), now_s) or expensive.get(_hash_url(info), now_s)
+        )
 
-    def _free(self, claim: Claim) -> None:
-        place = self._places.pop(claim, None)
-        if place is not None:
-            self._count(place, -1)
+    def _free(self, admission: Admission) -> None:
+        slot = self._slots.pop(admission, None)
+        if slot is not None:
+            self._count(slot, -1)
 
-    def _count(self, place: _Place, count: int) -> None:
-        self._held.add(place.networks, count)
-        self._present.add(place.networks[-1:], count)
-        self._front_count += count * place.is_in_front
-        self._dear_count += count * place.is_dear
-        self.strain.beside_count += count * place.is_beside
-        self.strain.in_flight = len(self._places) - self.strain.beside_count
+    def _count(self, slot: _Slot, count: int) -> None:
+        self._held.add(slot.networks, count)
+        self._present.add(slot.networks[-1:], count)
+        self._prioritized_count += count * slot.is_prioritized
+        self._expensive_count += count * slot.is_expensive
+        self.limiter.overflow_count += count * slot.is_overflow
+        self.limiter.in_flight = len(self._slots) - self.limiter.overflow_count
 
-    def _note_change(self) -> None:
-        strain = self.strain
-        if strain.is_suffering and self._timer is None:
-            for claim, place in self._places.items():  # These were never classified.
-                place.is_dear = self._is_dear(claim.facts)
-            self._dear_count = sum(place.is_dear for place in self._places.values())
-            self._timer = asyncio.get_running_loop().call_later(TURN_S, self._turn)
+    def _on_state_change(self) -> None:
+        limiter = self.limiter
+        if limiter.is_overloaded and self._timer is None:
+            for admission, slot in self._slots.items():  # These were never classified.
+                slot.is_expensive = self._is_expensive(admission.info)
+            self._expensive_count = sum(slot.is_expensive for slot in self._slots.values())
+            self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
             _log.warning(
                 "origin overloaded",
                 extra={
                     "origin": self.url,
-                    "latency_s": round(strain.latency_s, 3),
-                    "baseline_latency_s": round(strain.quiet_s, 3),
+                    "latency_s": round(limiter.latency_s, 3),
+                    "baseline_latency_s": round(limiter.baseline_latency_s, 3),
                     "fix": "run `neurocache ctl overload` for details",
                 },
             )
-        elif not strain.is_suffering:
+        elif not limiter.is_overloaded:
             _log.info("origin no longer overloaded", extra={"origin": self.url})
-        if not strain.is_in_force:
-            self.serve()
+        if not limiter.is_enforced:
+            self.dispatch()
 
-    def _turn(self) -> None:
-        strain = self.strain
-        self._timer = asyncio.get_running_loop().call_later(TURN_S, self._turn)
-        now_s = strain.now_s()
-        for claim in [claim for claim, place in self._places.items() if place.until_s <= now_s]:
-            self._note_dear(_name_client(claim.facts))  # Not the URL: any client could abuse that.
-            self._free(claim)
-        if strain.is_in_force:
+    def _tick(self) -> None:
+        limiter = self.limiter
+        self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
+        now_s = limiter.now_s()
+        for admission in [
+            admission for admission, slot in self._slots.items() if slot.until_s <= now_s
+        ]:
+            self._mark_expensive(
+                _hash_client(admission.info)
+            )  # Not the URL: any client could abuse that.
+            self._free(admission)
+        if limiter.is_enforced:
             for queue in list(self._queues):
                 queue.review(self, now_s)
-            self.serve()
-        self._loans.clear()
-        strain.review()
-        if not strain.is_suffering:
+            self.dispatch()
+        self._inherited.clear()
+        limiter.review()
+        if not limiter.is_overloaded:
             self._timer.cancel()
             self._timer = None
 
 
-def _name_client(facts: AnyRequest) -> int:
-    return hash(networks_of(facts.client_address)[-1:])
+def _hash_client(info: AnyRequest) -> int:
+    return hash(networks_of(info.client_address)[-1:])
 
 
-def _name_url(facts: AnyRequest) -> int:
-    return hash((facts.method, facts.key))
+def _hash_url(info: AnyRequest) -> int:
+    return hash((info.method, info.key))

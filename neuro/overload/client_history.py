@@ -17,7 +17,7 @@ import struct
 from collections import Counter
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
-from neuro.http.proxying.ignored_cookies import OWN_COOKIES
+from neuro.http.proxying.ignored_cookies import OWN_COOKIE_PREFIX
 from neuro.rules.client_identity import networks_of
 
 if TYPE_CHECKING:
@@ -27,45 +27,45 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-LATER_S: Final = 3
+RETRY_AFTER_S: Final = 3
 """Retry delay of the waiting page. A crawler has moved on by then, but a user has not."""
-EARLIEST_S: Final = 0.9 * LATER_S
-TICKET: Final = OWN_COOKIES + b"queue"
-PROOF: Final = OWN_COOKIES + b"queue_js"
+EARLIEST_RETRY_S: Final = 0.9 * RETRY_AFTER_S
+QUEUE_COOKIE: Final = OWN_COOKIE_PREFIX + b"queue"
+JS_CHECK_COOKIE: Final = OWN_COOKIE_PREFIX + b"queue_js"
 """Name of the cookie that the waiting page's script sets."""
 DAY_S: Final = 86_400
 
 REMEMBERED_MAX: Final = 65_536
 """Maximum number of entries in each table."""
-REGULAR_COUNT: Final = 3
+RETURNING_RESPONSES_MIN: Final = 3
 """Successful responses that make a returning client: a page with subresources, or 3 feed polls."""
 RECORDS_MAX: Final = 128
 """Access records examined per 100 ms, which limits the cost to 0.1% of a core."""
 PAGE_S: Final = 20.0
 """How long one page request counts toward its client's usage."""
-HAD_MAX: Final = 7
+USAGE_MAX: Final = 7
 SHARING_COUNT: Final = 4
 """Number of cookie holders behind one address whose usage counts like that of a single client."""
 HOLDERS_MAX: Final = 8
 """Addresses per hour that may use one queue cookie: enough for a traveler, not for a crawler."""
 
 _RECORD: Final = struct.Struct("=24xQ20xH10x")  # client_hash and status of nc_access
-_TICKET: Final = re.compile(rb"([0-9a-f]{1,12})\.[0-9a-f]{16}\.[0-9a-f]{24}")
-_REFUSALS: Final = 400
+_QUEUE_COOKIE: Final = re.compile(rb"([0-9a-f]{1,12})\.[0-9a-f]{16}\.[0-9a-f]{24}")
+_ERROR_STATUS_MIN: Final = 400
 _MS_PER_S: Final = 1_000
 
 
-class Recent(Generic[T]):
+class ExpiringMap(Generic[T]):
     """Bounded map with integer keys whose entries expire after `ttl_s` / 2 to `ttl_s`.
 
     Entries are dropped earlier if the map is full.
     """
 
-    def __init__(self, life_s: float) -> None:
-        self._half_s = life_s / 2
+    def __init__(self, ttl_s: float) -> None:
+        self._half_s = ttl_s / 2
         self._new: dict[int, T] = {}
         self._old: dict[int, T] = {}
-        self._turned_s = 0.0
+        self._rotated_s = 0.0
 
     def __len__(self) -> int:
         return len(self._new) + len(self._old)
@@ -81,16 +81,16 @@ class Recent(Generic[T]):
         self._old.pop(name, None)
         self._new[name] = value
         if 2 * len(self._new) >= REMEMBERED_MAX:
-            self._old, self._new, self._turned_s = self._new, {}, now_s
+            self._old, self._new, self._rotated_s = self._new, {}, now_s
 
     def _age(self, now_s: float) -> None:
-        halves, rest_s = divmod(now_s - self._turned_s, self._half_s)
+        halves, rest_s = divmod(now_s - self._rotated_s, self._half_s)
         if halves >= 1:
             self._old, self._new = self._new if halves == 1 else {}, {}
-            self._turned_s = now_s - rest_s
+            self._rotated_s = now_s - rest_s
 
 
-class Tickets:
+class QueueCookies:
     """Stateless issuer and verifier of the signed cookies that the waiting page sets."""
 
     def __init__(self, clock: Clock) -> None:
@@ -99,35 +99,35 @@ class Tickets:
 
     def set_keys(self, keys: Sequence[bytes]) -> None:
         """Replace the signing keys. The first signs new cookies, and all are accepted."""
-        self._keys = [hmac.digest(key, TICKET, "sha256") for key in keys]
+        self._keys = [hmac.digest(key, QUEUE_COOKIE, "sha256") for key in keys]
 
     def make(self) -> bytes:
         """Return a new signed queue cookie value that contains the current time."""
         text = b"%x.%b" % (self._clock.wall_ms(), secrets.token_hex(8).encode("ascii"))
         return text + b"." + _sign(self._keys[0], text)
 
-    def find_age_s(self, ticket: bytes) -> float | None:
+    def find_age_s(self, cookie: bytes) -> float | None:
         """Return the age of a queue cookie in seconds, or None if it is invalid or expired.
 
         A future timestamp comes from a node with clock skew; the skew then counts as the age.
         """
-        match = _TICKET.fullmatch(ticket)
+        match = _QUEUE_COOKIE.fullmatch(cookie)
         if match is None:
             return None
-        text, _, mac = ticket.rpartition(b".")
+        text, _, mac = cookie.rpartition(b".")
         if not any(hmac.compare_digest(mac, _sign(key, text)) for key in self._keys):
             return None
         age_s = abs(self._clock.wall_ms() - int(match[1], 16)) / _MS_PER_S
         return age_s if age_s <= DAY_S else None
 
 
-def prove(ticket: bytes) -> bytes:
+def compute_js_check(cookie: bytes) -> bytes:
     """Compute the checksum that the waiting page's script derives from a queue cookie.
 
     This is not a proof of work. It only shows that the client ran JavaScript.
     """
     total = 7
-    for byte in ticket:
+    for byte in cookie:
         total = (total * 31 + byte) & 0xFFFFFFFF
     return b"%d" % total
 
@@ -136,7 +136,7 @@ def _sign(key: bytes, text: bytes) -> bytes:
     return hmac.digest(key, text, "sha256")[:12].hex().encode("ascii")
 
 
-class Visitors:
+class ClientHistory:
     """Record of a node's returning clients, retries after a 503 and recent usage per client.
 
     `hash_key` must be the slab's hash function, which the engine uses to identify clients.
@@ -145,103 +145,103 @@ class Visitors:
     def __init__(self, hash_key: Callable[[bytes], tuple[int, int]], clock: Clock) -> None:
         self._hash_key = hash_key
         self._clock = clock
-        self.tickets = Tickets(clock)
+        self.cookies = QueueCookies(clock)
         # Separate tables, so that a flood of one-time clients cannot evict returning clients.
-        self._seen: Recent[int] = Recent(2 * DAY_S)
-        self._regulars: Recent[bool] = Recent(7 * DAY_S)
-        self._told: Recent[float] = Recent(240.0)
-        self._back: Recent[bool] = Recent(3_600.0)
-        self._holders: Recent[tuple[int, ...]] = Recent(3_600.0)
-        self._light_at: Recent[float] = Recent(2 * (HAD_MAX + 1) * PAGE_S)
-        self.told_count = 0
+        self._seen: ExpiringMap[int] = ExpiringMap(2 * DAY_S)
+        self._returning: ExpiringMap[bool] = ExpiringMap(7 * DAY_S)
+        self._shed_at: ExpiringMap[float] = ExpiringMap(240.0)
+        self._retried: ExpiringMap[bool] = ExpiringMap(3_600.0)
+        self._holders: ExpiringMap[tuple[int, ...]] = ExpiringMap(3_600.0)
+        self._usage_ends_at: ExpiringMap[float] = ExpiringMap(2 * (USAGE_MAX + 1) * PAGE_S)
+        self.shed_count = 0
         """Requests shed since the node started, with or without the waiting page."""
         self.shed_by_site = Counter[str]()
         """Requests shed since the start, by site title."""
 
     @property
-    def regular_count(self) -> int:
+    def returning_count(self) -> int:
         """Number of known returning clients."""
-        return len(self._regulars)
+        return len(self._returning)
 
-    def note_answers(self, records: bytes, *, is_quiet: bool) -> None:
+    def record_responses(self, records: bytes, *, is_normal_load: bool) -> None:
         """Update the set of returning clients from packed access records, including cache hits.
 
         New clients are added only while `is_normal_load` is true.
         """
         now_s = self._now_s()
-        answers = Counter(_RECORD.iter_unpack(records[: RECORDS_MAX * _RECORD.size]))
-        for (client, status), times in answers.items():
-            if status >= _REFUSALS:
+        responses = Counter(_RECORD.iter_unpack(records[: RECORDS_MAX * _RECORD.size]))
+        for (client, status), times in responses.items():
+            if status >= _ERROR_STATUS_MIN:
                 continue
-            if self._regulars.get(client, now_s):
-                self._regulars.put(client, True, now_s)
-            elif is_quiet:
+            if self._returning.get(client, now_s):
+                self._returning.put(client, True, now_s)
+            elif is_normal_load:
                 count = (self._seen.get(client, now_s) or 0) + times
                 self._seen.put(client, count, now_s)
-                if count >= REGULAR_COUNT:
-                    self._regulars.put(client, True, now_s)
+                if count >= RETURNING_RESPONSES_MIN:
+                    self._returning.put(client, True, now_s)
 
-    def is_regular(self, address: str) -> bool:
+    def is_returning(self, address: str) -> bool:
         """Whether this address had successful responses under normal load, before the overload."""
         packed = ipaddress.ip_address(address).packed
         # This mirrors `Address.hash` in zig/src/net/remote_address.zig.
         client = self._hash_key(packed.ljust(16, b"\0") if len(packed) == 4 else packed[:8])[0]
-        return bool(self._regulars.get(client, self._now_s()))
+        return bool(self._returning.get(client, self._now_s()))
 
-    def note_told(self, address: str, key: bytes) -> None:
+    def record_shed(self, address: str, key: bytes) -> None:
         """Record that a client got a 503 for a cache key. An early retry keeps the first time."""
-        self.told_count += 1
+        self.shed_count += 1
         name, now_s = hash((_client_of(address), key)), self._now_s()
-        if self._told.get(name, now_s) is None:
-            self._told.put(name, now_s, now_s)
+        if self._shed_at.get(name, now_s) is None:
+            self._shed_at.put(name, now_s, now_s)
 
-    def is_awaited(self, address: str, key: bytes) -> bool:
+    def is_retry_due(self, address: str, key: bytes) -> bool:
         """Whether the client got a 503 for this cache key and has waited for the retry delay."""
         now_s = self._now_s()
-        told_s = self._told.get(hash((_client_of(address), key)), now_s)
-        return told_s is not None and now_s - told_s >= EARLIEST_S
+        shed_s = self._shed_at.get(hash((_client_of(address), key)), now_s)
+        return shed_s is not None and now_s - shed_s >= EARLIEST_RETRY_S
 
-    def is_back(self, address: str) -> bool:
+    def has_retried(self, address: str) -> bool:
         """Whether this address recently retried after a 503 without presenting a queue cookie."""
-        return bool(self._back.get(hash(_client_of(address)), self._now_s()))
+        return bool(self._retried.get(hash(_client_of(address)), self._now_s()))
 
-    def note_back(self, address: str, ticket: bytes) -> bool:
+    def record_retry(self, address: str, cookie: bytes) -> bool:
         """Record a retry after a 503, and return whether it is the client's first recent one.
 
         The client is identified by its queue cookie, or by its address if the cookie is empty.
         """
-        name, now_s = hash(ticket or _client_of(address)), self._now_s()
-        is_news = not self._back.get(name, now_s)
-        self._back.put(name, True, now_s)
-        return is_news
+        name, now_s = hash(cookie or _client_of(address)), self._now_s()
+        is_first = not self._retried.get(name, now_s)
+        self._retried.put(name, True, now_s)
+        return is_first
 
-    def may_hold(self, address: str, ticket: bytes, *, is_noted: bool) -> bool:
+    def may_hold(self, address: str, cookie: bytes, *, should_record: bool) -> bool:
         """Whether this address is among the first `HOLDERS_MAX` to present a queue cookie.
 
         With `should_record`, the address is also counted as a holder.
         """
         client, now_s = hash(_client_of(address)), self._now_s()
-        holders = self._holders.get(hash(ticket), now_s) or ()
-        if is_noted and client not in holders and len(holders) < HOLDERS_MAX:
-            self._holders.put(hash(ticket), (*holders, client), now_s)
+        holders = self._holders.get(hash(cookie), now_s) or ()
+        if should_record and client not in holders and len(holders) < HOLDERS_MAX:
+            self._holders.put(hash(cookie), (*holders, client), now_s)
         return client in holders or len(holders) < HOLDERS_MAX
 
-    def weigh(self, address: str, ticket: bytes, pages: float) -> int:
+    def charge_usage(self, address: str, cookie: bytes, pages: float) -> int:
         """Return a client's recent usage in pages, at most `USAGE_MAX`, and then add `pages`.
 
         The client's networks count too. Otherwise an IPv6 /48 would be 65,536 new clients, and an
         address could evade the count by collecting queue cookies.
         """
-        now_s, had_s = self._now_s(), 0.0
-        sharing = SHARING_COUNT if ticket else 1
+        now_s, usage_s = self._now_s(), 0.0
+        sharing = SHARING_COUNT if cookie else 1
         sizes = [(hash(name), size * sharing) for name, size in networks_of(address)]
-        for name, size in [(hash(ticket), 1), *sizes] if ticket else sizes:
-            weight_s = max(0.0, (self._light_at.get(name, now_s) or 0.0) - now_s)
-            had_s = max(had_s, weight_s)
+        for name, size in [(hash(cookie), 1), *sizes] if cookie else sizes:
+            weight_s = max(0.0, (self._usage_ends_at.get(name, now_s) or 0.0) - now_s)
+            usage_s = max(usage_s, weight_s)
             if pages:
-                weight_s = min(weight_s + pages * PAGE_S / size, (HAD_MAX + 1) * PAGE_S)
-                self._light_at.put(name, now_s + weight_s, now_s)
-        return min(HAD_MAX, int(had_s / PAGE_S))
+                weight_s = min(weight_s + pages * PAGE_S / size, (USAGE_MAX + 1) * PAGE_S)
+                self._usage_ends_at.put(name, now_s + weight_s, now_s)
+        return min(USAGE_MAX, int(usage_s / PAGE_S))
 
     def _now_s(self) -> float:
         return self._clock.monotonic_ms() / _MS_PER_S

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
 
 
-class LineCollector(Collector):
+class OverloadCollector(Collector):
     """Prometheus collector that exports the `/api/v1/overload` document at each scrape."""
 
     def __init__(self, describe: Callable[[], Mapping[str, Any]]) -> None:
@@ -32,9 +32,9 @@ class LineCollector(Collector):
         """Yield overload metrics per origin, merging origins beyond `ORIGINS_MAX` into one."""
         origins = self._describe()["origins"]
         if len(origins) > ORIGINS_MAX:
-            origins = [*origins[:ORIGINS_MAX], _add_lines(origins[ORIGINS_MAX:])]
+            origins = [*origins[:ORIGINS_MAX], _merge_origins(origins[ORIGINS_MAX:])]
         text = "1 while the origin is overloaded; for `(other)`, while any of those origins is"
-        suffers = GaugeMetricFamily("neurocache_origin_overloaded", text, labels=["origin"])
+        overloaded = GaugeMetricFamily("neurocache_origin_overloaded", text, labels=["origin"])
         text = (
             "Client requests while the origin was overloaded. `requests` is the total; "
             "the other results overlap and are described under `OverloadCounts` in the "
@@ -44,16 +44,16 @@ class LineCollector(Collector):
             "neurocache_overload_requests", text, labels=["origin", "result"]
         )
         for origin in origins:
-            suffers.add_metric([origin["url"]], float(origin["overloaded_for_s"] is not None))
-            for word, count in origin["counts"].items():
-                counts.add_metric([origin["url"], word], count)
-        yield from (suffers, counts)
+            overloaded.add_metric([origin["url"]], float(origin["overloaded_for_s"] is not None))
+            for result, count in origin["counts"].items():
+                counts.add_metric([origin["url"], result], count)
+        yield from (overloaded, counts)
         # A value that is null in the JSON document is exported as 0.
         rows = {row["url"]: {key: value or 0 for key, value in row.items()} for row in origins}
         yield from export_labeled_stats(OriginOverload, "origin", rows)
 
 
-def _add_lines(origins: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+def _merge_origins(origins: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     """Merge origins into one that is overloaded if any is, with the highest baseline."""
     counts: Counter[str] = Counter()
     for origin in origins:

@@ -12,14 +12,21 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final, cast
 
-from neuro.engine.request_info import asker_of, is_for_everybody
-from neuro.http.headers import Fields
-from neuro.http.proxying.ignored_cookies import cookies_of
+from neuro.engine.request_info import is_background_request, peer_node_of
+from neuro.http.headers import Headers
+from neuro.http.proxying.ignored_cookies import parse_cookies
 from neuro.http.proxying.implicit_vary import GROUPS
 from neuro.http.proxying.name_patterns import NamePatterns
-from neuro.overload.admission import Claim
-from neuro.overload.client_history import EARLIEST_S, HAD_MAX, PROOF, TICKET, Recent, prove
-from neuro.overload.rating import Rating, Standing
+from neuro.overload.admission import Admission
+from neuro.overload.client_history import (
+    EARLIEST_RETRY_S,
+    JS_CHECK_COOKIE,
+    QUEUE_COOKIE,
+    USAGE_MAX,
+    ExpiringMap,
+    compute_js_check,
+)
+from neuro.overload.rating import Priority, PriorityClass
 from neuro.overload.verified_bots import find_domains
 from neuro.rules.matchers import NetworkSet, PathSet, has_cookie, normal_path, path_of
 
@@ -28,210 +35,246 @@ if TYPE_CHECKING:
 
     from neuro.engine.request_info import AnyRequest
     from neuro.native import RequestEvent
-    from neuro.overload.admission import Line
-    from neuro.overload.client_history import Visitors
-    from neuro.overload.verified_bots import SearchEngines
+    from neuro.overload.admission import AdmissionController
+    from neuro.overload.client_history import ClientHistory
+    from neuro.overload.verified_bots import BotVerifier
     from neuro.rules.site_rules import SiteRules
 
 NEW_PAGE_S: Final = 1.0
 PAGE_S: Final = 5.0
 """Queue timeout for page navigations, after which a waiting page is better than a blank window."""
-PROGRAM_S: Final = 10.0
+NON_BROWSER_S: Final = 10.0
 LONGEST_S: Final = 30.0
 """Queue timeout for likely users' requests that cannot be retried, such as forms and images."""
-PART_WEIGHT: Final = 0.25
+SUBRESOURCE_WEIGHT: Final = 0.25
 """Usage charged for a request other than a page navigation, relative to one page."""
 
 _OPEN_PATHS: Final = PathSet(("/.well-known/*", "/robots.txt", "/favicon.ico"))
 _BROWSERS: Final = (b"mozilla/", b"opera/", b"lynx/", b"w3m/", b"links ", b"elinks/", b"dillo/")
-_PROGRAMS: Final = re.compile(rb"compatible;|bot\b|crawl|spider|https?:")
+_BOT_PATTERN: Final = re.compile(rb"compatible;|bot\b|crawl|spider|https?:")
 _PURPOSES: Final = frozenset(GROUPS[b"sec-purpose"])
 
 
 # The names that `ctl explain` shows.
 _CLASS_NAMES: Final = {
-    Standing.KNOWN: "trusted",
-    Standing.SCRIPT: "retried-with-js",
-    Standing.REGULAR: "returning",
-    Standing.BACK: "retried",
-    Standing.HEAVY: "heavy",
-    Standing.SPARED: "no-waiting-page",
-    Standing.PROGRAM: "non-browser",
-    Standing.NEW: "new",
-    Standing.AHEAD: "background",
+    PriorityClass.TRUSTED: "trusted",
+    PriorityClass.RETRIED_WITH_JS: "retried-with-js",
+    PriorityClass.RETURNING: "returning",
+    PriorityClass.RETRIED: "retried",
+    PriorityClass.HEAVY: "heavy",
+    PriorityClass.NO_WAITING_PAGE: "no-waiting-page",
+    PriorityClass.NON_BROWSER: "non-browser",
+    PriorityClass.NEW: "new",
+    PriorityClass.BACKGROUND: "background",
 }
 
 
-def _rank(standing: Standing, had: int = 0) -> int:
-    return standing * (HAD_MAX + 1) + had
+def _rank(priority_class: PriorityClass, usage: int = 0) -> int:
+    return priority_class * (USAGE_MAX + 1) + usage
 
 
-_AHEAD: Final = _rank(Standing.AHEAD)
-_OWN: Final = Rating(Standing.AHEAD, _AHEAD, PROGRAM_S, "background request", is_of_client=False)
-_PREFETCH: Final = Rating(Standing.AHEAD, _AHEAD, 0.0, "browser prefetch")
-_OF_NODE: Final = Rating(
-    Standing.NEW, _rank(Standing.NEW), 0.0, "request from a peer", is_of_client=False
+_BACKGROUND: Final = _rank(PriorityClass.BACKGROUND)
+_BACKGROUND_PRIORITY: Final = Priority(
+    PriorityClass.BACKGROUND, _BACKGROUND, NON_BROWSER_S, "background request", is_from_client=False
+)
+_PREFETCH: Final = Priority(PriorityClass.BACKGROUND, _BACKGROUND, 0.0, "browser prefetch")
+_PEER_PRIORITY: Final = Priority(
+    PriorityClass.NEW, _rank(PriorityClass.NEW), 0.0, "request from a peer", is_from_client=False
 )
 """A peer gets only a free slot. Otherwise it queues the request itself, as it knows the client."""
 
 
-class SiteLine:
+class PriorityClassifier:
     """Per-site classifier that assigns priorities to requests during origin overload."""
 
     def __init__(
-        self, rules: SiteRules, lines: Sequence[Line], visitors: Visitors, engines: SearchEngines
+        self,
+        rules: SiteRules,
+        controllers: Sequence[AdmissionController],
+        clients: ClientHistory,
+        bots: BotVerifier,
     ) -> None:
         config = rules.config.overload
         self.title = rules.title
-        self.has_line = config.mode == "auto"
-        self.is_watching = config.mode == "dry-run"
-        self.visitors = visitors
-        self._lines = lines
-        self._engines = engines
-        self._first = PathSet(config.priority_paths)
-        self._members = NamePatterns(name.encode("ascii") for name in config.session_cookies)
-        self._harmless = rules.harmless_cookies
+        self.is_enabled = config.mode == "auto"
+        self.is_dry_run = config.mode == "dry-run"
+        self.clients = clients
+        self._controllers = controllers
+        self._bots = bots
+        self._priority_paths = PathSet(config.priority_paths)
+        self._session_cookies = NamePatterns(
+            name.encode("ascii") for name in config.session_cookies
+        )
+        self._ignored_cookies = rules.ignored_cookies
         self._exempt = NetworkSet(rules.config.limits.exempt)
-        self._waited: Recent[bool] = Recent(600.0)
+        self._waited: ExpiringMap[bool] = ExpiringMap(600.0)
 
-    def rate(self, claim: Claim) -> Rating:
+    def classify(self, admission: Admission) -> Priority:
         """Return a request's priority, and charge the request to its client's recent usage."""
-        facts = claim.facts
-        if is_for_everybody(facts):
-            return _OWN
-        if asker_of(facts) and not claim.is_sequel:
-            return _OF_NODE
-        return self._rate(facts, _fields_of(facts), is_sequel=claim.is_sequel, is_real=True)
+        info = admission.info
+        if is_background_request(info):
+            return _BACKGROUND_PRIORITY
+        if peer_node_of(info) and not admission.is_continuation:
+            return _PEER_PRIORITY
+        return self._classify(
+            info, _original_headers(info), is_continuation=admission.is_continuation, is_real=True
+        )
 
-    def would_send_away(self, claim: Claim) -> bool:
+    def would_shed(self, admission: Admission) -> bool:
         """Whether the request would get the waiting page if all slots were in use."""
-        if is_for_everybody(claim.facts) or claim.is_sequel:
+        if is_background_request(admission.info) or admission.is_continuation:
             return False
-        rating = self._rate(claim.facts, _fields_of(claim.facts))
-        return rating.standing is Standing.NEW
+        priority = self._classify(admission.info, _original_headers(admission.info))
+        return priority.priority_class is PriorityClass.NEW
 
-    def lend(self, facts: AnyRequest) -> None:
+    def donate_priority(self, info: AnyRequest) -> None:
         """Pass a collapsed request's priority to the possibly queued fetch that it waits for."""
-        for line in self._lines:
-            if line.strain.is_in_force and self.has_line:
-                line.lend(Claim(self, facts))
+        for controller in self._controllers:
+            if controller.limiter.is_enforced and self.is_enabled:
+                controller.donate_priority(Admission(self, info))
 
-    def note_waited(self, facts: AnyRequest) -> None:
+    def record_queued(self, info: AnyRequest) -> None:
         """Record that a request was queued, so that `was_queued` can report it."""
-        self._waited.put(cast("RequestEvent", facts).request, True, self._lines[0].strain.now_s())
+        self._waited.put(
+            cast("RequestEvent", info).request, True, self._controllers[0].limiter.now_s()
+        )
 
-    def has_waited(self, facts: RequestEvent) -> bool:
+    def was_queued(self, info: RequestEvent) -> bool:
         """Whether the request had to wait in an origin's admission queue."""
         waited = self._waited
-        return bool(waited and waited.get(facts.request, self._lines[0].strain.now_s()))
+        return bool(waited and waited.get(info.request, self._controllers[0].limiter.now_s()))
 
-    def explain(self, facts: AnyRequest, fields: Fields) -> str | None:
+    def explain(self, info: AnyRequest, headers: Headers) -> str | None:
         """Describe how overload protection would treat a request that needs the origin.
 
         Returns None if protection is off or none of the site's origins is overloaded.
         """
-        line = next((line for line in self._lines if line.strain.is_suffering), None)
-        if line is None or not (self.has_line or self.is_watching):
+        controller = next(
+            (controller for controller in self._controllers if controller.limiter.is_overloaded),
+            None,
+        )
+        if controller is None or not (self.is_enabled or self.is_dry_run):
             return None
-        rating = self._rate(facts, fields)
-        said = f"priority class {_CLASS_NAMES[rating.standing]} ({rating.why})"
-        if self.is_watching:
-            return f"{said}: sent immediately, because overload protection is in dry-run mode"
-        if line.admits(line.add_past(rating, facts), facts.client_address):
-            return f"{said}: sent immediately, because a slot is free"
-        wait = f"estimated queue time {line.guess_wait_s(rating.rank):.1f} s"
-        end = "waiting page" if rating.is_page else "503 with Retry-After"
-        if line.is_hopeless(rating):
-            return f"{said}, {wait}: {end}"
-        wait = "prioritized" if rating.is_in_front and line.has_room_in_front else wait
-        return f"{said}, {wait}; if still queued after {rating.patience_s:.0f} s: {end}"
+        priority = self._classify(info, headers)
+        summary = f"priority class {_CLASS_NAMES[priority.priority_class]} ({priority.reason})"
+        if self.is_dry_run:
+            return f"{summary}: sent immediately, because overload protection is in dry-run mode"
+        if controller.admits(controller.apply_history(priority, info), info.client_address):
+            return f"{summary}: sent immediately, because a slot is free"
+        wait = f"estimated queue time {controller.estimate_wait_s(priority.rank):.1f} s"
+        end = "waiting page" if priority.is_page else "503 with Retry-After"
+        if controller.should_shed_now(priority):
+            return f"{summary}, {wait}: {end}"
+        wait = (
+            "prioritized" if priority.is_prioritized and controller.has_priority_capacity else wait
+        )
+        return f"{summary}, {wait}; if still queued after {priority.timeout_s:.0f} s: {end}"
 
     # ------------------------------------------------------------- helpers
 
-    def _rate(
-        self, facts: AnyRequest, fields: Fields, *, is_sequel: bool = False, is_real: bool = False
-    ) -> Rating:
-        address, visitors = facts.client_address, self.visitors
+    def _classify(
+        self,
+        info: AnyRequest,
+        headers: Headers,
+        *,
+        is_continuation: bool = False,
+        is_real: bool = False,
+    ) -> Priority:
+        address, clients = info.client_address, self.clients
         if address in self._exempt:
-            return Rating(Standing.KNOWN, _rank(Standing.KNOWN), LONGEST_S, "exempt network")
-        if fields.has_any(_PURPOSES) and not is_sequel:
+            return Priority(
+                PriorityClass.TRUSTED, _rank(PriorityClass.TRUSTED), LONGEST_S, "exempt network"
+            )
+        if headers.has_any(_PURPOSES) and not is_continuation:
             return _PREFETCH
-        agent = (fields.get(b"user-agent") or b"").lower()
+        agent = (headers.get(b"user-agent") or b"").lower()
         domains = find_domains(agent)
         if domains and is_real:
-            self._engines.verify(address, domains)
-        is_engine = bool(domains) and self._engines.is_verified(address)
-        spared = "resumed download" if is_sequel else self._find_excuse(facts, fields)
-        is_page = not (spared or domains) and _is_page(facts.method, agent, fields)
-        cookies = dict(cookies_of(fields))
-        age_s = visitors.tickets.find_age_s(cookies.get(TICKET, b""))
-        ticket = b"" if age_s is None else cookies[TICKET]
-        if ticket and not visitors.may_hold(address, ticket, is_noted=is_real):
-            ticket = b""
-        due = ticket if age_s is not None and age_s >= EARLIEST_S else b""
-        is_back = bool(due) or visitors.is_back(address) or visitors.is_awaited(address, facts.key)
-        is_regular = not is_engine and visitors.is_regular(address)
-        if is_back and is_regular:
-            standing, why = Standing.KNOWN, "returning client that retried"
-        elif due and cookies.get(PROOF) == prove(due):
-            standing, why = Standing.SCRIPT, "retried and passed the JavaScript check"
-        elif is_regular or is_engine:
-            standing, why = (
-                Standing.REGULAR,
-                "verified search engine bot" if is_engine else "returning client",
+            self._bots.verify(address, domains)
+        is_verified_bot = bool(domains) and self._bots.is_verified(address)
+        exemption = "resumed download" if is_continuation else self._find_exemption(info, headers)
+        is_page = not (exemption or domains) and _is_page(info.method, agent, headers)
+        cookies = dict(parse_cookies(headers))
+        age_s = clients.cookies.find_age_s(cookies.get(QUEUE_COOKIE, b""))
+        queue_cookie = b"" if age_s is None else cookies[QUEUE_COOKIE]
+        if queue_cookie and not clients.may_hold(address, queue_cookie, should_record=is_real):
+            queue_cookie = b""
+        due = queue_cookie if age_s is not None and age_s >= EARLIEST_RETRY_S else b""
+        has_retried = (
+            bool(due) or clients.has_retried(address) or clients.is_retry_due(address, info.key)
+        )
+        is_returning = not is_verified_bot and clients.is_returning(address)
+        if has_retried and is_returning:
+            priority_class, reason = PriorityClass.TRUSTED, "returning client that retried"
+        elif due and cookies.get(JS_CHECK_COOKIE) == compute_js_check(due):
+            priority_class, reason = (
+                PriorityClass.RETRIED_WITH_JS,
+                "retried and passed the JavaScript check",
             )
-        elif is_back:
-            standing, why = Standing.BACK, "retried"
-        elif spared:
-            standing, why = Standing.SPARED, spared
+        elif is_returning or is_verified_bot:
+            priority_class, reason = (
+                PriorityClass.RETURNING,
+                "verified search engine bot" if is_verified_bot else "returning client",
+            )
+        elif has_retried:
+            priority_class, reason = PriorityClass.RETRIED, "retried"
+        elif exemption:
+            priority_class, reason = PriorityClass.NO_WAITING_PAGE, exemption
         else:
-            standing, why = Standing.NEW if is_page else Standing.PROGRAM, "new client"
-        weight = 0.0 if is_sequel or not is_real else 1.0 if is_page else PART_WEIGHT
-        had = visitors.weigh(address, due, weight)
-        patience_s = _PATIENCE_S.get(standing, PAGE_S if is_page else LONGEST_S)
-        is_in_front = had < HAD_MAX and not is_page and bool(spared or is_regular)
-        rank = _rank(standing, had)
-        if had == HAD_MAX and standing < Standing.HEAVY:
-            standing, rank = Standing.HEAVY, _rank(Standing.HEAVY, standing)
-            why += ", with many recent requests"
-        return Rating(
-            *(standing, rank, patience_s, why),
+            priority_class, reason = (
+                PriorityClass.NEW if is_page else PriorityClass.NON_BROWSER,
+                "new client",
+            )
+        weight = 0.0 if is_continuation or not is_real else 1.0 if is_page else SUBRESOURCE_WEIGHT
+        usage = clients.charge_usage(address, due, weight)
+        timeout_s = _TIMEOUTS_S.get(priority_class, PAGE_S if is_page else LONGEST_S)
+        is_prioritized = usage < USAGE_MAX and not is_page and bool(exemption or is_returning)
+        rank = _rank(priority_class, usage)
+        if usage == USAGE_MAX and priority_class < PriorityClass.HEAVY:
+            priority_class, rank = PriorityClass.HEAVY, _rank(PriorityClass.HEAVY, priority_class)
+            reason += ", with many recent requests"
+        return Priority(
+            *(priority_class, rank, timeout_s, reason),
             is_page=is_page,
-            is_in_front=is_in_front,
-            is_regular=is_regular,
-            has_come_back=is_real and is_back and visitors.note_back(address, due),
-            ticket=ticket,
+            is_prioritized=is_prioritized,
+            is_returning=is_returning,
+            is_first_retry=is_real and has_retried and clients.record_retry(address, due),
+            queue_cookie=queue_cookie,
         )
 
-    def _find_excuse(self, facts: AnyRequest, fields: Fields) -> str:
+    def _find_exemption(self, info: AnyRequest, headers: Headers) -> str:
         """Return why a request is exempt from the waiting page, or "" if it is not."""
-        if facts.method not in (b"GET", b"HEAD"):
+        if info.method not in (b"GET", b"HEAD"):
             return "method other than GET or HEAD"
-        if b"authorization" in fields:
+        if b"authorization" in headers:
             return "has an Authorization header"
-        members = self._members
-        if has_cookie(fields, members) if members else not self._harmless.are_all_of(fields):
+        session_cookies = self._session_cookies
+        if (
+            has_cookie(headers, session_cookies)
+            if session_cookies
+            else not self._ignored_cookies.covers_all(headers)
+        ):
             return "has a session cookie"
-        path = path_of(facts.target)
+        path = path_of(info.target)
         normal = normal_path(path)
-        if _OPEN_PATHS.covers(path, normal) or self._first.covers(path, normal):
+        if _OPEN_PATHS.covers(path, normal) or self._priority_paths.covers(path, normal):
             return "priority path"
         return ""
 
 
-_PATIENCE_S: Final = {Standing.NEW: NEW_PAGE_S, Standing.PROGRAM: PROGRAM_S}
+_TIMEOUTS_S: Final = {PriorityClass.NEW: NEW_PAGE_S, PriorityClass.NON_BROWSER: NON_BROWSER_S}
 
 
-def _fields_of(facts: AnyRequest) -> Fields:
+def _original_headers(info: AnyRequest) -> Headers:
     """Return the original headers, before queue cookies are stripped for cache and origin."""
-    return Fields(cast("RequestEvent", facts).fields)
+    return Headers(cast("RequestEvent", info).headers)
 
 
-def _is_page(method: bytes, agent: bytes, fields: Fields) -> bool:
+def _is_page(method: bytes, agent: bytes, headers: Headers) -> bool:
     """Whether the request is a browser navigation, which can show and reload a waiting page."""
-    if method != b"GET" or not agent.startswith(_BROWSERS) or _PROGRAMS.search(agent):
+    if method != b"GET" or not agent.startswith(_BROWSERS) or _BOT_PATTERN.search(agent):
         return False
-    if fields.get(b"sec-fetch-mode") not in (None, b"navigate") or b"range" in fields:
+    if headers.get(b"sec-fetch-mode") not in (None, b"navigate") or b"range" in headers:
         return False
-    is_of_script = (fields.get(b"x-requested-with") or b"").lower() == b"xmlhttprequest"
-    return not is_of_script and (fields.get(b"accept") or b"").lower().startswith(b"text/html")
+    is_of_script = (headers.get(b"x-requested-with") or b"").lower() == b"xmlhttprequest"
+    return not is_of_script and (headers.get(b"accept") or b"").lower().startswith(b"text/html")

@@ -6,40 +6,40 @@ from dataclasses import dataclass
 from enum import IntEnum
 
 
-class Standing(IntEnum):
+class PriorityClass(IntEnum):
     """Priority class of a request to an overloaded origin; lower values go first.
 
     Within a class, clients with the least recent usage go first, and then round-robin.
     """
 
-    KNOWN = 0  # A returning client that retried, or an exempt network.
-    SCRIPT = 1  # Retried, and ran the waiting page's script.
-    REGULAR = 2  # Seen before the overload, or a verified bot.
-    BACK = 3  # Retried after a 503.
+    TRUSTED = 0  # A returning client that retried, or an exempt network.
+    RETRIED_WITH_JS = 1  # Retried, and ran the waiting page's script.
+    RETURNING = 2  # Seen before the overload, or a verified bot.
+    RETRIED = 3  # Retried after a 503.
     HEAVY = 4  # Any of the above with high recent usage.
-    SPARED = 5  # New, but exempt from the waiting page.
-    PROGRAM = 6  # New, and unable to use the waiting page.
+    NO_WAITING_PAGE = 5  # New, but exempt from the waiting page.
+    NON_BROWSER = 6  # New, and unable to use the waiting page.
     NEW = 7
-    AHEAD = 8  # No client is waiting.
+    BACKGROUND = 8  # No client is waiting.
 
 
 @dataclass(frozen=True, slots=True)
-class Rating:
+class Priority:
     """Queue rank, timeout and classification of one request; the lower rank goes first."""
 
-    standing: Standing
+    priority_class: PriorityClass
     rank: int
-    patience_s: float
-    why: str
+    timeout_s: float
+    reason: str
     is_page: bool = False
-    is_in_front: bool = False
-    is_of_client: bool = True
-    is_regular: bool = False
-    has_come_back: bool = False  # This request is the client's first retry.
-    ticket: bytes = b""  # The valid queue cookie that it presented, if any.
-    is_dear: bool = False  # Its client or URL recently held a slot for long.
+    is_prioritized: bool = False
+    is_from_client: bool = True
+    is_returning: bool = False
+    is_first_retry: bool = False  # This request is the client's first retry.
+    queue_cookie: bytes = b""  # The valid queue cookie that it presented, if any.
+    is_expensive: bool = False  # Its client or URL recently held a slot for long.
 
     @property
-    def is_stranger(self) -> bool:
+    def is_new_client(self) -> bool:
         """Whether the client has no history that distinguishes it from a new address."""
-        return self.standing > Standing.HEAVY
+        return self.priority_class > PriorityClass.HEAVY

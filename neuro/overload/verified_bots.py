@@ -13,7 +13,7 @@ import socket
 import threading
 from typing import TYPE_CHECKING, Final
 
-from neuro.overload.client_history import DAY_S, Recent
+from neuro.overload.client_history import DAY_S, ExpiringMap
 
 if TYPE_CHECKING:
     from neuro.clock import Clock
@@ -39,17 +39,17 @@ _MS_PER_S: Final = 1_000
 
 def find_domains(agent: bytes) -> tuple[str, ...]:
     """Return the DNS suffixes of the search engine in a lowercase User-Agent, or ()."""
-    return next((domains for word, domains in DOMAINS.items() if word in agent), ())
+    return next((domains for token, domains in DOMAINS.items() if token in agent), ())
 
 
-class SearchEngines:
+class BotVerifier:
     """Cache of reverse DNS checks on clients that claim to be search engine bots."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._verified: Recent[bool] = Recent(2 * DAY_S)
-        self._refuted: Recent[bool] = Recent(600.0)  # Includes DNS failures.
-        self._asked: set[str] = set()
+        self._verified: ExpiringMap[bool] = ExpiringMap(2 * DAY_S)
+        self._refuted: ExpiringMap[bool] = ExpiringMap(600.0)  # Includes DNS failures.
+        self._pending: set[str] = set()
 
     def is_verified(self, address: str) -> bool:
         """Whether this IP address has already been verified as a search engine bot."""
@@ -60,23 +60,27 @@ class SearchEngines:
 
         Does nothing if the result is cached or `LOOKUPS_MAX` checks are running.
         """
-        if address in self._asked or len(self._asked) >= LOOKUPS_MAX or self.is_verified(address):
+        if (
+            address in self._pending
+            or len(self._pending) >= LOOKUPS_MAX
+            or self.is_verified(address)
+        ):
             return
         if self._refuted.get(hash(address), self._now_s()):
             return
-        self._asked.add(address)
+        self._pending.add(address)
         loop = asyncio.get_running_loop()
 
         def look_up() -> None:
-            is_true = _has_name_in(address, domains)
+            is_genuine = _has_name_in(address, domains)
             with contextlib.suppress(RuntimeError):  # The event loop may have closed.
-                loop.call_soon_threadsafe(self._note, address, is_true)
+                loop.call_soon_threadsafe(self._record_result, address, is_genuine)
 
         threading.Thread(target=look_up, name="verify-crawler", daemon=True).start()
 
-    def _note(self, address: str, is_true: bool) -> None:
-        self._asked.discard(address)
-        (self._verified if is_true else self._refuted).put(hash(address), True, self._now_s())
+    def _record_result(self, address: str, is_genuine: bool) -> None:
+        self._pending.discard(address)
+        (self._verified if is_genuine else self._refuted).put(hash(address), True, self._now_s())
 
     def _now_s(self) -> float:
         return self._clock.monotonic_ms() / _MS_PER_S

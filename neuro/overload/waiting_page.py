@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING, Final, cast
 from neuro.cache import Outcome
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.proxying import proxy_status as proxy
-from neuro.overload.client_history import DAY_S, LATER_S, PROOF, TICKET
-from neuro.proxy.synthetic_responses import answer_text, text_fields
+from neuro.overload.client_history import DAY_S, JS_CHECK_COOKIE, QUEUE_COOKIE, RETRY_AFTER_S
+from neuro.proxy.synthetic_responses import send_text, text_headers
 
 if TYPE_CHECKING:
-    from neuro.errors import TurnedAway
-    from neuro.overload.admission import Claim
+    from neuro.errors import RequestShed
+    from neuro.overload.admission import Admission
     from neuro.proxy.session import ClientExchange
 
-WAITED: Final = "overload-queued"
-COME_BACK: Final = "overload-waiting-page"
-BUSY: Final = "overload-shed"
+REASON_QUEUED: Final = "overload-queued"
+REASON_WAITING_PAGE: Final = "overload-waiting-page"
+REASON_SHED: Final = "overload-shed"
 
 _STATUS: Final = 503
 _TEXT: Final = "This site is temporarily overloaded. Please try again in a few seconds."
@@ -33,8 +33,9 @@ _TEXT: Final = "This site is temporarily overloaded. Please try again in a few s
 _SCRIPT: Final = (
     b"var m=/(?:^|; )%b=([^;]+)/.exec(document.cookie),h=7,i=0;"
     b"if(m){for(;i<m[1].length;i++)h=h*31+m[1].charCodeAt(i)>>>0;"
-    b'document.cookie="%b="+h+";path=/;max-age=%d;samesite=lax"}' % (TICKET, PROOF, DAY_S)
-) + b"if(location.hash)setTimeout(function(){location.reload()},%d)" % (1_000 * LATER_S - 100)
+    b'document.cookie="%b="+h+";path=/;max-age=%d;samesite=lax"}'
+    % (QUEUE_COOKIE, JS_CHECK_COOKIE, DAY_S)
+) + b"if(location.hash)setTimeout(function(){location.reload()},%d)" % (1_000 * RETRY_AFTER_S - 100)
 PAGE: Final = (
     b'<!doctype html><html lang="en"><meta charset="utf-8">'
     b'<meta name="viewport" content="width=device-width"><link rel="icon" href="data:,">'
@@ -52,41 +53,43 @@ _POLICY: Final = (
 )
 
 
-def answer_turned_away(exchange: ClientExchange, error: TurnedAway, *, now_s: int) -> None:
+def send_shed_response(exchange: ClientExchange, error: RequestShed, *, now_s: int) -> None:
     """Send the 503 response for a shed request, and count it.
 
     Browser navigations get the waiting page and a queue cookie; other requests get plain text. A
     site's custom 503 page replaces either body.
     """
-    claim, facts = cast("Claim", error.claim), exchange.request
-    rating, line, visitors = claim.rating, claim.line, claim.site.visitors
-    assert rating is not None
-    assert line is not None
-    exchange.reason = COME_BACK if rating.is_page else BUSY
+    admission, info = cast("Admission", error.claim), exchange.request
+    priority, controller, clients = admission.priority, admission.controller, admission.site.clients
+    assert priority is not None
+    assert controller is not None
+    exchange.reason = REASON_WAITING_PAGE if priority.is_page else REASON_SHED
     status = CacheStatus(detail=exchange.reason.encode("ascii"))
     # A peer that receives this Proxy-Status fetches from the origin itself.
-    why = proxy.proxy_status(proxy.CONNECTION_LIMIT_REACHED)
-    lines = [(proxy.PROXY_STATUS, why), (b"Retry-After", b"%d" % LATER_S)]
-    if rating.is_of_client:
-        visitors.note_told(facts.client_address, facts.key)
-        visitors.shed_by_site[claim.site.title] += 1
-        line.counts.waiting_page += rating.is_page
-        line.counts.shed += not rating.is_page
-        line.counts.returning_delayed += rating.is_regular
-    if rating.is_page:
-        lines.append((b"Refresh", b"%d; url=%b" % (LATER_S, _refer_to_itself(facts.target))))
-    if rating.is_page and not rating.ticket:
-        cookie = b"%b=%b; Path=/; Max-Age=%d" % (TICKET, visitors.tickets.make(), DAY_S)
-        lines.append((b"Set-Cookie", cookie + b"; SameSite=Lax"))
-    if not rating.is_page or any(page.is_for(_STATUS) for page in exchange.pages):
-        answer_text(exchange, _STATUS, _TEXT, now_s=now_s, cache_status=status, lines=lines)
+    proxy_status = proxy.proxy_status(proxy.CONNECTION_LIMIT_REACHED)
+    header_lines = [(proxy.PROXY_STATUS, proxy_status), (b"Retry-After", b"%d" % RETRY_AFTER_S)]
+    if priority.is_from_client:
+        clients.record_shed(info.client_address, info.key)
+        clients.shed_by_site[admission.site.title] += 1
+        controller.counts.waiting_page += priority.is_page
+        controller.counts.shed += not priority.is_page
+        controller.counts.returning_delayed += priority.is_returning
+    if priority.is_page:
+        header_lines.append((b"Refresh", b"%d; url=%b" % (RETRY_AFTER_S, _reload_url(info.target))))
+    if priority.is_page and not priority.queue_cookie:
+        cookie = b"%b=%b; Path=/; Max-Age=%d" % (QUEUE_COOKIE, clients.cookies.make(), DAY_S)
+        header_lines.append((b"Set-Cookie", cookie + b"; SameSite=Lax"))
+    if not priority.is_page or any(page.is_for(_STATUS) for page in exchange.pages):
+        send_text(
+            exchange, _STATUS, _TEXT, now_s=now_s, cache_status=status, extra_headers=header_lines
+        )
         return
-    fields = text_fields(now_s, status, [*lines, (b"Content-Security-Policy", _POLICY)])
-    fields = fields.replace(b"Content-Type", b"text/html; charset=utf-8")
-    exchange.answer_bytes(_STATUS, fields, PAGE, outcome=Outcome.ERROR)
+    headers = text_headers(now_s, status, [*header_lines, (b"Content-Security-Policy", _POLICY)])
+    headers = headers.replace(b"Content-Type", b"text/html; charset=utf-8")
+    exchange.send_bytes(_STATUS, headers, PAGE, outcome=Outcome.ERROR)
 
 
-def _refer_to_itself(target: bytes) -> bytes:
+def _reload_url(target: bytes) -> bytes:
     """Return a relative URL for reloading the request target.
 
     Without a URL, browsers only scroll if the location has a fragment. A relative URL works behind

@@ -26,7 +26,7 @@ BATCHES_PER_S_MAX: Final = 5
 """Cluster-wide batch rate. Each batch, however small, wakes every node and its disk."""
 
 
-def find_batch_s(node_count: int) -> float:
+def compute_batch_interval_s(node_count: int) -> float:
     """Return the seconds between a node's announcement batches in a cluster of this size."""
     return max(BATCH_S_MIN, node_count / BATCHES_PER_S_MAX)
 
@@ -40,7 +40,7 @@ class PopularKeys:
         """Object handles by key hash, with the most recently hit last."""
         self._hits: Counter[tuple[bytes, int]] = Counter()
 
-    def note_hits(self, key_hash: bytes, handle: int, count: int) -> None:
+    def record_hits(self, key_hash: bytes, handle: int, count: int) -> None:
         """Record sampled hits on an object. Sampling bounds the memory used between batches."""
         if self.handles.get(key_hash) == handle:
             self.handles.move_to_end(key_hash)
@@ -53,8 +53,8 @@ class PopularKeys:
         Returns:
             The admitted (key hash, handle) pairs, and the evicted key hashes.
         """
-        room = min(max(self._count_max - len(self.handles), REPLACED_MAX), ADMITTED_MAX)
-        admitted = [both for both, _ in self._hits.most_common(min(room, self._count_max))]
+        capacity = min(max(self._count_max - len(self.handles), REPLACED_MAX), ADMITTED_MAX)
+        admitted = [both for both, _ in self._hits.most_common(min(capacity, self._count_max))]
         self._hits.clear()
         for key_hash, handle in admitted:
             self.handles[key_hash] = handle

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from neuro import native
 from neuro.cache.key import OBJECT_PREFIX
-from neuro.cluster.metadata.directory_api import Holding, hash_key
+from neuro.cluster.metadata.directory_api import Announcement, hash_key
 from neuro.errors import NativeError, SlabError
-from neuro.peers.announce_policy import LARGE_BYTES, PopularKeys, find_batch_s
+from neuro.peers.announce_policy import LARGE_BYTES, PopularKeys, compute_batch_interval_s
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ ATTACH_POLL_S: Final = 0.05
 PARTIAL: Final = 206
 ArgumentT = TypeVar("ArgumentT")
 ResultT = TypeVar("ResultT")
-Task = tuple[bytes, int]
+HashTask = tuple[bytes, int]
 """Key hash and object handle."""
 Listing = tuple[bytes, int, bool]
 """Key hash, object handle, and whether the object belongs to the object API."""
@@ -68,7 +68,7 @@ class Announcer:
         self._hashing: set[bytes] = set()
         self._wakes_hasher = asyncio.Event()
         self._wakes_scan = asyncio.Event()
-        self._leave: Callable[[], None] | None = None
+        self._unsubscribe: Callable[[], None] | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="announce")
         self._is_ending = False
@@ -86,9 +86,9 @@ class Announcer:
 
     async def stop(self) -> None:
         """Stop the background tasks and release all pinned objects. Idempotent."""
-        if self._leave is not None:
-            self._leave()
-            self._leave = None
+        if self._unsubscribe is not None:
+            self._unsubscribe()
+            self._unsubscribe = None
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
@@ -99,10 +99,10 @@ class Announcer:
             with contextlib.suppress(SlabError):
                 native.watch_changes(self._store.slab, 0)
 
-    def note_hits(self, key_hash: bytes, handle: int, count: int) -> None:
+    def record_hits(self, key_hash: bytes, handle: int, count: int) -> None:
         """Record sampled hits on an object, which may get it announced as popular."""
         if key_hash in self._popular.handles or key_hash not in self._listed:
-            self._popular.note_hits(key_hash, handle, count)
+            self._popular.record_hits(key_hash, handle, count)
 
     def stats(self) -> dict[str, int]:
         """Return announcement counters and queue sizes by name."""
@@ -117,17 +117,17 @@ class Announcer:
     # ------------------------------------------------------------- tasks
 
     async def _run_poller(self) -> None:
-        while self._store.attachment().is_scanning:
+        while self._store.restore_status().is_scanning:
             await asyncio.sleep(ATTACH_POLL_S)
         native.watch_changes(self._store.slab, RING_COUNT)
-        if self._leave is not None:
-            self._leave()  # Unsubscribe the watcher of an earlier, failed run.
-        self._leave = self._membership.watch_epoch(self._note_epoch)
+        if self._unsubscribe is not None:
+            self._unsubscribe()  # Unsubscribe the watcher of an earlier, failed run.
+        self._unsubscribe = self._membership.watch_epoch(self._on_epoch)
         sent_s = time.monotonic()
         while True:
             changes, dropped = native.poll_changes(self._store.slab)
             for kind, key, handle in changes:
-                self._take(kind, key, handle)
+                self._handle_change(kind, key, handle)
             if dropped:
                 # Removals may have been lost, so start a new epoch and announce everything again.
                 self.overflows += 1
@@ -136,16 +136,16 @@ class Announcer:
                     extra={"count": dropped},
                 )
                 self._membership.begin_anew()
-            if time.monotonic() >= sent_s + find_batch_s(len(self._metadata.nodes())):
+            if time.monotonic() >= sent_s + compute_batch_interval_s(len(self._metadata.nodes())):
                 sent_s = time.monotonic()
                 self._send_batch()
             # Batch changes: polling and waking the hash thread costs more than one change.
             await asyncio.sleep(POLL_S if len(changes) < BUSY_COUNT else 0)
 
-    def _note_epoch(self, _epoch: int) -> None:
+    def _on_epoch(self, _epoch: int) -> None:
         self._wakes_scan.set()
 
-    def _take(self, kind: int, key: bytes, handle: int) -> None:
+    def _handle_change(self, kind: int, key: bytes, handle: int) -> None:
         """Handle one slab change. This must be cheap, because most objects are never announced."""
         if kind == native.CHANGE_REFRESHED:
             if key in self._listed:
@@ -230,24 +230,26 @@ class Announcer:
         if pinned is not None:
             expires = pinned.expires
             pinned.release()
-            self._metadata.announce(Holding(key, entry.content_hash, entry.size_bytes, expires))
+            self._metadata.announce(
+                Announcement(key, entry.content_hash, entry.size_bytes, expires)
+            )
 
     async def _run_hasher(self) -> None:
         self._hashing.clear()
         while True:
             await self._wakes_hasher.wait()
-            taken = list(islice(self._unhashed.items(), HASHED_AT_ONCE))
-            if not taken:
+            batch = list(islice(self._unhashed.items(), HASHED_AT_ONCE))
+            if not batch:
                 self._wakes_hasher.clear()
                 continue
-            for key, _ in taken:
+            for key, _ in batch:
                 del self._unhashed[key]
                 self._hashing.add(key)
-            for holding in await self._run(self._hash, taken):
+            for directory_entry in await self._run(self._hash, batch):
                 # Skip objects removed or replaced meanwhile; a later change covers them.
-                if holding.key_hash in self._hashing:
-                    self._gone.discard(holding.key_hash)
-                    self._metadata.announce(holding)
+                if directory_entry.key_hash in self._hashing:
+                    self._gone.discard(directory_entry.key_hash)
+                    self._metadata.announce(directory_entry)
                     self.announced += 1
             self._hashing.clear()
 
@@ -290,7 +292,7 @@ class Announcer:
             return [], None
         return found, cursor
 
-    def _hash(self, tasks: Sequence[Task]) -> list[Holding]:
+    def _hash(self, tasks: Sequence[HashTask]) -> list[Announcement]:
         found = []
         for key, handle in tasks:
             if self._is_ending:
@@ -300,8 +302,8 @@ class Announcer:
                 if pinned is None:
                     continue
                 try:
-                    if (holding := _describe(key, pinned)) is not None:
-                        found.append(holding)
+                    if (directory_entry := _describe(key, pinned)) is not None:
+                        found.append(directory_entry)
                 finally:
                     pinned.release()
             except (SlabError, NativeError) as error:
@@ -319,7 +321,7 @@ def _is_always_listed(pinned: Object) -> bool:
     return _is_object(pinned)
 
 
-def _describe(key: bytes, pinned: Object) -> Holding | None:
+def _describe(key: bytes, pinned: Object) -> Announcement | None:
     if pinned.flags & native.VARIANTS or pinned.status == PARTIAL:
         return None
     digest = hashlib.sha256()
@@ -328,4 +330,4 @@ def _describe(key: bytes, pinned: Object) -> Holding | None:
         pinned.load(size, len(view))  # as part of the cache's memory, and in one read
         digest.update(view)
         size += len(view)
-    return Holding(key, digest.digest(), size, pinned.expires)
+    return Announcement(key, digest.digest(), size, pinned.expires)

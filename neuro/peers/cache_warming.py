@@ -15,7 +15,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import Outcome
-from neuro.cache.key import SITE_PREFIXES, is_otherwise, primary_of
+from neuro.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
 from neuro.cluster.metadata.directory_api import hash_key
 from neuro.engine.access_events import RECORD_BYTES
 from neuro.proxy.fetch_result import Filling
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from neuro.cluster.metadata.directory_api import Metadata
-    from neuro.peers.client import PeerSources
+    from neuro.peers.client import PeerClient
     from neuro.proxy.fetch_result import FetchResult
-    from neuro.proxy.prefetch_request import AheadFetcher
+    from neuro.proxy.prefetch_request import PrefetchFetcher
 
 KEYS_MAX: Final = 8_192
 KEY_BYTES_MAX: Final = 1_024
@@ -36,21 +36,21 @@ BLOCK_RECORDS_MAX: Final = 50
 COPIES_AT_ONCE: Final = 16
 """Concurrent copies: enough to hide intercontinental latency without overloading the peers."""
 POLL_S: Final = 0.25
-QUIET_S: Final = 3.0
-_ANSWER: Final = struct.Struct(
+STALL_S: Final = 3.0
+_RECORD: Final = struct.Struct(
     "=40xQ6xB"
 )  # `object` and `outcome` of nc_access in zig/include/neurocache.h.
 _log = logging.getLogger("neuro.edge")
 
 
-class Demand:
+class RecentHits:
     """Tracker of recently hit cache keys, sampled from access records for cache warming."""
 
     def __init__(
         self,
         find_key: Callable[[int], bytes | None],
         metadata: Metadata,
-        note_hits: Callable[[bytes, int, int], None] = lambda *_: None,
+        record_hits: Callable[[bytes, int, int], None] = lambda *_: None,
     ) -> None:
         """Create an empty tracker.
 
@@ -59,7 +59,7 @@ class Demand:
             record_hits: Receives key hash, handle and hit count. It is needed because the object
                 directory counts only the objects that it lists.
         """
-        self._note_hits = note_hits
+        self._record_hits = record_hits
         self._find_key = find_key
         self._metadata = metadata
         self._keys: dict[bytes, None] = {}
@@ -72,15 +72,15 @@ class Demand:
         count = len(block) // RECORD_BYTES
         step = -(-count // BLOCK_RECORDS_MAX)
         sample = range(random.randrange(step), count, step)
-        answers = (_ANSWER.unpack_from(block, index * RECORD_BYTES) for index in sample)
-        handles = Counter(handle for handle, outcome in answers if outcome != Outcome.MISS)
+        records = (_RECORD.unpack_from(block, index * RECORD_BYTES) for index in sample)
+        handles = Counter(handle for handle, outcome in records if outcome != Outcome.MISS)
         for handle, times in handles.items():
             key = self._find_key(handle) if handle else None
-            if key is None or len(key) > KEY_BYTES_MAX or not _is_page(key):
+            if key is None or len(key) > KEY_BYTES_MAX or not _is_site_key(key):
                 continue
             key_hash = hash_key(key)
             self._metadata.count_access(key_hash, times * step)
-            self._note_hits(key_hash, handle, times * step)
+            self._record_hits(key_hash, handle, times * step)
             self._keys.pop(key, None)
             self._keys[key] = None
             if len(self._keys) > KEYS_MAX:
@@ -92,7 +92,7 @@ class Demand:
         return b"\n".join(reversed(self._keys))
 
 
-def choose_keys(keys: Iterable[bytes], metadata: Metadata, room_bytes: int) -> Iterator[bytes]:
+def choose_keys(keys: Iterable[bytes], metadata: Metadata, budget_bytes: int) -> Iterator[bytes]:
     """Yield the primary keys to copy, most accessed first, up to `budget_bytes` in total.
 
     Keys that are not in the object directory are skipped.
@@ -101,34 +101,38 @@ def choose_keys(keys: Iterable[bytes], metadata: Metadata, room_bytes: int) -> I
     chosen = set()
     for key, entry in sorted(held, key=lambda both: -both[1].access_count):
         primary = primary_of(key)
-        if _is_page(key) and primary not in chosen and entry.size_bytes <= room_bytes:
+        if _is_site_key(key) and primary not in chosen and entry.size_bytes <= budget_bytes:
             chosen.add(primary)
-            room_bytes -= entry.size_bytes
+            budget_bytes -= entry.size_bytes
             yield primary
 
 
 async def warm_up(
-    sources: PeerSources, fetcher: AheadFetcher, metadata: Metadata, room_bytes: int
+    sources: PeerClient, fetcher: PrefetchFetcher, metadata: Metadata, budget_bytes: int
 ) -> None:
     """Copy up to `budget_bytes` of popular objects from peers. Cancel it to limit the time."""
     await _wait_until_none(lambda: sources.is_alone)
-    lists = await sources.ask_wanted(LIST_BYTES_MAX)
-    named = {key: hash_key(key) for text in lists for key in text.split(b"\n")[:KEYS_MAX] if key}
-    await _wait_until_none(lambda: sum(metadata.find(each) is None for each in named.values()))
-    keys, copied = choose_keys(named, metadata, room_bytes), 0
+    lists = await sources.fetch_popular(LIST_BYTES_MAX)
+    candidates = {
+        key: hash_key(key) for text in lists for key in text.split(b"\n")[:KEYS_MAX] if key
+    }
+    await _wait_until_none(lambda: sum(metadata.find(each) is None for each in candidates.values()))
+    keys, copied = choose_keys(candidates, metadata, budget_bytes), 0
 
     async def copy() -> None:
         nonlocal copied
         ends: asyncio.Queue[FetchResult | None] = asyncio.Queue()
         for key in keys:
-            if fetcher.copy(key, lambda own, result: ends.put_nowait(result)):  # noqa: ARG005
+            if fetcher.copy_from_peer(key, lambda own, result: ends.put_nowait(result)):  # noqa: ARG005
                 result = await ends.get()
                 copied += isinstance(result, Filling)
 
     try:
         await asyncio.gather(*(copy() for _ in range(COPIES_AT_ONCE)))
     finally:
-        _log.info("cache warming finished", extra={"objects": copied, "candidates": len(named)})
+        _log.info(
+            "cache warming finished", extra={"objects": copied, "candidates": len(candidates)}
+        )
 
 
 async def _wait_until_none(count_missing: Callable[[], int]) -> None:
@@ -136,13 +140,13 @@ async def _wait_until_none(count_missing: Callable[[], int]) -> None:
 
     A formerly standalone node has only just begun to announce its objects.
     """
-    fewest, quiet_s = count_missing(), 0.0
-    while fewest and quiet_s < QUIET_S:
+    fewest, stalled_s = count_missing(), 0.0
+    while fewest and stalled_s < STALL_S:
         await asyncio.sleep(POLL_S)
         missing = count_missing()
-        fewest, quiet_s = (missing, 0.0) if missing < fewest else (fewest, quiet_s + POLL_S)
+        fewest, stalled_s = (missing, 0.0) if missing < fewest else (fewest, stalled_s + POLL_S)
 
 
-def _is_page(key: bytes) -> bool:
+def _is_site_key(key: bytes) -> bool:
     primary = primary_of(key)
-    return primary.startswith(SITE_PREFIXES) and not is_otherwise(primary)
+    return primary.startswith(SITE_PREFIXES) and not has_implicit_vary(primary)

@@ -17,40 +17,40 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import Fetch
-from neuro.cache.key import is_otherwise, primary_of
+from neuro.cache.key import has_implicit_vary, primary_of
 from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.cache.shareability import includes
 from neuro.cache.slices.manifest import is_manifest
 from neuro.cluster.metadata.directory_api import hash_key
-from neuro.engine.request_info import asker_of, is_for_everybody
+from neuro.engine.request_info import is_background_request, peer_node_of
 from neuro.errors import UpstreamError, UpstreamTimeout
 from neuro.http.caching.vary import is_match
 from neuro.http.proxying.hop_by_hop import remove_hop_by_hop
 from neuro.peers.body import PeerBody, read_entry
 from neuro.peers.pool import SILENT_MS, Peer, PeerPool
 from neuro.peers.protocol import (
-    ANSWER,
-    ASKER,
     CLIENT,
     HASH,
+    OPERATION_HEADER,
     OTHERWISE,
     OWN_FIELDS,
     POSITION,
-    QUESTION,
+    REQUESTER_HEADER,
+    RESPONSE_KIND_HEADER,
     RULES,
     SCHEME,
-    Answer,
     Entry,
     PeerFormError,
+    ResponseKind,
     parse_hash,
 )
 from neuro.peers.request import encode_peer_target, is_lookup
 from neuro.peers.selection import (
-    Question,
+    PeerRequestKind,
+    PreviousOwnerFallback,
     SharingRules,
     Source,
-    Succession,
-    choose_former_owners,
+    choose_previous_owners,
     choose_sources,
 )
 from neuro.proxy.passthrough import discard
@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from neuro.cache import CacheRequest, Revalidate
     from neuro.clock import Clock
     from neuro.cluster.metadata.directory_api import CacheEntry, ControlPlane
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
     from neuro.native import RequestEvent
     from neuro.rules.rate_limit import InFlight
     from neuro.upstream.exchange import Exchanges
@@ -74,7 +74,7 @@ _log = logging.getLogger("neuro.edge")
 LOOKUP_TIMEOUT_MS: Final = 1_000
 """For what a peer has in memory: one that takes longer is slower than most origins."""
 
-RENEWAL_BYTES_MAX: Final = 262_144
+REVALIDATION_BYTES_MAX: Final = 262_144
 """A stale copy up to here is renewed from its owner, so that one node alone asks the origin."""
 
 # What asks for less than the whole, or only under a condition, is settled by this node.
@@ -125,7 +125,7 @@ class PeerPlain:
     is_uncacheable: bool
 
     @property
-    def fields(self) -> Fields:
+    def fields(self) -> Headers:
         """The end-to-end fields, without what is said anew."""
         kept = remove_hop_by_hop(self.response.head.fields)
         return kept.without(*OWN_FIELDS, b"content-length", b"cache-status")
@@ -149,7 +149,7 @@ class PeerSettings:
     fetch_timeout_ms: int = 15_000  # for an owner and its origin; then we ask the origin ourselves
 
 
-class PeerSources:
+class PeerClient:
     """The other nodes, as places to get objects from."""
 
     def __init__(
@@ -170,7 +170,7 @@ class PeerSources:
         self._identify = identify
         self._clock = clock
         self._peers: dict[int, Peer] = {}
-        self._succession = Succession()
+        self._succession = PreviousOwnerFallback()
         self.on_epoch: Callable[[], None] = lambda: None
 
     @property
@@ -185,12 +185,12 @@ class PeerSources:
         origin. False for a while after it has come; it changes with time, too."""
         return self._succession.is_over(self._clock.monotonic_ms())
 
-    def note_epoch(self, _epoch: int) -> None:
+    def record_epoch(self, _epoch: int) -> None:
         """This node is new in the group, or back: others have owned its keys until now."""
         self._succession.renew(self._clock.monotonic_ms())
         self.on_epoch()
 
-    async def ask(
+    async def fetch(
         self,
         facts: RequestEvent,
         request: CacheRequest,
@@ -214,28 +214,28 @@ class PeerSources:
             return None
         known = self._control.metadata.find(hash_key(request.key))
         holders = () if known is None else self._find_fresh(known)
-        rules, asker = self.settings.rules, asker_of(facts)
-        sources = choose_sources(request.key, own, addresses, holders, rules, asker=asker)
+        rules, requester = self.settings.rules, peer_node_of(facts)
+        sources = choose_sources(request.key, own, addresses, holders, rules, requester=requester)
         if not may_fetch or b"range" in request.fields:
             # A part of what is nowhere yet: the origin is asked, the whole may be huge.
-            sources = tuple(Source(source.node, Question.LOOKUP) for source in sources)
+            sources = tuple(Source(source.node, PeerRequestKind.LOOKUP) for source in sources)
         is_owner = rank_nodes(request.key, {own, *addresses})[0] == own
-        is_heir = is_owner and is_cold and not sources and not self.is_settled
-        if is_heir:
-            sources = choose_former_owners(request.key, addresses, rules, asker=asker)
-        is_warming = not may_fetch and is_for_everybody(facts)  # no origin is the faster way
+        is_new_owner = is_owner and is_cold and not sources and not self.is_settled
+        if is_new_owner:
+            sources = choose_previous_owners(request.key, addresses, rules, requester=requester)
+        is_warming = not may_fetch and is_background_request(facts)  # no origin is the faster way
         for source in sources:
             peer = self._find_peer(source.node, addresses[source.node])
-            if not peer.may_ask:
+            if not peer.is_available:
                 self.stats.skipped += 1
                 continue
-            question = self._make_question(source.question, facts, request, rules_digest)
-            question.in_flight = in_flight
-            is_hasty = source.question is Question.LOOKUP and not is_warming
+            operation = self._make_request(source.kind, facts, request, rules_digest)
+            operation.in_flight = in_flight
+            is_hasty = source.kind is PeerRequestKind.LOOKUP and not is_warming
             timeout_ms = LOOKUP_TIMEOUT_MS if is_hasty else self.settings.fetch_timeout_ms
             try:
-                response = await peer.ask(question, timeout_ms)
-                found = await self._read_answer(peer, source, response, request, known, is_owner)
+                response = await peer.send_request(operation, timeout_ms)
+                found = await self._read_response(peer, source, response, request, known, is_owner)
             except (UpstreamError, PeerFormError) as error:
                 self.stats.failures += 1
                 _log.info("peer request failed", extra={"peer": source.node, "reason": str(error)})
@@ -245,21 +245,25 @@ class PeerSources:
                 continue
             if isinstance(found, PeerEntry) and not await self._has_whole(peer, found):
                 continue
-            if found is not None and (not is_heir or self._inherit(found)):
+            if found is not None and (not is_new_owner or self._inherit(found)):
                 return found
-        if is_heir:
-            self._succession.note_vain()
+        if is_new_owner:
+            self._succession.record_miss()
         return None
 
-    async def ask_wanted(self, bytes_max: int) -> list[bytes]:
-        """What each other node says to `Question.WANTED`; nothing of one that fails."""
-        wanted = Question.WANTED.value.encode("ascii")
-        fields = [(b"Host", b"node"), (QUESTION, wanted), (ASKER, b"%d" % self.settings.node)]
+    async def fetch_popular(self, bytes_max: int) -> list[bytes]:
+        """What each other node says to `PeerRequestKind.WANTED`; nothing of one that fails."""
+        wanted = PeerRequestKind.WANTED.value.encode("ascii")
+        fields = [
+            (b"Host", b"node"),
+            (OPERATION_HEADER, wanted),
+            (REQUESTER_HEADER, b"%d" % self.settings.node),
+        ]
 
-        async def ask(peer: Peer) -> bytes:
+        async def fetch(peer: Peer) -> bytes:
             text = bytearray()
             try:
-                response = await peer.ask(UpstreamRequest(b"GET", b"/", fields), SILENT_MS)
+                response = await peer.send_request(UpstreamRequest(b"GET", b"/", fields), SILENT_MS)
                 with contextlib.closing(response):
                     while len(text) < bytes_max and (more := await response.read()):
                         text += more
@@ -271,7 +275,7 @@ class PeerSources:
             return bytes(text)
 
         peers = [self._find_peer(*each) for each in self._find_addresses().items()]
-        return await asyncio.gather(*map(ask, peers))
+        return await asyncio.gather(*map(fetch, peers))
 
     def is_owner(self, key: bytes) -> bool:
         """Whether this node is the one that asks the origin for a key, of all that live."""
@@ -301,7 +305,7 @@ class PeerSources:
 
     # -------------------------------------------------------------- helpers
 
-    async def _read_answer(
+    async def _read_response(
         self,
         peer: Peer,
         source: Source,
@@ -310,24 +314,24 @@ class PeerSources:
         known: CacheEntry | None,
         is_owner: bool,
     ) -> PeerEntry | PeerPlain | None:
-        kind = response.head.fields.get_single(ANSWER.lower())
+        kind = response.head.fields.get_single(RESPONSE_KIND_HEADER.lower())
         try:
-            if kind == Answer.ENTRY.value:
+            if kind == ResponseKind.ENTRY.value:
                 entry, begun = await read_entry(response, self._clock.wall_s())
-                peer.clock.note(entry.behind_s)
+                peer.clock.record(entry.behind_s)
                 if self._is_meant(entry, request):
                     self.stats.entries += 1
                     self.stats.entry_bytes += entry.stored.body_length or 0
                     said = parse_hash(response.head.fields.get_single(HASH.lower()))
                     content_hash = _hash_of(entry, request, known, source.node) or said
-                    note = functools.partial(self._note_broken, peer)
+                    note = functools.partial(self._record_broken_body, peer)
                     body = PeerBody(response, entry, begun, content_hash, note)
                     return PeerEntry(source.node, entry, body, is_owner)
                 self.stats.wrong += 1
                 response.close()
-            elif kind in (Answer.PLAIN.value, Answer.PASS.value):
+            elif kind in (ResponseKind.PLAIN.value, ResponseKind.PASS.value):
                 self.stats.plain += 1
-                return PeerPlain(source.node, response, kind == Answer.PASS.value)
+                return PeerPlain(source.node, response, kind == ResponseKind.PASS.value)
             else:
                 self.stats.misses += 1
                 await discard(response)
@@ -355,7 +359,7 @@ class PeerSources:
                 await found.body.read_whole()
         except TimeoutError:
             found.body.close()
-            self._note_broken(
+            self._record_broken_body(
                 peer,
                 found.body,
                 UpstreamTimeout(
@@ -372,16 +376,20 @@ class PeerSources:
             return True
         return False
 
-    def _note_broken(self, peer: Peer, body: PeerBody, error: UpstreamError) -> None:
+    def _record_broken_body(self, peer: Peer, body: PeerBody, error: UpstreamError) -> None:
         """A body that had begun to arrive is no good."""
         if body.is_wrong:
             self.stats.wrong += 1
         else:
             self.stats.failures += 1
-        peer.note_broken(error)
+        peer.record_broken_body(error)
 
-    def _make_question(
-        self, question: Question, facts: RequestEvent, request: CacheRequest, rules_digest: bytes
+    def _make_request(
+        self,
+        operation: PeerRequestKind,
+        facts: RequestEvent,
+        request: CacheRequest,
+        rules_digest: bytes,
     ) -> UpstreamRequest:
         # A purge known here but not in force yet does not strike what is stored from now on.
         purges = self._control.purges
@@ -390,14 +398,14 @@ class PeerSources:
         fields = fields.extend(
             (
                 (b"Host", facts.authority),
-                (QUESTION, question.value.encode("ascii")),
-                (ASKER, b"%d" % self.settings.node),
+                (OPERATION_HEADER, operation.value.encode("ascii")),
+                (REQUESTER_HEADER, b"%d" % self.settings.node),
                 (CLIENT, facts.client_address.encode("ascii")),
                 (SCHEME, facts.scheme),
                 (POSITION, b"%d" % position),
             )
         )
-        if is_otherwise(facts.key):
+        if has_implicit_vary(facts.key):
             fields = fields.append(OTHERWISE, b"1")
         if rules_digest:
             # Builds that do not know the field drop what Connection names: RFC 9110 section 7.6.1.
@@ -440,7 +448,7 @@ class PeerSources:
         return peer
 
 
-def may_ask_peers(facts: RequestEvent, request: CacheRequest, plan: Fetch | Revalidate) -> bool:
+def may_query_peers(facts: RequestEvent, request: CacheRequest, plan: Fetch | Revalidate) -> bool:
     """Whether other nodes may know of this request: not with credentials, nor passed on twice."""
     if is_lookup(facts) or request.method != b"GET" or b"authorization" in request.fields:
         return False
@@ -448,7 +456,7 @@ def may_ask_peers(facts: RequestEvent, request: CacheRequest, plan: Fetch | Reva
         return plan.may_collapse or b"range" in request.fields
     # An origin may say "not modified"; a peer sends the body again, which must be worth it.
     length = plan.stored.whole_length
-    return plan.may_collapse and length is not None and length <= RENEWAL_BYTES_MAX
+    return plan.may_collapse and length is not None and length <= REVALIDATION_BYTES_MAX
 
 
 def _hash_of(entry: Entry, request: CacheRequest, known: CacheEntry | None, node: int) -> bytes:

@@ -13,23 +13,30 @@ import hashlib
 import logging
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
-from neuro.engine.request_info import STRANGER
+from neuro.engine.request_info import ANONYMOUS_ADDRESS
 from neuro.errors import ObjectCorrupt
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.peers import http1_codec
 from neuro.peers.announce_policy import LARGE_BYTES
-from neuro.peers.protocol import ANSWER, HASH, HEAD_BYTES_MAX, RULES, Answer, pack_entry
-from neuro.peers.request import PeerRequest, QuestionError, parse_peer_request
-from neuro.peers.selection import Question
+from neuro.peers.protocol import (
+    HASH,
+    HEAD_BYTES_MAX,
+    RESPONSE_KIND_HEADER,
+    RULES,
+    ResponseKind,
+    pack_entry,
+)
+from neuro.peers.request import PeerRequest, PeerRequestError, parse_peer_request
+from neuro.peers.selection import PeerRequestKind
 from neuro.proxy.session import ClientExchange
-from neuro.storage.async_io import is_at_hand
+from neuro.storage.async_io import is_resident
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator
 
-    from neuro.http.headers import FieldLine
+    from neuro.http.headers import Header
     from neuro.native import Object, RequestEvent, Slab
-    from neuro.proxy.fill_notifier import FillNotices
+    from neuro.proxy.fill_notifier import FillNotifier
     from neuro.storage.async_io import Transfers
 
 _log = logging.getLogger("neuro.edge")
@@ -56,15 +63,15 @@ class PeerHost(Protocol):
     @property
     def transfers(self) -> Transfers: ...
     @property
-    def notices(self) -> FillNotices: ...
+    def notices(self) -> FillNotifier: ...
     def wall_s(self) -> int: ...
     def position(self) -> int: ...
-    def answer(self, exchange: ClientExchange) -> Coroutine[None, None, None]: ...
+    def respond(self, exchange: ClientExchange) -> Coroutine[None, None, None]: ...
     def began(self, connection: PeerConnection) -> bool: ...
     def ended(self, connection: PeerConnection) -> None: ...
     def node_of(self, transport: asyncio.Transport) -> int: ...
     def is_uncacheable(self, exchange: ClientExchange | None) -> bool: ...
-    def count(self, answer: Answer, body_bytes: int) -> None: ...
+    def count(self, respond: ResponseKind, body_bytes: int) -> None: ...
 
 
 class PeerConnection(asyncio.Protocol):
@@ -76,7 +83,7 @@ class PeerConnection(asyncio.Protocol):
         self._received = b""  # what came and is no question yet
         self._transport: asyncio.Transport | None = None
         self._exchange: ClientExchange | None = None
-        self._asked: PeerRequest | None = None
+        self._requested: PeerRequest | None = None
         self._missing: int | None = 0  # of the answer's body; None: it is sent in chunks
         self._stream: asyncio.Task[None] | None = None
         self._is_paused = False
@@ -94,7 +101,7 @@ class PeerConnection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         try:
             self._node = self._host.node_of(self._transport)
-        except QuestionError as error:
+        except PeerRequestError as error:
             _log.warning("peer connection rejected", extra={"reason": str(error)})
             self._transport.abort()
             return
@@ -102,7 +109,7 @@ class PeerConnection(asyncio.Protocol):
             self._transport.abort()
             return
         self._transport.set_write_buffer_limits(high=PIECE_BYTES)
-        self._wait_for_question()
+        self._wait_for_request()
 
     def data_received(self, data: bytes) -> None:
         """Bytes of the peer."""
@@ -133,7 +140,7 @@ class PeerConnection(asyncio.Protocol):
         self._cancel_deadline()
         if self._resumed is not None and not self._resumed.done():
             self._resumed.set_result(None)
-        self._tell_writable()
+        self._notify_writable()
 
     def retire(self) -> None:
         """Takes no more questions: ends once what was asked is answered, at once when idle."""
@@ -160,27 +167,27 @@ class PeerConnection(asyncio.Protocol):
             self._received = data[end + len(http1_codec.END) :]
             try:
                 self._begin(self._parse(data, end))
-            except QuestionError as error:
+            except PeerRequestError as error:
                 self._refuse(str(error))
 
     def _parse(self, data: bytes, end: int) -> PeerRequest:
         head = http1_codec.read_request(data, end)
         if head is None or b"content-length" in head[2]:
-            raise QuestionError("malformed request, or a request with a body")
-        return parse_peer_request(*head, node=self._node, address=STRANGER)
+            raise PeerRequestError("malformed request, or a request with a body")
+        return parse_peer_request(*head, node=self._node, address=ANONYMOUS_ADDRESS)
 
     def _begin(self, facts: PeerRequest) -> None:
         self._cancel_deadline()
         self.idle_since_s = None
-        self._asked = facts
+        self._requested = facts
         if facts.position > self._host.position():
             # This node may hold what the asking one was told to forget.
-            self._send_head(504, [], length=0, answer=Answer.MISS)
+            self._send_head(504, [], length=0, respond=ResponseKind.MISS)
             self._end_message()
             return
         exchange = ClientExchange(self, cast("RequestEvent", facts))
         self._exchange = exchange
-        exchange.task = self._loop.create_task(self._host.answer(exchange))
+        exchange.task = self._loop.create_task(self._host.respond(exchange))
         self._working = self._loop.call_later(WORKING_S, self._say_working)
 
     def _refuse(self, text: str) -> None:
@@ -197,11 +204,11 @@ class PeerConnection(asyncio.Protocol):
         """Questions have no body."""
         return self._is_current(request)
 
-    def answer(
+    def respond(
         self,
         request: int,
         status: int,
-        fields: bytes,
+        headers: bytes,
         *,
         length: int | None,
         outcome: int,  # noqa: ARG002  (the asking node counts by its own)
@@ -211,19 +218,19 @@ class PeerConnection(asyncio.Protocol):
         more: bool = False,  # noqa: ARG002  (what is written in one turn leaves together here)
     ) -> bool:
         """Sends the head; with an object also the rest, in a task of its own."""
-        if not self._is_current(request) or self._asked is None:
+        if not self._is_current(request) or self._requested is None:
             return False
         pinned = self._host.slab.pin(object_handle) if object_handle and not offset else None
         if pinned is not None:
             self._send_entry(pinned)
-        elif self._asked.question is Question.LOOKUP:
-            self._send_head(504, [], length=0, answer=Answer.MISS)
+        elif self._requested.operation is PeerRequestKind.LOOKUP:
+            self._send_head(504, [], length=0, respond=ResponseKind.MISS)
             self._end_message()
         else:
-            lines = list(Fields.from_bytes(fields))
+            lines = list(Headers.from_bytes(headers))
             is_pass = self._host.is_uncacheable(self._exchange)
-            answer = Answer.PASS if is_pass else Answer.PLAIN
-            self._send_head(status, lines, length=length, answer=answer)
+            respond = ResponseKind.PASS if is_pass else ResponseKind.PLAIN
+            self._send_head(status, lines, length=length, respond=respond)
             if length == 0 or status in http1_codec.BODILESS:
                 self._end_message()
         return True
@@ -234,7 +241,7 @@ class PeerConnection(asyncio.Protocol):
             return False
         self._send_body((bytes(data),))
         if not self._is_paused:
-            self._loop.call_soon(self._tell_writable)
+            self._loop.call_soon(self._notify_writable)
         return True
 
     def write_object(self, request: int, _handle: int, _offset: int, _length: int) -> bool:
@@ -267,17 +274,17 @@ class PeerConnection(asyncio.Protocol):
         if length is None or length >= LARGE_BYTES or pinned.state != "live":
             self._send_body((self._begin_entry(pinned, []),))
             self._stream = self._loop.create_task(self._stream_body(pinned))
-        elif is_at_hand(pinned, 0, length):
+        elif is_resident(pinned, 0, length):
             self._send_whole(pinned, length)
         else:
             self._stream = self._loop.create_task(self._load_whole(pinned, length))
 
-    def _begin_entry(self, pinned: Object, lines: list[FieldLine]) -> bytes:
+    def _begin_entry(self, pinned: Object, lines: list[Header]) -> bytes:
         """Sends the head of the answer, and gives that of the entry."""
         head = pack_entry(pinned, pinned.last_modified, self._host.wall_s())
         length = pinned.body_length
         total = None if length is None else len(head) + length
-        self._send_head(200, lines, length=total, answer=Answer.ENTRY)
+        self._send_head(200, lines, length=total, respond=ResponseKind.ENTRY)
         return head
 
     def _send_whole(self, pinned: Object, length: int) -> None:
@@ -307,7 +314,7 @@ class PeerConnection(asyncio.Protocol):
 
     def _end_entry(self, body_bytes: int) -> None:
         if self._transport is not None:
-            self._host.count(Answer.ENTRY, body_bytes)
+            self._host.count(ResponseKind.ENTRY, body_bytes)
             self._end_message()
 
     async def _stream_body(self, pinned: Object) -> None:
@@ -321,7 +328,7 @@ class PeerConnection(asyncio.Protocol):
                     self._send_body(tuple(_views(pinned, position, end)))
                     position = end
                     if self._is_paused:
-                        await self._wait_for_room()
+                        await self._wait_until_writable()
                 state = pinned.state
                 if position < pinned.filled:
                     continue
@@ -340,7 +347,7 @@ class PeerConnection(asyncio.Protocol):
         self._stream = None
         self._end_entry(position)
 
-    async def _wait_for_room(self) -> None:
+    async def _wait_until_writable(self) -> None:
         self._resumed = self._loop.create_future()
         try:
             await self._resumed
@@ -348,15 +355,15 @@ class PeerConnection(asyncio.Protocol):
             self._resumed = None
 
     def _send_head(
-        self, status: int, lines: list[FieldLine], *, length: int | None, answer: Answer
+        self, status: int, lines: list[Header], *, length: int | None, respond: ResponseKind
     ) -> None:
         self._missing = 0 if status in http1_codec.BODILESS else length
-        if answer is not Answer.ENTRY:
-            self._host.count(answer, 0)
+        if respond is not ResponseKind.ENTRY:
+            self._host.count(respond, 0)
         self._cancel_working()
-        head = [(ANSWER, answer.value), *lines]
-        if self._asked is not None and self._asked.rules_digest:
-            head.append((RULES, self._asked.rules_digest))  # they were compared before
+        head = [(RESPONSE_KIND_HEADER, respond.value), *lines]
+        if self._requested is not None and self._requested.rules_digest:
+            head.append((RULES, self._requested.rules_digest))  # they were compared before
         self._write((http1_codec.write_response(status, head, self._missing),))
 
     def _say_working(self) -> None:
@@ -398,12 +405,12 @@ class PeerConnection(asyncio.Protocol):
         if self._is_retiring:
             self._transport.close()  # not an abort: the end of the answer may still be in it
             return
-        self._asked = None
-        self._wait_for_question()
+        self._requested = None
+        self._wait_for_request()
         # In another turn: a pipelined question must not be answered inside this answer.
         self._loop.call_soon(self._read)
 
-    def _tell_writable(self) -> None:
+    def _notify_writable(self) -> None:
         if self._exchange is not None and not self._is_paused:
             self._exchange.on_writable()
 
@@ -413,12 +420,12 @@ class PeerConnection(asyncio.Protocol):
         if self._stream is not None:
             self._stream.cancel()
         if exchange is not None:
-            was_answered = exchange.is_answered
+            has_responded = exchange.is_finished
             exchange.on_closed(is_complete=False)
-            if not was_answered:
-                exchange.let_go()
+            if not has_responded:
+                exchange.abandon()
 
-    def _wait_for_question(self) -> None:
+    def _wait_for_request(self) -> None:
         self.idle_since_s = self._loop.time()
         self._set_deadline(IDLE_S)
 

@@ -10,13 +10,13 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from neuro.errors import InvalidFieldError
-from neuro.http.headers import Fields
+from neuro.errors import InvalidHeaderError
+from neuro.http.headers import Headers
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.http.headers import FieldLine
+    from neuro.http.headers import Header
 
 END: Final = b"\r\n\r\n"
 
@@ -28,14 +28,14 @@ _LENGTH: Final = re.compile(rb"[0-9]{1,15}")
 """Any body there is."""
 
 
-def read_request(data: bytes, end: int) -> tuple[bytes, bytes, Fields] | None:
+def read_request(data: bytes, end: int) -> tuple[bytes, bytes, Headers] | None:
     """Method, target and fields of a request whose head ends with the blank line at `end`."""
     line = _REQUEST_LINE.match(data)
     fields = None if line is None else _read_fields(data[line.end() : end + 2])
     return None if line is None or fields is None else (line[1], line[2], fields)
 
 
-def write_response(status: int, lines: Sequence[FieldLine], length: int | None) -> bytes:
+def write_response(status: int, lines: Sequence[Header], length: int | None) -> bytes:
     """The head of a response with valid lines; a body of unknown length (None) is chunked."""
     kept = [b"%b: %b\r\n" % line for line in lines if line[0].lower() not in _FRAMING]
     if status not in BODILESS:
@@ -49,10 +49,10 @@ def write_informational(status: int) -> bytes:
     return b"HTTP/1.1 %d \r\n\r\n" % status
 
 
-def _read_fields(block: bytes) -> Fields | None:
+def _read_fields(block: bytes) -> Headers | None:
     try:
-        fields = Fields.from_bytes(block)
-    except InvalidFieldError:
+        fields = Headers.from_bytes(block)
+    except InvalidHeaderError:
         return None
     if b"transfer-encoding" in fields:
         return None

@@ -15,22 +15,22 @@ from neuro.cluster.pki.ca import CertificateError, is_witness, read_identity
 from neuro.errors import StartError
 from neuro.listener import describe_bind_error
 from neuro.peers.client import PeerSettings
-from neuro.peers.request import QuestionError
-from neuro.peers.service import PeerContentParts
+from neuro.peers.request import PeerRequestError
+from neuro.peers.service import PeerServiceParts
 from neuro.units import format_address
 
 if TYPE_CHECKING:
     import asyncio
 
     from neuro.cluster.metadata.directory_api import ControlPlane
-    from neuro.cluster.pki.trust_store import Trust
+    from neuro.cluster.pki.trust_store import TrustStore
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
 
 _log = logging.getLogger("neuro.server")
 
 
-class ContentDoor:
+class PeerListener:
     """Bound socket for peer cache traffic that does not accept connections yet."""
 
     def __init__(self, config: Config) -> None:
@@ -67,12 +67,12 @@ class ContentDoor:
         host = own[0].raft.host if own else config.sharing.content_bind.host
         return format_address(host, self.port)
 
-    def hand_over(self, control: Control, plane: ControlPlane) -> PeerContentParts:
+    def detach(self, control: Control, plane: ControlPlane) -> PeerServiceParts:
         """Transfer the socket to the caller, with the settings needed to serve peers on it."""
         listener, self._socket = self._socket, None
         assert listener is not None
         tls = control.content_tls
-        return PeerContentParts(
+        return PeerServiceParts(
             PeerSettings(self._config.node.id),
             plane,
             listener,
@@ -94,7 +94,7 @@ class ContentDoor:
 # the chain at this point, and `trust` checks for later revocations.
 
 
-def identify_node(trust: Trust | None, transport: asyncio.Transport) -> int:
+def identify_node(trust: TrustStore | None, transport: asyncio.Transport) -> int:
     """Return the node ID in a peer's TLS certificate, or 0 for a plaintext connection.
 
     Raises:
@@ -107,11 +107,11 @@ def identify_node(trust: Trust | None, transport: asyncio.Transport) -> int:
         node, has_no_data = read_identity(der).node, is_witness(der)
     except CertificateError as error:
         _log.warning("peer cache connection rejected", extra={"reason": error.message})
-        raise QuestionError(error.message) from error
+        raise PeerRequestError(error.message) from error
     if not node:
-        raise QuestionError(
+        raise PeerRequestError(
             "peer cache requests require a node certificate, got a client certificate"
         )
     if has_no_data:
-        raise QuestionError("peer cache requests are not allowed with a witness certificate")
+        raise PeerRequestError("peer cache requests are not allowed with a witness certificate")
     return node

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.engine.settings import OriginSettings, UpstreamTimeouts
 from neuro.errors import UpstreamBusy, UpstreamClosed, UpstreamError, UpstreamTimeout
-from neuro.upstream.circuit_breaker import Breaker
-from neuro.upstream.clock_skew import ClockWatch
-from neuro.upstream.dial import dial_address, greet
+from neuro.upstream.circuit_breaker import CircuitBreaker
+from neuro.upstream.clock_skew import ClockSkewMonitor
+from neuro.upstream.dial import dial_address, handshake
 from neuro.upstream.pool import OriginPool
 
 if TYPE_CHECKING:
@@ -106,7 +106,9 @@ class PeerPool(OriginPool):
         if self._tls is not None:
             self._read_files(self._tls)
         # Identities are compared, not names.
-        connection, certificate = await greet(own, self.origin, is_tls=bool(self._tls), name=None)
+        connection, certificate = await handshake(
+            own, self.origin, is_tls=bool(self._tls), name=None
+        )
         try:
             self._admit(certificate)
         except ValueError as error:
@@ -136,15 +138,15 @@ class Peer:
     def __init__(self, pool: PeerPool, clock: Clock) -> None:
         self.pool = pool
         self._clock = clock
-        self._breaker = Breaker(FAILURES_MAX, OPEN_MS)
-        self.clock = ClockWatch(pool.title)
+        self._breaker = CircuitBreaker(FAILURES_MAX, OPEN_MS)
+        self.clock = ClockSkewMonitor(pool.title)
 
     @property
-    def may_ask(self) -> bool:
+    def is_available(self) -> bool:
         """Whether it has not failed too often just now."""
-        return self._breaker.may_ask(self._clock.monotonic_ms())
+        return self._breaker.allows_request(self._clock.monotonic_ms())
 
-    async def ask(self, request: UpstreamRequest, timeout_ms: int) -> UpstreamResponse:
+    async def send_request(self, request: UpstreamRequest, timeout_ms: int) -> UpstreamResponse:
         """The head of its answer.
 
         Args:
@@ -166,7 +168,7 @@ class Peer:
 
                 response = await self.pool.fetch(replace(request, on_informational=hear))
             is_told = True
-            self._breaker.succeed(is_trial=is_trial)
+            self._breaker.record_success(is_trial=is_trial)
             return response
         except TimeoutError:
             is_told = True
@@ -185,12 +187,12 @@ class Peer:
             raise
         finally:
             if not is_told:
-                self._breaker.withdraw(is_trial=is_trial)
+                self._breaker.record_cancellation(is_trial=is_trial)
 
-    def note_broken(self, error: UpstreamError) -> None:
+    def record_broken_body(self, error: UpstreamError) -> None:
         """A body of it broke off, or was not what it should be."""
         if isinstance(error, UpstreamTimeout | UpstreamClosed):
             self._fail(is_trial=False)
 
     def _fail(self, *, is_trial: bool) -> None:
-        self._breaker.fail(self._clock.monotonic_ms(), is_trial=is_trial)
+        self._breaker.record_failure(self._clock.monotonic_ms(), is_trial=is_trial)

@@ -32,20 +32,20 @@ class Popularity:
         self._epoch_count = epoch_count
         self._counted = 0
 
-    def note(self, key: bytes) -> int:
+    def increment(self, key: bytes) -> int:
         """Count a request for `key`, and return its estimated recent count (at most 255)."""
-        places = self._places(key)
-        least = min(row[place] for row, place in zip(self._rows, places, strict=True))
+        indices = self._indices(key)
+        least = min(row[index] for row, index in zip(self._rows, indices, strict=True))
         count = min(least + 1, _COUNT_MAX)
-        for row, place in zip(self._rows, places, strict=True):
+        for row, index in zip(self._rows, indices, strict=True):
             # Conservative update: only the lowest cells grow, which reduces overcounting.
-            row[place] = max(row[place], count)
+            row[index] = max(row[index], count)
         self._counted += 1
         if self._counted >= self._epoch_count:
             self._age()
         return count
 
-    def _places(self, key: bytes) -> list[int]:
+    def _indices(self, key: bytes) -> list[int]:
         digest = hashlib.blake2b(key, digest_size=4 * _ROWS).digest()
         return [
             int.from_bytes(digest[4 * row : 4 * row + 4], "little") & self._mask

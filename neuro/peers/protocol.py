@@ -29,15 +29,15 @@ from neuro.cache.messages import (
     StoredResponse,
 )
 from neuro.cache.shareability import is_for_all
-from neuro.errors import InvalidFieldError
-from neuro.http.headers import Fields
-from neuro.peers.selection import Question
+from neuro.errors import InvalidHeaderError
+from neuro.http.headers import Headers
+from neuro.peers.selection import PeerRequestKind
 
 if TYPE_CHECKING:
     from neuro.cache.messages import ObjectView
 
-QUESTION: Final = b"NeuroCache-Question"
-ASKER: Final = b"NeuroCache-Asker"
+OPERATION_HEADER: Final = b"NeuroCache-Question"
+REQUESTER_HEADER: Final = b"NeuroCache-Asker"
 CLIENT: Final = b"NeuroCache-Client"
 SCHEME: Final = b"NeuroCache-Scheme"
 OTHERWISE: Final = b"NeuroCache-Otherwise"
@@ -45,12 +45,22 @@ OTHERWISE: Final = b"NeuroCache-Otherwise"
 POSITION: Final = b"NeuroCache-Position"
 RULES: Final = b"NeuroCache-Rules"
 """In questions and answers: `SharedCachePolicy.rules_digest`, where there is one."""
-ANSWER: Final = b"NeuroCache-Answer"
+RESPONSE_KIND_HEADER: Final = b"NeuroCache-Answer"
 HASH: Final = b"NeuroCache-Hash"
 """With an entry that is whole and not large: SHA-256 of its body, in hexadecimal digits. Of large
 ones the group's log has it."""
 OWN_FIELDS: Final = frozenset(
-    name.lower() for name in (QUESTION, ASKER, CLIENT, SCHEME, OTHERWISE, POSITION, RULES, ANSWER)
+    name.lower()
+    for name in (
+        OPERATION_HEADER,
+        REQUESTER_HEADER,
+        CLIENT,
+        SCHEME,
+        OTHERWISE,
+        POSITION,
+        RULES,
+        RESPONSE_KIND_HEADER,
+    )
 )
 
 FORM_VERSION: Final = 1
@@ -68,7 +78,7 @@ _ITEM_COUNT: Final = 13
 BODY_BYTES_MAX: Final = 1 << 50
 
 
-class Answer(Enum):
+class ResponseKind(Enum):
     """Kinds of answers, by the value of `NeuroCache-Answer`."""
 
     ENTRY = b"entry"
@@ -104,7 +114,7 @@ def pack_entry(view: ObjectView, last_modified_s: int, now_s: int) -> bytes:
             now_s,
             view.key,
             view.status,
-            view.fields,
+            view.headers,
             view.meta,
             view.body_length,
             view.born,
@@ -142,9 +152,9 @@ def unpack_entry(head: bytes, now_s: int) -> Entry:
     if abs(ahead_s) <= CLOCK_TOLERANCE_S:
         ahead_s = 0
     try:
-        fields = Fields.from_bytes(_bytes(values[4]))
+        fields = Headers.from_bytes(_bytes(values[4]))
         meta = EntryMeta.from_bytes(_bytes(values[5]))
-    except (EntryMalformed, InvalidFieldError) as error:
+    except (EntryMalformed, InvalidHeaderError) as error:
         raise PeerFormError(f"invalid object header from a peer: {error}") from error
     # Not said by the other node: an earlier build has not asked.
     for_all = ANY_COOKIE if is_for_all(fields, meta, _time(values[8]) - _time(values[7])) else 0
@@ -202,9 +212,9 @@ def parse_hash(value: bytes | None) -> bytes:
         raise PeerFormError("invalid object header from a peer: malformed content hash") from error
 
 
-def parse_question(value: bytes | None) -> Question | None:
+def parse_operation(value: bytes | None) -> PeerRequestKind | None:
     """What is asked; None where nothing that is known is."""
     try:
-        return Question((value or b"").decode("ascii"))
+        return PeerRequestKind((value or b"").decode("ascii"))
     except (ValueError, UnicodeDecodeError):
         return None

@@ -13,23 +13,23 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import OBJECT_PATH, object_key
-from neuro.engine.request_info import RequestFacts
+from neuro.engine.request_info import RequestInfo
 from neuro.http.dot_segments import remove_dot_segments
 from neuro.peers.protocol import (
-    ASKER,
     CLIENT,
+    OPERATION_HEADER,
     OTHERWISE,
     OWN_FIELDS,
     POSITION,
-    QUESTION,
+    REQUESTER_HEADER,
     RULES,
     SCHEME,
-    parse_question,
+    parse_operation,
 )
-from neuro.peers.selection import Question
+from neuro.peers.selection import PeerRequestKind
 
 if TYPE_CHECKING:
-    from neuro.http.headers import FieldLine, Fields
+    from neuro.http.headers import Header, Headers
 
 NODE_ID_MAX: Final = 65_535
 _DIGITS_MAX: Final = 20
@@ -37,21 +37,21 @@ _DIGITS_MAX: Final = 20
 _numbers = itertools.count(1 << 62)
 
 
-class QuestionError(ValueError):
+class PeerRequestError(ValueError):
     """A request that is not a question of a node."""
 
 
 @dataclass(slots=True, kw_only=True)
-class PeerRequest(RequestFacts):
+class PeerRequest(RequestInfo):
     """The other fields of RequestEvent as well, then what only a peer's request has."""
 
     request: int
-    fields: list[FieldLine]
+    fields: list[Header]
     is_object_api: bool
-    question: Question
+    operation: PeerRequestKind
     position: int  # in the log of purges
     rules_digest: bytes  # of the asking node's rules for the site
-    is_otherwise: bool = False  # asks for another answer than the page
+    has_implicit_vary: bool = False  # asks for another answer than the page
     content_length: int | None = None
     has_body: bool = False
     expects_continue: bool = False
@@ -65,7 +65,7 @@ class PeerRequest(RequestFacts):
 
 
 def parse_peer_request(
-    method: bytes, target: bytes, fields: Fields, *, node: int, address: str
+    method: bytes, target: bytes, fields: Headers, *, node: int, address: str
 ) -> PeerRequest:
     """A request head as a question; its site's key is put in by whoever knows the site.
 
@@ -76,18 +76,20 @@ def parse_peer_request(
     Raises:
         QuestionError: it is none, or another node's.
     """
-    question = parse_question(fields.get_single(QUESTION.lower()))
-    asker = fields.get_single(ASKER.lower()) or b""
+    operation = parse_operation(fields.get_single(OPERATION_HEADER.lower()))
+    requester = fields.get_single(REQUESTER_HEADER.lower()) or b""
     authority = fields.get_single(b"host")
-    if method != b"GET" or question is None or authority is None or not target.startswith(b"/"):
-        raise QuestionError("not a peer request: this port serves only other cluster nodes")
-    if not asker.isdigit() or not 0 < int(asker) <= NODE_ID_MAX:
-        raise QuestionError(f"missing or invalid node ID in the {ASKER.decode()} header")
-    if node and int(asker) != node:
-        raise QuestionError(f"node {node} sent a request with the ID of node {int(asker)}")
+    if method != b"GET" or operation is None or authority is None or not target.startswith(b"/"):
+        raise PeerRequestError("not a peer request: this port serves only other cluster nodes")
+    if not requester.isdigit() or not 0 < int(requester) <= NODE_ID_MAX:
+        raise PeerRequestError(
+            f"missing or invalid node ID in the {REQUESTER_HEADER.decode()} header"
+        )
+    if node and int(requester) != node:
+        raise PeerRequestError(f"node {node} sent a request with the ID of node {int(requester)}")
     position = fields.get_single(POSITION.lower()) or b"0"
     if not position.isdigit() or len(position) > _DIGITS_MAX:
-        raise QuestionError(f"invalid purge log position in the {POSITION.decode()} header")
+        raise PeerRequestError(f"invalid purge log position in the {POSITION.decode()} header")
     is_object = target.startswith(OBJECT_PATH)
     return PeerRequest(
         request=next(_numbers),
@@ -99,10 +101,10 @@ def parse_peer_request(
         is_object_api=is_object,
         client_address=_client_of(fields.get_single(CLIENT.lower()), address),
         scheme=b"https" if fields.get_single(SCHEME.lower()) == b"https" else b"http",
-        question=question,
-        asker=int(asker),
+        operation=operation,
+        peer_node=int(requester),
         position=int(position),
-        is_otherwise=OTHERWISE.lower() in fields,
+        has_implicit_vary=OTHERWISE.lower() in fields,
         rules_digest=fields.get_single(RULES.lower()) or b"",
     )
 
@@ -117,14 +119,14 @@ def encode_peer_target(target: bytes, key: bytes) -> bytes:
     return b"/." + target if is_ambiguous else target
 
 
-def peer_question(facts: object) -> PeerRequest | None:
+def peer_operation(facts: object) -> PeerRequest | None:
     """The question of a node behind a request; None: it is a client's."""
     return facts if isinstance(facts, PeerRequest) else None
 
 
 def is_lookup(facts: object) -> bool:
     """Whether a node asks only for what is here."""
-    return isinstance(facts, PeerRequest) and facts.question is Question.LOOKUP
+    return isinstance(facts, PeerRequest) and facts.operation is PeerRequestKind.LOOKUP
 
 
 @functools.lru_cache(maxsize=1_024)

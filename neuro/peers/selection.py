@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
 MIB: Final = 1 << 20
-VAIN_COUNT_MAX: Final = 256
+FALLBACK_MISSES_MAX: Final = 256
 """Consecutive failed lookups that end the fallback: fewer than 1 in 50 objects remain to be found.
 """
-VAIN_MS_MAX: Final = 600_000
+FALLBACK_MS_MAX: Final = 600_000
 """Time without a successful lookup that ends the fallback on a node with few misses."""
 
 
-class Question(Enum):
+class PeerRequestKind(Enum):
     """Type of a cache request to a peer."""
 
     LOOKUP = "lookup"
@@ -44,10 +44,10 @@ class Source:
     """A peer to query on a miss, and the type of request to send."""
 
     node: int
-    question: Question
+    kind: PeerRequestKind
 
 
-class Keeping(Enum):
+class CopyDecision(Enum):
     """Whether an object fetched from a peer is stored locally or only streamed to the client."""
 
     STORE = "store"
@@ -65,10 +65,10 @@ class SharingRules:
     popular_bytes_max: int = 100 * MIB  # Larger ones would evict thousands of small ones.
     copy_after: int = 2  # An object requested once is stored only at its owner.
     popular_after: int = 8  # From here, a full copy saves more bytes than it costs.
-    holders_asked_max: int = 2  # Each adds a round trip before the origin fetch.
+    holders_queried_max: int = 2  # Each adds a round trip before the origin fetch.
 
 
-class Succession:
+class PreviousOwnerFallback:
     """Tracker of whether a new node should still query the previous owners of its keys."""
 
     def __init__(self) -> None:
@@ -77,9 +77,9 @@ class Succession:
 
     def renew(self, now_ms: int) -> None:
         """Restart the fallback period, after this node joins or a previous owner had an object."""
-        self._left, self._until_ms = VAIN_COUNT_MAX, now_ms + VAIN_MS_MAX
+        self._left, self._until_ms = FALLBACK_MISSES_MAX, now_ms + FALLBACK_MS_MAX
 
-    def note_vain(self) -> None:
+    def record_miss(self) -> None:
         """Record a lookup in which no previous owner had the object."""
         self._left -= 1
 
@@ -88,16 +88,18 @@ class Succession:
         return self._left <= 0 or now_ms >= self._until_ms
 
 
-def choose_former_owners(
-    key: bytes, live: Iterable[int], rules: SharingRules, *, asker: int = 0
+def choose_previous_owners(
+    key: bytes, live: Iterable[int], rules: SharingRules, *, requester: int = 0
 ) -> tuple[Source, ...]:
     """Return the previous owners that the new owner of a key should query on a miss.
 
     More than one is returned, because the next node in rank may be new too. `live` contains the
     other live nodes; `requester` is skipped.
     """
-    ranked = [node for node in rank_nodes(key, live) if node != asker]
-    return tuple(Source(node, Question.LOOKUP) for node in ranked[: rules.holders_asked_max])
+    ranked = [node for node in rank_nodes(key, live) if node != requester]
+    return tuple(
+        Source(node, PeerRequestKind.LOOKUP) for node in ranked[: rules.holders_queried_max]
+    )
 
 
 def choose_sources(
@@ -107,7 +109,7 @@ def choose_sources(
     holders: Collection[int],
     rules: SharingRules,
     *,
-    asker: int = 0,
+    requester: int = 0,
 ) -> tuple[Source, ...]:
     """Return the peers to query for a key, in order, before falling back to the origin.
 
@@ -118,36 +120,38 @@ def choose_sources(
         requester: The peer for which this node fetches as the owner, or 0 for a local client.
     """
     ranked = rank_nodes(key, {own, *live})
-    asked = [node for node in ranked if node not in (own, asker)]
+    candidates = [node for node in ranked if node not in (own, requester)]
     owner = ranked[0]
     sources = [
-        Source(node, Question.LOOKUP) for node in asked if node in holders and node != owner
-    ][: rules.holders_asked_max]
-    if asker or owner == own:
+        Source(node, PeerRequestKind.LOOKUP)
+        for node in candidates
+        if node in holders and node != owner
+    ][: rules.holders_queried_max]
+    if requester or owner == own:
         return tuple(sources)
-    to_owner = Source(owner, Question.FETCH)
+    to_owner = Source(owner, PeerRequestKind.FETCH)
     return (to_owner, *sources[:1]) if owner in holders else (*sources[:1], to_owner)
 
 
-def judge_keeping(
+def decide_copy(
     size_bytes: int | None,
     request_count: int,
     rules: SharingRules,
     *,
     is_owner: bool,
     is_predicted: bool = False,
-) -> Keeping:
+) -> CopyDecision:
     """Decide whether to store a local copy of an object from a peer, or only stream it.
 
     The key's owner stores it without waiting for a second request. `size_bytes` is None if unknown,
     and `request_count` is the number of recent local requests for the key.
     """
     if size_bytes is not None and size_bytes > rules.popular_bytes_max:
-        return Keeping.STREAM
+        return CopyDecision.STREAM
     if is_predicted:
-        return Keeping.STORE
+        return CopyDecision.STORE
     if size_bytes is None or size_bytes > rules.copy_bytes_max:
         is_worth = request_count >= rules.popular_after
     else:
         is_worth = is_owner or request_count >= rules.copy_after
-    return Keeping.STORE if is_worth else Keeping.STREAM
+    return CopyDecision.STORE if is_worth else CopyDecision.STREAM

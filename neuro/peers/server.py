@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Final, cast
 
 from neuro.cache import Outcome
 from neuro.cache.key import site_key
-from neuro.fd_limits import share_files
+from neuro.fd_limits import cap_connections
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.listener import Door
+from neuro.listener import Listener
 from neuro.peers.connection import PeerConnection
-from neuro.peers.protocol import Answer
+from neuro.peers.protocol import ResponseKind
 from neuro.peers.request import PeerRequest
-from neuro.peers.selection import Question
+from neuro.peers.selection import PeerRequestKind
 from neuro.proxy.handler_runner import run_handler
-from neuro.proxy.synthetic_responses import answer_denial, answer_text, text_fields
+from neuro.proxy.synthetic_responses import send_denial, send_text, text_headers
 
 if TYPE_CHECKING:
     import socket
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.clock import Clock
-    from neuro.proxy.fill_notifier import FillNotices
-    from neuro.proxy.router import EdgeHandler
+    from neuro.proxy.fill_notifier import FillNotifier
+    from neuro.proxy.router import Router
     from neuro.proxy.session import ClientExchange
     from neuro.storage import ObjectStore
 
@@ -63,8 +63,8 @@ class PeerServer:
         self,
         *,
         store: ObjectStore,
-        notices: FillNotices,
-        handler: EdgeHandler,
+        notices: FillNotifier,
+        handler: Router,
         clock: Clock,
         identify: Callable[[asyncio.Transport], int],
         position: Callable[[], int],
@@ -81,38 +81,38 @@ class PeerServer:
         self.node_of = identify
         self.position = position
         self.list_wanted: Callable[[], bytes] = bytes
-        """See `Question.WANTED`."""
+        """See `PeerRequestKind.WANTED`."""
         self._handler = handler
         self._is_uncacheable = is_uncacheable
         self._clock = clock
         self._tls = tls
-        self._error_fields = text_fields(clock.wall_s(), CacheStatus(detail=b"failure"))
+        self._error_fields = text_headers(clock.wall_s(), CacheStatus(detail=b"failure"))
         self._connections: set[PeerConnection] = set()
-        self._door: Door | None = None
+        self._gate: Listener | None = None
         self._opening: asyncio.Task[None] | None = None
 
     async def start(self, listener: socket.socket, company: asyncio.Event | None = None) -> int:
         """Accepts on a bound socket, from the moment when there is company; gives its port."""
-        door = Door(listener, lambda: PeerConnection(self), backlog=BACKLOG, tls=self._tls)
-        self._door = door
+        gate = Listener(listener, lambda: PeerConnection(self), backlog=BACKLOG, tls=self._tls)
+        self._gate = gate
         if company is None or company.is_set():
-            door.open()
+            gate.open()
         else:
-            opening = self._open_late(door, company)
+            opening = self._open_late(gate, company)
             self._opening = asyncio.get_running_loop().create_task(opening)
-        return door.address[1]
+        return gate.address[1]
 
-    async def _open_late(self, door: Door, company: asyncio.Event) -> None:
+    async def _open_late(self, gate: Listener, company: asyncio.Event) -> None:
         await company.wait()
         try:
-            door.open()
+            gate.open()
         except OSError as error:
             # Others get from the origin what they could have had here.
             _log.error("cannot open the peer port", extra={"reason": error.strerror})
 
     async def drain(self, deadline_s: float) -> bool:
         """Takes no more questions; whether all that were asked are answered in time."""
-        self._close_door()
+        self._close_listener()
         for connection in tuple(self._connections):
             connection.retire()
         until_s = time.monotonic() + deadline_s
@@ -122,18 +122,18 @@ class PeerServer:
 
     async def stop(self) -> None:
         """Cuts everybody off. Idempotent."""
-        self._close_door()
+        self._close_listener()
         for connection in tuple(self._connections):
             connection.close()
         while self._connections:
             await asyncio.sleep(0)
 
-    def _close_door(self) -> None:
-        door, self._door = self._door, None
+    def _close_listener(self) -> None:
+        gate, self._gate = self._gate, None
         if self._opening is not None:
             self._opening.cancel()
-        if door is not None:
-            door.close()
+        if gate is not None:
+            gate.close()
 
     # ------------------------------------------------------------- PeerHost
 
@@ -143,8 +143,8 @@ class PeerServer:
 
     def began(self, connection: PeerConnection) -> bool:
         """Whether there is room for one more."""
-        is_full = len(self._connections) >= share_files(CONNECTIONS_MAX, 32)
-        if self._door is None or (is_full and not self._make_room()):
+        is_full = len(self._connections) >= cap_connections(CONNECTIONS_MAX, 32)
+        if self._gate is None or (is_full and not self._make_room()):
             self.stats.connections_refused += 1
             return False
         self._connections.add(connection)
@@ -168,35 +168,35 @@ class PeerServer:
 
     def is_uncacheable(self, exchange: ClientExchange | None) -> bool:
         """Whether requests for this key do not wait for each other here."""
-        return exchange is not None and self._is_uncacheable(exchange.flight_key)
+        return exchange is not None and self._is_uncacheable(exchange.collapse_key)
 
-    def count(self, answer: Answer, body_bytes: int) -> None:
+    def count(self, respond: ResponseKind, body_bytes: int) -> None:
         """An answer was given."""
-        if answer is Answer.ENTRY:
+        if respond is ResponseKind.ENTRY:
             self.stats.entries += 1
             self.stats.entry_bytes += body_bytes
-        elif answer in (Answer.PLAIN, Answer.PASS):
+        elif respond in (ResponseKind.PLAIN, ResponseKind.PASS):
             self.stats.plain += 1
         else:
             self.stats.misses += 1
 
-    async def answer(self, exchange: ClientExchange) -> None:
+    async def respond(self, exchange: ClientExchange) -> None:
         """Answers one question by the rules of its site."""
         if not await run_handler(self._route, exchange, self._error_fields):
             self.stats.failures += 1
 
     async def _route(self, exchange: ClientExchange) -> None:
         facts = cast("PeerRequest", exchange.request)
-        if facts.question is Question.WANTED:
-            fields = text_fields(self._clock.wall_s(), CacheStatus())
-            exchange.answer_bytes(200, fields, self.list_wanted(), outcome=Outcome.BYPASS)
+        if facts.operation is PeerRequestKind.WANTED:
+            fields = text_headers(self._clock.wall_s(), CacheStatus())
+            exchange.send_bytes(200, fields, self.list_wanted(), outcome=Outcome.BYPASS)
             return
         if facts.is_object_api:
             await self._handler.object_api.handle(exchange)
             return
         site = self._handler.sites.find(facts.authority)
         if site is None:
-            answer_text(
+            send_text(
                 exchange,
                 404,
                 "No site is configured for this host on this node",
@@ -206,20 +206,20 @@ class PeerServer:
             return
         if facts.rules_digest != site.policy.rules_digest:
             # What this node makes of the origin's answers is not what the other one would.
-            facts.question = Question.LOOKUP
-            answer_text(
+            facts.operation = PeerRequestKind.LOOKUP
+            send_text(
                 exchange, 504, "This node has different site rules", now_s=self._clock.wall_s()
             )
             return
         # A peer of an earlier version does not make this check for its clients.
         if (denial := site.rules.refuse_traversal(facts.target)) is not None:
-            answer_denial(exchange, denial, now_s=self._clock.wall_s())
+            send_denial(exchange, denial, now_s=self._clock.wall_s())
             return
         facts.key = site_key(
             facts.authority,
             facts.target,
             site.rules.query,
             scheme=facts.scheme,
-            is_otherwise=facts.is_otherwise,
+            has_implicit_vary=facts.has_implicit_vary,
         )
         await site.handle(exchange)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from neuro.peers.client import PeerSources
+from neuro.peers.client import PeerClient
 from neuro.peers.fetch import PeerFetcher
 from neuro.peers.popularity import Popularity
 from neuro.peers.server import PeerServer
@@ -25,16 +25,16 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.cluster.metadata.directory_api import ControlPlane
     from neuro.peers.client import PeerSettings
-    from neuro.proxy.collapsed_requests import Flights
-    from neuro.proxy.fill_notifier import FillNotices
-    from neuro.proxy.router import EdgeHandler
+    from neuro.proxy.collapsed_requests import CollapsedRequests
+    from neuro.proxy.fill_notifier import FillNotifier
+    from neuro.proxy.router import Router
     from neuro.rules.rate_limit import Limits
     from neuro.storage import ObjectStore
     from neuro.upstream.exchange import Exchanges
 
 
 @dataclass(frozen=True, slots=True)
-class PeerContentParts:
+class PeerServiceParts:
     """What a node brings along to share content.
 
     `identify` gives the node in the certificate of a connection, 0 without TLS; it raises
@@ -53,25 +53,25 @@ class PeerContentParts:
     client_tls: Sequence[Path] | None = None  # the authority, this node's certificate, its key
 
 
-class PeerContent:
+class PeerService:
     """Both directions; `start` once, then `stop` once."""
 
     def __init__(
         self,
-        parts: PeerContentParts,
+        parts: PeerServiceParts,
         *,
         store: ObjectStore,
-        notices: FillNotices,
-        handler: EdgeHandler,
+        notices: FillNotifier,
+        handler: Router,
         clock: Clock,
-        flights: Flights,
+        flights: CollapsedRequests,
         exchanges: Exchanges,
     ) -> None:
         self._parts = parts
         self._clock = clock
         self._popularity = Popularity()
         self.is_alone = parts.is_alone
-        self.sources = PeerSources(
+        self.sources = PeerClient(
             parts.settings,
             parts.control,
             exchanges,
@@ -94,7 +94,7 @@ class PeerContent:
 
     async def start(self) -> None:
         """Lets peers in, as soon as there are any."""
-        self._leave = self._parts.control.membership.watch_epoch(self.sources.note_epoch)
+        self._leave = self._parts.control.membership.watch_epoch(self.sources.record_epoch)
         self.port = await self.server.start(self._parts.listener, self._parts.company)
 
     async def stop(self) -> None:
@@ -108,16 +108,16 @@ class PeerContent:
 
     def stats(self) -> dict[str, dict[str, int]]:
         """Counters: what this node asked for, and what it gave."""
-        asked, given = self.sources.stats, self.server.stats
+        requested, given = self.sources.stats, self.server.stats
         return {
             "asked": {
-                "entry": asked.entries,
-                "plain": asked.plain,
-                "miss": asked.misses,
-                "failed": asked.failures,
-                "wrong": asked.wrong,
-                "skipped": asked.skipped,
-                "entry_bytes": asked.entry_bytes,
+                "entry": requested.entries,
+                "plain": requested.plain,
+                "miss": requested.misses,
+                "failed": requested.failures,
+                "wrong": requested.wrong,
+                "skipped": requested.skipped,
+                "entry_bytes": requested.entry_bytes,
             },
             "given": {
                 "entry": given.entries,

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.peers.cache_warming import Demand, warm_up
+from neuro.peers.cache_warming import RecentHits, warm_up
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata.directory_api import Metadata
     from neuro.config import Config
     from neuro.engine.access_events import AccessFeed
-    from neuro.peers.service import PeerContent
-    from neuro.proxy.prefetch_request import AheadFetcher
+    from neuro.peers.service import PeerService
+    from neuro.proxy.prefetch_request import PrefetchFetcher
     from neuro.storage import ObjectStore
 
 POLL_S: Final = 0.05
@@ -29,15 +29,15 @@ class WarmupEdge(Protocol):
     """The parts of the edge service that cache warming uses."""
 
     @property
-    def peers(self) -> PeerContent | None: ...
+    def peers(self) -> PeerService | None: ...
 
     @property
     def access(self) -> AccessFeed: ...
 
-    def make_own_fetcher(self, excluded: tuple[str, ...]) -> AheadFetcher: ...
+    def make_background_fetcher(self, excluded: tuple[str, ...]) -> PrefetchFetcher: ...
 
 
-class Warmth:
+class WarmupGate:
     """Service that warms a new node's cache from peers and tracks hits for later nodes."""
 
     def __init__(
@@ -59,7 +59,9 @@ class Warmth:
         """Whether warming is pending or running, so that clients should prefer other nodes."""
 
     def start(
-        self, find_faults: Callable[[], Sequence[str]], note_hits: Callable[[bytes, int, int], None]
+        self,
+        list_errors: Callable[[], Sequence[str]],
+        record_hits: Callable[[bytes, int, int], None],
     ) -> None:
         """Start tracking hits, and start cache warming if it is due.
 
@@ -69,14 +71,16 @@ class Warmth:
         """
         peers = self._edge.peers
         assert peers is not None
-        demand = Demand(self._store.find_key, self._metadata, note_hits)
-        peers.server.list_wanted = demand.to_bytes
+        recent_hits = RecentHits(self._store.find_key, self._metadata, record_hits)
+        peers.server.list_wanted = recent_hits.to_bytes
         expects_others = self._config.cluster.managed_ca
         self._edge.access.subscribe(
-            pick=lambda block: demand.pick(block) if expects_others or not peers.is_alone() else b""
+            pick=lambda block: (
+                recent_hits.pick(block) if expects_others or not peers.is_alone() else b""
+            )
         )
         if self.is_due:
-            self._task = asyncio.create_task(self._warm(find_faults), name="cache warming")
+            self._task = asyncio.create_task(self._warm(list_errors), name="cache warming")
 
     async def stop(self) -> None:
         """Cancel cache warming if it is running. Idempotent."""
@@ -84,18 +88,18 @@ class Warmth:
             self._task.cancel()
             await asyncio.wait([self._task])
 
-    async def _warm(self, find_faults: Callable[[], Sequence[str]]) -> None:
+    async def _warm(self, list_errors: Callable[[], Sequence[str]]) -> None:
         config, peers = self._config, self._edge.peers
         assert peers is not None
         try:
-            if self._store.attachment().is_scanning or self._store.slab.stats()["objects_live"]:
+            if self._store.restore_status().is_scanning or self._store.slab.stats()["objects_live"]:
                 return
-            while find_faults() or self._lacks_sites():
+            while list_errors() or self._lacks_sites():
                 await asyncio.sleep(POLL_S)
-            fetcher = self._edge.make_own_fetcher(config.patterns.exclude or ())
-            room_bytes = config.node.cache_size_bytes // 2
+            fetcher = self._edge.make_background_fetcher(config.patterns.exclude or ())
+            budget_bytes = config.node.cache_size_bytes // 2
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(config.sharing.warm_up_ms / 1_000):
-                    await warm_up(peers.sources, fetcher, self._metadata, room_bytes)
+                    await warm_up(peers.sources, fetcher, self._metadata, budget_bytes)
         finally:
             self.is_due = False

@@ -20,13 +20,13 @@ from neuro.cache.key import primary_of
 from neuro.cache.sensitive_urls import find_secret
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.proxy.router import RULES_PATH
 
 if TYPE_CHECKING:
     from neuro.cache import StorePlan
     from neuro.config.sites.schema import SiteConfig
-    from neuro.prefetch.predictor_thread import Forecast
+    from neuro.prefetch.predictor_thread import PredictorThread
     from neuro.proxy.session import ClientExchange
 
 RULES_TYPE: Final = b"application/speculationrules+json"
@@ -46,7 +46,7 @@ class HintSource(Protocol):
     """The parts of the prefetch scheduler that hints are computed from and counted in."""
 
     @property
-    def forecast(self) -> Forecast | None: ...
+    def worker(self) -> PredictorThread | None: ...
 
     @property
     def hints(self) -> HintCounts: ...
@@ -62,18 +62,18 @@ class HintCounts:
     """Page views that received speculation rules with at least one URL."""
     used: int = 0
     """Page views among those whose next page was one of the suggested URLs."""
-    told: OrderedDict[int, list[str]] = field(default_factory=OrderedDict, repr=False)
+    suggested: OrderedDict[int, list[str]] = field(default_factory=OrderedDict, repr=False)
     """URLs last suggested to each client, keyed by a per-process hash of its address."""
 
-    def note_view(self, client: str, page: str, following: list[str]) -> None:
+    def record_view(self, client: str, page: str, next_pages: list[str]) -> None:
         """Record a page view and the next pages suggested for it, counting a followed hint."""
         number = hash(client)
-        self.used += page in self.told.pop(number, ())
-        if following:
+        self.used += page in self.suggested.pop(number, ())
+        if next_pages:
             self.rules += 1
-            self.told[number] = following
-            if len(self.told) > CLIENTS_MAX:
-                self.told.popitem(last=False)
+            self.suggested[number] = next_pages
+            if len(self.suggested) > CLIENTS_MAX:
+                self.suggested.popitem(last=False)
 
     def describe(self) -> dict[str, int]:
         """Return the hint counters by name."""
@@ -88,26 +88,26 @@ class SiteHints:
         self._has_links = site.early_hints
         self.has_rules = site.speculation_rules
 
-    def find_links(self, key: bytes) -> Fields | None:
+    def find_links(self, key: bytes) -> Headers | None:
         """Return preload Link headers for a page's known styles and scripts, or None."""
-        forecast = self._find_forecast()
-        if forecast is None or not self._has_links:
+        worker = self._get_worker()
+        if worker is None or not self._has_links:
             return None
-        lines = [
-            (b"Link", f"<{_refer_to(part)}>; rel=preload; as={kind}".encode("latin-1"))
-            for part in forecast.pages.find_parts(key.decode("latin-1"))
-            if (kind := _find_kind(part))
+        header_lines = [
+            (b"Link", f"<{_to_reference(subresource)}>; rel=preload; as={kind}".encode("latin-1"))
+            for subresource in worker.pages.get_subresources(key.decode("latin-1"))
+            if (kind := _preload_type(subresource))
         ]
-        return Fields(lines[:HINTS_MAX]) if lines else None
+        return Headers(header_lines[:HINTS_MAX]) if header_lines else None
 
-    def find_early(self, key: bytes) -> Fields | None:
+    def find_early_hints(self, key: bytes) -> Headers | None:
         """Return and count the Link headers for a 103 Early Hints response, or None."""
         links = self.find_links(key)
         if links is not None and self._prediction is not None:
             self._prediction.hints.early += 1
         return links
 
-    def find_lines(self, plan: StorePlan) -> Fields | None:
+    def find_page_headers(self, plan: StorePlan) -> Headers | None:
         """Return the Link and Speculation-Rules headers to add to a page before it is cached.
 
         The result is None or empty if there is nothing to add.
@@ -119,19 +119,19 @@ class SiteHints:
         is_page = plan.status == _OK and media_type.lower().startswith(_HTML)
         if not is_page or not plan.may_share or find_secret(key):
             return None
-        lines = Fields()
+        header_lines = Headers()
         if b"link" not in plan.fields:
-            lines = self.find_links(key) or lines
+            header_lines = self.find_links(key) or header_lines
         if self.has_rules and b"speculation-rules" not in plan.fields:
             page = quote(_target_of(key.decode("latin-1")), safe="", encoding="latin-1")
-            place = b'"%b%b"' % (RULES_PATH, page.encode("ascii"))
-            lines = lines.append(b"Speculation-Rules", place)
-        return lines
+            rules_url = b'"%b%b"' % (RULES_PATH, page.encode("ascii"))
+            header_lines = header_lines.append(b"Speculation-Rules", rules_url)
+        return header_lines
 
-    def answer_rules(self, exchange: ClientExchange, now_s: int) -> None:
+    def serve_rules(self, exchange: ClientExchange, now_s: int) -> None:
         """Serve the speculation rules JSON that lists a page's likely next pages."""
         exchange.reason = "speculation-rules"
-        fields = Fields(
+        headers = Headers(
             (
                 (b"Date", format_date(now_s)),
                 (b"Content-Type", RULES_TYPE),
@@ -141,32 +141,32 @@ class SiteHints:
         )
         site, _, path = exchange.request.key.decode("latin-1").partition(RULES_PATH.decode())
         page = site + unquote(path, encoding="latin-1")
-        following = self._find_following(site, page)
+        next_pages = self._find_next_pages(site, page)
         if self._prediction is not None:
             client = exchange.request.client_address
-            self._prediction.hints.note_view(client, page, following)
-        rule = {"tag": TAG, "urls": list(map(_refer_to, following)), "eagerness": "moderate"}
-        rules = json.dumps({"prefetch": [rule]} if following else {})
-        exchange.answer_bytes(200, fields, rules.encode("ascii"), outcome=Outcome.BYPASS)
+            self._prediction.hints.record_view(client, page, next_pages)
+        rule = {"tag": TAG, "urls": list(map(_to_reference, next_pages)), "eagerness": "moderate"}
+        rules = json.dumps({"prefetch": [rule]} if next_pages else {})
+        exchange.send_bytes(200, headers, rules.encode("ascii"), outcome=Outcome.BYPASS)
 
-    def _find_following(self, site: str, page: str) -> list[str]:
+    def _find_next_pages(self, site: str, page: str) -> list[str]:
         """Return the likely next pages after `page`.
 
         Browsers prefetch them only on hover. Eager prefetches would make the predictions
         self-fulfilling.
         """
-        forecast = self._find_forecast()
-        if forecast is None:
+        worker = self._get_worker()
+        if worker is None:
             return []
         found = [
             url
-            for url, share in forecast.ways.find(page)
-            if share >= SHARE_MIN and url.startswith(site + "/") and forecast.pages.may_fetch(url)
+            for url, share in worker.transitions.find(page)
+            if share >= SHARE_MIN and url.startswith(site + "/") and worker.pages.may_fetch(url)
         ]
         return found[:NEXT_MAX]
 
-    def _find_forecast(self) -> Forecast | None:
-        return None if self._prediction is None else self._prediction.forecast
+    def _get_worker(self) -> PredictorThread | None:
+        return None if self._prediction is None else self._prediction.worker
 
 
 def _target_of(url: str) -> str:
@@ -174,7 +174,7 @@ def _target_of(url: str) -> str:
     return url[url.index("/", url.index("://") + 3) :]
 
 
-def _refer_to(url: str) -> str:
+def _to_reference(url: str) -> str:
     """Return a same-host relative reference to `url`.
 
     A reference that starts with two slashes would name another host, and any client can request
@@ -184,7 +184,7 @@ def _refer_to(url: str) -> str:
     return f"/.{target}" if target.startswith(("//", "/\\")) else target
 
 
-def _find_kind(url: str) -> str:
+def _preload_type(url: str) -> str:
     """Return the preload `as` value for a URL, or "" if it does not block rendering."""
     path = url.partition("?")[0]
     return "style" if path.endswith(".css") else "script" if path.endswith(".js") else ""

@@ -19,7 +19,7 @@ from neuro.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from neuro.cluster.secrets.local_store import Vault
+    from neuro.cluster.secrets.local_store import SecretStore
 
 _log = logging.getLogger("neuro.server")
 
@@ -30,28 +30,28 @@ REMEMBERED_BYTES_MAX: Final = 48 << 10
 """Size limit of the request list. An oversized value would block all later updates."""
 
 
-class Forgetting:
+class ErasureSync:
     """Service that replicates requests to forget URLs, and applies those of other nodes."""
 
     def __init__(
-        self, vault: Vault, forget: Callable[[str], Awaitable[dict[str, Any] | None]]
+        self, secret_store: SecretStore, forget: Callable[[str], Awaitable[dict[str, Any] | None]]
     ) -> None:
-        self._vault = vault
+        self._secret_store = secret_store
         self._forget = forget
         self._done: set[str] = set()
         self._has_changed = asyncio.Event()
-        self._leave: Callable[[], None] | None = None
+        self._unsubscribe: Callable[[], None] | None = None
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         """Start applying the erasure requests that other nodes make from now on."""
-        self._leave = self._vault.watch(self._has_changed.set)
+        self._unsubscribe = self._secret_store.watch(self._has_changed.set)
         self._task = keep_running(self._run, "sync forgotten URLs")
 
     async def stop(self) -> None:
         """Stop watching for erasure requests."""
-        if self._leave is not None:
-            self._leave()
+        if self._unsubscribe is not None:
+            self._unsubscribe()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -64,30 +64,30 @@ class Forgetting:
             node does not learn URLs.
         """
         found = await self._forget(prefix)
-        number = secrets.token_hex(8)
-        self._done.add(number)
-        told = [*self._read(), [number, prefix]][-REMEMBERED_MAX:]
-        while len(told) > 1 and len(json.dumps(told)) > REMEMBERED_BYTES_MAX:
-            del told[0]
-        are_told = True
+        request_id = secrets.token_hex(8)
+        self._done.add(request_id)
+        requests = [*self._read(), [request_id, prefix]][-REMEMBERED_MAX:]
+        while len(requests) > 1 and len(json.dumps(requests)) > REMEMBERED_BYTES_MAX:
+            del requests[0]
+        is_replicated = True
         try:
-            await self._vault.put(_NAME, json.dumps(told).encode("utf-8"))
+            await self._secret_store.put(_NAME, json.dumps(requests).encode("utf-8"))
         except (OSError, NeuroCacheError) as error:
             _log.warning("replicating forget request failed", extra={"reason": str(error)})
-            are_told = False
-        return None if found is None else {**found, "is_replicated": are_told}
+            is_replicated = False
+        return None if found is None else {**found, "is_replicated": is_replicated}
 
     async def _run(self) -> None:
-        await self._vault.wait_current()
-        self._done.update(number for number, _ in self._read())
+        await self._secret_store.wait_current()
+        self._done.update(request_id for request_id, _ in self._read())
         while True:
             self._has_changed.clear()
-            for number, prefix in self._read():
-                if number not in self._done:
-                    self._done.add(number)
+            for request_id, prefix in self._read():
+                if request_id not in self._done:
+                    self._done.add(request_id)
                     await self._forget(prefix)
             await self._has_changed.wait()
 
     def _read(self) -> list[list[str]]:
-        found: list[list[str]] = json.loads(self._vault.items(_NAME).get(_NAME, b"[]"))
+        found: list[list[str]] = json.loads(self._secret_store.items(_NAME).get(_NAME, b"[]"))
         return found

@@ -55,14 +55,14 @@ def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         "Minimum expected benefit of a prefetch; rises as the prefetch budgets run out",
         value=stats["threshold"],
     )
-    purses = GaugeMetricFamily(
+    budgets = GaugeMetricFamily(
         "neurocache_prediction_budget_ratio",
         "Remaining share of each prefetch budget, 0 to 1",
         labels=["kind"],
     )
     for name, fill in stats["budgets"].items():
-        purses.add_metric([name], fill)
-    yield purses
+        budgets.add_metric([name], fill)
+    yield budgets
     fetched = CounterMetricFamily(
         "neurocache_prediction_fetches",
         "Prefetch requests by kind: `refresh` (refresh-ahead), `next` (predicted next "
@@ -89,15 +89,15 @@ def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         for result in ("fetched", "used", "wasted"):
             transferred.add_metric([kind, result], outcomes[f"{result}_bytes"])
     yield from (fetched, results, transferred)
-    refused = CounterMetricFamily(
+    rejected = CounterMetricFamily(
         "neurocache_prediction_rejected",
         "Prefetches dropped from the queue: `twice` (duplicate), `full`, `client` "
         "(per-client limit), `paused` (origin backoff) or `late`",
         labels=["reason"],
     )
     for reason, count in stats["queue"]["rejected"].items():
-        refused.add_metric([reason], count)
-    yield refused
+        rejected.add_metric([reason], count)
+    yield rejected
 
 
 # Access pattern metrics. Labels are fixed strings, never URLs or clients.
@@ -133,14 +133,14 @@ def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         "Sessions published to the other nodes",
         value=watch["published"],
     )
-    left_out = CounterMetricFamily(
+    excluded = CounterMetricFamily(
         "neurocache_patterns_excluded",
         "Requests, URLs and sessions excluded from the published access patterns, by reason",
         labels=["reason"],
     )
     for reason, count in watch["excluded"].items():
-        left_out.add_metric([reason], count)
-    yield left_out
+        excluded.add_metric([reason], count)
+    yield excluded
 
 
 # Policy tuning metrics.
@@ -149,8 +149,8 @@ def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
 class PolicyCollector(Collector):
     """Prometheus collector for tuning knobs, stale responses and online learning."""
 
-    def __init__(self, find_state: Callable[[], Mapping[str, Any]]) -> None:
-        self._find_state = find_state
+    def __init__(self, get_state: Callable[[], Mapping[str, Any]]) -> None:
+        self._get_state = get_state
 
     def describe(self) -> Iterable[Metric]:
         """Return no metrics, so that registering the collector does not query the node."""
@@ -158,7 +158,7 @@ class PolicyCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the policy tuning metrics from the node's current state."""
-        state = self._find_state()
+        state = self._get_state()
         knobs = GaugeMetricFamily(
             "neurocache_policy_knob",
             "Current value of each knob, in the unit shown by `neurocache ctl policy "

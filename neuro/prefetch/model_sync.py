@@ -14,38 +14,38 @@ import logging
 import time
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from neuro.cluster.secrets.local_store import FileVault
+from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.errors import NeuroCacheError
-from neuro.objects.cluster_blobs import key_of
-from neuro.prefetch.erasure import Forgetting
+from neuro.objects.cluster_blobs import blob_key
+from neuro.prefetch.erasure import ErasureSync
 from neuro.prefetch.predictors.model_card import (
     MODEL_BYTES_MAX,
     ModelInvalid,
-    name_model,
+    hash_model,
     read_card,
 )
-from neuro.prefetch.predictors.model_predictor import SHOWN
-from neuro.prefetch.predictors.model_store import DIRECTORY_NAME, ModelFolder
+from neuro.prefetch.predictors.model_predictor import SHORT_NAME_LENGTH
+from neuro.prefetch.predictors.model_store import DIRECTORY_NAME, ModelStore
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
-    from neuro.cluster.secrets.local_store import Vault
+    from neuro.cluster.secrets.local_store import SecretStore
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
-    from neuro.objects.cluster_blobs import GroupFiles
-    from neuro.peers.service import PeerContent
-    from neuro.prefetch.scheduler import Prediction
+    from neuro.objects.cluster_blobs import ClusterBlobs
+    from neuro.peers.service import PeerService
+    from neuro.prefetch.scheduler import PrefetchScheduler
 
 _log = logging.getLogger("neuro.server")
 
-LOOK_S: Final = 30.0
+CHECK_INTERVAL_S: Final = 30.0
 """Interval between checks that the model is still cached for peers, since it can be evicted."""
-AGAIN_S: Final = 1.0
-AGAIN_S_MAX: Final = 60.0
+RETRY_S: Final = 1.0
+RETRY_S_MAX: Final = 60.0
 """Maximum backoff between download attempts."""
-TELLING_FAILURE: Final = 2
+LOGGED_FAILURE: Final = 2
 """The failed attempt that is logged. The first often fails, as the name arrives before the file."""
 _LOCAL: Final = "record"
 """File in which a standalone node keeps the model registry."""
@@ -53,7 +53,7 @@ _KNOWN: Final = "models/known/"
 _IN_USE: Final = "models/in-use"
 MODELS_MAX: Final = 16
 """Models kept in the registry: a few months of weekly training."""
-EARLIER_MAX: Final = 16
+HISTORY_MAX: Final = 16
 """Length of the activation history available to `rollback`."""
 NONE: Final = "-"
 """History entry for a period without an active model."""
@@ -64,19 +64,19 @@ class ModelSyncEdge(Protocol):
     """The parts of the edge service needed to distribute and load prediction models."""
 
     @property
-    def peers(self) -> PeerContent | None: ...
+    def peers(self) -> PeerService | None: ...
 
     @property
-    def files(self) -> GroupFiles: ...
+    def files(self) -> ClusterBlobs: ...
 
     @property
-    def prediction(self) -> Prediction | None: ...
+    def prediction(self) -> PrefetchScheduler | None: ...
 
 
 @contextlib.asynccontextmanager
-async def following_models(
+async def run_model_sync(
     config: Config, edge: ModelSyncEdge, control: Control | None
-) -> AsyncIterator[ModelKeeper | None]:
+) -> AsyncIterator[ModelSync | None]:
     """Run model synchronization inside the context; yield None if prediction is disabled.
 
     Args:
@@ -87,25 +87,27 @@ async def following_models(
         return
     plane = None if control is None else control.plane
     directory = config.node.data_dir / DIRECTORY_NAME
-    vault = FileVault(directory, _LOCAL) if plane is None else plane.secrets
+    secret_store = LocalSecretStore(directory, _LOCAL) if plane is None else plane.secrets
 
     def find_holders(name: str) -> list[str]:
-        return [] if edge.peers is None else edge.peers.sources.find_holders(key_of(name))
+        return [] if edge.peers is None else edge.peers.sources.find_holders(blob_key(name))
 
-    keeper = ModelKeeper(ModelFolder(directory), vault, edge.files, find_holders, config.node.id)
-    keeper.start()
+    model_sync = ModelSync(
+        ModelStore(directory), secret_store, edge.files, find_holders, config.node.id
+    )
+    model_sync.start()
     if edge.prediction is not None:
-        keeper.forgetting = Forgetting(vault, edge.prediction.forget_urls)
-        keeper.forgetting.start()
+        model_sync.erasure = ErasureSync(secret_store, edge.prediction.forget_urls)
+        model_sync.erasure.start()
     try:
-        yield keeper
+        yield model_sync
     finally:
-        if keeper.forgetting is not None:
-            await keeper.forgetting.stop()
-        await keeper.stop()
+        if model_sync.erasure is not None:
+            await model_sync.erasure.stop()
+        await model_sync.stop()
 
 
-class ModelKeeper:
+class ModelSync:
     """Service that manages trained models and keeps this node on the cluster's active one.
 
     All methods must be called on the event loop.
@@ -113,33 +115,33 @@ class ModelKeeper:
 
     def __init__(
         self,
-        folder: ModelFolder,
-        vault: Vault,
-        files: GroupFiles,
+        model_store: ModelStore,
+        secret_store: SecretStore,
+        files: ClusterBlobs,
         find_holders: Callable[[str], list[str]],
         node: int,
     ) -> None:
-        self._folder = folder
+        self._model_store = model_store
         self._files = files
         self._find_holders = find_holders
         self._node = node
-        self._vault = vault
-        self._record = ModelRecord(vault)
+        self._secret_store = secret_store
+        self._registry = ModelRegistry(secret_store)
         self._has_changed = asyncio.Event()
-        self._leave: Callable[[], None] | None = None
+        self._unsubscribe: Callable[[], None] | None = None
         self._task: asyncio.Task[None] | None = None
-        self._fault = ""
-        self.forgetting: Forgetting | None = None
+        self._sync_error = ""
+        self.erasure: ErasureSync | None = None
 
     def start(self) -> None:
         """Start following the cluster's active model in a background task."""
-        self._leave = self._vault.watch(self._has_changed.set)
+        self._unsubscribe = self._secret_store.watch(self._has_changed.set)
         self._task = keep_running(self._run, "model sync")
 
     async def stop(self) -> None:
         """Stop the background model synchronization."""
-        if self._leave is not None:
-            self._leave()
+        if self._unsubscribe is not None:
+            self._unsubscribe()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -149,11 +151,11 @@ class ModelKeeper:
     async def describe(self) -> dict[str, Any]:
         """Return all known models, newest first, and the last sync error, as JSON data."""
         return {
-            "error": self._fault,
-            "models": [self._describe(model) for model in self._record.list_all()],
+            "error": self._sync_error,
+            "models": [self._describe(model) for model in self._registry.list_all()],
         }
 
-    async def show(self, start: str) -> dict[str, Any]:
+    async def show(self, id_prefix: str) -> dict[str, Any]:
         """Return the details of the model whose name starts with `prefix`.
 
         Its URL list is empty unless this node has the file.
@@ -161,38 +163,38 @@ class ModelKeeper:
         Raises:
             ModelInvalid: The prefix does not match exactly one model, or the file is corrupt.
         """
-        model = self._record.find(start)
+        model = self._registry.find(id_prefix)
         urls: list[str] = []
-        if self._folder.has(model.name):
-            card = read_card(await asyncio.to_thread(self._folder.read, model.name))
+        if self._model_store.has(model.name):
+            card = read_card(await asyncio.to_thread(self._model_store.read, model.name))
             urls = list(card.urls)
         return {**self._describe(model), "report": model.report, "urls": urls}
 
-    async def add(self, data: bytes, *, is_for_use: bool) -> dict[str, Any]:
+    async def add(self, data: bytes, *, should_activate: bool) -> dict[str, Any]:
         """Register an ONNX model with the cluster, optionally activate it, and describe it.
 
         Raises:
             ModelInvalid: `data` is not a valid model.
             OSError, NeuroCacheError: The model could not be stored.
         """
-        card, name = read_card(data), name_model(data)
-        await asyncio.to_thread(self._folder.add, data)
+        card, name = read_card(data), hash_model(data)
+        await asyncio.to_thread(self._model_store.add, data)
         known = KnownModel(name, int(time.time()), len(data), len(card.urls), card.report)
-        await self._record.add(known)
-        if is_for_use:
+        await self._registry.add(known)
+        if should_activate:
             await self._files.offer(name, data)
-            await self._record.put_in_use(name)
-        return self._describe(self._record.find(name))
+            await self._registry.activate(name)
+        return self._describe(self._registry.find(name))
 
-    async def put_in_use(self, start: str) -> dict[str, Any]:
+    async def activate(self, id_prefix: str) -> dict[str, Any]:
         """Activate the model whose name starts with `prefix` on all nodes, or none if it is empty.
 
         Raises:
             ModelInvalid: The prefix does not match exactly one model.
             OSError, NeuroCacheError: The change could not be replicated.
         """
-        await self._record.put_in_use(self._record.find(start).name if start else "")
-        return {"active": self._record.in_use[:SHOWN]}
+        await self._registry.activate(self._registry.find(id_prefix).name if id_prefix else "")
+        return {"active": self._registry.active_name[:SHORT_NAME_LENGTH]}
 
     async def roll_back(self) -> dict[str, Any]:
         """Reactivate the previously active model on all nodes.
@@ -201,16 +203,16 @@ class ModelKeeper:
             ModelInvalid: There is no previous model.
             OSError, NeuroCacheError: The change could not be replicated.
         """
-        await self._record.roll_back()
-        return {"active": self._record.in_use[:SHOWN]}
+        await self._registry.roll_back()
+        return {"active": self._registry.active_name[:SHORT_NAME_LENGTH]}
 
     def _describe(self, model: KnownModel) -> dict[str, Any]:
         holders = set(self._find_holders(model.name))
-        if self._folder.has(model.name):
+        if self._model_store.has(model.name):
             holders.add(str(self._node))
         return {
-            "model": model.name[:SHOWN],
-            "active": model.name == self._record.in_use,
+            "model": model.name[:SHORT_NAME_LENGTH],
+            "active": model.name == self._registry.active_name,
             "made_s": model.made_s,
             "size_bytes": model.size_bytes,
             "url_count": model.url_count,
@@ -222,34 +224,34 @@ class ModelKeeper:
 
     async def _run(self) -> None:
         failures = 0
-        await self._vault.wait_current()  # A stale replica would activate an outdated model.
+        await self._secret_store.wait_current()  # A stale replica would activate an outdated model.
         while True:
             self._has_changed.clear()
-            wanted = self._record.in_use
-            fault = await self._follow(wanted)
-            failures = failures + 1 if fault else 0
-            if failures == TELLING_FAILURE:
-                _log.warning("model sync failed", extra={"reason": fault})
-            self._fault = fault
-            pause_s = min(AGAIN_S * 2**failures, AGAIN_S_MAX)
+            wanted = self._registry.active_name
+            sync_error = await self._sync(wanted)
+            failures = failures + 1 if sync_error else 0
+            if failures == LOGGED_FAILURE:
+                _log.warning("model sync failed", extra={"reason": sync_error})
+            self._sync_error = sync_error
+            pause_s = min(RETRY_S * 2**failures, RETRY_S_MAX)
             try:
-                async with asyncio.timeout(pause_s if fault else LOOK_S):
+                async with asyncio.timeout(pause_s if sync_error else CHECK_INTERVAL_S):
                     await self._has_changed.wait()
             except TimeoutError:
                 continue
 
-    async def _follow(self, name: str) -> str:
+    async def _sync(self, name: str) -> str:
         """Download and activate a model locally. Return an error message, or "" on success."""
         try:
             if name and not await self._has(name):
                 data = await self._files.fetch(name, MODEL_BYTES_MAX)
                 if data is None:
                     return f"cannot download model `{name[:12]}` from any node"
-                await asyncio.to_thread(self._folder.add, data)
+                await asyncio.to_thread(self._model_store.add, data)
                 _log.info("model downloaded", extra={"model": name[:12]})
-            await asyncio.to_thread(self._folder.activate, name)
+            await asyncio.to_thread(self._model_store.activate, name)
             if name and not self._files.is_offered(name):
-                await self._files.offer(name, await asyncio.to_thread(self._folder.read, name))
+                await self._files.offer(name, await asyncio.to_thread(self._model_store.read, name))
         except (OSError, NeuroCacheError) as error:
             return str(error)
         return ""
@@ -257,7 +259,7 @@ class ModelKeeper:
     async def _has(self, name: str) -> bool:
         """Whether the model file exists locally and is intact."""
         try:
-            await asyncio.to_thread(self._folder.read, name)
+            await asyncio.to_thread(self._model_store.read, name)
         except (ModelInvalid, FileNotFoundError):
             return False
         return True
@@ -276,64 +278,64 @@ class KnownModel(NamedTuple):
     report: dict[str, Any]  # Training report.
 
 
-class ModelRecord:
+class ModelRegistry:
     """Replicated list of trained models and their activation history.
 
     Reads never block. Writes raise the errors of the underlying store.
     """
 
-    def __init__(self, vault: Vault) -> None:
-        self._vault = vault
+    def __init__(self, secret_store: SecretStore) -> None:
+        self._secret_store = secret_store
 
     def list_all(self) -> list[KnownModel]:
         """Return all registered models, newest first."""
-        found = self._vault.items(_KNOWN)
+        found = self._secret_store.items(_KNOWN)
         models = [_read(name.removeprefix(_KNOWN), value) for name, value in found.items()]
         return sorted(models, key=lambda model: (model.made_s, model.name), reverse=True)
 
-    def find(self, start: str) -> KnownModel:
+    def find(self, prefix: str) -> KnownModel:
         """Return the model whose name starts with `prefix`, or the active model if it is empty.
 
         Raises:
             ModelInvalid: There is not exactly one match.
         """
-        start = start or self.in_use
-        if not start:
+        prefix = prefix or self.active_name
+        if not prefix:
             raise ModelInvalid("no model is active")
-        found = [model for model in self.list_all() if model.name.startswith(start)]
+        found = [model for model in self.list_all() if model.name.startswith(prefix)]
         if len(found) != 1:
-            said = "no model name starts" if not found else f"{len(found)} model names start"
-            raise ModelInvalid(f"{said} with `{start[:64]}`: expected exactly one match")
+            problem = "no model name starts" if not found else f"{len(found)} model names start"
+            raise ModelInvalid(f"{problem} with `{prefix[:64]}`: expected exactly one match")
         return found[0]
 
     @property
-    def in_use(self) -> str:
+    def active_name(self) -> str:
         """Name of the active model, or "" if there is none."""
-        latest = self._read_earlier()[-1]
+        latest = self._read_history()[-1]
         return "" if latest == NONE else latest
 
     async def add(self, model: KnownModel) -> None:
         """Register a model, dropping the oldest beyond `MODELS_MAX` unless rollback needs them."""
-        facts = model._asdict()
-        del facts["name"]
-        value = json.dumps(facts, separators=(",", ":")).encode()
+        attributes = model._asdict()
+        del attributes["name"]
+        value = json.dumps(attributes, separators=(",", ":")).encode()
         if len(value) > REPORT_BYTES_MAX:
             raise ModelInvalid(
                 f"the model's report is too large: {len(value)} bytes, the limit is "
                 f"{REPORT_BYTES_MAX}"
             )
         known = [each for each in self.list_all() if each.name != model.name]
-        wanted = self._read_earlier()
+        wanted = self._read_history()
         for old in known[MODELS_MAX - 1 :]:
             if old.name not in wanted:
-                await self._vault.put(_KNOWN + old.name, None)
-        await self._vault.put(_KNOWN + model.name, value)
+                await self._secret_store.put(_KNOWN + old.name, None)
+        await self._secret_store.put(_KNOWN + model.name, value)
 
-    async def put_in_use(self, name: str) -> None:
+    async def activate(self, name: str) -> None:
         """Record `name` as the active model. An empty name deactivates the current one."""
-        earlier = self._read_earlier()
-        if earlier[-1] != (name or NONE):
-            await self._write_earlier([*earlier, name or NONE])
+        history = self._read_history()
+        if history[-1] != (name or NONE):
+            await self._write_history([*history, name or NONE])
 
     async def roll_back(self) -> None:
         """Remove the latest activation from the history, which restores the previous model.
@@ -341,17 +343,17 @@ class ModelRecord:
         Raises:
             ModelInvalid: There is no previous model.
         """
-        earlier = self._read_earlier()[:-1]
-        if not earlier:
+        history = self._read_history()[:-1]
+        if not history:
             raise ModelInvalid("cannot roll back: no model was active before this one")
-        await self._write_earlier(earlier)
+        await self._write_history(history)
 
-    def _read_earlier(self) -> list[str]:
+    def _read_history(self) -> list[str]:
         """Return the activation history, ending with the current entry. It is never empty."""
-        return self._vault.items(_IN_USE).get(_IN_USE, b"").decode("ascii").split() or [NONE]
+        return self._secret_store.items(_IN_USE).get(_IN_USE, b"").decode("ascii").split() or [NONE]
 
-    async def _write_earlier(self, names: list[str]) -> None:
-        await self._vault.put(_IN_USE, " ".join(names[-EARLIER_MAX:]).encode("ascii"))
+    async def _write_history(self, names: list[str]) -> None:
+        await self._secret_store.put(_IN_USE, " ".join(names[-HISTORY_MAX:]).encode("ascii"))
 
 
 def _read(name: str, value: bytes) -> KnownModel:

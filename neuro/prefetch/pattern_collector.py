@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro import native
 from neuro.engine.access_events import RECORD
-from neuro.prefetch.sessionizer import REASONS, Visit, VisitCollector, VisitLimits
+from neuro.prefetch.sessionizer import REASONS, Access, Sessionizer, SessionLimits
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
@@ -23,12 +23,12 @@ if TYPE_CHECKING:
     from neuro.engine.access_events import AccessFeed
     from neuro.storage import ObjectStore
 
-TURN_S: Final = 1.0
-VISITS_MAX: Final = 2_000
+TICK_S: Final = 1.0
+RECORDS_MAX: Final = 2_000
 """Records processed per tick, which takes a few milliseconds of the event loop per second."""
-CLIENT_VISITS_MAX: Final = 64
+CLIENT_RECORDS_MAX: Final = 64
 """Records per client per 100 ms: enough for a large page, but not for a flood."""
-TELL_S: Final = 60.0
+PUBLISH_INTERVAL_S: Final = 60.0
 """Interval between published batches, which limits each node to 4 MB of Raft log per hour."""
 DAY_S: Final = 24 * 3_600.0
 SHARE_ALL: Final = 1 << 32
@@ -37,15 +37,15 @@ _US_PER_MS: Final = 1_000
 
 
 @dataclass(frozen=True, slots=True)
-class VisitSettings:
+class PatternSettings:
     """Sampling and privacy settings for access pattern collection."""
 
-    limits: VisitLimits = field(default_factory=VisitLimits)
+    limits: SessionLimits = field(default_factory=SessionLimits)
     sample_percent: int = 100  # A small site needs every client to learn anything.
     with_cookies: bool = False
 
 
-class ClientShare:
+class ClientSampler:
     """Adaptive sampler that selects all access records of a fraction of the clients."""
 
     def __init__(self, share_max: int, *, with_cookies: bool) -> None:
@@ -55,14 +55,14 @@ class ClientShare:
         self.share = share_max
         """Sampled fraction of clients, in units of 1 / `SHARE_ALL`."""
 
-    def draw(self) -> None:
+    def reseed(self) -> None:
         """Choose a new random seed, so that a different set of clients is sampled."""
         self._seed = secrets.randbits(64)
 
     def pick(self, block: bytes) -> bytes:
         """Return the eligible access records of the sampled clients from a packed block."""
         return native.pick_visits(
-            block, self._seed, self.share, CLIENT_VISITS_MAX, self._with_cookies
+            block, self._seed, self.share, CLIENT_RECORDS_MAX, self._with_cookies
         )
 
     def adapt(self, count: int, count_max: int, *, has_overflowed: bool) -> None:
@@ -76,12 +76,12 @@ class ClientShare:
             self.share = min(self.share + self.share // 64, self._share_max)
 
 
-class VisitWatch:
+class PatternCollector:
     """Background service that turns access records into access patterns for the cluster."""
 
     def __init__(
         self,
-        settings: VisitSettings,
+        settings: PatternSettings,
         feed: AccessFeed,
         store: ObjectStore,
         patterns: Patterns,
@@ -91,13 +91,13 @@ class VisitWatch:
         self._feed = feed
         self._patterns = patterns
         self._clock = clock
-        self._share = ClientShare(
+        self._sampler = ClientSampler(
             SHARE_ALL * settings.sample_percent // 100, with_cookies=settings.with_cookies
         )
-        self.collector = VisitCollector(settings.limits, store.find_key)
+        self.sessionizer = Sessionizer(settings.limits, store.find_key)
         self._task: asyncio.Task[None] | None = None
-        self.visits = 0
-        self.told = 0
+        self.access_count = 0
+        self.published_count = 0
 
     def start(self) -> None:
         """Start collecting access patterns in a background task."""
@@ -113,46 +113,46 @@ class VisitWatch:
     def stats(self) -> dict[str, Any]:
         """Return the collection counters and the sampled fraction of clients."""
         return {
-            "sampled": self._share.share / SHARE_ALL,
-            "clients": self.collector.session_count,
-            "visits": self.visits,
-            "published": self.told,
-            "excluded": {reason: self.collector.left_out[reason] for reason in REASONS},
+            "sampled": self._sampler.share / SHARE_ALL,
+            "clients": self.sessionizer.session_count,
+            "visits": self.access_count,
+            "published": self.published_count,
+            "excluded": {reason: self.sessionizer.excluded_counts[reason] for reason in REASONS},
         }
 
     async def _run(self) -> None:
         settings = self._settings
-        tell_s = min(TELL_S, settings.limits.gap_ms / 1_000)
+        publish_interval_s = min(PUBLISH_INTERVAL_S, settings.limits.gap_ms / 1_000)
         loop = asyncio.get_running_loop()
-        day_ends_s = tell_due_s = loop.time()
-        subscription = self._feed.subscribe(VISITS_MAX, self._share.pick)
+        day_ends_s = publish_due_s = loop.time()
+        subscription = self._feed.subscribe(RECORDS_MAX, self._sampler.pick)
         dropped = 0
         try:
             while True:
                 if loop.time() >= day_ends_s:
                     day_ends_s += DAY_S
-                    self._share.draw()
-                    self.collector.begin_day(secrets.token_bytes(32))
-                records = subscription.poll(VISITS_MAX)
-                self._take(records)
-                self._share.adapt(
+                    self._sampler.reseed()
+                    self.sessionizer.begin_day(secrets.token_bytes(32))
+                records = subscription.poll(RECORDS_MAX)
+                self._process(records)
+                self._sampler.adapt(
                     len(records) // RECORD.size,
-                    VISITS_MAX,
+                    RECORDS_MAX,
                     has_overflowed=subscription.dropped > dropped,
                 )
                 dropped = subscription.dropped
-                if loop.time() >= tell_due_s:
-                    tell_due_s = loop.time() + tell_s
-                    found = self.collector.finish(self._clock.wall_ms())
-                    self.told += len(found)
+                if loop.time() >= publish_due_s:
+                    publish_due_s = loop.time() + publish_interval_s
+                    found = self.sessionizer.finish(self._clock.wall_ms())
+                    self.published_count += len(found)
                     self._patterns.share(found)
-                await asyncio.sleep(min(TURN_S, tell_s))
+                await asyncio.sleep(min(TICK_S, publish_interval_s))
         finally:
             self._feed.unsubscribe(subscription)
 
-    def _take(self, records: bytes) -> None:
+    def _process(self, records: bytes) -> None:
         for row in RECORD.iter_unpack(records):
             time_us, page, client, _, handle, duration_us, *_ = row
             at_ms = (time_us - duration_us) // _US_PER_MS
-            self.collector.take(Visit(at_ms, client, page, handle))
-        self.visits += len(records) // RECORD.size
+            self.sessionizer.add(Access(at_ms, client, page, handle))
+        self.access_count += len(records) // RECORD.size

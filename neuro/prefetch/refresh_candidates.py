@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import OBJECT_PREFIX
 from neuro.cache.messages import NEEDS_PYTHON, SOFT_PURGED, VARIANTS
-from neuro.prefetch.predictors.refresh_ahead import Life
+from neuro.prefetch.predictors.refresh_ahead import ObjectState
 
 if TYPE_CHECKING:
-    from neuro.native import AskedTable, Object
+    from neuro.native import Object, RequestCountTable
     from neuro.storage import ObjectStore
 
 _NEVER: Final = NEEDS_PYTHON | VARIANTS | SOFT_PURGED
@@ -23,20 +23,20 @@ _CHANGED_START: Final = 0.25
 _CHANGED_WEIGHT: Final = 0.02
 
 
-class StoredObjects:
+class RefreshCandidates:
     """View of the cache for refresh-ahead: object state and per-object hit counters."""
 
-    def __init__(self, store: ObjectStore, asked: AskedTable) -> None:
+    def __init__(self, store: ObjectStore, hit_counters: RequestCountTable) -> None:
         self._slab = store.slab
-        self._asked = asked
+        self._hit_counters = hit_counters
         self.changed_share = _CHANGED_START
         """Moving average of the fraction of revalidations that transferred the body again."""
 
-    def note_renewal(self, *, is_changed: bool) -> None:
+    def record_revalidation(self, *, is_changed: bool) -> None:
         """Update the estimate of how often a revalidation finds that the object has changed."""
         self.changed_share += (is_changed - self.changed_share) * _CHANGED_WEIGHT
 
-    def look(self, handle: int) -> Life | None:
+    def inspect(self, handle: int) -> ObjectState | None:
         """Return an object's state, or None if it is gone, replaced or must not be refreshed."""
         pinned = self._slab.pin(handle)
         if pinned is None:
@@ -52,19 +52,19 @@ class StoredObjects:
         finally:
             pinned.release()
 
-    def take_hits(self, handle: int) -> int:
+    def pop_hits(self, handle: int) -> int:
         """Return and reset an object's hit count."""
-        return self._asked.take(handle)
+        return self._hit_counters.take(handle)
 
-    def follow(self, handle: int) -> bool:
+    def track(self, handle: int) -> bool:
         """Start counting an object's hits. Return False if the counter table is full."""
-        return self._asked.follow(handle)
+        return self._hit_counters.track(handle)
 
     def forget(self, handle: int) -> None:
         """Stop counting an object's hits."""
-        self._asked.forget(handle)
+        self._hit_counters.forget(handle)
 
-    def _describe(self, pinned: Object, key: bytes) -> Life | None:
+    def _describe(self, pinned: Object, key: bytes) -> ObjectState | None:
         size_bytes, status = pinned.body_length, pinned.status
         if pinned.flags & _NEVER or key.startswith(OBJECT_PREFIX) or size_bytes is None:
             return None
@@ -72,4 +72,4 @@ class StoredObjects:
             return None
         if pinned.etag or pinned.last_modified:
             size_bytes = int(size_bytes * self.changed_share)
-        return Life(key, pinned.expires, size_bytes, pinned.stale_while_revalidate_s)
+        return ObjectState(key, pinned.expires, size_bytes, pinned.stale_while_revalidate_s)

@@ -37,8 +37,8 @@ PAGES_MAX: Final = 32_768
 """URLs whose distinct clients are counted (15 MB), evicted in LRU order."""
 GAP_MS: Final = 30 * 60 * 1_000
 """Idle time that ends a session, as is usual in web analytics."""
-PACE_WINDOW_MS: Final = 60_000
-PACE_MAX: Final = 600
+RATE_WINDOW_MS: Final = 60_000
+RATE_MAX: Final = 600
 """Requests per window above which a client is a bot, or many users behind one address."""
 _MS_PER_TICK: Final = 1_000 // TICKS_PER_S
 _ROBOTS_FILE: Final = b"/robots.txt"
@@ -52,7 +52,7 @@ is a bot's, or too short. A step: too few clients requested the URL. The rest co
 """
 
 
-class Visit(NamedTuple):
+class Access(NamedTuple):
     """One request whose response was served from the cache or stored in it."""
 
     at_ms: int
@@ -66,7 +66,7 @@ class Visit(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class VisitLimits:
+class SessionLimits:
     """Session timeout and privacy thresholds for published access patterns."""
 
     gap_ms: int = GAP_MS
@@ -97,22 +97,22 @@ class _Session:
     pages: list[_Page] = field(default_factory=list)
     times_ms: array[int] = field(default_factory=lambda: array("Q"))
     """Request time of each entry in `pages`."""
-    is_robot: bool = False
+    is_bot: bool = False
     window_ms: int = 0
     window_count: int = 0
 
     def is_too_fast(self, now_ms: int) -> bool:
         """Count a request, and return whether the client's rate suggests a bot."""
-        if now_ms - self.window_ms >= PACE_WINDOW_MS:
+        if now_ms - self.window_ms >= RATE_WINDOW_MS:
             self.window_ms, self.window_count = now_ms, 0
         self.window_count += 1
-        return self.window_count > PACE_MAX
+        return self.window_count > RATE_MAX
 
 
-class VisitCollector:
+class Sessionizer:
     """Builder of anonymized client sessions from a node's access records."""
 
-    def __init__(self, limits: VisitLimits, find_key: Callable[[int], bytes | None]) -> None:
+    def __init__(self, limits: SessionLimits, find_key: Callable[[int], bytes | None]) -> None:
         """Create a sessionizer. Call `begin_day` before adding records.
 
         Args:
@@ -124,7 +124,7 @@ class VisitCollector:
         self._sessions: OrderedDict[int, _Session] = OrderedDict()  # Longest idle first.
         self._ended: list[_Session] = []
         self._pages: OrderedDict[bytes, _Page] = OrderedDict()
-        self.left_out: Counter[str] = Counter()
+        self.excluded_counts: Counter[str] = Counter()
         """Number of exclusions for each of `REASONS`."""
 
     @property
@@ -140,47 +140,47 @@ class VisitCollector:
         self._secret = secret
         self._pages.clear()
 
-    def take(self, visit: Visit) -> None:
+    def add(self, access: Access) -> None:
         """Append a request to its client's session, unless a privacy or bot filter excludes it."""
-        self._end_silent(visit.at_ms)
-        page = self._find_page(visit)
+        self._end_idle(access.at_ms)
+        page = self._find_page(access)
         if page is None:
-            self.left_out["gone"] += 1
+            self.excluded_counts["gone"] += 1
             return
-        session = self._sessions.get(visit.client)
+        session = self._sessions.get(access.client)
         if session is None:
             if len(self._sessions) >= SESSIONS_MAX:
-                self.left_out["crowded"] += 1
+                self.excluded_counts["crowded"] += 1
                 return
             client_id = blake2b(
-                visit.client.to_bytes(8, "little"), key=self._secret, digest_size=CLIENT_ID_BYTES
+                access.client.to_bytes(8, "little"), key=self._secret, digest_size=CLIENT_ID_BYTES
             ).digest()
-            session = self._sessions[visit.client] = _Session(client_id, visit.at_ms)
-        self._sessions.move_to_end(visit.client)
-        session.last_ms = max(session.last_ms, visit.at_ms)
-        if not session.is_robot and (
-            page.url.endswith(_ROBOTS_FILE) or session.is_too_fast(visit.at_ms)
+            session = self._sessions[access.client] = _Session(client_id, access.at_ms)
+        self._sessions.move_to_end(access.client)
+        session.last_ms = max(session.last_ms, access.at_ms)
+        if not session.is_bot and (
+            page.url.endswith(_ROBOTS_FILE) or session.is_too_fast(access.at_ms)
         ):
-            session.is_robot = True
+            session.is_bot = True
             session.pages.clear()
-            self.left_out["bot"] += 1
-        if session.is_robot or not page.url:
+            self.excluded_counts["bot"] += 1
+        if session.is_bot or not page.url:
             return
-        page.count(visit.client, self._limits.clients_min)
+        page.count(access.client, self._limits.clients_min)
         if len(session.pages) < STEPS_MAX:
             session.pages.append(page)
-            session.times_ms.append(visit.at_ms)
+            session.times_ms.append(access.at_ms)
 
     def finish(self, now_ms: int) -> list[AccessPattern]:
         """Return the publishable sessions that have timed out since the last call.
 
         Sessions end only by idling, so a client that never pauses contributes only one.
         """
-        self._end_silent(now_ms)
+        self._end_idle(now_ms)
         ended, self._ended = self._ended, []
         return [found for session in ended if (found := self._describe(session)) is not None]
 
-    def _end_silent(self, now_ms: int) -> None:
+    def _end_idle(self, now_ms: int) -> None:
         while self._sessions:
             client, session = next(iter(self._sessions.items()))
             if now_ms - session.last_ms < self._limits.gap_ms:
@@ -189,19 +189,19 @@ class VisitCollector:
             if session.pages:
                 self._ended.append(session)
 
-    def _find_page(self, visit: Visit) -> _Page | None:
-        page = self._pages.get(visit.page)
+    def _find_page(self, access: Access) -> _Page | None:
+        page = self._pages.get(access.page)
         if page is not None:
-            self._pages.move_to_end(visit.page)
+            self._pages.move_to_end(access.page)
             return page
-        key = self._find_key(visit.handle)
+        key = self._find_key(access.handle)
         if key is None:
             return None
         url = primary_of(key)
         if reason := find_secret(url, self._limits.excluded):
-            self.left_out[reason] += 1
+            self.excluded_counts[reason] += 1
             url = b""
-        page = self._pages[visit.page] = _Page(url)
+        page = self._pages[access.page] = _Page(url)
         if len(self._pages) > PAGES_MAX:
             self._pages.popitem(last=False)
         return page
@@ -213,12 +213,12 @@ class VisitCollector:
         started_ms = session.times_ms[0]
         for page, at_ms in zip(session.pages, session.times_ms, strict=True):
             if not page.is_shared:
-                self.left_out["rare"] += 1
+                self.excluded_counts["rare"] += 1
             elif not urls or urls[-1] != page.url:
                 urls.append(page.url)
                 ticks = (at_ms - started_ms) // _MS_PER_TICK
                 times.append(max(ticks, times[-1] if times else 0))
         if len(urls) < 2:
-            self.left_out["short"] += 1
+            self.excluded_counts["short"] += 1
             return None
         return AccessPattern(session.client_id, started_ms // 1_000, tuple(urls), tuple(times))

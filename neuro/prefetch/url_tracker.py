@@ -14,19 +14,19 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import primary_of
 from neuro.cache.sensitive_urls import find_secret
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.prefetch.predictors.predictor import CLIENTS_MIN
-from neuro.prefetch.predictors.sequential_prefetch import Sequences, read_manifest
-from neuro.prefetch.predictors.subresources import HTML_BYTES_MAX, find_next, find_parts
+from neuro.prefetch.predictors.sequential_prefetch import SequencePredictor, read_manifest
+from neuro.prefetch.predictors.subresources import HTML_BYTES_MAX, find_next, find_subresources
 from neuro.rules.compress import decode_start
-from neuro.storage.async_io import is_at_hand
+from neuro.storage.async_io import is_resident
 
 if TYPE_CHECKING:
     from neuro.native import Object, Slab
 
 PAGES_MAX: Final = 16_384
 """URLs tracked (about 6 MB), evicted in LRU order."""
-NEW_PARTS_MAX: Final = 512
+NEW_SUBRESOURCES_MAX: Final = 512
 HANDLES_MAX: Final = 4
 _HTML: Final = b"text/html"
 _MANIFEST_TYPES: Final = (b"mpegurl", b"dash+xml")
@@ -34,7 +34,7 @@ _MANIFEST_ENDS: Final = (b".m3u8", b".mpd")
 
 
 @dataclass(slots=True)
-class Page:
+class UrlInfo:
     """Metadata of a requested URL: size, TTL, subresources and first clients."""
 
     url: str
@@ -43,7 +43,7 @@ class Page:
     is_document: bool
     lifetime_s: int = 0
     """Freshness lifetime, or 0 if unknown."""
-    parts: tuple[str, ...] = ()
+    subresources: tuple[str, ...] = ()
     """Same-host scripts, styles and images referenced by the HTML or the Link headers."""
     clients: tuple[int, ...] = ()
     """The first `CLIENTS_MIN` distinct clients."""
@@ -51,18 +51,18 @@ class Page:
     """Objects already parsed. Another handle means new content or another variant."""
 
 
-class Pages:
+class UrlTracker:
     """Bounded table of requested URLs, their subresources and their prefetch eligibility."""
 
     def __init__(self, slab: Slab, excluded: tuple[str, ...]) -> None:
-        self.sequences = Sequences()
+        self.sequences = SequencePredictor()
         self._slab = slab
         self._excluded = excluded
-        self._by_hash: OrderedDict[bytes, Page] = OrderedDict()
-        self._by_url: dict[str, Page] = {}
-        self._new_parts: list[str] = []
+        self._by_hash: OrderedDict[bytes, UrlInfo] = OrderedDict()
+        self._by_url: dict[str, UrlInfo] = {}
+        self._new_subresources: list[str] = []
 
-    def find(self, page_hash: bytes, handle: int, client: int) -> Page | None:
+    def find(self, page_hash: bytes, handle: int, client: int) -> UrlInfo | None:
         """Record a client's request and return the URL's metadata, or None if private or gone."""
         page = self._by_hash.get(page_hash)
         if page is None:
@@ -78,12 +78,15 @@ class Pages:
             page.clients += (client,)
         return page if page.url else None
 
-    def _read_again(self, page: Page, handle: int) -> None:
+    def _read_again(self, page: UrlInfo, handle: int) -> None:
         """Parse a new version of the page, since a redeployed site has different scripts."""
         page.handles = (*page.handles, handle)[-HANDLES_MAX:]
         now = self.read(handle)
         if now is not None:
-            page.size_bytes, page.parts = now.size_bytes, now.parts or page.parts
+            page.size_bytes, page.subresources = (
+                now.size_bytes,
+                now.subresources or page.subresources,
+            )
             page.lifetime_s = now.lifetime_s
 
     def may_fetch(self, url: str) -> bool:
@@ -91,15 +94,15 @@ class Pages:
         page = self._by_url.get(url)
         return page is not None and len(page.clients) >= CLIENTS_MIN
 
-    def take_new_parts(self) -> list[str]:
+    def pop_new_subresources(self) -> list[str]:
         """Return and clear the subresource URLs discovered since the last call."""
-        found, self._new_parts = self._new_parts, []
+        found, self._new_subresources = self._new_subresources, []
         return found
 
-    def find_parts(self, url: str) -> tuple[str, ...]:
+    def get_subresources(self, url: str) -> tuple[str, ...]:
         """Return the known subresource URLs of a page."""
         page = self._by_url.get(url)
-        return () if page is None else page.parts
+        return () if page is None else page.subresources
 
     def forget(self, prefix: str) -> None:
         """Remove all tracked URLs with this prefix."""
@@ -109,7 +112,7 @@ class Pages:
                 del self._by_hash[page_hash]
                 self._by_url.pop(page.url, None)
 
-    def _enter(self, page_hash: bytes, page: Page) -> None:
+    def _enter(self, page_hash: bytes, page: UrlInfo) -> None:
         self._by_hash[page_hash] = page
         if page.url:
             self._by_url[page.url] = page
@@ -117,7 +120,7 @@ class Pages:
             _, oldest = self._by_hash.popitem(last=False)
             self._by_url.pop(oldest.url, None)
 
-    def read(self, handle: int, *, is_given: bool = True) -> Page | None:
+    def read(self, handle: int, *, was_served: bool = True) -> UrlInfo | None:
         """Parse a cached object, queue its subresources for prefetch and return its metadata.
 
         Returns None if the object is gone or would have to be read from disk.
@@ -130,37 +133,39 @@ class Pages:
         if pinned is None:
             return None
         try:
-            key, fields = primary_of(pinned.key), Fields.from_bytes(pinned.fields)
+            key, headers = primary_of(pinned.key), Headers.from_bytes(pinned.headers)
             size_bytes, lifetime_s = pinned.body_length or 0, pinned.expires - pinned.born
-            media_type = fields.get(b"content-type") or b""
+            media_type = headers.get(b"content-type") or b""
             is_document = media_type.lower().startswith(_HTML)
             is_manifest = any(name in media_type.lower() for name in _MANIFEST_TYPES)
             is_manifest = is_manifest or key.partition(b"?")[0].endswith(_MANIFEST_ENDS)
             is_read = is_document or is_manifest
-            if is_read and not is_at_hand(pinned, 0, HTML_BYTES_MAX):
+            if is_read and not is_resident(pinned, 0, HTML_BYTES_MAX):
                 return None
             start = _read_start(pinned) if is_read and size_bytes else b""
         finally:
             pinned.release()
         if find_secret(key, self._excluded):
-            return Page("", size_bytes, is_document, handles=(handle,))
+            return UrlInfo("", size_bytes, is_document, handles=(handle,))
         url = key.decode("latin-1")
-        html = start and decode_start(start, fields.get(b"content-encoding"), HTML_BYTES_MAX)
-        links = [value.decode("latin-1") for value in fields.get_all(b"link")]
+        html = start and decode_start(start, headers.get(b"content-encoding"), HTML_BYTES_MAX)
+        links = [value.decode("latin-1") for value in headers.get_all(b"link")]
         if is_manifest and not is_document:
             chains, html = read_manifest(url, html), b""
         else:
             chains = [[url, following]] if (following := find_next(url, links, html)) else []
-        for chain in chains if is_given else ():
-            self.sequences.name(chain)
-        parts = tuple(
-            part
-            for part in find_parts(url, links, html)
-            if not find_secret(part.encode("latin-1"), self._excluded)
+        for chain in chains if was_served else ():
+            self.sequences.add_chain(chain)
+        subresources = tuple(
+            subresource
+            for subresource in find_subresources(url, links, html)
+            if not find_secret(subresource.encode("latin-1"), self._excluded)
         )
-        if len(self._new_parts) < NEW_PARTS_MAX:
-            self._new_parts += parts if is_given else filter(self.may_fetch, parts)
-        return Page(url, size_bytes, is_document, lifetime_s, parts, handles=(handle,))
+        if len(self._new_subresources) < NEW_SUBRESOURCES_MAX:
+            self._new_subresources += (
+                subresources if was_served else filter(self.may_fetch, subresources)
+            )
+        return UrlInfo(url, size_bytes, is_document, lifetime_s, subresources, handles=(handle,))
 
 
 def _read_start(pinned: Object) -> bytes:

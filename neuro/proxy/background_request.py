@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cache import Freshen, SlicePlan, StorePlan, Write
 from neuro.cache.key import url_of
 from neuro.cache.messages import PREFETCHED
-from neuro.engine.request_info import STRANGER, RequestFacts, asker_of
+from neuro.engine.request_info import ANONYMOUS_ADDRESS, RequestInfo, peer_node_of
 from neuro.errors import UpstreamError
 from neuro.http.caching.cache_control import parse_delta_seconds
 from neuro.rules.key_selection import find_keyed_cookies
@@ -28,22 +28,24 @@ if TYPE_CHECKING:
 
     from neuro.cache import Fetch, ResponsePlan, Revalidate
     from neuro.engine.request_info import AnyRequest
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
     from neuro.rules.response_transform import BodySource
 
 PURPOSE: Final = (b"NeuroCache-Purpose", b"prefetch")
-_OK, _PARTIAL, _CONFIRMED, _TOO_MANY, _SERVER_ERRORS = 200, 206, 304, 429, 500
+_OK, _PARTIAL, _NOT_MODIFIED, _TOO_MANY, _SERVER_ERRORS = 200, 206, 304, 429, 500
 # Headers that describe the client software. The other headers identify the user or were added by
 # this node.
-_OF_PROGRAMS: Final = frozenset((b"accept", b"accept-encoding", b"accept-language", b"user-agent"))
-_OF_THIS_NODE: Final = frozenset(
+_CLIENT_SOFTWARE_HEADERS: Final = frozenset(
+    (b"accept", b"accept-encoding", b"accept-language", b"user-agent")
+)
+_FORWARDING_HEADERS: Final = frozenset(
     (b"host", b"via", b"cdn-loop", b"x-forwarded-host", b"x-forwarded-proto")
 )
 # Request IDs of the engine start at 1, and those of peers at 2**62 (neuro.peers.request).
-_numbers = itertools.count(1 << 61)
+_request_ids = itertools.count(1 << 61)
 
 
-class OwnFetchRefused(UpstreamError):
+class BackgroundFetchRejected(UpstreamError):
     """The response to a background request has an unexpected status or is not cacheable.
 
     `retry_after_s` is the response's `Retry-After` in seconds, or 0.
@@ -54,30 +56,30 @@ class OwnFetchRefused(UpstreamError):
     retry_after_s: int = 0
 
     @property
-    def is_about_the_url(self) -> bool:
+    def is_url_specific(self) -> bool:
         """Whether the rejection is specific to the URL, as opposed to a 429 or 5xx from a busy
         origin.
         """
         return self.status < _SERVER_ERRORS and self.status != _TOO_MANY
 
 
-class OwnFetchFailed(OwnFetchRefused):
+class BackgroundFetchFailed(BackgroundFetchRejected):
     """The origin responded to a background request with a 5xx error."""
 
     code = "origin_error"
 
 
 @dataclass(slots=True, kw_only=True)
-class OwnRequest(RequestFacts):
+class BackgroundRequest(RequestInfo):
     """Metadata of a prefetch or background revalidation, usable in place of a `RequestEvent`."""
 
     method: bytes = b"GET"
-    client_address: str = STRANGER
-    request: int = field(default_factory=_numbers.__next__)
+    client_address: str = ANONYMOUS_ADDRESS
+    request: int = field(default_factory=_request_ids.__next__)
     has_body: bool = False
     is_upgrade: bool = False
     is_stale_hit: bool = False
-    is_ahead: bool = False
+    is_prefetch: bool = False
     """Whether this is a prefetch, which no client request has triggered."""
     is_copy: bool = False
     """Whether the object is only copied from a peer, without contacting the origin."""
@@ -87,59 +89,61 @@ class OwnRequest(RequestFacts):
     """Time until the response headers arrived."""
 
 
-def make_own_request(key: bytes) -> OwnRequest:
+def make_prefetch_request(key: bytes) -> BackgroundRequest:
     """Build the prefetch request for a site's primary cache key (`neuro.cache.key`)."""
     scheme, _, rest = key.partition(b"://")
     authority, slash, _ = rest.partition(b"/")
     target = url_of(rest)[len(authority) :] if slash else b"/"
-    return OwnRequest(target=target, authority=authority, key=key, scheme=scheme, is_ahead=True)
-
-
-def repeat_for_all(facts: AnyRequest) -> OwnRequest:
-    """Build an anonymous background request for the same URL as a client's request."""
-    return OwnRequest(
-        target=facts.target,
-        authority=facts.authority,
-        key=facts.key,
-        scheme=facts.scheme,
-        asker=asker_of(facts),
+    return BackgroundRequest(
+        target=target, authority=authority, key=key, scheme=scheme, is_prefetch=True
     )
 
 
-def speak_for_all(fields: Fields, selecting: Iterable[bytes]) -> Fields:
+def make_background_request(info: AnyRequest) -> BackgroundRequest:
+    """Build an anonymous background request for the same URL as a client's request."""
+    return BackgroundRequest(
+        target=info.target,
+        authority=info.authority,
+        key=info.key,
+        scheme=info.scheme,
+        peer_node=peer_node_of(info),
+    )
+
+
+def anonymize_headers(headers: Headers, selecting: Iterable[bytes]) -> Headers:
     """Strip a client's request headers down to an anonymous request for the same variant.
 
     Args:
         selecting: Lowercase names of the headers that select the variant; these are kept.
     """
     names = frozenset(selecting)
-    kept = fields.only(_OF_PROGRAMS | _OF_THIS_NODE | names)
-    cookies = [name + b"=" + value for name, value in find_keyed_cookies(fields, names)]
+    kept = headers.only(_CLIENT_SOFTWARE_HEADERS | _FORWARDING_HEADERS | names)
+    cookies = [name + b"=" + value for name, value in find_keyed_cookies(headers, names)]
     if cookies:
         kept = kept.replace(b"Cookie", b"; ".join(cookies))
     if b"x-forwarded-for" in names:
         return kept
-    return kept.append(b"X-Forwarded-For", STRANGER.encode("ascii"))
+    return kept.append(b"X-Forwarded-For", ANONYMOUS_ADDRESS.encode("ascii"))
 
 
-def own_request(facts: object) -> OwnRequest | None:
+def as_background_request(info: object) -> BackgroundRequest | None:
     """Return `info` if it is one of this node's background requests, and None otherwise."""
-    return facts if isinstance(facts, OwnRequest) else None
+    return info if isinstance(info, BackgroundRequest) else None
 
 
-def check_status(response: BodySource, asked: Fetch | Revalidate) -> None:
+def check_status(response: BodySource, plan: Fetch | Revalidate) -> None:
     """Verify that a background request got the same status as the cached response, or 200 or 304.
 
     Raises:
         BackgroundFetchRejected: The status is different.
     """
-    status, stored = response.head.status, asked.stored
+    status, stored = response.head.status, plan.stored
     known = _OK if stored is None or stored.status == _PARTIAL else stored.status
-    if status in (known, _CONFIRMED) or (status == _PARTIAL and b"range" in asked.fields):
+    if status in (known, _NOT_MODIFIED) or (status == _PARTIAL and b"range" in plan.fields):
         return
-    told = response.head.fields.get_single(b"retry-after")
-    wait_s = None if told is None else parse_delta_seconds(told)
-    raise (OwnFetchFailed if status >= _SERVER_ERRORS else OwnFetchRefused)(
+    retry_after = response.head.fields.get_single(b"retry-after")
+    wait_s = None if retry_after is None else parse_delta_seconds(retry_after)
+    raise (BackgroundFetchFailed if status >= _SERVER_ERRORS else BackgroundFetchRejected)(
         f"origin returned status {status}",
         origin=response.origin,
         status=status,
@@ -147,7 +151,9 @@ def check_status(response: BodySource, asked: Fetch | Revalidate) -> None:
     )
 
 
-def take_for_all(own: OwnRequest | None, plan: ResponsePlan, response: BodySource) -> ResponsePlan:
+def accept_background_response(
+    background: BackgroundRequest | None, plan: ResponsePlan, response: BodySource
+) -> ResponsePlan:
     """Accept the response plan of a background request, and flag a prefetched object as such.
 
     Args:
@@ -156,15 +162,15 @@ def take_for_all(own: OwnRequest | None, plan: ResponsePlan, response: BodySourc
     Raises:
         BackgroundFetchRejected: The response cannot be shared. The cached response stays unchanged.
     """
-    is_ahead = own is not None and own.is_ahead
+    is_prefetch = background is not None and background.is_prefetch
     if isinstance(plan, Freshen) and plan.write is not Write.NOTHING:
         stored = replace(plan.stored, flags=plan.stored.flags | PREFETCHED)
-        return replace(plan, stored=stored) if is_ahead else plan
+        return replace(plan, stored=stored) if is_prefetch else plan
     if isinstance(plan, StorePlan):
-        return replace(plan, flags=plan.flags | PREFETCHED) if is_ahead else plan
+        return replace(plan, flags=plan.flags | PREFETCHED) if is_prefetch else plan
     if isinstance(plan, SlicePlan):
         return plan
     status = response.head.status
-    raise OwnFetchRefused(
+    raise BackgroundFetchRejected(
         "the response is not cacheable for all clients", origin=response.origin, status=status
     )

@@ -11,7 +11,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.cache import Role
-from neuro.proxy.background_request import OwnFetchRefused, repeat_for_all, speak_for_all
+from neuro.proxy.background_request import (
+    BackgroundFetchRejected,
+    anonymize_headers,
+    make_background_request,
+)
 from neuro.proxy.fetch_result import Failed
 
 if TYPE_CHECKING:
@@ -19,22 +23,26 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.cache import CacheRequest, Fetch, Revalidate
-    from neuro.engine.background_tasks import Background
+    from neuro.engine.background_tasks import BackgroundTasks
     from neuro.native import RequestEvent
-    from neuro.proxy.collapsed_requests import Flights
+    from neuro.proxy.collapsed_requests import CollapsedRequests
     from neuro.proxy.fetch import OriginFetcher
     from neuro.proxy.fetch_result import FetchResult
-    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.lookup_result import LookupResult
 
 # Of a plan for what is stored; a client's own are not in it.
 _OF_THE_PLAN: Final = frozenset((b"if-none-match", b"if-modified-since", b"range"))
 
 
-class Renewals:
+class BackgroundRevalidator:
     """Those of one site."""
 
     def __init__(
-        self, fetcher: OriginFetcher, flights: Flights, background: Background, count_max: int
+        self,
+        fetcher: OriginFetcher,
+        flights: CollapsedRequests,
+        background: BackgroundTasks,
+        count_max: int,
     ) -> None:
         self._fetcher = fetcher
         self._flights = flights
@@ -48,7 +56,7 @@ class Renewals:
         facts: RequestEvent,
         request: CacheRequest,
         plan: Fetch | Revalidate,
-        found: Found | None,
+        found: LookupResult | None,
         on_end: Callable[[FetchResult | None], None] | None = None,
     ) -> bool:
         """One fetch in the background; False: enough of them run, or somebody asks already.
@@ -92,26 +100,26 @@ class Renewals:
         facts: RequestEvent,
         request: CacheRequest,
         plan: Revalidate,
-        found: Found,
+        found: LookupResult,
         on_end: Callable[[], None] = lambda: None,
     ) -> bool:
         """One revalidation for all who get the stale answer meanwhile; whether it has begun."""
         names = plan.stored.meta.vary_names
         request = request.for_coding_of(plan.stored.meta)
-        asked = replace(
+        requested = replace(
             request.for_all(names),
             method=plan.method,
-            fields=speak_for_all(request.fields, names),
+            fields=anonymize_headers(request.fields, names),
             has_own_cookie=False,
         )
-        plan = replace(plan, fields=asked.fields.extend(plan.fields.only(_OF_THE_PLAN)))
+        plan = replace(plan, fields=requested.fields.extend(plan.fields.only(_OF_THE_PLAN)))
 
         def end(result: FetchResult | None) -> None:
             # A stranger is told something else, or that the page is gone: the next client asks.
             error = result.error if isinstance(result, Failed) else None
-            if isinstance(error, OwnFetchRefused) and error.is_about_the_url:
+            if isinstance(error, BackgroundFetchRejected) and error.is_url_specific:
                 found.end_grace()
             on_end()
 
-        own = cast("RequestEvent", repeat_for_all(facts))  # it has what a GET is asked for
-        return self.start(own, asked, plan, found, end)
+        own = cast("RequestEvent", make_background_request(facts))  # it has what a GET is asked for
+        return self.start(own, requested, plan, found, end)

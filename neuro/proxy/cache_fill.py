@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from neuro.cache.slices.partial_content import JoinPlan
     from neuro.http.content.ranges import Span
     from neuro.native import Fill, Object
-    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.session import ClientExchange
     from neuro.rules.response_transform import BodySource
     from neuro.storage.async_io import Transfers
@@ -68,7 +68,7 @@ class Join:
     release: Callable[[], None]
 
 
-def make_join(plan: StorePlan, found: Found | None) -> Join | None:
+def make_join(plan: StorePlan, found: LookupResult | None) -> Join | None:
     """The stored part to copy from, pinned until the fill is over."""
     if plan.join is None or plan.join.before.length + plan.join.after.length == 0:
         return None
@@ -118,7 +118,7 @@ class FillRun:
         told = response.head.fields if is_part else stored.fields
         self._digest = stated_digest(response.head.status, told)
         self._is_open = True
-        self._is_spoiled = False
+        self._is_invalidated = False
         self._is_stored = False
         self._is_concluded = False
         self._leader: ClientExchange | None = None
@@ -155,18 +155,18 @@ class FillRun:
         else:
             self._on_whole = listener
 
-    def spoil(self) -> None:
+    def invalidate(self) -> None:
         """The key was invalidated: who reads along gets the whole, the slab keeps nothing."""
-        self._is_spoiled = True
-        self._close_door()
+        self._is_invalidated = True
+        self._disallow_readers()
 
-    def open_door(self, set_joinable: Callable[[int, bool], None]) -> None:
+    def allow_readers(self, set_joinable: Callable[[int, bool], None]) -> None:
         """From now on the engine lets requests for its key join by itself."""
-        if self._is_open and not self._is_spoiled:
+        if self._is_open and not self._is_invalidated:
             self._set_joinable = set_joinable
             set_joinable(self.handle, True)
 
-    def _close_door(self) -> None:
+    def _disallow_readers(self) -> None:
         set_joinable, self._set_joinable = self._set_joinable, None
         if set_joinable is not None:
             set_joinable(self.handle, False)
@@ -200,7 +200,7 @@ class FillRun:
 
     async def run(self) -> None:
         """Fills to the end, unless nobody reads it and it would take too long."""
-        self._watch = asyncio.get_running_loop().call_later(WATCH_S, self._look)
+        self._watch = asyncio.get_running_loop().call_later(WATCH_S, self._abort_if_unread)
         try:
             await self._fill_body()
         except (UpstreamError, IncompleteBody, ObjectCorrupt, SlabFull) as error:
@@ -224,7 +224,7 @@ class FillRun:
             self._span.end({"neurocache.is_stored": self._is_stored})
         if self._watch is not None:
             self._watch.cancel()
-        self._close_door()
+        self._disallow_readers()
         if not self._is_stored:
             self._give_up_fill()
         self._resize(0)
@@ -238,7 +238,7 @@ class FillRun:
         if self._leader_done is not None and not self._leader_done.done():
             self._leader_done.set_result(None)
 
-    def _look(self) -> None:
+    def _abort_if_unread(self) -> None:
         """Gives a fill up that has had no reader for too long; those who come later ask anew."""
         if not self._is_open:
             return
@@ -256,7 +256,7 @@ class FillRun:
             self._give_up_fill()
             self._response.close()  # which ends the wait for its next bytes
             return
-        self._watch = asyncio.get_running_loop().call_later(WATCH_S, self._look)
+        self._watch = asyncio.get_running_loop().call_later(WATCH_S, self._abort_if_unread)
 
     async def _fill_body(self) -> None:
         if self._rest is not None:
@@ -295,7 +295,9 @@ class FillRun:
     def _seal(self) -> Object:
         """The complete object, in the index only if it may be."""
         # More bytes than the response announced: right for those who read along, nothing to keep.
-        self._is_stored = self._response.is_clean and not self._is_spoiled and self._is_as_stated()
+        self._is_stored = (
+            self._response.is_clean and not self._is_invalidated and self._is_as_stated()
+        )
         sealed = self._fill.publish() if self._is_stored else self._fill.complete_unindexed()
         self._is_open = False
         if self._on_whole is not None:
@@ -347,7 +349,7 @@ class FillRun:
     def _give_up_fill(self) -> None:
         if self._is_open:
             self._is_open = False
-            self._close_door()
+            self._disallow_readers()
             self.is_shared = False  # its first client may still be served for long
             self._fill.abort()
             self._resize(0)

@@ -11,16 +11,16 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import EntryMalformed, StoredResponse, Write, variant_key, variant_keys_for
-from neuro.cache.cache_group_index import GroupIndex
+from neuro.cache.cache_group_index import CacheGroupIndex
 from neuro.cache.key import primary_of
 from neuro.cache.messages import PREFETCHED, SOFT_PURGED, TAGGED
-from neuro.cache.recent_purges import PurgeWindow
+from neuro.cache.recent_purges import RecentPurges
 from neuro.cache.variants import needs_wider_selection, selecting_names
-from neuro.errors import InvalidFieldError, SlabError, SlabFull
+from neuro.errors import InvalidHeaderError, SlabError, SlabFull
 from neuro.http.caching.invalidation import origin_of
 from neuro.http.caching.validation import stored_etag
 from neuro.http.caching.vary import best_language, is_language_match, is_match
-from neuro.proxy.lookup_result import Found
+from neuro.proxy.lookup_result import LookupResult
 from neuro.storage import ObjectHead
 from neuro.storage.async_io import EARLY_BYTES
 from neuro.storage.head import SECONDS_MAX as TIME_NEVER
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from neuro.cache import CacheRequest, Freshen, MarkerPlan, SharedCachePolicy, StorePlan
-    from neuro.cache.cache_group_index import Group
+    from neuro.cache.cache_group_index import CacheGroup
     from neuro.cache.entry_meta import EntryMeta
     from neuro.cache.purge_rule import Purge
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
     from neuro.native import Fill, Object
     from neuro.proxy.cache_fill import FillRun
-    from neuro.proxy.decision_log import Decisions
-    from neuro.proxy.origin_cost import Costs
+    from neuro.proxy.decision_log import DecisionLog
+    from neuro.proxy.origin_cost import OriginCosts
     from neuro.storage import ObjectStore
 
 _log = logging.getLogger("neuro.edge")
@@ -58,17 +58,17 @@ SMALL_SHARE: Final = 1_024
 """Up to this part of the slab a body is a small one: these have another eighth."""
 
 
-class Shelf:
+class CacheStorage:
     """The slab as the life of a request sees it."""
 
-    def __init__(self, store: ObjectStore, decisions: Decisions, costs: Costs) -> None:
+    def __init__(self, store: ObjectStore, decisions: DecisionLog, costs: OriginCosts) -> None:
         self._store = store
         self.transfers = store.transfers
         self.decisions = decisions
         self.costs = costs
         self._runs: dict[bytes, list[FillRun]] = {}
-        self._groups = GroupIndex()
-        self.purges = PurgeWindow()
+        self._groups = CacheGroupIndex()
+        self.purges = RecentPurges()
         self.purges_of_late: deque[Purge] = deque(maxlen=PURGES_OF_LATE_MAX)
         self.on_purge: Callable[[Purge], None] = lambda _: None
         self.refused_rules: bytes | None = None  # the digest of those that were taken back
@@ -78,7 +78,7 @@ class Shelf:
 
     def find(
         self, request: CacheRequest, *, joins_fills: bool = True, selects_language: bool = False
-    ) -> Found | None:
+    ) -> LookupResult | None:
         """The response to plan with; the caller releases it.
 
         A fill that the request may join goes before a stored object: it is newer. The marker alone
@@ -87,7 +87,7 @@ class Shelf:
         for run in self._runs.get(request.key, ()) if joins_fills else ():
             meta = run.stored.meta
             if run.is_shared and is_match(meta.vary_names, meta.vary_values, request.fields):
-                return Found(run.stored, run.handle, None, run.marker, self.purges.mark)
+                return LookupResult(run.stored, run.handle, None, run.marker, self.purges.mark)
         found = self.acquire(request.key, None)
         if found is None or not found.stored.meta.is_marker:
             return found
@@ -97,10 +97,10 @@ class Shelf:
             if (variant := self.acquire(key, marker)) is not None:
                 return variant
         variant = self._find_by_language(request, marker) if selects_language else None
-        return variant if variant is not None else Found(marker, 0, None, marker, found.mark)
+        return variant if variant is not None else LookupResult(marker, 0, None, marker, found.mark)
 
     def choose_marker(
-        self, found: Found | None, response: Fields, now_s: int, policy: SharedCachePolicy
+        self, found: LookupResult | None, response: Headers, now_s: int, policy: SharedCachePolicy
     ) -> StoredResponse | None:
         """Return the Vary marker to store a new response under, or None to start a new one.
 
@@ -136,11 +136,11 @@ class Shelf:
                 found.release()
         return variants
 
-    async def check(self, found: Found) -> None:
+    async def check(self, found: LookupResult) -> None:
         """Ends the doubt about what was found, and releases it: it is looked for anew."""
         try:
             if found.pinned is not None:
-                await self.transfers.is_sound(found.pinned)
+                await self.transfers.verify(found.pinned)
         finally:
             found.release()
 
@@ -149,25 +149,25 @@ class Shelf:
         for key in keys:
             self._store.delete(key)
             for run in self._runs.pop(key, ()):
-                run.spoil()
+                run.invalidate()
 
-    def take_members(self, groups: Iterable[Group]) -> list[bytes]:
+    def take_members(self, groups: Iterable[CacheGroup]) -> list[bytes]:
         """The keys in these cache groups, which the caller drops."""
-        return list(self._groups.take(groups))
+        return list(self._groups.pop_keys(groups))
 
-    def note_groups(self, primary_key: bytes, names: Iterable[bytes]) -> None:
+    def record_groups(self, primary_key: bytes, names: Iterable[bytes]) -> None:
         """A response at this key, stored or on its way, is in these groups of its origin."""
         origin = origin_of(primary_key)
         self._groups.add(primary_key, ((origin, name) for name in names))
 
-    def note_purge(self, purge: Purge) -> None:
+    def record_purge(self, purge: Purge) -> None:
         """A purge comes into force: nothing that was asked for before it is stored or joined."""
         self.purges.add(purge.selectors)
         self.purges_of_late.append(purge)
         self.on_purge(purge)
         for key, runs in list(self._runs.items()):
             for run in [run for run in runs if purge.matches(key, run.stored.meta.tags)]:
-                run.spoil()
+                run.invalidate()
                 self.remove_run(key, run)
 
     async def make_durable(self) -> None:
@@ -223,12 +223,12 @@ class Shelf:
         """Notes a fill; requests for its key join it if it is shared, and no purge since `mark`
         means it."""
         meta = run.stored.meta
-        if self._is_struck(mark, primary_key, meta):
-            run.spoil()
+        if self._is_purged(mark, primary_key, meta):
+            run.invalidate()
         else:
             self._runs.setdefault(primary_key, []).append(run)
         if meta.groups:
-            self.note_groups(primary_key, meta.groups)
+            self.record_groups(primary_key, meta.groups)
 
     def run_count(self, primary_key: bytes) -> int:
         """Fills in progress that requests for this key may join."""
@@ -237,7 +237,7 @@ class Shelf:
     def remove_run(self, primary_key: bytes, run: FillRun, *, is_stored: bool = True) -> None:
         """Ends that. Idempotent."""
         if not is_stored:
-            self.decisions.note(primary_key, "NOT-STORED", "incomplete")
+            self.decisions.record(primary_key, "NOT-STORED", "incomplete")
         runs = self._runs.get(primary_key)
         if runs is not None and run in runs:
             runs.remove(run)
@@ -251,13 +251,13 @@ class Shelf:
         try:
             head = ObjectHead(
                 status=200,
-                fields=(),
+                headers=(),
                 born=marker.born_s,
                 expires=TIME_NEVER,
                 flags=marker.flags,
                 meta=marker.meta.to_bytes(),
             )
-            fill = await self._store.make_room(marker.key, head, len(marker.body))
+            fill = await self._store.begin_async(marker.key, head, len(marker.body))
             await self.transfers.write(fill, marker.body)
         except (SlabError, EntryMalformed) as error:
             _log.warning("cannot store a Vary marker", extra={"reason": str(error)})
@@ -277,7 +277,7 @@ class Shelf:
         marker, is_stored = await self.begin_marker(plan.marker), False
         try:
             fill = await self._begin(plan, plan.body_length, plan.last_modified_s)
-            if self._is_struck(mark, primary_key, plan.meta):
+            if self._is_purged(mark, primary_key, plan.meta):
                 fill.abort()
             else:
                 self.delete(plan.delete)
@@ -293,13 +293,13 @@ class Shelf:
         """What is stored at a key, as it stands; the caller releases it."""
         return self._store.slab.acquire(key)
 
-    async def freshen(self, found: Found | None, plan: Freshen, primary_key: bytes) -> None:
+    async def freshen(self, found: LookupResult | None, plan: Freshen, primary_key: bytes) -> None:
         """Writes what a validation has confirmed, unless a purge came in between."""
         stored = plan.stored
         if found is None or found.pinned is None:
             return
         # Confirmed, but perhaps for a time before a purge: the answer is right, and this once only.
-        if self.purges.is_struck(found.mark, primary_key, stored.meta.tags):
+        if self.purges.is_purged(found.mark, primary_key, stored.meta.tags):
             return
         if plan.write is Write.TIMES:
             found.pinned.refresh(
@@ -317,7 +317,7 @@ class Shelf:
             await self.rewrite(found, stored)
             self.end_marker(marker, is_stored=True)
 
-    async def rewrite(self, found: Found, stored: StoredResponse) -> None:
+    async def rewrite(self, found: LookupResult, stored: StoredResponse) -> None:
         """Stores a body again under new field lines. Without room the old object stays."""
         source = found.pinned
         if source is None or source.body_length is None:
@@ -329,7 +329,7 @@ class Shelf:
             return
         try:
             await self.transfers.copy(source, 0, source.body_length, fill)
-            if not self.purges.is_struck(found.mark, primary_of(stored.key), stored.meta.tags):
+            if not self.purges.is_purged(found.mark, primary_of(stored.key), stored.meta.tags):
                 fill.publish().release()
         except SlabError as error:
             _log.warning("cannot store a body with updated headers", extra={"reason": str(error)})
@@ -338,11 +338,13 @@ class Shelf:
 
     # ------------------------------------------------------------- helpers
 
-    def _is_struck(self, mark: int, primary_key: bytes, meta: EntryMeta) -> bool:
+    def _is_purged(self, mark: int, primary_key: bytes, meta: EntryMeta) -> bool:
         is_refused = meta.rules_digest == self.refused_rules
-        return is_refused or self.purges.is_struck(mark, primary_key, meta.tags)
+        return is_refused or self.purges.is_purged(mark, primary_key, meta.tags)
 
-    def _find_by_language(self, request: CacheRequest, marker: StoredResponse) -> Found | None:
+    def _find_by_language(
+        self, request: CacheRequest, marker: StoredResponse
+    ) -> LookupResult | None:
         """The variant in the language that the request likes best."""
         meta = marker.meta
         if b"accept-language" not in meta.vary_names or best_language(request.fields) is None:
@@ -360,27 +362,29 @@ class Shelf:
             found.release()
         return None
 
-    def acquire(self, key: bytes, marker: StoredResponse | None) -> Found | None:
+    def acquire(self, key: bytes, marker: StoredResponse | None) -> LookupResult | None:
         """The response stored at this very key; the caller releases it."""
         pinned = self._store.slab.acquire(key)
         if pinned is None:
             return None
         try:
             stored = StoredResponse.from_object(pinned)
-        except (EntryMalformed, InvalidFieldError) as error:
+        except (EntryMalformed, InvalidHeaderError) as error:
             pinned.release()
             self._store.delete(key)
             _log.warning("unreadable object removed from the cache", extra={"reason": str(error)})
             return None
         own_marker = stored if stored.meta.is_marker else None
-        return Found(stored, pinned.handle, pinned, marker or own_marker, self.purges.settled_mark)
+        return LookupResult(
+            stored, pinned.handle, pinned, marker or own_marker, self.purges.settled_mark
+        )
 
     async def _begin(
         self, stored: StoredResponse | StorePlan, body_length: int | None, last_modified_s: int
     ) -> Fill:
         head = ObjectHead(
             status=stored.status,
-            fields=stored.fields,
+            headers=stored.fields,
             born=max(0, stored.born_s),
             expires=stored.expires_s,
             stale_while_revalidate_s=stored.stale_while_revalidate_s,
@@ -389,4 +393,4 @@ class Shelf:
             flags=(stored.flags & ~SOFT_PURGED) | (TAGGED if stored.meta.tags else 0),
             meta=stored.meta.to_bytes(),
         )
-        return await self._store.make_room(stored.key, head, body_length)
+        return await self._store.begin_async(stored.key, head, body_length)

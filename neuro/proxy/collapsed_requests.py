@@ -1,9 +1,10 @@
 """Waiting for another request's answer: the event loop's side of neuro.cache.collapse.
 
 Owns: the futures of followers and the clock of their deadline; and that the engine's threads, which
-lead flights too, and Python know of each other's (zig/src/shared/cache_lock.zig). Keys whose responses
-turned out uncacheable are remembered there for a while (hit-for-miss), so that their requests never
-queue behind each other. Never: who leads or what a follower does, which the table says.
+lead flights too, and Python know of each other's (zig/src/shared/cache_lock.zig). Keys whose
+responses turned out uncacheable are remembered there for a while (hit-for-miss), so that their
+requests never queue behind each other. Never: who leads or what a follower does, which the table
+says.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ from neuro.engine.abi_constants import Control
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from neuro.cache import CollapseTable, Verdict, Wake
-    from neuro.cache.recent_purges import PurgeWindow
+    from neuro.cache import CollapseTable, Wake, WakeAction
+    from neuro.cache.recent_purges import RecentPurges
     from neuro.clock import Clock
     from neuro.errors import UpstreamError
     from neuro.native import Engine
@@ -30,25 +31,25 @@ _ENGINE: Final = -(1 << 62)  # in place of a leader's number: no request has it
 
 
 @dataclass(frozen=True, slots=True)
-class Landing:
+class CollapseResult:
     """What a follower is told; with `failure` the origin failed, and would fail again."""
 
-    verdict: Verdict
+    action: WakeAction
     failure: UpstreamError | None = None
 
 
-class Flights:
+class CollapsedRequests:
     """All collapsed requests of a node."""
 
     def __init__(
-        self, table: CollapseTable, engine: Engine, purges: PurgeWindow, clock: Clock
+        self, table: CollapseTable, engine: Engine, purges: RecentPurges, clock: Clock
     ) -> None:
         self._table = table
-        self._say = engine.say
+        self._say = engine.control
         self._purges = purges
         self._clock = clock
         self._held: set[bytes] = set()  # the keys in the table, as the engine was told
-        self._followers: dict[int, asyncio.Future[Landing]] = {}
+        self._followers: dict[int, asyncio.Future[CollapseResult]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._left: set[int] = set()  # leaders whose clients have gone
 
@@ -85,10 +86,10 @@ class Flights:
         """Enters the flight that a thread of the engine leads, if there is one: before a look at
         the slab, so that what it stores is either found or waited for."""
         mark = -1 if key in self._held else self._say(Control.SUBSCRIBE, key)
-        if mark >= 0 and not self._purges.is_struck(mark, primary_of(key), ()):
+        if mark >= 0 and not self._purges.is_purged(mark, primary_of(key), ()):
             self._enter(key, _ENGINE, is_cold=True)
 
-    def note_landing(self, key: bytes, *, is_shared: bool) -> None:
+    def record_completion(self, key: bytes, *, is_shared: bool) -> None:
         """Such a flight is over."""
         (self.share if is_shared else self.release)(key, _ENGINE)
 
@@ -96,7 +97,7 @@ class Flights:
         """A request has come to Python with the lead of such a flight; whether it still leads."""
         if self._table.leads(key, _ENGINE):
             self._table.pass_lead(key, request)
-        elif key not in self._held and not self._purges.is_struck(mark, primary_of(key), ()):
+        elif key not in self._held and not self._purges.is_purged(mark, primary_of(key), ()):
             self._enter(key, request, is_cold=True)
         self._say(Control.TAKE_OVER, key)
         return self._table.leads(key, request)
@@ -113,9 +114,9 @@ class Flights:
         self.let_go(key)
         return role
 
-    async def wait(self, key: bytes, request: int) -> Landing:
+    async def wait(self, key: bytes, request: int) -> CollapseResult:
         """Until the leader has an answer, or for as long as the table lets a follower wait."""
-        future: asyncio.Future[Landing] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[CollapseResult] = asyncio.get_running_loop().create_future()
         self._followers[request] = future
         self._arm()
         try:
@@ -128,7 +129,7 @@ class Flights:
         """A follower that does not want to wait."""
         self._table.leave(key, request)
 
-    def note_left(self, leader: int) -> None:
+    def record_leader_left(self, leader: int) -> None:
         """The client of a leader has gone; its fetch goes on, for others may want the answer."""
         self._left.add(leader)
 
@@ -144,12 +145,12 @@ class Flights:
     def share(self, key: bytes, leader: int) -> None:
         """The leader's response may be used by everybody."""
         self._wake(self._table.share(key, leader))
-        self._note_end(key)
+        self._record_end(key)
 
     def restart(self, is_meant: Callable[[bytes], bool]) -> None:
         """What is under way for these keys may not be shared: a purge came in between."""
         self._wake(self._table.restart(is_meant))
-        self._note_end(*self._held)
+        self._record_end(*self._held)
 
     def strike(self, primary: bytes) -> bool:
         """The page has changed: what is under way for it may not be shared. Whether anything is."""
@@ -157,7 +158,7 @@ class Flights:
         if wakes is None:
             return self._say(Control.IS_FETCHING, primary) > 0
         self._wake(wakes)
-        self._note_end(*self._held)
+        self._record_end(*self._held)
         return True
 
     def release(self, key: bytes, leader: int, *, is_uncacheable: bool = False) -> None:
@@ -165,14 +166,14 @@ class Flights:
         if is_uncacheable:
             self.remember_uncacheable(key)
         self._wake(self._table.release(key, leader))
-        self._note_end(key)
+        self._record_end(key)
 
     def fail(self, key: bytes, leader: int, failure: UpstreamError) -> None:
         """The origin failed: nobody else tries at once, or a weak origin would get them all."""
         if self._table.try_step_down(key, leader):
             return
         self._wake(self._table.release(key, leader), failure)
-        self._note_end(key)
+        self._record_end(key)
 
     def hand_on(self, key: bytes, leader: int) -> None:
         """The leader's answer was for nobody: one of those who wait asks for all of them."""
@@ -185,7 +186,7 @@ class Flights:
             self.hold(key)
         return self._table.join(key, request, self._clock.monotonic_ms(), is_cold=is_cold)
 
-    def _note_end(self, *keys: bytes) -> None:
+    def _record_end(self, *keys: bytes) -> None:
         """Of those that have left the table."""
         for key in keys:
             if key in self._held and self._table.waiting(key) is None:
@@ -196,7 +197,7 @@ class Flights:
         for wake in wakes:
             future = self._followers.get(wake.waiter)
             if future is not None and not future.done():
-                future.set_result(Landing(wake.verdict, failure))
+                future.set_result(CollapseResult(wake.action, failure))
 
     def _arm(self) -> None:
         if self._timer is None:

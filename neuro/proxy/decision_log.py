@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 KEYS_MAX: Final = 4_096
 """Maximum keys, evicted in LRU order: about 6 MiB if all have the maximum number of events."""
 EVENTS_PER_KEY_MAX: Final = 8
-_WORDS: Final[dict[type[object], str]] = {
+_PLAN_STATUSES: Final[dict[type[object], str]] = {
     StorePlan: "STORED",
     StreamOnly: "NOT-STORED",
     Freshen: "FRESHENED",
@@ -29,20 +29,20 @@ _WORDS: Final[dict[type[object], str]] = {
     SlicePlan: "STORED",
 }
 
-_REFUSALS: Final = 400
+_ERROR_STATUS_MIN: Final = 400
 
 
 class Decision(NamedTuple):
     """One recorded caching decision. `status` and `origin` are set only if there was a response."""
 
     at_ms: int  # wall clock
-    word: str
+    cache_status: str
     reason: str
     status: int
     origin: str
 
 
-class Decisions:
+class DecisionLog:
     """A node's bounded log of the most recent caching decisions for each cache key."""
 
     def __init__(
@@ -57,18 +57,20 @@ class Decisions:
         self._events_max = events_per_key_max
         self._events: OrderedDict[int, tuple[Decision, ...]] = OrderedDict()
 
-    def note(self, key: bytes, word: str, reason: str, status: int = 0, origin: str = "") -> None:
+    def record(
+        self, key: bytes, cache_status: str, reason: str, status: int = 0, origin: str = ""
+    ) -> None:
         """Record a caching decision for `key`, evicting the oldest entries if necessary."""
         name = hash(key)
         known = self._events.pop(name, ())
         if len(known) >= self._events_max:
             known = known[1:]
-        event = Decision(self._clock.wall_ms(), word, reason, status, origin)
+        event = Decision(self._clock.wall_ms(), cache_status, reason, status, origin)
         self._events[name] = (*known, event)
         if len(self._events) > self._keys_max:
             self._events.popitem(last=False)
 
-    def note_response(self, key: bytes, plan: ResponsePlan, status: int, origin: str) -> None:
+    def record_response(self, key: bytes, plan: ResponsePlan, status: int, origin: str) -> None:
         """Record whether an origin response was stored, and why."""
         if isinstance(plan, StorePlan):
             reason = plan.reason
@@ -76,11 +78,11 @@ class Decisions:
             reason = plan.plan.reason
         else:
             reason = plan.manifest.reason if isinstance(plan, SlicePlan) else plan.reason
-        self.note(key, _WORDS[type(plan)], reason, status, origin)
+        self.record(key, _PLAN_STATUSES[type(plan)], reason, status, origin)
 
-    def note_failure(self, key: bytes, error: UpstreamError, origin: str) -> None:
+    def record_failure(self, key: bytes, error: UpstreamError, origin: str) -> None:
         """Record that the origin fetch for `key` failed without a response."""
-        self.note(key, "FAILED", error.code, 0, origin)
+        self.record(key, "FAILED", error.code, 0, origin)
 
     def may_be_shared(self, key: bytes) -> bool:
         """Whether a prefetch of `key` is likely to be cacheable, based on recent decisions.
@@ -88,14 +90,18 @@ class Decisions:
         False if the last fetch failed or all recorded responses were uncacheable. True if none is
         recorded.
         """
-        events = self.of(key)
-        if events and (events[-1].word == "FAILED" or events[-1].status >= _REFUSALS):
+        events = self.get(key)
+        if events and (
+            events[-1].cache_status == "FAILED" or events[-1].status >= _ERROR_STATUS_MIN
+        ):
             return False
         # A response to a request with a session cookie does not predict anonymous responses.
-        judged = {event.word for event in events if event.reason != "cookie-without-freshness"}
-        judged.intersection_update(_WORDS.values())
-        return judged != {"NOT-STORED"}
+        statuses = {
+            event.cache_status for event in events if event.reason != "cookie-without-freshness"
+        }
+        statuses.intersection_update(_PLAN_STATUSES.values())
+        return statuses != {"NOT-STORED"}
 
-    def of(self, key: bytes) -> list[Decision]:
+    def get(self, key: bytes) -> list[Decision]:
         """Return the recorded decisions for a cache key, oldest first."""
         return list(self._events.get(hash(key), ()))

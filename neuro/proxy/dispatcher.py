@@ -21,8 +21,8 @@ from neuro.proxy.handler_runner import run_handler
 from neuro.proxy.session import ClientExchange
 
 if TYPE_CHECKING:
-    from neuro.fastpath.fast_path import Errands
-    from neuro.http.headers import Fields
+    from neuro.fastpath.fast_path import FastPath
+    from neuro.http.headers import Headers
     from neuro.native import Engine, Event
     from neuro.proxy.handler_runner import Handler
 
@@ -30,40 +30,40 @@ _log = logging.getLogger("neuro.edge")
 
 POLL_COUNT_MAX = 256
 """Maximum events per loop iteration. The event descriptor stays readable if more are pending."""
-TURN_S: Final = 0.004
+ITERATION_TARGET_S: Final = 0.004
 """Target duration of a loop iteration while requests are queued. Other tasks need several each."""
-TURN_COUNT_MAX: Final = 64
+BATCH_SIZE_MAX: Final = 64
 """Maximum batch size. Cheap requests gain nothing from more, and expensive ones may follow."""
-BUSY_TURN_COUNT_MAX: Final = 8
+BUSY_BATCH_SIZE_MAX: Final = 8
 """Maximum batch size while other work, possibly of earlier requests, slows the loop."""
 
 _Waiting = OrderedDict[int, "ClientExchange"]
 
 
-class EngineBridge:
+class Dispatcher:
     """Dispatcher that runs `handler` in a task for each slow-path request of one engine."""
 
     def __init__(
         self,
         engine: Engine,
         handler: Handler,
-        errands: Errands,
+        fast_path: FastPath,
         *,
-        error_fields: Fields,
-        notes: dict[int, str] | None = None,
+        error_headers: Headers,
+        log_reasons: dict[int, str] | None = None,
     ) -> None:
         self._engine = engine
         self._handler = handler
-        self._errands = errands
-        self._error_fields = error_fields
-        self.notes = notes  # Access log reasons by request serial number.
+        self._fast_path = fast_path
+        self._error_headers = error_headers
+        self.log_reasons = log_reasons  # Access log reasons by request serial number.
         self._request_type = native.RequestEvent
-        self._news_type = native.NewsEvent
+        self._fetch_event_type = native.FetchEvent
         self._body_type = native.BodyEvent
         self._closed_type = native.ClosedEvent
         self._exchanges: dict[int, ClientExchange | None] = {}  # None: the engine finishes it.
-        self._turns = Turns()  # Requests waiting to start or resume.
-        self._is_turn_due = False
+        self._queue = FairRequestQueue()  # Requests waiting to start or resume.
+        self._is_batch_scheduled = False
         self._emptied: asyncio.Future[None] | None = None
         self._is_reading = False
         self.failures = 0  # Handlers that raised an unexpected exception.
@@ -76,7 +76,7 @@ class EngineBridge:
     def start(self) -> None:
         """Start the engine's threads and begin dispatching its events on the running loop."""
         loop = asyncio.get_running_loop()
-        loop.add_reader(self._engine.event_fd, self.take_events)
+        loop.add_reader(self._engine.event_fd, self.poll_events)
         # Batch the responses of one loop iteration into a single wake-up of the engine.
         self._engine.defer_wakes(loop.call_soon)
         self._is_reading = True
@@ -107,7 +107,7 @@ class EngineBridge:
         loop = asyncio.get_running_loop()
         loop.remove_reader(self._engine.event_fd)
         self._engine.defer_wakes(None)
-        self._turns.clear()
+        self._queue.clear()
         exchanges = [exchange for exchange in self._exchanges.values() if exchange is not None]
         tasks = [exchange.task for exchange in exchanges if exchange.task is not None]
         for exchange in exchanges:
@@ -121,7 +121,7 @@ class EngineBridge:
 
     # ------------------------------------------------------------- events
 
-    def take_events(self) -> int:
+    def poll_events(self) -> int:
         """Dispatch one batch of pending engine events, and return their number."""
         if not self._is_reading:
             return 0
@@ -133,21 +133,21 @@ class EngineBridge:
             return 0
         for event in events:
             self._dispatch(event)
-        if not self._is_turn_due:
+        if not self._is_batch_scheduled:
             self._begin_next()
         return len(events)
 
     def _dispatch(self, event: Event) -> None:
-        if isinstance(event, self._news_type):
-            self._errands.take_news(event)
+        if isinstance(event, self._fetch_event_type):
+            self._fast_path.handle_event(event)
             return
         if isinstance(event, self._request_type):
             if not event.is_report:
-                self._line_up(ClientExchange(self._engine, event))
+                self._enqueue(ClientExchange(self._engine, event))
                 return
-            reason = self._errands.take_report(event)
-            if self.notes is not None:
-                self.notes[event.serial] = reason
+            reason = self._fast_path.take_report(event)
+            if self.log_reasons is not None:
+                self.log_reasons[event.serial] = reason
             return
         if isinstance(event, self._closed_type):
             self._end(event.request, event.is_complete)
@@ -160,57 +160,57 @@ class EngineBridge:
         else:
             exchange.on_writable()
 
-    def _line_up(self, exchange: ClientExchange) -> None:
-        exchange.notes = self.notes
+    def _enqueue(self, exchange: ClientExchange) -> None:
+        exchange.log_reasons = self.log_reasons
         exchange.requeue = self._requeue
         self._exchanges[exchange.request.request] = exchange
-        self._turns.add(exchange)
+        self._queue.add(exchange)
         if exchange.request.fetch:
-            self._errands.take_over(exchange)
+            self._fast_path.take_over(exchange)
 
     def _requeue(self, exchange: ClientExchange) -> None:
-        self._turns.add(exchange)
-        if not self._is_turn_due:
-            self._is_turn_due = True
+        self._queue.add(exchange)
+        if not self._is_batch_scheduled:
+            self._is_batch_scheduled = True
             asyncio.get_running_loop().call_soon(self._begin_next)
 
     def _begin_next(self) -> None:
-        taken = self._turns.take(monotonic())
-        self._is_turn_due = bool(taken)
-        if not taken:
+        batch = self._queue.pop_batch(monotonic())
+        self._is_batch_scheduled = bool(batch)
+        if not batch:
             return
         # These callbacks run back to back, so their total time can be measured.
         loop = asyncio.get_running_loop()
-        loop.call_soon(lambda: self._turns.begin(monotonic()))
-        for exchange in taken:
+        loop.call_soon(lambda: self._queue.begin(monotonic()))
+        for exchange in batch:
             if exchange.task is not None:
                 exchange.on_turn()
                 continue
             exchange.task = loop.create_task(self._run(exchange))
             if exchange.request.fetch:
-                exchange.task.add_done_callback(partial(self._let_go, exchange))
+                exchange.task.add_done_callback(partial(self._release_fetch, exchange))
             if exchange.is_gone:
-                exchange.let_go()
+                exchange.abandon()
         loop.call_soon(self._begin_next)
 
     def _end(self, request: int, is_complete: bool) -> None:
         exchange = self._exchanges.pop(request, None)
         if exchange is not None:
             if exchange.task is None and exchange.keep is None:
-                self._turns.drop(exchange)
-                self._let_go(exchange)
-            was_answered = exchange.is_answered
+                self._queue.drop(exchange)
+                self._release_fetch(exchange)
+            was_complete = exchange.is_finished
             exchange.on_closed(is_complete)
-            if not was_answered:
-                exchange.let_go()
+            if not was_complete:
+                exchange.abandon()
         if not self._exchanges and self._emptied is not None and not self._emptied.done():
             self._emptied.set_result(None)
 
-    def _let_go(self, exchange: ClientExchange, _task: object = None) -> None:
-        self._errands.let_go(exchange.request)
+    def _release_fetch(self, exchange: ClientExchange, _task: object = None) -> None:
+        self._fast_path.let_go(exchange.request)
 
     async def _run(self, exchange: ClientExchange) -> None:
-        if not await run_handler(self._handler, exchange, self._error_fields):
+        if not await run_handler(self._handler, exchange, self._error_headers):
             self.failures += 1
         request = exchange.request
         if not request.has_body and request.request in self._exchanges:
@@ -222,13 +222,13 @@ class EngineBridge:
 # other clients, the admin port and the cluster's timers by only a few requests.
 
 
-class Turns:
+class FairRequestQueue:
     """Round-robin queue of requests waiting for the event loop, by network and then by client."""
 
     def __init__(self) -> None:
         self._networks: OrderedDict[bytes, OrderedDict[bytes, _Waiting]] = OrderedDict()
         self._count = 1
-        self._taken_s = 0.0
+        self._popped_s = 0.0
         self._begun_s = math.inf
 
     def __bool__(self) -> bool:
@@ -252,30 +252,30 @@ class Turns:
         if not clients:
             del self._networks[network]
 
-    def take(self, now_s: float) -> list[ClientExchange]:
+    def pop_batch(self, now_s: float) -> list[ClientExchange]:
         """Dequeue the batch of requests to start in this loop iteration, round-robin across
         clients.
 
         The batch size adapts to how long the previous batch took. Clients of one network share that
         network's turn.
         """
-        is_busy = now_s - self._taken_s >= TURN_S
-        if now_s - self._begun_s >= TURN_S:
+        is_busy = now_s - self._popped_s >= ITERATION_TARGET_S
+        if now_s - self._begun_s >= ITERATION_TARGET_S:
             self._count = max(1, self._count // 2)
         else:
-            self._count = min(self._count * 2, BUSY_TURN_COUNT_MAX if is_busy else TURN_COUNT_MAX)
-        self._taken_s = now_s
+            self._count = min(self._count * 2, BUSY_BATCH_SIZE_MAX if is_busy else BATCH_SIZE_MAX)
+        self._popped_s = now_s
         self._begun_s = math.inf
-        taken: list[ClientExchange] = []
-        while self._networks and len(taken) < self._count:
+        batch: list[ClientExchange] = []
+        while self._networks and len(batch) < self._count:
             network, clients = self._networks.popitem(last=False)
             client, waiting = clients.popitem(last=False)
-            taken.append(waiting.popitem(last=False)[1])
+            batch.append(waiting.popitem(last=False)[1])
             if waiting:
                 clients[client] = waiting
             if clients:
                 self._networks[network] = clients
-        return taken
+        return batch
 
     def begin(self, now_s: float) -> None:
         """Record that the dequeued batch starts running now, to measure its duration."""

@@ -11,12 +11,12 @@ from typing import Any, Final
 
 from neuro.cache.key import SITE_PREFIX, target_of_key
 from neuro.cache.purge_rule import PurgeInvalid, parse_selector
-from neuro.errors import InvalidFieldError, NeuroCacheError
+from neuro.errors import InvalidHeaderError, NeuroCacheError
 from neuro.http.caching.vary import AS_BROWSERS, ENCODING
-from neuro.http.headers import Fields, is_token
+from neuro.http.headers import Headers, is_token
 
 BODY_BYTES_MAX: Final = 65_536
-FIELDS_MAX: Final = 100  # The engine's limit for a real request.
+HEADERS_MAX: Final = 100  # The engine's limit for a real request.
 _MEMBERS: Final = ("url", "method", "headers", "client")
 _LOOPBACK: Final = "127.0.0.1"
 
@@ -28,18 +28,18 @@ class ExplainInvalid(NeuroCacheError):
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class ExplainQuery:
     """A hypothetical HTTP request to explain. `authority` is normalized, and `target` is not."""
 
     authority: bytes
     target: bytes
     method: bytes = b"GET"
-    fields: Fields = field(default_factory=Fields)
+    headers: Headers = field(default_factory=Headers)
     client_address: str = _LOOPBACK
     scheme: bytes = b"http"
 
 
-def parse_question(document: Any) -> Question:
+def parse_explain_query(document: Any) -> ExplainQuery:
     """Parse the JSON body of an explain request.
 
     The format is `{"url": "http://...", "method": "GET", "headers": [["a", "b"]], "client":
@@ -75,20 +75,20 @@ def parse_question(document: Any) -> Question:
         raise ExplainInvalid(error.message) from error
     rest = key[len(SITE_PREFIX) :]
     authority = rest[: rest.index(b"/")]
-    return Question(
+    return ExplainQuery(
         authority,
         target_of_key(key, authority),
         method.encode("ascii"),
-        _read_fields(document.get("headers", [])),
+        _parse_headers(document.get("headers", [])),
         client_address,
         b"https" if document["url"].lower().startswith("https:") else b"http",
     )
 
 
-def _read_fields(rows: Any) -> Fields:
-    if not isinstance(rows, list) or len(rows) > FIELDS_MAX:
+def _parse_headers(rows: Any) -> Headers:
+    if not isinstance(rows, list) or len(rows) > HEADERS_MAX:
         raise ExplainInvalid(
-            f"invalid `headers`: expected a list of at most {FIELDS_MAX} [name, value] pairs"
+            f"invalid `headers`: expected a list of at most {HEADERS_MAX} [name, value] pairs"
         )
     lines = []
     for row in rows:
@@ -108,12 +108,12 @@ def _read_fields(rows: Any) -> Fields:
             )
         lines.append((name, value.strip(b" \t")))
     try:
-        fields = Fields(lines)
-    except InvalidFieldError as error:
+        headers = Headers(lines)
+    except InvalidHeaderError as error:
         raise ExplainInvalid(error.message) from error
-    if ENCODING not in fields:
-        return fields.append(b"Accept-Encoding", AS_BROWSERS)
-    return fields if fields.get(ENCODING) else fields.without(ENCODING)
+    if ENCODING not in headers:
+        return headers.append(b"Accept-Encoding", AS_BROWSERS)
+    return headers if headers.get(ENCODING) else headers.without(ENCODING)
 
 
 def _is_value(value: bytes) -> bool:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from neuro.rules.client_identity import Networks
 
 
-class Places:
+class FairSlots:
     """A pool of `count_max` slots with fair preemption. `drop` is called with each preempted ID."""
 
     def __init__(self, count_max: int, drop: Callable[[int], object]) -> None:
@@ -35,29 +35,29 @@ class Places:
     def __len__(self) -> int:
         return len(self._taken)
 
-    def has_one(self, address: str, site: str) -> bool:
+    def can_acquire(self, address: str, site: str) -> bool:
         """Whether the client at `address` could acquire a slot for `site` now, if need be by
         preemption.
         """
-        return self._has_free or self._find_loser(networks_of(address), ((site, 1),)) is not None
+        return self._has_free or self._find_victim(networks_of(address), ((site, 1),)) is not None
 
-    def try_take(self, number: int, address: str, site: str) -> bool:
+    def try_acquire(self, number: int, address: str, site: str) -> bool:
         """Acquire a slot under the ID `number`, preempting one if fair; False if none."""
         client, of_site = networks_of(address), ((site, 1),)
         if not self._has_free:
-            loser = self._find_loser(client, of_site)
-            if loser is None:
+            victim = self._find_victim(client, of_site)
+            if victim is None:
                 return False
-            self.give_back(loser)
+            self.release(victim)
             self.dropped_count += 1
-            self._drop(loser)
+            self._drop(victim)
         self._taken[number] = client, of_site
         self._clients.add(number, client)
         self._sites.add(number, of_site)
         self.taken_count += 1
         return True
 
-    def give_back(self, number: int) -> None:
+    def release(self, number: int) -> None:
         """Release the slot with the ID `number`. Does nothing if it was preempted."""
         taken = self._taken.pop(number, None)
         if taken is not None:
@@ -68,7 +68,7 @@ class Places:
     def _has_free(self) -> bool:
         return len(self._taken) < self._count_max
 
-    def _find_loser(self, client: Networks, site: Networks) -> int | None:
+    def _find_victim(self, client: Networks, site: Networks) -> int | None:
         """Return the slot to preempt: the newest of a holder with more than the newcomer would
         have.
         """

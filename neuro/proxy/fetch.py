@@ -21,13 +21,18 @@ from neuro.cache import (
     StorePlan,
     StreamOnly,
 )
-from neuro.cache.slices.planner import ask_instead, refuses_slices
-from neuro.engine.request_info import is_for_everybody
+from neuro.cache.slices.planner import plan_refetch, refuses_slices
+from neuro.engine.request_info import is_background_request
 from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError
-from neuro.peers.client import PeerPlain, may_ask_peers
+from neuro.peers.client import PeerPlain, may_query_peers
 from neuro.peers.fetch import Copying, Relaying
 from neuro.peers.request import is_lookup
-from neuro.proxy.background_request import OwnFetchRefused, check_status, own_request, take_for_all
+from neuro.proxy.background_request import (
+    BackgroundFetchRejected,
+    accept_background_response,
+    as_background_request,
+    check_status,
+)
 from neuro.proxy.cache_fill import UNREAD_IDLE_S_MAX, UNREAD_S_MAX, FillRun, make_join
 from neuro.proxy.fetch_result import (
     Failed,
@@ -53,31 +58,31 @@ if TYPE_CHECKING:
         StoredResponse,
     )
     from neuro.clock import Clock
-    from neuro.engine.background_tasks import Background
+    from neuro.engine.background_tasks import BackgroundTasks
     from neuro.engine.settings import EdgeLimits
-    from neuro.http.headers import FieldLine, Fields
+    from neuro.http.headers import Header, Headers
     from neuro.native import RequestEvent
     from neuro.peers.fetch import PeerFetcher
     from neuro.prefetch.early_hints import SiteHints
-    from neuro.proxy.cache_storage import Shelf
-    from neuro.proxy.collapsed_requests import Flights
+    from neuro.proxy.cache_storage import CacheStorage
+    from neuro.proxy.collapsed_requests import CollapsedRequests
     from neuro.proxy.forward import Forwarder
-    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.slices.storage import SliceStore
     from neuro.rules.response_transform import BodySource
     from neuro.rules.site_rules import Shaped, SiteRules
-    from neuro.stale.serve_stale import Lender
-    from neuro.upstream.origin_set import Origins
+    from neuro.stale.serve_stale import SiteStaleness
+    from neuro.upstream.origin_set import OriginSet
     from neuro.upstream.request import UpstreamRequest
     from neuro.upstream.response import UpstreamResponse
 
-QUESTIONS_MAX: Final = 2
+REQUESTS_MAX: Final = 2
 """How often the origin is asked: again once, when it sent a part that fits nothing."""
 _MS_PER_S: Final = 1_000
 _ALONE: Final = 0  # in place of a leader's number: no exchange has it
 
 
-def _with_own_cookies(stored: StoredResponse, not_modified: Fields) -> StoredResponse:
+def _with_own_cookies(stored: StoredResponse, not_modified: Headers) -> StoredResponse:
     """Add the cookies that a 304 sets to the copy of a response that only its client gets."""
     cookies = not_modified.only({b"set-cookie"})
     if not cookies:
@@ -91,24 +96,24 @@ class OriginFetcher:
     def __init__(
         self,
         *,
-        origins: Origins,
+        origins: OriginSet,
         forwarder: Forwarder,
         rules: SiteRules,
         policy: SharedCachePolicy,
-        shelf: Shelf,
-        flights: Flights,
-        background: Background,
+        storage: CacheStorage,
+        flights: CollapsedRequests,
+        background: BackgroundTasks,
         limits: EdgeLimits,
         clock: Clock,
         notify_fill: Callable[[int], None],
         set_joinable: Callable[[int, bool], None],
         slices: SliceStore,
         hints: SiteHints,
-        lender: Lender,
+        stale_server: SiteStaleness,
         peers: PeerFetcher | None = None,
     ) -> None:
         self._hints = hints
-        self.lender = lender
+        self.stale_server = stale_server
         self._peers = peers
         self._slices = slices
         self._set_joinable = set_joinable
@@ -116,7 +121,7 @@ class OriginFetcher:
         self._forwarder = forwarder
         self._rules = rules
         self._policy = policy
-        self._shelf = shelf
+        self._storage = storage
         self._flights = flights
         self.background = background
         self._limits = limits
@@ -129,14 +134,14 @@ class OriginFetcher:
         facts: RequestEvent,
         request: CacheRequest,
         plan: Fetch | Revalidate,
-        found: Found | None,
+        found: LookupResult | None,
         leader: int,
-        inform: Callable[[int, list[FieldLine]], None] | None,
+        inform: Callable[[int, list[Header]], None] | None,
     ) -> FetchResult:
         """A fetch whose end is told to those who wait for it."""
         try:
             result = await self.fetch(facts, request, plan, found, inform, leader)
-            if isinstance(result, Failed) and not is_for_everybody(facts):
+            if isinstance(result, Failed) and not is_background_request(facts):
                 self._flights.fail(request.flight_key, leader, result.error)
             elif isinstance(result, Failed):
                 self._flights.hand_on(request.flight_key, leader)
@@ -149,14 +154,14 @@ class OriginFetcher:
         facts: RequestEvent,
         request: CacheRequest,
         plan: Fetch | Revalidate,
-        found: Found | None,
-        inform: Callable[[int, list[FieldLine]], None] | None,
+        found: LookupResult | None,
+        inform: Callable[[int, list[Header]], None] | None,
         leader: int = _ALONE,
     ) -> FetchResult:
         """Asks other nodes, then the origin, and carries out what neuro.cache decides."""
         result = await self._fetch(facts, request, plan, found, inform, leader)
         if found is not None and found.stored is plan.stored:
-            self.lender.note_result(facts, request, found, result)
+            self.stale_server.record_result(facts, request, found, result)
         return result
 
     async def _fetch(
@@ -164,8 +169,8 @@ class OriginFetcher:
         facts: RequestEvent,
         request: CacheRequest,
         plan: Fetch | Revalidate,
-        found: Found | None,
-        inform: Callable[[int, list[FieldLine]], None] | None,
+        found: LookupResult | None,
+        inform: Callable[[int, list[Header]], None] | None,
         leader: int,
     ) -> FetchResult:
         began_ms = self._clock.monotonic_ms()
@@ -174,32 +179,32 @@ class OriginFetcher:
         waited_ms = self._clock.monotonic_ms() - began_ms
         if is_lookup(facts):
             return Failed(UpstreamError("object not cached on this node", origin=self._origins.url))
-        asked: Fetch | Revalidate = plan
-        for _ in range(QUESTIONS_MAX):
-            upstream = self._forwarder.request(facts, asked.method, asked.fields)
+        requested: Fetch | Revalidate = plan
+        for _ in range(REQUESTS_MAX):
+            upstream = self._forwarder.request(facts, requested.method, requested.fields)
             upstream.on_informational, upstream.waited_ms = inform, waited_ms
-            if asked.stored is not None:
-                upstream.avoids = self._slices.source.find_others(asked.stored)
+            if requested.stored is not None:
+                upstream.avoids = self._slices.source.find_others(requested.stored)
             if leader != _ALONE:
                 upstream.is_left = lambda: self._flights.is_left(request.flight_key, leader)
             response: BodySource
             try:
-                response, sent_ms, mark = await self.ask(upstream, found)
+                response, sent_ms, mark = await self.send_request(upstream, found)
             except UpstreamError as error:
-                self._shelf.decisions.note_failure(request.key, error, self._origins.url)
+                self._storage.decisions.record_failure(request.key, error, self._origins.url)
                 return Failed(error)
             try:
-                if (own := own_request(facts)) is not None:
+                if (own := as_background_request(facts)) is not None:
                     own.waited = self._flights.waiting(request.flight_key) or 0
                     own.taken_ms = self._clock.monotonic_ms() - sent_ms
-                if is_for_everybody(facts):
-                    check_status(response, asked)
-                after, response, fields = self.judge(
-                    facts, request, response, asked, sent_ms, found
+                if is_background_request(facts):
+                    check_status(response, requested)
+                after, response, fields = self.evaluate(
+                    facts, request, response, requested, sent_ms, found
                 )
-                if is_for_everybody(facts):
-                    after = take_for_all(own, after, response)
-                if refuses_slices(asked, response.head.status, after):
+                if is_background_request(facts):
+                    after = accept_background_response(own, after, response)
+                if refuses_slices(requested, response.head.status, after):
                     self._slices.refuse(request)
                 if isinstance(after, SlicePlan):
                     marker = None if found is None else found.marker
@@ -210,17 +215,17 @@ class OriginFetcher:
                         return Sliced(begun, response.head.status)
                     after = after.otherwise
                 result = await self._carry_out(
-                    after, asked, request, response, fields, found, leader, mark
+                    after, requested, request, response, fields, found, leader, mark
                 )
                 if not isinstance(result, Refetch):
                     return result
-                self._shelf.delete(result.delete)
-                asked = result.plan
+                self._storage.delete(result.delete)
+                requested = result.plan
                 await discard(response)
-            except OwnFetchRefused as refusal:
+            except BackgroundFetchRejected as rejection:
                 response.close()
-                self._shelf.decisions.note_failure(request.key, refusal, response.origin)
-                return Failed(refusal)
+                self._storage.decisions.record_failure(request.key, rejection, response.origin)
+                return Failed(rejection)
             except BaseException:
                 response.close()
                 raise
@@ -232,43 +237,43 @@ class OriginFetcher:
         facts: RequestEvent,
         request: CacheRequest,
         plan: Fetch | Revalidate,
-        found: Found | None,
+        found: LookupResult | None,
         leader: int,
     ) -> FetchResult | None:
-        peers, mark = self._peers, self._shelf.purges.mark
+        peers, mark = self._peers, self._storage.purges.mark
         if peers is None or peers.is_alone or facts.fetch:
             return None
-        if not may_ask_peers(facts, request, plan):
+        if not may_query_peers(facts, request, plan):
             return None
-        if (answer := await peers.fetch(facts, request, found, self._shelf)) is None:
+        if (reply := await peers.fetch(facts, request, found, self._storage)) is None:
             return None
-        if isinstance(answer, UpstreamError):
-            return Failed(answer)
-        if isinstance(answer, Copying):
-            begun = await self._begin_fill(request, answer.body, answer.plan, found, mark)
+        if isinstance(reply, UpstreamError):
+            return Failed(reply)
+        if isinstance(reply, Copying):
+            begun = await self._begin_fill(request, reply.body, reply.plan, found, mark)
             if not isinstance(begun, StreamOnly):
-                if answer.plan.may_share:
+                if reply.plan.may_share:
                     self._flights.share(request.flight_key, leader)
                 else:  # it came stale, perhaps after a soft purge
-                    self.lender.withhold(begun.stored)
-                return Filling(begun, begun.stored.fields, answer.plan.status, peer=answer.node)
-            answer = Relaying(answer.node, answer.plan.as_stored(), answer.body)
-        is_uncacheable = isinstance(answer, PeerPlain) and answer.is_uncacheable
+                    self.stale_server.withhold(begun.stored)
+                return Filling(begun, begun.stored.fields, reply.plan.status, peer=reply.node)
+            reply = Relaying(reply.node, reply.plan.as_stored(), reply.body)
+        is_uncacheable = isinstance(reply, PeerPlain) and reply.is_uncacheable
         if leader != _ALONE:
             self._flights.release(request.flight_key, leader, is_uncacheable=is_uncacheable)
-        if isinstance(answer, Relaying):
-            return Relayed(answer.stored, answer.body, answer.node)
-        return Streaming(answer.response, answer.fields, f"peer-{answer.node}")
+        if isinstance(reply, Relaying):
+            return Relayed(reply.stored, reply.body, reply.node)
+        return Streaming(reply.response, reply.fields, f"peer-{reply.node}")
 
-    async def ask(
-        self, upstream: UpstreamRequest, found: Found | None
+    async def send_request(
+        self, upstream: UpstreamRequest, found: LookupResult | None
     ) -> tuple[UpstreamResponse, int, int]:
         """The origin's response; when it was asked, by the monotonic clock; the newest purge then.
 
         Raises:
             UpstreamError: there is none.
         """
-        sent_ms, mark = self._clock.monotonic_ms(), self._shelf.purges.mark
+        sent_ms, mark = self._clock.monotonic_ms(), self._storage.purges.mark
         response = await self._origins.fetch(upstream)
         if (begun := response.begun) is not None:
             sent_ms, mark = sent_ms - begun.elapsed_ms, begun.mark
@@ -281,58 +286,62 @@ class OriginFetcher:
         facts: RequestEvent,
         request: CacheRequest,
         response: BodySource,
-        asked: Fetch | Revalidate | PassThrough,
+        requested: Fetch | Revalidate | PassThrough,
         now_s: int,
     ) -> Shaped:
         """A response as the site's rules leave it; nothing is noted or changed."""
-        stored = None if isinstance(asked, PassThrough) else asked.stored
+        stored = None if isinstance(requested, PassThrough) else requested.stored
         return self._rules.shape(
             facts,
             request,
             response,
             self._forwarder.response_fields(facts, response, now_s),
             now_s,
-            method=asked.method,
+            method=requested.method,
             stored_status=0 if stored is None else stored.status,
             stored=None if stored is None else stored.fields,
         )
 
-    def judge(
+    def evaluate(
         self,
         facts: RequestEvent,
         request: CacheRequest,
         response: BodySource,
-        asked: Fetch | Revalidate | PassThrough,
+        requested: Fetch | Revalidate | PassThrough,
         sent_ms: int,
-        found: Found | None,
-    ) -> tuple[ResponsePlan, BodySource, Fields]:
+        found: LookupResult | None,
+    ) -> tuple[ResponsePlan, BodySource, Headers]:
         """What becomes of a response, the body to read, and the fields as the client gets them."""
         now_s = self._clock.wall_s()
         # Whole seconds that passed: two readings of a clock of seconds would add one at each tick.
         elapsed_s = (self._clock.monotonic_ms() - sent_ms) // _MS_PER_S
-        shaped = self.shape(facts, request, response, asked, now_s)
+        shaped = self.shape(facts, request, response, requested, now_s)
         times, marker = (now_s - elapsed_s, now_s), None if found is None else found.marker
-        if response.head.status != 304 and asked.method != b"HEAD":  # These may omit Vary.
-            marker = self._shelf.choose_marker(found, shaped.judged, now_s, self._policy)
+        if response.head.status != 304 and requested.method != b"HEAD":  # These may omit Vary.
+            marker = self._storage.choose_marker(found, shaped.evaluated, now_s, self._policy)
         nonce = next(self._nonces)
-        after, fields = shaped.plan(request, asked, times, self._policy, marker=marker, nonce=nonce)
+        after, fields = shaped.plan(
+            request, requested, times, self._policy, marker=marker, nonce=nonce
+        )
         status, is_kept = response.head.status, not isinstance(after, StreamOnly)
-        self._shelf.decisions.note_response(request.key, after, status, response.origin)
-        self._shelf.costs.note(request.key, self._clock.monotonic_ms() - sent_ms, is_kept=is_kept)
-        if not is_for_everybody(facts):
-            self._shelf.costs.note_miss(request.key, status, is_kept=is_kept)
-        if isinstance(after, StorePlan) and (lines := self._hints.find_lines(after)):
+        self._storage.decisions.record_response(request.key, after, status, response.origin)
+        self._storage.costs.record(
+            request.key, self._clock.monotonic_ms() - sent_ms, is_cacheable=is_kept
+        )
+        if not is_background_request(facts):
+            self._storage.costs.record_miss(request.key, status, is_cacheable=is_kept)
+        if isinstance(after, StorePlan) and (lines := self._hints.find_page_headers(after)):
             after, fields = replace(after, fields=after.fields.extend(lines)), fields.extend(lines)
         return after, shaped.response, fields
 
     async def _carry_out(
         self,
         plan: StorePlan | StreamOnly | Freshen | Serve | Refetch,
-        asked: Fetch | Revalidate,
+        requested: Fetch | Revalidate,
         request: CacheRequest,
         response: BodySource,
-        fields: Fields,
-        found: Found | None,
+        fields: Headers,
+        found: LookupResult | None,
         leader: int,
         mark: int,
     ) -> FetchResult | Refetch:
@@ -356,8 +365,10 @@ class OriginFetcher:
             failure = UpstreamError(f"origin returned status {status}", origin=self._origins.url)
             self._flights.fail(request.flight_key, leader, failure)
             return Fallback(plan)
-        self._shelf.delete(plan.delete)
-        if (instead := ask_instead(request, OriginResponse(status, fields), asked)) is not None:
+        self._storage.delete(plan.delete)
+        if (
+            instead := plan_refetch(request, OriginResponse(status, fields), requested)
+        ) is not None:
             return instead
         if leader != _ALONE:
             self._flights.release(request.flight_key, leader, is_uncacheable=plan.is_uncacheable)
@@ -370,14 +381,14 @@ class OriginFetcher:
         plan: StorePlan,
         request: CacheRequest,
         response: BodySource,
-        fields: Fields,
-        found: Found | None,
+        fields: Headers,
+        found: LookupResult | None,
         mark: int,
     ) -> Filling | StreamOnly:
         """A fill, not started yet; `mark` is the newest purge when the origin was asked."""
         begun = await self._begin_fill(request, response, plan, found, mark)
         if isinstance(begun, StreamOnly):
-            self._shelf.decisions.note(request.key, "NOT-STORED", begun.reason)
+            self._storage.decisions.record(request.key, "NOT-STORED", begun.reason)
             return begun
         shown = None if plan.join is None else plan.join.shown
         if response.head.status == 206 and plan.join is None:
@@ -385,10 +396,10 @@ class OriginFetcher:
         return Filling(begun, fields, response.head.status, shown)
 
     async def _freshen(
-        self, request: CacheRequest, plan: Freshen, found: Found | None, leader: int
+        self, request: CacheRequest, plan: Freshen, found: LookupResult | None, leader: int
     ) -> None:
-        await self._shelf.freshen(found, plan, request.key)
-        self._shelf.delete(plan.delete)
+        await self._storage.freshen(found, plan, request.key)
+        self._storage.delete(plan.delete)
         if plan.may_share:
             self._flights.share(request.flight_key, leader)
 
@@ -397,18 +408,18 @@ class OriginFetcher:
         request: CacheRequest,
         response: BodySource,
         plan: StorePlan,
-        found: Found | None,
+        found: LookupResult | None,
         mark: int,
     ) -> FillRun | StreamOnly:
         """A fill for the response; without room for it the response is streamed only."""
-        if self._shelf.fill_count >= self._limits.fills_max:
+        if self._storage.fill_count >= self._limits.fills_max:
             return StreamOnly("too-many-fills")
         if plan.delete:
-            self._shelf.delete(plan.delete)
+            self._storage.delete(plan.delete)
         fill = marker = None
         try:
-            marker = await self._shelf.begin_marker(plan.marker)
-            fill = await self._shelf.begin(plan)
+            marker = await self._storage.begin_marker(plan.marker)
+            fill = await self._storage.begin(plan)
         except SlabFull:
             return StreamOnly("slab-full")
         except ObjectTooLarge:
@@ -418,12 +429,12 @@ class OriginFetcher:
             raise
         finally:
             if fill is None:
-                self._shelf.end_marker(marker, is_stored=False)
+                self._storage.end_marker(marker, is_stored=False)
 
         def end(run: FillRun, is_stored: bool) -> None:
-            self._shelf.end()
-            self._shelf.remove_run(request.key, run, is_stored=is_stored)
-            self._shelf.end_marker(marker, is_stored=is_stored)
+            self._storage.end()
+            self._storage.remove_run(request.key, run, is_stored=is_stored)
+            self._storage.end_marker(marker, is_stored=is_stored)
             self._flights.let_go(request.key)
 
         is_refresh = found is not None and found.pinned is not None
@@ -431,11 +442,11 @@ class OriginFetcher:
             response,
             fill,
             plan.as_stored(),
-            transfers=self._shelf.transfers,
+            transfers=self._storage.transfers,
             marker=None if found is None else found.marker,
             is_shared=plan.may_share,
             notify=self._notify_fill,
-            charge=self._shelf.charge,
+            charge=self._storage.charge,
             on_end=end,
             on_overflow=lambda: self._flights.remember_uncacheable(request.flight_key),
             join=make_join(plan, found),
@@ -445,9 +456,9 @@ class OriginFetcher:
         if plan.join is not None and found is not None:
             mark = min(mark, found.mark)  # its bytes are as old as what was found
         self._flights.hold(request.key)  # who comes meanwhile may join it
-        self._shelf.add_run(request.key, run, mark)
+        self._storage.add_run(request.key, run, mark)
         if not run.try_finish() and plan.may_share and plan.key == request.key:
-            run.open_door(self._set_joinable)
+            run.allow_readers(self._set_joinable)
         return run
 
     def start_run(self, run: FillRun) -> None:

@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     from neuro.cache import Serve, StoredResponse
     from neuro.errors import UpstreamError
     from neuro.http.content.ranges import Span
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
     from neuro.proxy.cache_fill import FillRun
-    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.lookup_result import LookupResult
     from neuro.rules.response_transform import BodySource
     from neuro.rules.site_rules import Denial
     from neuro.upstream.response import UpstreamResponse
@@ -27,7 +27,7 @@ class Filling:
     """The response is being stored; `run` has not been started yet."""
 
     run: FillRun
-    fields: Fields
+    fields: Headers
     status: int
     shown: Span | None = None  # the part that the origin sent
     peer: int = 0  # the node that it comes from; 0: an origin
@@ -47,7 +47,7 @@ class Streaming:
     """The response goes to one client only."""
 
     response: BodySource
-    fields: Fields
+    fields: Headers
     reason: str
 
 
@@ -80,7 +80,7 @@ class Sliced:
     `found` is its manifest; whoever gets this releases it.
     """
 
-    found: Found
+    found: LookupResult
     status: int
 
 
@@ -96,7 +96,7 @@ class Stored:
 
 
 @record(frozen=True, slots=True)
-class Refused:
+class Rejected:
     """The rules of caching turn the request down."""
 
     status: int
@@ -115,7 +115,7 @@ class Switched:
     """The origin leaves HTTP together with the client."""
 
     response: UpstreamResponse
-    fields: Fields
+    fields: Headers
 
 
 @record(frozen=True, slots=True)
@@ -125,4 +125,4 @@ class Waited:
     forward: bytes
 
 
-Source = FetchResult | Stored | Refused | Denied | Switched
+Source = FetchResult | Stored | Rejected | Denied | Switched

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-class FillNotices:
+class FillNotifier:
     """Passes each notice on to the engine, then to whoever waits here."""
 
     def __init__(self, notify_engine: Callable[[int], None]) -> None:

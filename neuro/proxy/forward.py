@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import CacheRequest
-from neuro.cache.key import is_otherwise
-from neuro.engine.request_info import STRANGER
+from neuro.cache.key import has_implicit_vary
+from neuro.engine.request_info import ANONYMOUS_ADDRESS
 from neuro.http.caching.surrogate import capability_line
 from neuro.http.caching.vary import selecting_values
 from neuro.http.dates import format_date
@@ -21,8 +21,8 @@ from neuro.http.proxying.forwarding import (
     origin_request_fields,
 )
 from neuro.http.proxying.header_classes import ADDRESSES, unkeyed_names
-from neuro.http.proxying.implicit_vary import ask_as_readers
-from neuro.overload.admission import Claim
+from neuro.http.proxying.implicit_vary import normalize_feed_reader
+from neuro.overload.admission import Admission
 from neuro.upstream.request import METHODS_WITH_CONTENT, UPGRADE, UpstreamRequest
 
 if TYPE_CHECKING:
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
     from neuro.engine.request_info import AnyRequest
     from neuro.engine.settings import EdgeSettings
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
     from neuro.native import RequestEvent
-    from neuro.overload.priority import SiteLine
+    from neuro.overload.priority import PriorityClassifier
     from neuro.rules.response_transform import BodySource
     from neuro.rules.site_rules import SiteRules
 
@@ -42,7 +42,9 @@ _DATA_FIELD, _DATA_PATH = b"x-nextjs-data", b"/_next/data/"
 """What routers of Next.js send, and whereto. Elsewhere the field takes `Location` out of redirects,
 and whoever got the stored answer would be led nowhere (CVE-2026-44572)."""
 
-_STRANGERS: Final = tuple((name, STRANGER.encode("ascii")) for name in sorted(ADDRESSES))
+_ANONYMOUS_HEADERS: Final = tuple(
+    (name, ANONYMOUS_ADDRESS.encode("ascii")) for name in sorted(ADDRESSES)
+)
 _OF_CONNECTIONS: Final = (b"ntlm", b"negotiate")
 """Schemes whose login holds for the connection, not for the request (RFC 4559 section 6)."""
 
@@ -51,7 +53,7 @@ class Forwarder:
     """Writes requests for the origins of one site in the name of one node."""
 
     def __init__(
-        self, cdn_id: bytes, rules: SiteRules, settings: EdgeSettings, line: SiteLine
+        self, cdn_id: bytes, rules: SiteRules, settings: EdgeSettings, line: PriorityClassifier
     ) -> None:
         self.cdn_id = cdn_id
         self.line = line
@@ -59,7 +61,9 @@ class Forwarder:
         self._is_behind_proxies = bool(settings.trusted_proxies)
         self._trusts_forwarded_host = settings.trusts_forwarded_host
 
-    def ask(self, facts: AnyRequest, fields: Fields, *, has_body: bool = False) -> CacheRequest:
+    def to_cache_request(
+        self, facts: AnyRequest, fields: Headers, *, has_body: bool = False
+    ) -> CacheRequest:
         """A client's request as the cache looks it up: with the fields that the origin will see."""
         hop = Hop(
             cdn_id=self.cdn_id,
@@ -74,20 +78,20 @@ class Forwarder:
         seen = self._rules.without_edited(facts, seen)
         if facts.method == b"HEAD":  # RFC 9110 section 14.2: a range is for GET, but many an origin
             seen = seen.without(b"range", b"if-range")  # answers HEAD with that of the part
-        harmless = self._rules.harmless_names
+        harmless = self._rules.ignored_headers
         if _DATA_PATH in facts.key.partition(b"?")[0]:
             harmless = (*harmless, _DATA_FIELD)
-        if is_otherwise(facts.key):
-            seen = ask_as_readers(seen)
+        if has_implicit_vary(facts.key):
+            seen = normalize_feed_reader(seen)
         unkeyed = unkeyed_names(seen.names(), harmless)
-        is_somebody = not self._rules.harmless_cookies.are_all_of(seen)
+        is_somebody = not self._rules.ignored_cookies.covers_all(seen)
         return CacheRequest(facts.method, facts.key, seen, has_body, unkeyed, is_somebody)
 
     def request(
         self,
         facts: RequestEvent,
         method: bytes,
-        fields: Fields,
+        fields: Headers,
         body: AsyncIterator[bytes] | None = None,
         *,
         is_cached: bool = True,
@@ -99,10 +103,10 @@ class Forwarder:
         variant key sees it, so equal keys mean equal requests.
         """
         client = facts.client_address
-        if client == STRANGER and self._is_behind_proxies:
+        if client == ANONYMOUS_ADDRESS and self._is_behind_proxies:
             # The origin may know clients by a field of theirs: without it, it sees this machine.
-            fields = fields.extend(line for line in _STRANGERS if line[0] not in fields)
-        if is_cached and not is_otherwise(facts.key) and self._rules.shares_apps:
+            fields = fields.extend(line for line in _ANONYMOUS_HEADERS if line[0] not in fields)
+        if is_cached and not has_implicit_vary(facts.key) and self._rules.shares_apps:
             # Many an application only looks whether it is there, and gives a part of the page.
             fields = fields.without(b"x-requested-with")
         final = self._rules.origin_fields(facts, fields)
@@ -136,10 +140,10 @@ class Forwarder:
             is_upgrade=facts.is_upgrade,
             in_flight=self._rules.limits.find(facts.request),
             fetch=facts.fetch,
-            claim=Claim(self.line, facts),
+            claim=Admission(self.line, facts),
         )
 
-    def response_fields(self, facts: RequestEvent, response: BodySource, now_s: int) -> Fields:
+    def response_fields(self, facts: RequestEvent, response: BodySource, now_s: int) -> Headers:
         """The end-to-end fields of a response with Via and a Date; Content-Length still among them.
 
         What names the origin names the client's side instead; the scheme and host that it asked
@@ -157,6 +161,6 @@ class Forwarder:
         return fields
 
 
-def _logs_in(fields: Fields) -> bool:
+def _logs_in(fields: Headers) -> bool:
     credentials = fields.get(b"authorization")
     return credentials is not None and credentials.lower().startswith(_OF_CONNECTIONS)

@@ -11,13 +11,13 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from neuro.cache import WORDS, Outcome
-from neuro.cache.sensitive_urls import hide_values
+from neuro.cache.sensitive_urls import redact_query
 from neuro.proxy.session import ClientExchange, ClientGone
 from neuro.telemetry.spans import CURRENT, begin_request
 
 if TYPE_CHECKING:
-    from neuro.http.headers import Fields
-    from neuro.telemetry.spans import Facts, Span
+    from neuro.http.headers import Headers
+    from neuro.telemetry.spans import Attributes, Span
 
 _log = logging.getLogger("neuro.edge")
 _SERVER_ERROR = 500
@@ -25,31 +25,31 @@ _SERVER_ERROR = 500
 Handler = Callable[[ClientExchange], Awaitable[None]]
 
 
-async def run_handler(handler: Handler, exchange: ClientExchange, error_fields: Fields) -> bool:
+async def run_handler(handler: Handler, exchange: ClientExchange, error_headers: Headers) -> bool:
     """Run `handler` for one request, sending a 500 or aborting the response if it fails.
 
     Returns:
         False if the handler raised an unexpected exception, which is logged.
     """
-    span = begin_request(exchange.request.method.decode("latin-1"), exchange.request.fields)
+    span = begin_request(exchange.request.method.decode("latin-1"), exchange.request.headers)
     if span is not None:
         CURRENT.set(span)
     try:
         await handler(exchange)
-        if not exchange.is_answered:
+        if not exchange.is_finished:
             raise RuntimeError("the request handler returned without sending a response")
     except ClientGone:
         pass
     except asyncio.CancelledError:
         if not exchange.is_gone:
-            _give_up(exchange, error_fields)
+            _fail_request(exchange, error_headers)
     except Exception:  # noqa: BLE001  (the client must get a response)
         _log.exception(
             "request failed",
             extra={"method": exchange.request.method, "target": exchange.request.target},
         )
         exchange.reason = "failure"
-        _give_up(exchange, error_fields)
+        _fail_request(exchange, error_headers)
         return False
     finally:
         if span is not None:
@@ -60,9 +60,9 @@ async def run_handler(handler: Handler, exchange: ClientExchange, error_fields: 
 
 def _end_span(span: Span, exchange: ClientExchange) -> None:
     """End the request's span with OpenTelemetry's attributes for HTTP servers."""
-    request, (status, outcome) = exchange.request, exchange.answered
+    request, (status, outcome) = exchange.request, exchange.sent
     path, _, query = request.target.partition(b"?")
-    facts: Facts = {
+    attributes: Attributes = {
         "http.request.method": span.name,
         "url.scheme": request.scheme.decode("latin-1"),
         "server.address": request.authority.decode("latin-1"),
@@ -73,19 +73,19 @@ def _end_span(span: Span, exchange: ClientExchange) -> None:
         "neurocache.reason": exchange.reason,
     }
     if query:
-        facts["url.query"] = hide_values(query).decode("latin-1")
-    span.end(facts, failure=exchange.reason if status >= _SERVER_ERROR else "")
+        attributes["url.query"] = redact_query(query).decode("latin-1")
+    span.end(attributes, failure=exchange.reason if status >= _SERVER_ERROR else "")
 
 
-def _give_up(exchange: ClientExchange, error_fields: Fields) -> None:
+def _fail_request(exchange: ClientExchange, error_headers: Headers) -> None:
     """Send a 500 for a failed handler, or abort the connection if the response has started."""
     try:
         if exchange.is_started:
             exchange.abort()
         else:
-            exchange.answer_bytes(
+            exchange.send_bytes(
                 500,
-                error_fields,
+                error_headers,
                 b"Internal server error. The NeuroCache log has the details\n",
                 outcome=Outcome.ERROR,
                 close=True,

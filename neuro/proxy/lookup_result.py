@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from neuro.storage.async_io import is_at_hand
+from neuro.storage.async_io import is_resident
 
 if TYPE_CHECKING:
     from neuro.cache import StoredResponse
     from neuro.native import Object
 
 
-class Found:
+class LookupResult:
     """A stored response and the pin that keeps its body. `release` as often as `hold` plus one."""
 
     __slots__ = ("_holders", "handle", "mark", "marker", "pinned", "stored")
@@ -42,9 +42,9 @@ class Found:
     @property
     def is_in_doubt(self) -> bool:
         """Whether its body has to come from the disk and be checked before it is served."""
-        return self.pinned is not None and not is_at_hand(self.pinned, 0, 0)
+        return self.pinned is not None and not is_resident(self.pinned, 0, 0)
 
-    def hold(self) -> Found:
+    def hold(self) -> LookupResult:
         """One more holder."""
         self._holders += 1
         return self

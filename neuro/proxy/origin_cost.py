@@ -23,7 +23,7 @@ MISSES_MAX: Final = 100
 _MS_PER_S: Final = 1_000
 
 
-class Costs:
+class OriginCosts:
     """Tracker of the URLs that cost the most origin time on this node, and of recent misses."""
 
     def __init__(self, clock: Clock) -> None:
@@ -31,18 +31,18 @@ class Costs:
         self._ranking = Ranking()
         self._misses: deque[tuple[int, bytes, int, bool]] = deque(maxlen=MISSES_MAX)
 
-    def note(self, key: bytes, taken_ms: int, *, is_kept: bool, count: int = 1) -> None:
+    def record(self, key: bytes, taken_ms: int, *, is_cacheable: bool, count: int = 1) -> None:
         """Record an origin response and its latency. `count` is its weight if responses are
         sampled.
         """
         # Drop the query, which for uncacheable URLs often differs per client.
         url = url_of(primary_of(key)).partition(b"?")[0][:URL_LENGTH_MAX].decode("latin-1")
         now_s = self._clock.monotonic_ms() / _MS_PER_S
-        self._ranking.add(now_s, url, count * max(1, taken_ms), count, count * is_kept)
+        self._ranking.add(now_s, url, count * max(1, taken_ms), count, count * is_cacheable)
 
-    def note_miss(self, key: bytes, status: int, *, is_kept: bool) -> None:
+    def record_miss(self, key: bytes, status: int, *, is_cacheable: bool) -> None:
         """Record a cache miss for which a client waited."""
-        self._misses.append((self._clock.monotonic_ms(), key, status, is_kept))
+        self._misses.append((self._clock.monotonic_ms(), key, status, is_cacheable))
 
     def describe_misses(
         self, count: int, is_wanted: Callable[[str], bool] | None = None
@@ -50,10 +50,10 @@ class Costs:
         """Return up to `count` recent misses as JSON rows, newest first and one per URL."""
         now_ms = self._clock.monotonic_ms()
         rows: dict[str, dict[str, Any]] = {}
-        for at_ms, key, status, is_kept in reversed(self._misses):
+        for at_ms, key, status, is_cacheable in reversed(self._misses):
             url, age_s = url_of(primary_of(key)).decode("latin-1"), (now_ms - at_ms) // _MS_PER_S
             if age_s < WINDOWS * WINDOW_S and len(url) <= URL_LENGTH_MAX:
-                row = {"url": url, "age_s": age_s, "status": status, "is_cacheable": is_kept}
+                row = {"url": url, "age_s": age_s, "status": status, "is_cacheable": is_cacheable}
                 rows.setdefault(url, row)
         return [row for url, row in rows.items() if is_wanted is None or is_wanted(url)][:count]
 
@@ -63,6 +63,11 @@ class Costs:
         """Return the `count` URLs with the most origin time in the last minutes, as JSON rows."""
         rows = self._ranking.rank(self._clock.monotonic_ms() / _MS_PER_S, count, is_wanted)
         return [
-            {"name": name, "taken_s": taken_ms / _MS_PER_S, "requests": requests, "cacheable": kept}
-            for name, (taken_ms, requests, kept) in rows.items()
+            {
+                "name": name,
+                "taken_s": taken_ms / _MS_PER_S,
+                "requests": requests,
+                "cacheable": cacheable,
+            }
+            for name, (taken_ms, requests, cacheable) in rows.items()
         ]

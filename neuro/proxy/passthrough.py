@@ -15,7 +15,7 @@ from neuro.http.caching.validation import matches_none_match, not_modified_field
 
 if TYPE_CHECKING:
     from neuro.cache.plans import Reply
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
     from neuro.proxy.session import ClientExchange
     from neuro.rules.response_transform import BodySource
 
@@ -30,10 +30,10 @@ DISCARD_S_MAX = 1.0
 async def pass_response(
     exchange: ClientExchange,
     response: BodySource,
-    fields: Fields,
+    fields: Headers,
     *,
     outcome: int,
-    untold: Fields | None = None,
+    untold: Headers | None = None,
 ) -> None:
     """Answers with the response; a body that breaks off is cut for the client too.
 
@@ -43,22 +43,22 @@ async def pass_response(
     head = response.head
     try:
         if untold is not None and head.status == 200 and _is_held(untold, fields):
-            exchange.answer_head(304, not_modified_fields(fields), length=None, outcome=outcome)
+            exchange.send_headers(304, not_modified_fields(fields), length=None, outcome=outcome)
             return
         if exchange.request.method == b"HEAD" or head.status in (204, 304):
             length = head.content_length if exchange.request.method == b"HEAD" else None
-            exchange.answer_head(head.status, fields, length=length, outcome=outcome)
+            exchange.send_headers(head.status, fields, length=length, outcome=outcome)
             await discard(response)
             return
         whole = None if head.content_length is None else response.take_whole()
         if whole is not None and len(whole) == head.content_length:
-            exchange.answer_bytes(head.status, fields, whole, outcome=outcome)
+            exchange.send_bytes(head.status, fields, whole, outcome=outcome)
             return
         exchange.start(head.status, fields, length=head.content_length, outcome=outcome)
         while data := whole or await response.read():
             whole = None
             await exchange.write(data)
-        if not exchange.is_answered:
+        if not exchange.is_finished:
             exchange.finish()
     except UpstreamError as error:
         _log.info("origin response interrupted", extra={"reason": str(error)})
@@ -67,7 +67,7 @@ async def pass_response(
         response.close()
 
 
-def _is_held(request: Fields, response: Fields) -> bool:
+def _is_held(request: Headers, response: Headers) -> bool:
     """Whether the client has this response already: its tag says so, which needs no clock."""
     held = request.combined(b"if-none-match")
     return held is not None and matches_none_match(held, stored_etag(response))
@@ -80,12 +80,12 @@ async def relay_entry(
     try:
         is_head = exchange.request.method == b"HEAD"
         if is_head or reply.status in (204, 304) or reply.length == 0:
-            exchange.answer_head(reply.status, reply.fields, length=reply.length, outcome=outcome)
+            exchange.send_headers(reply.status, reply.fields, length=reply.length, outcome=outcome)
             return
         whole = None if reply.length is None or reply.parts else body.take_whole()
         if whole is not None and reply.length is not None:
             piece = whole[reply.offset : reply.offset + reply.length]
-            exchange.answer_bytes(reply.status, reply.fields, piece, outcome=outcome)
+            exchange.send_bytes(reply.status, reply.fields, piece, outcome=outcome)
             return
         exchange.start(reply.status, reply.fields, length=reply.length, outcome=outcome)
         position, end = 0, None if reply.length is None else reply.offset + reply.length
@@ -95,7 +95,7 @@ async def relay_entry(
             position += len(data)
             if piece:
                 await exchange.write(piece)
-        if not exchange.is_answered:
+        if not exchange.is_finished:
             exchange.finish()
     except UpstreamError as error:
         _log.info("peer response interrupted", extra={"reason": str(error)})

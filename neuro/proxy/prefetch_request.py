@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from neuro.cache import EntryMalformed, EntryMeta, Fetch, Revalidate, StoredResponse
 from neuro.cache.key import PLAIN_QUERY, primary_of, site_key, url_of
-from neuro.cache.request_planner import plan_renewal
+from neuro.cache.request_planner import plan_refresh_ahead
 from neuro.cache.sensitive_urls import find_secret
-from neuro.errors import InvalidFieldError
+from neuro.errors import InvalidHeaderError
 from neuro.http.caching.vary import AS_BROWSERS, ENCODING
 from neuro.http.dot_segments import remove_dot_segments
-from neuro.http.headers import Fields
-from neuro.http.proxying.header_classes import names_client
-from neuro.proxy.background_request import PURPOSE, OwnRequest, make_own_request
+from neuro.http.headers import Headers
+from neuro.http.proxying.header_classes import identifies_client
+from neuro.proxy.background_request import PURPOSE, BackgroundRequest, make_prefetch_request
 from neuro.rules.key_selection import is_stand_in
 
 if TYPE_CHECKING:
@@ -29,17 +29,17 @@ if TYPE_CHECKING:
     from neuro.cache import CacheRequest
     from neuro.clock import Clock
     from neuro.native import RequestEvent, Slab
-    from neuro.proxy.explain_request import Question
+    from neuro.proxy.explain_request import ExplainQuery
     from neuro.proxy.fetch_result import FetchResult
-    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.site_handler import SiteHandler
     from neuro.proxy.site_table import SiteTable
 
-_OF_THE_NODE: Final = b"/.neurocache/"
+_NODE_PATH_PREFIX: Final = b"/.neurocache/"
 """Prefix of the paths that the node serves itself; they never reach an origin."""
-_AS_BROWSERS: Final = ((ENCODING, AS_BROWSERS),)
+_BROWSER_ENCODINGS: Final = ((ENCODING, AS_BROWSERS),)
 """A browser's Accept-Encoding, so that the prefetched variant is the one that clients request."""
-_FOR_PAGES: Final = Fields(
+_NAVIGATION_HEADERS: Final = Headers(
     ((b"Accept", b"text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"),)
 )
 """The Accept header of Firefox and Safari navigations. Without it, some origins return JSON."""
@@ -48,10 +48,10 @@ _FOR_PAGES: Final = Fields(
 class OnEnd(Protocol):
     """Callback for a finished prefetch. `result` is None if the fetch was aborted."""
 
-    def __call__(self, own: OwnRequest, result: FetchResult | None) -> None: ...
+    def __call__(self, background: BackgroundRequest, result: FetchResult | None) -> None: ...
 
 
-class AheadFetcher:
+class PrefetchFetcher:
     """Sender of prefetch and refresh-ahead requests for all sites of a node."""
 
     def __init__(
@@ -69,121 +69,127 @@ class AheadFetcher:
 
     def find_origin(self, key: bytes) -> str | None:
         """Return the origin URL that would serve `key`, or None if prefetching is not allowed."""
-        site = self._find_site(make_own_request(primary_of(key)))
+        site = self._find_site(make_prefetch_request(primary_of(key)))
         return None if site is None else site.origin_url
 
-    def renew(self, key: bytes, on_end: OnEnd) -> bool:
+    def revalidate(self, key: bytes, on_end: OnEnd) -> bool:
         """Start revalidating a cached object before it expires; return whether it started."""
         chosen = self._find_selecting(key)
-        own = make_own_request(primary_of(key))
-        site = self._find_site(own)
+        background = make_prefetch_request(primary_of(key))
+        site = self._find_site(background)
         if site is None or chosen is None:
             return False
-        request = _make_request(site, own, chosen)
-        found, _ = site.look(request)
+        request = _make_request(site, background, chosen)
+        found, _ = site.look_up(request)
         try:
             if found is None or found.pinned is None or found.stored.key != key:
                 return False
             now_s = self._clock.wall_s()
-            plan = plan_renewal(request, found.stored, now_s, "refresh-ahead", site.policy)
-            return plan is not None and self._start(site, own, request, plan, found, on_end)
+            plan = plan_refresh_ahead(request, found.stored, now_s, "refresh-ahead", site.policy)
+            return plan is not None and self._start(site, background, request, plan, found, on_end)
         finally:
             if found is not None:
                 found.release()
 
-    def make_key(self, question: Question) -> bytes:
+    def make_key(self, query: ExplainQuery) -> bytes:
         """Compute the primary cache key of a request, using the query rules of its site."""
-        site = self._get_sites().find(question.authority)
-        query = PLAIN_QUERY if site is None else site.rules.query
-        return site_key(question.authority, question.target, query, scheme=question.scheme)
+        site = self._get_sites().find(query.authority)
+        query_rules = PLAIN_QUERY if site is None else site.rules.query
+        return site_key(query.authority, query.target, query_rules, scheme=query.scheme)
 
-    def normalise(self, url: str) -> str:
+    def normalize(self, url: str) -> str:
         """Normalize a URL by its site's query rules, and return the resulting cache key as a
         string.
         """
-        own = make_own_request(url.encode("latin-1"))
-        site = self._get_sites().find(own.authority)
+        background = make_prefetch_request(url.encode("latin-1"))
+        site = self._get_sites().find(background.authority)
         if site is None:
             return url
-        key = site_key(own.authority, own.target, site.rules.query, scheme=own.scheme)
+        key = site_key(
+            background.authority, background.target, site.rules.query, scheme=background.scheme
+        )
         return key.decode("latin-1")
 
     def is_missing(self, key: bytes) -> bool:
         """Whether a request for `key` would wait for the origin, and its response is likely
         cacheable.
         """
-        own = make_own_request(key)
-        site = self._find_site(own)
+        background = make_prefetch_request(key)
+        site = self._find_site(background)
         if site is None or not site.decisions.may_be_shared(key):
             return False
-        request = _make_request(site, own, _AS_BROWSERS)
-        found, plan = site.look(request)
+        request = _make_request(site, background, _BROWSER_ENCODINGS)
+        found, plan = site.look_up(request)
         if found is not None:
             found.release()
-        plan = site.lender.offer(request, plan) or plan
+        plan = site.stale_server.plan_stale(request, plan) or plan
         return isinstance(plan, Fetch | Revalidate) and plan.may_collapse
 
     def is_covered(self, key: bytes) -> bool:
         """Whether the site's staleness budget would allow serving the object stale for one more
         TTL.
         """
-        site = self._get_sites().find(make_own_request(primary_of(key)).authority)
-        if site is None or not site.lender.is_in_force:
+        site = self._get_sites().find(make_prefetch_request(primary_of(key)).authority)
+        if site is None or not site.stale_server.is_active:
             return False
         if (pinned := self._slab.acquire(key, touch=False)) is None:
             return False
         try:
             stored = StoredResponse.from_object(pinned)
-        except (EntryMalformed, InvalidFieldError):
+        except (EntryMalformed, InvalidHeaderError):
             return False
         finally:
             pinned.release()
-        return site.lender.covers(stored, 2 * stored.expires_s - stored.born_s)
+        return site.stale_server.covers(stored, 2 * stored.expires_s - stored.born_s)
 
     def fetch(self, key: bytes, on_end: OnEnd) -> bool:
         """Start prefetching an object that is missing or stale; return whether it started."""
-        return self._fetch(make_own_request(key), on_end)
+        return self._fetch(make_prefetch_request(key), on_end)
 
-    def copy(self, key: bytes, on_end: OnEnd) -> bool:
+    def copy_from_peer(self, key: bytes, on_end: OnEnd) -> bool:
         """Start copying an object from a peer, never the origin; return whether a fetch was
         started.
 
         This also works for sites that have prediction disabled.
         """
-        return self._fetch(replace(make_own_request(key), is_copy=True), on_end)
+        return self._fetch(replace(make_prefetch_request(key), is_copy=True), on_end)
 
     # ------------------------------------------------------------- helpers
 
-    def _fetch(self, own: OwnRequest, on_end: OnEnd) -> bool:
-        site = self._find_site(own)
+    def _fetch(self, background: BackgroundRequest, on_end: OnEnd) -> bool:
+        site = self._find_site(background)
         if site is None:
             return False
-        request = _make_request(site, own, _AS_BROWSERS)
-        found, plan = site.look(request)
+        request = _make_request(site, background, _BROWSER_ENCODINGS)
+        found, plan = site.look_up(request)
         try:
             if not isinstance(plan, Fetch | Revalidate) or not plan.may_collapse:
                 return False  # Already cached, or known to be uncacheable.
-            return self._start(site, own, request, plan, found, on_end)
+            return self._start(site, background, request, plan, found, on_end)
         finally:
             if found is not None:
                 found.release()
 
-    def _find_site(self, own: OwnRequest) -> SiteHandler | None:
+    def _find_site(self, background: BackgroundRequest) -> SiteHandler | None:
         sites = self._get_sites()
-        site = sites.find(own.authority)
-        if site is None or not (site.rules.config.prediction or own.is_copy):
+        site = sites.find(background.authority)
+        if site is None or not (site.rules.config.prediction or background.is_copy):
             return None
         # No client request has such a key, so nothing could use the response.
-        is_normalized = remove_dot_segments(own.target) == own.target
-        if not is_normalized or sites.is_object_api(own.authority, own.target):
+        is_normalized = remove_dot_segments(background.target) == background.target
+        if not is_normalized or sites.is_object_api(background.authority, background.target):
             return None
-        if own.target.startswith(_OF_THE_NODE) or find_secret(url_of(own.key), self._excluded):
+        if background.target.startswith(_NODE_PATH_PREFIX) or find_secret(
+            url_of(background.key), self._excluded
+        ):
             return None
         rules = site.rules
         if rules.is_https_shared:
-            own.scheme = b"https"
-        denial = rules.may_ask(own) or rules.find_denial(own, Fields(), self._clock.wall_s())
-        return None if denial is not None or rules.bypasses(own, Fields()) else site
+            background.scheme = b"https"
+        denial = rules.is_network_allowed(background) or rules.find_denial(
+            background, Headers(), self._clock.wall_s()
+        )
+        return None if denial is not None or rules.bypasses(background, Headers()) else site
 
     def _find_selecting(self, key: bytes) -> tuple[tuple[bytes, bytes | None], ...] | None:
         """Return the headers that select a cached variant; None if it is gone or varies by
@@ -198,26 +204,28 @@ class AheadFetcher:
             return None
         finally:
             pinned.release()
-        if any(map(names_client, meta.vary_names)):
+        if any(map(identifies_client, meta.vary_names)):
             return None
         return tuple(zip(meta.vary_names, meta.vary_values, strict=True))
 
     def _start(
         self,
         site: SiteHandler,
-        own: OwnRequest,
+        background: BackgroundRequest,
         request: CacheRequest,
         plan: Fetch | Revalidate,
-        found: Found | None,
+        found: LookupResult | None,
         on_end: OnEnd,
     ) -> bool:
         plan = replace(plan, fields=plan.fields.append(*PURPOSE))
-        facts = cast("RequestEvent", own)  # It has all the attributes that a GET needs.
-        return site.renewals.start(facts, request, plan, found, lambda result: on_end(own, result))
+        info = cast("RequestEvent", background)  # It has all the attributes that a GET needs.
+        return site.revalidator.start(
+            info, request, plan, found, lambda result: on_end(background, result)
+        )
 
 
 def _make_request(
-    site: SiteHandler, own: OwnRequest, chosen: tuple[tuple[bytes, bytes | None], ...]
+    site: SiteHandler, background: BackgroundRequest, chosen: tuple[tuple[bytes, bytes | None], ...]
 ) -> CacheRequest:
     """Build an anonymous request that has only the headers needed to select the variant.
 
@@ -225,12 +233,15 @@ def _make_request(
     original headers. Accept-Encoding goes through the site's rules, like that of a client.
     """
     codings = dict(chosen).get(ENCODING)
-    request = site.ask(own, _FOR_PAGES if codings is None else _FOR_PAGES.append(ENCODING, codings))
-    fields = request.fields
+    request = site.request_origin(
+        background,
+        _NAVIGATION_HEADERS if codings is None else _NAVIGATION_HEADERS.append(ENCODING, codings),
+    )
+    headers = request.fields
     for name, value in chosen:
         if name == ENCODING or is_stand_in(name):
             continue
-        fields = fields.without(name)
+        headers = headers.without(name)
         if value is not None:
-            fields = fields.append(name, value)
-    return replace(request, fields=fields)
+            headers = headers.append(name, value)
+    return replace(request, fields=headers)

@@ -14,24 +14,24 @@ from neuro.cache import (
     CacheRequest,
     Outcome,
     PassThrough,
-    Refuse,
+    Reject,
     Serve,
     build_first_reply,
     build_reply,
     on_origin_failure,
 )
-from neuro.errors import TurnedAway, UpstreamBusy, UpstreamError, UpstreamTimeout
+from neuro.errors import RequestShed, UpstreamBusy, UpstreamError, UpstreamTimeout
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.headers import Fields
-from neuro.overload.waiting_page import WAITED, answer_turned_away
-from neuro.peers.request import is_lookup, peer_question
+from neuro.http.headers import Headers
+from neuro.overload.waiting_page import REASON_QUEUED, send_shed_response
+from neuro.peers.request import is_lookup, peer_operation
 from neuro.proxy.fetch_result import (
     Denied,
     Failed,
     Fallback,
     Filling,
     Freshened,
-    Refused,
+    Rejected,
     Relayed,
     Sliced,
     Source,
@@ -40,8 +40,8 @@ from neuro.proxy.fetch_result import (
     Switched,
 )
 from neuro.proxy.passthrough import pass_response, relay_entry
-from neuro.proxy.response_sender import answer_reply
-from neuro.proxy.synthetic_responses import answer_denial, answer_failure, answer_refusal
+from neuro.proxy.response_sender import send_reply
+from neuro.proxy.synthetic_responses import send_denial, send_origin_error, send_rejection
 from neuro.proxy.websocket_tunnels import TUNNELS_FULL
 
 if TYPE_CHECKING:
@@ -49,15 +49,15 @@ if TYPE_CHECKING:
 
     from neuro.cache import Plan, SharedCachePolicy
     from neuro.clock import Clock
-    from neuro.overload.priority import SiteLine
+    from neuro.overload.priority import PriorityClassifier
     from neuro.proxy.cache_fill import FillRun
-    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.session import ClientExchange
     from neuro.proxy.slices.sender import SliceSender
     from neuro.proxy.websocket_tunnels import Tunnels
 
 
-class Answerer:
+class Responder:
     """Answers the requests of one site."""
 
     def __init__(
@@ -68,7 +68,7 @@ class Answerer:
         sender: SliceSender,
         tunnels: Tunnels,
         start_run: Callable[[FillRun], None],
-        line: SiteLine,
+        line: PriorityClassifier,
     ) -> None:
         self._line = line
         self._policy = policy
@@ -77,12 +77,12 @@ class Answerer:
         self._tunnels = tunnels
         self._start_run = start_run
 
-    async def answer(
+    async def respond(
         self,
         exchange: ClientExchange,
         request: CacheRequest,
         plan: Plan,
-        found: Found | None,
+        found: LookupResult | None,
         source: Source,
     ) -> None:
         """Gives the request its one answer; the caller keeps `found` pinned.
@@ -94,29 +94,29 @@ class Answerer:
         exchange.reason = plan.reason
         now_s = self._clock.wall_s()
         if isinstance(source, Denied):
-            answer_denial(exchange, source.denial, now_s=now_s)
-        elif isinstance(source, Refused):
-            answer_refusal(exchange, source.status, source.reason, now_s=now_s)
+            send_denial(exchange, source.denial, now_s=now_s)
+        elif isinstance(source, Rejected):
+            send_rejection(exchange, source.status, source.reason, now_s=now_s)
         elif isinstance(source, Switched):
             if not await self._tunnels.join(exchange, source.response, source.fields):
-                answer_refusal(exchange, 503, TUNNELS_FULL, now_s=now_s)
+                send_rejection(exchange, 503, TUNNELS_FULL, now_s=now_s)
         elif isinstance(source, Failed):
-            await self._answer_failed(exchange, request, plan, found, source.error)
+            await self._serve_failure(exchange, request, plan, found, source.error)
         elif isinstance(source, Filling):
-            await self._answer_filling(exchange, request, plan, source)
+            await self._serve_filling(exchange, request, plan, source)
         elif isinstance(source, Relayed):
             await self._relay(exchange, request, plan, source)
         elif isinstance(source, Streaming):
             await self._stream(exchange, request, plan, source)
         else:
-            await self._answer_stored(exchange, request, plan, found, source)
+            await self._serve_stored(exchange, request, plan, found, source)
 
-    async def _answer_stored(
+    async def _serve_stored(
         self,
         exchange: ClientExchange,
         request: CacheRequest,
         plan: Plan,
-        found: Found | None,
+        found: LookupResult | None,
         source: Stored | Freshened | Fallback | Sliced,
     ) -> None:
         """From the slab: head and bytes leave without a copy."""
@@ -130,7 +130,7 @@ class Answerer:
                 source.found.release()
             return
         if isinstance(source, Freshened):
-            status = self._tell_wait(exchange, stored_status(plan, source.status))
+            status = self._record_queue_wait(exchange, stored_status(plan, source.status))
             reply = build_reply(request, source.stored, now_s, status)
             outcome = Outcome.REVALIDATED
         elif isinstance(source, Stored) and source.waited_for:
@@ -159,8 +159,10 @@ class Answerer:
         is_passed = isinstance(plan, PassThrough)
         status = passed_status(plan, source.response.head.status, source.reason)
         exchange.reason = source.reason
-        fields = source.fields.append(b"Cache-Status", self._tell_wait(exchange, status).to_bytes())
-        may_collapse = not isinstance(plan, PassThrough | Refuse | Serve) and plan.may_collapse
+        fields = source.fields.append(
+            b"Cache-Status", self._record_queue_wait(exchange, status).to_bytes()
+        )
+        may_collapse = not isinstance(plan, PassThrough | Reject | Serve) and plan.may_collapse
         await pass_response(
             exchange,
             source.response,
@@ -169,15 +171,15 @@ class Answerer:
             untold=request.fields if may_collapse else None,
         )
 
-    async def _answer_filling(
+    async def _serve_filling(
         self, exchange: ClientExchange, request: CacheRequest, plan: Plan, source: Filling
     ) -> None:
         """A response that is being stored, as its bytes arrive."""
         run = source.run
-        status = self._tell_wait(exchange, stored_status(plan, source.status))
+        status = self._record_queue_wait(exchange, stored_status(plan, source.status))
         if isinstance(plan, PassThrough):
             # Preconditions and ranges mean nothing to a method other than GET and HEAD.
-            request = CacheRequest(request.method, request.key, Fields())
+            request = CacheRequest(request.method, request.key, Headers())
         if source.peer:
             exchange.reason = f"peer-{source.peer}"
             status = replace(status, detail=exchange.reason.encode("ascii"))
@@ -194,30 +196,30 @@ class Answerer:
                 exchange.start(reply.status, reply.fields, length=None, outcome=Outcome.MISS)
                 done = run.lead(exchange)
             else:
-                answer_reply(exchange, reply, run.handle, outcome=Outcome.MISS)
+                send_reply(exchange, reply, run.handle, outcome=Outcome.MISS)
         finally:
             self._start_run(run)
         if done is not None:
             await asyncio.shield(done)
 
-    async def _answer_failed(
+    async def _serve_failure(
         self,
         exchange: ClientExchange,
         request: CacheRequest,
         plan: Plan,
-        found: Found | None,
+        found: LookupResult | None,
         error: UpstreamError,
     ) -> None:
         """A stale answer where there is one that may be given, else the failure."""
         now_s = self._clock.wall_s()
         # Another node has a line of its own, in which its client may stand better.
-        is_for_node = peer_question(exchange.request) is not None
-        if isinstance(error, TurnedAway) and (is_for_node or isinstance(plan, PassThrough)):
-            answer_turned_away(exchange, error, now_s=now_s)
+        is_for_node = peer_operation(exchange.request) is not None
+        if isinstance(error, RequestShed) and (is_for_node or isinstance(plan, PassThrough)):
+            send_shed_response(exchange, error, now_s=now_s)
             return
         if isinstance(plan, PassThrough) or is_lookup(exchange.request):
             exchange.reason = error.code
-            answer_failure(exchange, error, now_s=now_s)
+            send_origin_error(exchange, error, now_s=now_s)
             return
         fallback = on_origin_failure(
             request,
@@ -230,25 +232,25 @@ class Answerer:
         if isinstance(fallback, Serve) and found is not None:
             await self._sender.reply(exchange, request, found, fallback.reply, fallback.outcome)
             return
-        if isinstance(error, TurnedAway):
-            answer_turned_away(exchange, error, now_s=now_s)
+        if isinstance(error, RequestShed):
+            send_shed_response(exchange, error, now_s=now_s)
             return
         # A full pool is no failure of the origin, which the fallback speaks of.
         is_busy = isinstance(error, UpstreamBusy)
-        status = fallback.status if isinstance(fallback, Refuse) and not is_busy else None
-        answer_failure(exchange, error, now_s=now_s, status=status)
+        status = fallback.status if isinstance(fallback, Reject) and not is_busy else None
+        send_origin_error(exchange, error, now_s=now_s, status=status)
 
-    def _tell_wait(self, exchange: ClientExchange, status: CacheStatus) -> CacheStatus:
+    def _record_queue_wait(self, exchange: ClientExchange, status: CacheStatus) -> CacheStatus:
         """Where a request has stood in a line, that is why it took so long."""
-        if not self._line.has_waited(exchange.request):
+        if not self._line.was_queued(exchange.request):
             return status
-        exchange.reason = WAITED
-        return replace(status, detail=WAITED.encode("ascii"))
+        exchange.reason = REASON_QUEUED
+        return replace(status, detail=REASON_QUEUED.encode("ascii"))
 
 
 def _forward_of(plan: Plan) -> bytes | None:
     """Why the request went forward, as Cache-Status says it."""
-    return None if isinstance(plan, Serve | Refuse) else plan.forward
+    return None if isinstance(plan, Serve | Reject) else plan.forward
 
 
 def stored_status(plan: Plan, status: int, detail: bytes | None = None) -> CacheStatus:

@@ -12,14 +12,14 @@ from neuro.http.content.ranges import Span, make_frame
 
 if TYPE_CHECKING:
     from neuro.cache.plans import Reply
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
     from neuro.proxy.session import ClientExchange
 
 _BODILESS = frozenset((204, 304))
 _BOUNDARY_BYTES: Final = 16  # Random, so that content cannot be crafted to contain it.
 
 
-def frame_reply(reply: Reply) -> tuple[list[bytes | Span], Fields, int | None]:
+def frame_reply(reply: Reply) -> tuple[list[bytes | Span], Headers, int | None]:
     """Lay out the body of a cached response, adding multipart framing if it has several ranges.
 
     Returns:
@@ -39,7 +39,7 @@ def frame_reply(reply: Reply) -> tuple[list[bytes | Span], Fields, int | None]:
     return items, reply.fields.replace(b"Content-Type", frame.media_type), frame.length
 
 
-def answer_reply(exchange: ClientExchange, reply: Reply, handle: int, *, outcome: int) -> None:
+def send_reply(exchange: ClientExchange, reply: Reply, handle: int, *, outcome: int) -> None:
     """Send a response whose body is in the cached object `handle`, which may still be filling.
 
     The caller must keep the object pinned until this returns.
@@ -48,9 +48,9 @@ def answer_reply(exchange: ClientExchange, reply: Reply, handle: int, *, outcome
         ClientGone: The client has disconnected.
     """
     if reply.status in _BODILESS or reply.length == 0:
-        exchange.answer_head(reply.status, reply.fields, length=reply.length, outcome=outcome)
+        exchange.send_headers(reply.status, reply.fields, length=reply.length, outcome=outcome)
     elif not reply.parts:
-        exchange.answer_object(
+        exchange.send_object(
             handle,
             reply.status,
             reply.fields,
@@ -59,8 +59,8 @@ def answer_reply(exchange: ClientExchange, reply: Reply, handle: int, *, outcome
             outcome=outcome,
         )
     else:
-        items, fields, length = frame_reply(reply)
-        exchange.start(reply.status, fields, length=length, outcome=outcome)
+        items, headers, length = frame_reply(reply)
+        exchange.start(reply.status, headers, length=length, outcome=outcome)
         for item in items:
             if isinstance(item, bytes):
                 exchange.put(item)

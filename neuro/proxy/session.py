@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Protocol
 
 from neuro.cache import WORDS, Outcome
 from neuro.errors import NeuroCacheError
-from neuro.http.headers import FieldLine, Fields
+from neuro.http.headers import Header, Headers
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable
 
     from neuro.native import RequestEvent
-    from neuro.proxy.decision_log import Decisions
+    from neuro.proxy.decision_log import DecisionLog
     from neuro.rules.cors_and_error_pages import Page
 
 BODY_WINDOW_BYTES = 262_144
@@ -32,19 +32,19 @@ WRITE_HIGH_BYTES = 262_144
 """High-water mark of queued response bytes (NC_WRITE_HIGH_BYTES), above which a writer waits."""
 
 
-class AnswerSink(Protocol):
+class ResponseSink(Protocol):
     """The transport that sends a response: the native engine, or a connection to a peer.
 
     Each method returns False if the client has already disconnected.
     """
 
-    def inform(self, request: int, status: int, fields: bytes) -> bool: ...
+    def inform(self, request: int, status: int, headers: bytes) -> bool: ...
     def read(self, request: int, count: int) -> bool: ...
-    def answer(
+    def respond(
         self,
         request: int,
         status: int,
-        fields: bytes,
+        headers: bytes,
         *,
         length: int | None,
         outcome: int,
@@ -87,7 +87,7 @@ class Signal:
         finally:
             self._future = None
 
-    def give(self) -> None:
+    def notify(self) -> None:
         """Wake the waiting task, if there is one."""
         if self._future is not None and not self._future.done():
             self._future.set_result(None)
@@ -96,7 +96,7 @@ class Signal:
 class _Stage(enum.Enum):
     WAITING = enum.auto()  # No final response headers have been sent.
     STARTED = enum.auto()  # Headers are sent, and the body follows.
-    ANSWERED = enum.auto()  # The engine sends the rest.
+    FINISHED = enum.auto()  # The engine sends the rest.
     GONE = enum.auto()
 
 
@@ -115,25 +115,25 @@ class ClientExchange:
         "_granted_bytes",
         "_is_withheld",
         "_queued_bytes",
-        "_room",
         "_stage",
         "_turn",
+        "_writable",
         "added",
-        "answered",
+        "collapse_key",
         "decisions",
-        "fields",
-        "flight_key",
+        "headers",
         "keep",
-        "notes",
+        "log_reasons",
         "pages",
         "reason",
         "request",
         "requeue",
+        "sent",
         "shows_outcome",
         "task",
     )
 
-    def __init__(self, engine: AnswerSink, request: RequestEvent) -> None:
+    def __init__(self, engine: ResponseSink, request: RequestEvent) -> None:
         self._engine = engine
         self._stage = _Stage.WAITING
         self._body: deque[bytes] = deque()
@@ -142,24 +142,24 @@ class ClientExchange:
         self._queued_bytes = 0
         self._is_withheld = request.expects_continue  # Until the first read of the body.
         self._body_arrival = Signal()
-        self._room = Signal()
+        self._writable = Signal()
         self._turn = Signal()
         self.request = request
-        self.fields = Fields(request.fields)
+        self.headers = Headers(request.headers)
         self.task: asyncio.Task[None] | None = None
         self.keep: Callable[[asyncio.Task[None]], None] | None = None
         """Adopts the handler's task if the client disconnects, because others wait for its fetch.
         """
         self.requeue: Callable[[ClientExchange], None] | None = None
         """Puts the request back into the fair queue; None if it did not come through one."""
-        self.added: tuple[FieldLine, ...] = ()  # Headers that the site adds to every response.
+        self.added: tuple[Header, ...] = ()  # Headers that the site adds to every response.
         self.shows_outcome = False  # Whether to add X-Cache.
         self.pages: tuple[Page, ...] = ()
         self.reason = ""  # The reason shown in the access log.
-        self.answered = (0, 0)  # Status and outcome, once they are sent.
-        self.notes: dict[int, str] | None = None
-        self.decisions: Decisions | None = None  # Log that records the decision.
-        self.flight_key = request.key  # Key for request collapsing.
+        self.sent = (0, 0)  # Status and outcome, once they are sent.
+        self.log_reasons: dict[int, str] | None = None
+        self.decisions: DecisionLog | None = None  # Log that records the decision.
+        self.collapse_key = request.key  # Key for request collapsing.
 
     # -------------------------------------------------------------- state
 
@@ -174,9 +174,9 @@ class ClientExchange:
         return self._stage is not _Stage.WAITING
 
     @property
-    def is_answered(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether the response is complete or the client has disconnected."""
-        return self._stage in (_Stage.ANSWERED, _Stage.GONE)
+        return self._stage in (_Stage.FINISHED, _Stage.GONE)
 
     async def wait_for_turn(self) -> None:
         """Wait in the fair queue again, after an event that wakes many requests at once."""
@@ -186,7 +186,7 @@ class ClientExchange:
 
     def on_turn(self) -> None:
         """End `wait_for_turn`; does nothing if the handler has been cancelled since."""
-        self._turn.give()
+        self._turn.notify()
 
     # ------------------------------------------------------- request body
 
@@ -221,36 +221,44 @@ class ClientExchange:
 
     # ----------------------------------------------------------- response
 
-    def inform(self, status: int, lines: Iterable[FieldLine]) -> None:
+    def inform(self, status: int, headers: Iterable[Header]) -> None:
         """Send an informational (1xx) response other than 101. Source: RFC 9110 section 15.2."""
         if self._stage is _Stage.WAITING:
-            self._engine.inform(self.request.request, status, Fields(lines).to_bytes())
+            self._engine.inform(self.request.request, status, Headers(headers).to_bytes())
 
-    def answer_bytes(
-        self, status: int, fields: Fields, body: bytes, *, outcome: int, close: bool = False
+    def send_bytes(
+        self, status: int, headers: Headers, body: bytes, *, outcome: int, close: bool = False
     ) -> None:
         """Send a complete response whose body is in memory."""
         is_bodiless = not body or status in (204, 304) or self.request.method == b"HEAD"
         self._begin(
-            status, fields, length=len(body), outcome=outcome, close=close, more=not is_bodiless
+            status, headers, length=len(body), outcome=outcome, close=close, more=not is_bodiless
         )
-        self._stage = _Stage.ANSWERED if is_bodiless else _Stage.STARTED
+        self._stage = _Stage.FINISHED if is_bodiless else _Stage.STARTED
         if not is_bodiless:
             self._check(self._engine.write(self.request.request, body))
             self.finish()
 
-    def answer_head(self, status: int, fields: Fields, *, length: int | None, outcome: int) -> None:
+    def send_headers(
+        self, status: int, headers: Headers, *, length: int | None, outcome: int
+    ) -> None:
         """Send a response without a body. `length` is the Content-Length, as for HEAD."""
-        self._begin(status, fields, length=length, outcome=outcome)
-        self._stage = _Stage.ANSWERED
+        self._begin(status, headers, length=length, outcome=outcome)
+        self._stage = _Stage.FINISHED
 
     def start(
-        self, status: int, fields: Fields, *, length: int | None, outcome: int, close: bool = False
+        self,
+        status: int,
+        headers: Headers,
+        *,
+        length: int | None,
+        outcome: int,
+        close: bool = False,
     ) -> None:
         """Send the response headers. If there is a body, continue with `write` and `finish`."""
-        self._begin(status, fields, length=length, outcome=outcome, close=close)
+        self._begin(status, headers, length=length, outcome=outcome, close=close)
         is_bodiless = length == 0 or status in (204, 304) or self.request.method == b"HEAD"
-        self._stage = _Stage.ANSWERED if is_bodiless else _Stage.STARTED
+        self._stage = _Stage.FINISHED if is_bodiless else _Stage.STARTED
 
     async def write(self, data: bytes, lag_bytes_max: int = 0) -> None:
         """Queue response body bytes, then wait while more than `WRITE_HIGH_BYTES` are unsent.
@@ -263,7 +271,7 @@ class ClientExchange:
             ClientGone: The client has disconnected.
         """
         self.put(data)
-        await self.wait_for_room(lag_bytes_max)
+        await self.wait_writable(lag_bytes_max)
 
     def put(self, data: bytes) -> None:
         """Queue a small amount of response body without waiting for backpressure."""
@@ -280,26 +288,26 @@ class ClientExchange:
         self._queued_bytes += length
         self._check(self._engine.write_object(self.request.request, handle, offset, length))
 
-    async def wait_for_room(self, lag_bytes_max: int = 0) -> None:
+    async def wait_writable(self, lag_bytes_max: int = 0) -> None:
         """Wait until the unsent bytes are within `WRITE_HIGH_BYTES`, or `lag_bytes_max` if larger.
 
         Raises:
             ClientGone: The client has disconnected.
         """
         while self._queued_bytes > max(WRITE_HIGH_BYTES, lag_bytes_max):
-            await self._room.wait()
+            await self._writable.wait()
             self._require_present()
 
     def finish(self) -> None:
         """Mark the response body as complete."""
         self._check(self._engine.finish(self.request.request))
-        self._stage = _Stage.ANSWERED
+        self._stage = _Stage.FINISHED
 
-    def answer_object(
+    def send_object(
         self,
         handle: int,
         status: int,
-        fields: Fields,
+        headers: Headers,
         *,
         length: int | None,
         outcome: int,
@@ -310,29 +318,29 @@ class ClientExchange:
         The object may still be filling. The caller's pin is needed only until this returns.
         """
         self._begin(
-            status, fields, length=length, outcome=outcome, object_handle=handle, offset=offset
+            status, headers, length=length, outcome=outcome, object_handle=handle, offset=offset
         )
-        self._stage = _Stage.ANSWERED
+        self._stage = _Stage.FINISHED
 
     def abort(self) -> None:
         """Abort the response, so that the client cannot mistake a truncated body for a complete
         one.
         """
-        if self._stage not in (_Stage.GONE, _Stage.ANSWERED):
-            self._stage = _Stage.ANSWERED
+        if self._stage not in (_Stage.GONE, _Stage.FINISHED):
+            self._stage = _Stage.FINISHED
             self._engine.abort(self.request.request)
 
-    async def leave_http(self, begin: Callable[[int], bool]) -> None:
+    async def switch_to_tunnel(self, begin: Callable[[int], bool]) -> None:
         """Hand the connection to the tunnel that `begin` opens, and wait until the tunnel closes.
 
         Raises:
             ClientGone: The client has already disconnected.
         """
         self._require_present()
-        self._note_reason()
+        self._record_reason()
         self._check(begin(self.request.request))
-        self._stage = _Stage.ANSWERED
-        await self._room.wait()
+        self._stage = _Stage.FINISHED
+        await self._writable.wait()
 
     # ------------------------------------------ events from the dispatcher
 
@@ -340,21 +348,21 @@ class ClientExchange:
         """Buffer a chunk of the request body from the engine, and wake its reader."""
         self._body.append(data)
         self._body_ended = self._body_ended or is_last
-        self._body_arrival.give()
+        self._body_arrival.notify()
 
     def on_writable(self) -> None:
         """Resume the writer, because the engine's send queue is below its low-water mark."""
         self._queued_bytes = 0
-        self._room.give()
+        self._writable.notify()
 
     def on_closed(self, is_complete: bool) -> None:
         """Record that the engine has ended the request, and wake any waiting reader or writer."""
-        self._stage = _Stage.ANSWERED if is_complete else _Stage.GONE
+        self._stage = _Stage.FINISHED if is_complete else _Stage.GONE
         self._granted_bytes = 0  # A reader then requests more and sees the end.
-        self._body_arrival.give()
-        self._room.give()
+        self._body_arrival.notify()
+        self._writable.notify()
 
-    def let_go(self) -> None:
+    def abandon(self) -> None:
         """Cancel the handler after a client disconnect, or pass its task to `keep` if set."""
         if self.task is None:
             return
@@ -368,7 +376,7 @@ class ClientExchange:
     def _begin(
         self,
         status: int,
-        fields: Fields,
+        headers: Headers,
         *,
         length: int | None,
         outcome: int,
@@ -379,19 +387,19 @@ class ClientExchange:
     ) -> None:
         self._require_present()
         if self.added:
-            fields = fields.without(*(name for name, _ in self.added)).extend(self.added)
+            headers = headers.without(*(name for name, _ in self.added)).extend(self.added)
         if self.shows_outcome:
-            fields = fields.replace(b"X-Cache", WORDS[outcome])
-        self._note_reason()
-        self.answered = (status, outcome)
+            headers = headers.replace(b"X-Cache", WORDS[outcome])
+        self._record_reason()
+        self.sent = (status, outcome)
         if self.decisions is not None and outcome != Outcome.HIT:
-            word = WORDS[outcome].decode("ascii")
-            self.decisions.note(self.request.key, word, self.reason, status)
+            cache_status = WORDS[outcome].decode("ascii")
+            self.decisions.record(self.request.key, cache_status, self.reason, status)
         self._check(
-            self._engine.answer(
+            self._engine.respond(
                 self.request.request,
                 status,
-                fields.to_bytes(),
+                headers.to_bytes(),
                 length=length,
                 outcome=outcome,
                 object_handle=object_handle,
@@ -401,9 +409,9 @@ class ClientExchange:
             )
         )
 
-    def _note_reason(self) -> None:
-        if self.notes is not None:
-            self.notes[self.request.serial] = self.reason
+    def _record_reason(self) -> None:
+        if self.log_reasons is not None:
+            self.log_reasons[self.request.serial] = self.reason
 
     def _check(self, is_present: bool) -> None:
         if not is_present:

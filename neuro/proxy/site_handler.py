@@ -15,28 +15,28 @@ from neuro.cache import (
     Fetch,
     Outcome,
     PassThrough,
-    Refuse,
+    Reject,
     Revalidate,
     Role,
     Serve,
     StorePlan,
     StreamOnly,
-    Verdict,
+    WakeAction,
     plan_request,
 )
-from neuro.cache.key import all_keys, is_otherwise, url_of
-from neuro.cache.purge_rule import Kind, Selector
-from neuro.errors import TurnedAway, UpstreamError
+from neuro.cache.key import all_keys, has_implicit_vary, url_of
+from neuro.cache.purge_rule import Selector, SelectorKind
+from neuro.errors import RequestShed, UpstreamError
 from neuro.http.caching.invalidation import find_current_etag
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding import remove_own_hop
-from neuro.http.proxying.implicit_vary import asks_ahead
-from neuro.peers.request import is_lookup, peer_question
+from neuro.http.proxying.implicit_vary import is_browser_prefetch
+from neuro.peers.request import is_lookup, peer_operation
 from neuro.proxy.fetch_result import (
     Denied,
     Failed,
     Filling,
-    Refused,
+    Rejected,
     Source,
     Stored,
     Streaming,
@@ -44,7 +44,7 @@ from neuro.proxy.fetch_result import (
     Waited,
 )
 from neuro.proxy.slices.source import SliceChanged
-from neuro.proxy.synthetic_responses import answer_failure, count_request
+from neuro.proxy.synthetic_responses import count_request, send_origin_error
 from neuro.proxy.websocket_tunnels import TUNNELS_FULL
 from neuro.upstream.request import UPGRADE
 from neuro.upstream.response import SWITCHING_PROTOCOLS
@@ -54,21 +54,21 @@ if TYPE_CHECKING:
 
     from neuro.cache import CacheRequest, Plan, SharedCachePolicy
     from neuro.clock import Clock
-    from neuro.http.headers import FieldLine
+    from neuro.http.headers import Header
     from neuro.prefetch.early_hints import SiteHints
-    from neuro.proxy.background_revalidation import Renewals
-    from neuro.proxy.cache_storage import Shelf
-    from neuro.proxy.collapsed_requests import Flights
+    from neuro.proxy.background_revalidation import BackgroundRevalidator
+    from neuro.proxy.cache_storage import CacheStorage
+    from neuro.proxy.collapsed_requests import CollapsedRequests
     from neuro.proxy.fetch import OriginFetcher
     from neuro.proxy.forward import Forwarder
-    from neuro.proxy.lookup_result import Found
-    from neuro.proxy.responder import Answerer
+    from neuro.proxy.lookup_result import LookupResult
+    from neuro.proxy.responder import Responder
     from neuro.proxy.session import ClientExchange
     from neuro.proxy.slices.storage import SliceStore
     from neuro.proxy.websocket_tunnels import Tunnels
     from neuro.rules.response_transform import BodySource
     from neuro.rules.site_rules import SiteRules
-    from neuro.upstream.origin_set import Origins
+    from neuro.upstream.origin_set import OriginSet
 
 _AGAIN: Final = b""  # in place of the reason for which a request waited: it did not
 
@@ -85,35 +85,35 @@ class SiteHandler:
         self,
         *,
         fetcher: OriginFetcher,
-        origins: Origins,
+        origins: OriginSet,
         forwarder: Forwarder,
         rules: SiteRules,
         policy: SharedCachePolicy,
-        shelf: Shelf,
-        flights: Flights,
+        storage: CacheStorage,
+        flights: CollapsedRequests,
         clock: Clock,
         slices: SliceStore,
         tunnels: Tunnels,
-        answerer: Answerer,
-        renewals: Renewals,
+        responder: Responder,
+        revalidator: BackgroundRevalidator,
         hints: SiteHints,
         is_plain: bool,
     ) -> None:
         self.is_plain = is_plain  # whether the engine may be taught to fetch for it
         self.hints = hints
-        self.renewals = renewals
-        self.lender = fetcher.lender
-        self._answerer = answerer
+        self.revalidator = revalidator
+        self.stale_server = fetcher.stale_server
+        self._responder = responder
         self._tunnels = tunnels
         self._slices = slices
         self.fetcher = fetcher
         self.origins = origins
         self.forwarder = forwarder
-        self.ask = forwarder.ask
+        self.request_origin = forwarder.to_cache_request
         self.line = forwarder.line
         self.policy = policy
-        self._shelf = shelf
-        self.decisions = shelf.decisions
+        self._storage = storage
+        self.decisions = storage.decisions
         self._flights = flights
         self._clock = clock
         self.rules = rules
@@ -127,8 +127,8 @@ class SiteHandler:
         """Answers one request."""
         exchange.decisions = self.decisions
         facts = exchange.request
-        request = self.ask(facts, exchange.fields, has_body=facts.has_body)
-        exchange.flight_key = request.flight_key
+        request = self.request_origin(facts, exchange.headers, has_body=facts.has_body)
+        exchange.collapse_key = request.flight_key
         waited_for: bytes | None = None
         for round_index in range(ROUNDS_MAX):
             is_last = round_index == ROUNDS_MAX - 1
@@ -155,20 +155,20 @@ class SiteHandler:
         self._flights.meet(request.flight_key)
         found, plan = self._decide(exchange, request, is_last=is_last)
         if found is not None and found.is_in_doubt:
-            await self._shelf.check(found)
+            await self._storage.check(found)
             found, plan = self._decide(exchange, request, is_last=is_last)
         try:
             source = await self._get(exchange, request, plan, found, waited_for, is_last)
             if isinstance(source, Waited):
                 return source.forward
             if source is not None:
-                await self._answerer.answer(exchange, request, plan, found, source)
+                await self._responder.respond(exchange, request, plan, found, source)
             return None
         except SliceChanged as error:
             if not is_last:
                 return _AGAIN
             failure = UpstreamError(str(error), origin=self.origins.url)
-            answer_failure(exchange, failure, now_s=self._clock.wall_s())
+            send_origin_error(exchange, failure, now_s=self._clock.wall_s())
             return None
         finally:
             if found is not None:
@@ -178,45 +178,45 @@ class SiteHandler:
 
     def _decide(
         self, exchange: ClientExchange, request: CacheRequest, *, is_last: bool
-    ) -> tuple[Found | None, Plan]:
+    ) -> tuple[LookupResult | None, Plan]:
         """What is stored, and the plan; the caller releases what was found."""
         facts = exchange.request
         if facts.is_upgrade:  # the client wants to leave HTTP: its origin decides
-            if not self._tunnels.has_place(facts.client_address):
-                return None, Refuse(503, TUNNELS_FULL)
+            if not self._tunnels.has_slot(facts.client_address):
+                return None, Reject(503, TUNNELS_FULL)
             return None, PassThrough(request.method, request.fields, b"bypass", "upgrade")
-        if self.rules.bypasses(facts, exchange.fields):
+        if self.rules.bypasses(facts, exchange.headers):
             return None, PassThrough(facts.method, request.fields, b"bypass", "rule")
         # Where each answer is in another version, only one that has all of it helps in the end.
         # A node wants what it asks for: it has looked for the page itself.
-        is_client = peer_question(facts) is None
+        is_client = peer_operation(facts) is None
         # Who has an answer of its own on the way does not follow a fill, which may break off.
-        return self.look(
+        return self.look_up(
             request, joins_fills=not facts.fetch, has_slices=not is_last, may_take_page=is_client
         )
 
-    def look(
+    def look_up(
         self,
         request: CacheRequest,
         *,
         joins_fills: bool = True,
         has_slices: bool = True,
         may_take_page: bool = True,
-    ) -> tuple[Found | None, Plan]:
+    ) -> tuple[LookupResult | None, Plan]:
         """What is stored for a request, and what is to be done with it now; the caller releases.
 
         Args:
             may_take_page: whether a prefetch may have what is stored for visitors.
         """
-        may_take_page = may_take_page and is_otherwise(request.key)
-        if may_take_page and asks_ahead(request.fields, self.rules.asking):
-            found, plan = self.look(replace(request, key=url_of(request.key)))
+        may_take_page = may_take_page and has_implicit_vary(request.key)
+        if may_take_page and is_browser_prefetch(request.fields, self.rules.vary_names):
+            found, plan = self.look_up(replace(request, key=url_of(request.key)))
             if isinstance(plan, Serve) and plan.outcome is Outcome.HIT:
                 return found, plan
             if found is not None:
                 found.release()
         languages = self.policy.selects_language
-        found = self._shelf.find(request, joins_fills=joins_fills, selects_language=languages)
+        found = self._storage.find(request, joins_fills=joins_fills, selects_language=languages)
         plan = plan_request(
             request,
             None if found is None else found.stored,
@@ -227,7 +227,9 @@ class SiteHandler:
         )
         if found is not None and found.is_filling and not isinstance(plan, Serve):
             # Only a stored object can be validated or fallen back to.
-            return self.look(request, joins_fills=False, has_slices=has_slices, may_take_page=False)
+            return self.look_up(
+                request, joins_fills=False, has_slices=has_slices, may_take_page=False
+            )
         return found, plan
 
     def _deny(self, exchange: ClientExchange) -> Denied | None:
@@ -235,10 +237,10 @@ class SiteHandler:
         rules = self.rules
         if not rules.may_deny_misses:
             return None
-        if peer_question(exchange.request) is not None:
+        if peer_operation(exchange.request) is not None:
             return None  # counted where the client asked
         now_ms = self._clock.monotonic_ms()
-        denial = rules.count_named(exchange.request, exchange.fields, now_ms, is_miss=True)
+        denial = rules.count_named(exchange.request, exchange.headers, now_ms, is_miss=True)
         if denial is None and not rules.limits.counts_hits:
             denial = count_request(exchange, rules, self._clock)
         return None if denial is None else Denied(denial)
@@ -250,7 +252,7 @@ class SiteHandler:
         exchange: ClientExchange,
         request: CacheRequest,
         plan: Plan,
-        found: Found | None,
+        found: LookupResult | None,
         waited_for: bytes | None,
         is_last: bool,
     ) -> Source | Waited | None:
@@ -261,14 +263,16 @@ class SiteHandler:
             return denied
         if isinstance(plan, Serve):
             if plan.refresh is not None and found is not None:
-                self.renewals.refresh(exchange.request, request, plan.refresh, found)
+                self.revalidator.refresh(exchange.request, request, plan.refresh, found)
             return Stored(plan, waited_for)
-        if isinstance(plan, Refuse):
-            return Refused(plan.status, plan.reason)
+        if isinstance(plan, Reject):
+            return Rejected(plan.status, plan.reason)
         if isinstance(plan, PassThrough):
             return await self._pass(exchange, request, plan, found)
-        if lent := self.lender.lend(exchange.request, request, plan, found, self.renewals):
-            return Stored(lent, None)
+        if stale_hit := self.stale_server.serve_stale(
+            exchange.request, request, plan, found, self.revalidator
+        ):
+            return Stored(stale_hit, None)
         return await self._join_or_fetch(exchange, request, plan, found, is_last)
 
     async def _join_or_fetch(
@@ -276,7 +280,7 @@ class SiteHandler:
         exchange: ClientExchange,
         request: CacheRequest,
         plan: Fetch | Revalidate,
-        found: Found | None,
+        found: LookupResult | None,
         is_last: bool,
     ) -> Source | Waited | None:
         number = exchange.request.request
@@ -286,18 +290,18 @@ class SiteHandler:
         if plan.may_collapse and not is_last and not is_lookup(exchange.request):
             role = self._flights.join(request.flight_key, number, is_cold=found is None)
         if role is Role.FOLLOWER:
-            self.line.lend(exchange.request)
+            self.line.donate_priority(exchange.request)
             landing = await self._flights.wait(request.flight_key, number)
-            if landing.verdict is not Verdict.LEAD:
+            if landing.action is not WakeAction.LEAD:
                 # All followers wake at once. A new leader goes on, because the rest wait for it.
                 await exchange.wait_for_turn()
-            if isinstance(landing.failure, TurnedAway):  # nobody is for what another one is
+            if isinstance(landing.failure, RequestShed):  # nobody is for what another one is
                 return Waited(plan.forward)
             if landing.failure is not None:
                 return Failed(landing.failure)
-            if landing.verdict is Verdict.USE:
+            if landing.action is WakeAction.USE:
                 return Waited(plan.forward)
-            role = Role.LEADER if landing.verdict is Verdict.LEAD else Role.ALONE
+            role = Role.LEADER if landing.action is WakeAction.LEAD else Role.ALONE
         return await self._fetch(exchange, request, plan, found, role)
 
     async def _fetch(
@@ -305,15 +309,15 @@ class SiteHandler:
         exchange: ClientExchange,
         request: CacheRequest,
         plan: Fetch | Revalidate,
-        found: Found | None,
+        found: LookupResult | None,
         role: Role,
     ) -> Source | None:
-        def inform(status: int, lines: list[FieldLine]) -> None:
-            exchange.inform(status, remove_own_hop(Fields(lines)))
+        def inform(status: int, lines: list[Header]) -> None:
+            exchange.inform(status, remove_own_hop(Headers(lines)))
 
         facts = exchange.request
-        navigates = exchange.fields.get(b"sec-fetch-mode") == b"navigate"
-        if navigates and (hints := self.hints.find_early(request.key)):
+        navigates = exchange.headers.get(b"sec-fetch-mode") == b"navigate"
+        if navigates and (hints := self.hints.find_early_hints(request.key)):
             # Its browser can load styles and scripts while the origin thinks (RFC 8297).
             exchange.inform(EARLY_HINTS, hints)
         if role is not Role.LEADER:
@@ -330,15 +334,15 @@ class SiteHandler:
 
     def _keep(self, exchange: ClientExchange, task: asyncio.Task[None]) -> None:
         """The client has left, the fetch goes on: others may wait for it."""
-        self._flights.note_left(exchange.request.request)
-        self.fetcher.background.keep(task)
+        self._flights.record_leader_left(exchange.request.request)
+        self.fetcher.background.adopt(task)
 
     async def _pass(
         self,
         exchange: ClientExchange,
         request: CacheRequest,
         plan: PassThrough,
-        found: Found | None,
+        found: LookupResult | None,
     ) -> Source:
         """Asks the origin what no stored response may answer."""
         facts = exchange.request
@@ -348,45 +352,45 @@ class SiteHandler:
             facts, plan.method, plan.fields, body, is_cached=plan.reason == "origin-precondition"
         )
         upstream.on_informational = lambda status, lines: exchange.inform(
-            status, remove_own_hop(Fields(lines))
+            status, remove_own_hop(Headers(lines))
         )
         try:
-            answer, sent_ms, mark = await self.fetcher.ask(upstream, found)
+            reply, sent_ms, mark = await self.fetcher.send_request(upstream, found)
         except UpstreamError as error:
             return Failed(error)
-        if answer.head.status == SWITCHING_PROTOCOLS:
-            lines = self.forwarder.response_fields(facts, answer, self._clock.wall_s())
-            return Switched(answer, lines.extend(UPGRADE))
+        if reply.head.status == SWITCHING_PROTOCOLS:
+            lines = self.forwarder.response_fields(facts, reply, self._clock.wall_s())
+            return Switched(reply, lines.extend(UPGRADE))
         try:
             response: BodySource
-            after, response, fields = self.fetcher.judge(
-                facts, request, answer, plan, sent_ms, found
+            after, response, fields = self.fetcher.evaluate(
+                facts, request, reply, plan, sent_ms, found
             )
-            etag = find_current_etag(plan.method, answer.head.status, fields)
+            etag = find_current_etag(plan.method, reply.head.status, fields)
             if etag is not None and isinstance(after, StreamOnly):
                 own = all_keys(request.key)
                 kept = [
-                    key for key in after.delete if key in own and self._shelf.has_etag(key, etag)
+                    key for key in after.delete if key in own and self._storage.has_etag(key, etag)
                 ]
                 after = replace(after, delete=tuple(key for key in after.delete if key not in kept))
             if isinstance(after, StorePlan | StreamOnly) and (after.delete or after.delete_groups):
                 self._invalidate(after)
-                self.lender.touch(after.delete)
-                mark = self._shelf.purges.mark  # this answer is newer
-                await self._shelf.make_durable()
+                self.stale_server.record_edit(after.delete)
+                mark = self._storage.purges.mark  # this answer is newer
+                await self._storage.make_durable()
             if isinstance(after, StorePlan):
                 result = await self.fetcher.keep(after, request, response, fields, found, mark)
                 if isinstance(result, Filling):
                     return result
             return Streaming(response, fields.without(b"content-length"), plan.reason)
         except BaseException:
-            answer.close()
+            reply.close()
             raise
 
     def _invalidate(self, plan: StorePlan | StreamOnly) -> None:
         """Drops what a request has changed, and what was asked for before it did."""
-        keys = [*plan.delete, *self._shelf.take_members(plan.delete_groups)]
+        keys = [*plan.delete, *self._storage.take_members(plan.delete_groups)]
         for key in keys:  # first: a thread of the engine may be about to store it
             if self._flights.strike(key):
-                self._shelf.purges.add((Selector(Kind.URL, key),))
-        self._shelf.delete(keys)
+                self._storage.purges.add((Selector(SelectorKind.URL, key),))
+        self._storage.delete(keys)

@@ -32,18 +32,25 @@ if TYPE_CHECKING:
     from neuro.proxy.site_handler import SiteHandler
     from neuro.rules.site_rules import SiteRules
 
-OPEN_AT_ONCE: Final = 64
+EAGER_SITES_MAX: Final = 64
 """Number of sites opened eagerly (about 1 ms each), so that their origins appear in the status."""
-_UNSEEN: Final[dict[str, Any]] = {"hosts": (), "origins": (), "origin_host": None, "name": "alike"}
+_PER_SITE_SETTINGS: Final[dict[str, Any]] = {
+    "hosts": (),
+    "origins": (),
+    "origin_host": None,
+    "name": "alike",
+}
 """Settings that may differ between sites that share engine rules, with neutral values."""
-_find_seen = attrgetter(*(item.name for item in fields(SiteConfig) if item.name not in _UNSEEN))
+_get_shared_settings = attrgetter(
+    *(item.name for item in fields(SiteConfig) if item.name not in _PER_SITE_SETTINGS)
+)
 
 
-class _Likeness(NamedTuple):
+class _SharedRules(NamedTuple):
     """Rules that several sites share, and their encoding for the engine."""
 
     rules: SiteRules
-    told: bytes
+    encoded: bytes
 
 
 @dataclass(slots=True, eq=False)
@@ -52,7 +59,7 @@ class _Site:
     hosts: tuple[str, ...]
     rules: SiteRules | None
     """Set only for a site that is opened eagerly."""
-    likeness: _Likeness
+    shared_rules: _SharedRules
     handler: SiteHandler | None = None
 
     @property
@@ -67,7 +74,7 @@ class SiteTable:
         self,
         open_site: Callable[[SiteSettings, SiteRules], SiteHandler],
         settings: EdgeSettings | None = None,
-        in_force: SiteTable | None = None,
+        active: SiteTable | None = None,
         checked: SiteTable | None = None,
     ) -> None:
         """Build the table, reusing the unchanged sites of the `active` and `checked` tables.
@@ -82,13 +89,13 @@ class SiteTable:
         self._trusts_forwarded_host = settings.trusts_forwarded_host
         self._object_hosts = settings.object_api.config.hosts
         self._object_host_table = HostTable((host, True) for host in self._object_hosts)
-        self._likenesses: dict[object, _Likeness] = {}
+        self._shared_rules_cache: dict[object, _SharedRules] = {}
         is_same = (
-            in_force is not None
-            and in_force._trusted == self._trusted
-            and in_force._trusts_forwarded_host == self._trusts_forwarded_host
+            active is not None
+            and active._trusted == self._trusted
+            and active._trusts_forwarded_host == self._trusts_forwarded_host
         )
-        known = {s.settings.hosts: s for s in in_force._sites} if in_force and is_same else {}
+        known = {s.settings.hosts: s for s in active._sites} if active and is_same else {}
         unused = {id(s.settings): s for s in checked._sites if not s.handler} if checked else {}
         self._sites: list[_Site] = []
         for index, wanted in enumerate(settings.sites):
@@ -96,19 +103,19 @@ class SiteTable:
             if site is None or (site.settings is not wanted and site.settings != wanted):
                 site = unused.get(id(wanted)) if is_same else None
             if site is None or _reads_files(wanted):
-                site = self._make(wanted, is_early=index < OPEN_AT_ONCE)
+                site = self._make(wanted, is_eager=index < EAGER_SITES_MAX)
             self._sites.append(site)
         self._hosts = HostTable((host, site) for site in self._sites for host in site.hosts)
         self._titled = {site.title: site for site in self._sites}
         self.titles = self._titled.keys()
-        self.rows: dict[str, int] = dict(in_force.rows) if in_force else {"": 0}
+        self.rows: dict[str, int] = dict(active.rows) if active else {"": 0}
         """Each site's row in the engine's counters. Rows are never reused, because responses can
         outlive a table.
         """
         for title in self.titles:
             if len(self.rows) < ENGINE_ROWS_MAX:
                 self.rows.setdefault(title, len(self.rows))
-        self._own, self._alike = _group(self._sites)
+        self._own, self._alike = _group_by_rules(self._sites)
         if (count := len(self._own) + len(self._alike)) > ENGINE_SITES_MAX:
             text = (
                 f"too many distinct site configurations: {count} sites differ in cache keys, "
@@ -162,23 +169,27 @@ class SiteTable:
         site.handler = self._open_site(site.settings, site.rules or make_rules(site.settings))
         return site.handler
 
-    def _make(self, settings: SiteSettings, *, is_early: bool) -> _Site:
+    def _make(self, settings: SiteSettings, *, is_eager: bool) -> _Site:
         config = settings.rules
         has_probes = settings.origins is not None and settings.origins.health is not None
-        is_early = is_early or has_probes or _reads_files(settings)
+        is_eager = is_eager or has_probes or _reads_files(settings)
         if config is None:
             rules = make_rules(settings)
-            return _Site(settings, rules.hosts, rules, _liken(rules))
+            return _Site(settings, rules.hosts, rules, _make_shared_rules(rules))
         key = (settings.ignore_request_cache_control, settings.redirects_to_https)
-        seen = (key, _find_seen(config))
-        if (likeness := self._likenesses.get(seen)) is None:
-            likeness = _liken(make_rules(replace(settings, rules=replace(config, **_UNSEEN))))
-            self._likenesses[seen] = likeness
-        return _Site(settings, config.hosts, make_rules(settings) if is_early else None, likeness)
+        seen = (key, _get_shared_settings(config))
+        if (shared_rules := self._shared_rules_cache.get(seen)) is None:
+            shared_rules = _make_shared_rules(
+                make_rules(replace(settings, rules=replace(config, **_PER_SITE_SETTINGS)))
+            )
+            self._shared_rules_cache[seen] = shared_rules
+        return _Site(
+            settings, config.hosts, make_rules(settings) if is_eager else None, shared_rules
+        )
 
 
-def _liken(rules: SiteRules) -> _Likeness:
-    return _Likeness(rules, encode_sites([rules], text_every=0))
+def _make_shared_rules(rules: SiteRules) -> _SharedRules:
+    return _SharedRules(rules, encode_sites([rules], text_every=0))
 
 
 def _reads_files(site: SiteSettings) -> bool:
@@ -189,13 +200,17 @@ def _reads_files(site: SiteSettings) -> bool:
     return bool(rules.error_page or rules.signed.key or rules.access.password_file)
 
 
-def _group(sites: Sequence[_Site]) -> tuple[list[SiteRules], list[tuple[SiteRules, list[str]]]]:
+def _group_by_rules(
+    sites: Sequence[_Site],
+) -> tuple[list[SiteRules], list[tuple[SiteRules, list[str]]]]:
     """Split the sites for the engine: the first ones individually, the rest grouped by rules."""
     own: list[SiteRules] = []
     alike: dict[bytes, tuple[SiteRules, list[str]]] = {}
     for index, site in enumerate(sites):
-        if index < OPEN_AT_ONCE and site.rules is not None:
+        if index < EAGER_SITES_MAX and site.rules is not None:
             own.append(site.rules)
         else:
-            alike.setdefault(site.likeness.told, (site.likeness.rules, []))[1].extend(site.hosts)
+            alike.setdefault(site.shared_rules.encoded, (site.shared_rules.rules, []))[1].extend(
+                site.hosts
+            )
     return own, list(alike.values())

@@ -23,7 +23,7 @@ from neuro.errors import (
 )
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.proxying import proxy_status as proxy
 from neuro.http.proxying.proxy_status import PROXY_STATUS, proxy_status
 from neuro.upstream.exchange import describe_phase
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from neuro.clock import Clock
-    from neuro.http.headers import FieldLine
+    from neuro.http.headers import Header
     from neuro.proxy.session import ClientExchange
     from neuro.rules.site_rules import Denial, SiteRules
 
@@ -60,7 +60,7 @@ _CAUSES: Final[tuple[tuple[type[BaseException], bytes], ...]] = (
 _UNROUTABLE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH)
 _MS_PER_S: Final = 1_000
 _PERMANENT: Final = (301, 308)
-_REFUSAL_TEXTS: Final = {
+_REJECTION_TEXTS: Final = {
     "only-if-cached": (
         "The request has `Cache-Control: only-if-cached`, and no cached response can be used"
     ),
@@ -73,46 +73,46 @@ _REFUSAL_TEXTS: Final = {
 }
 
 
-def text_fields(now_s: int, status: CacheStatus, lines: Iterable[FieldLine] = ()) -> Fields:
+def text_headers(now_s: int, status: CacheStatus, extra_headers: Iterable[Header] = ()) -> Headers:
     """Build the headers of an uncacheable plain-text response, followed by `extra_headers`."""
-    return Fields(
+    return Headers(
         (
             (b"Date", format_date(now_s)),
             (b"Content-Type", b"text/plain; charset=utf-8"),
             (b"Cache-Control", b"no-store"),
             (b"Cache-Status", status.to_bytes()),
-            *lines,
+            *extra_headers,
         )
     )
 
 
-def answer_text(
+def send_text(
     exchange: ClientExchange,
     status: int,
     text: str,
     *,
     now_s: int,
     cache_status: CacheStatus | None = None,
-    lines: Iterable[FieldLine] = (),
+    extra_headers: Iterable[Header] = (),
     outcome: int = Outcome.ERROR,
 ) -> None:
     """Send a one-line plain-text response, or the site's custom error page for `status`."""
-    fields = text_fields(now_s, cache_status or CacheStatus(), lines)
+    headers = text_headers(now_s, cache_status or CacheStatus(), extra_headers)
     body = text.encode("utf-8") + b"\n"
     page = next((page for page in exchange.pages if page.is_for(status)), None)
     if page is not None:
-        fields = fields.replace(b"Content-Type", page.media_type)
+        headers = headers.replace(b"Content-Type", page.media_type)
         body = page.body
-    exchange.answer_bytes(status, fields, body, outcome=outcome)
+    exchange.send_bytes(status, headers, body, outcome=outcome)
 
 
-def answer_refusal(exchange: ClientExchange, status: int, reason: str, *, now_s: int) -> None:
+def send_rejection(exchange: ClientExchange, status: int, reason: str, *, now_s: int) -> None:
     """Send an error for a request that the cache cannot satisfy, such as only-if-cached."""
     exchange.reason = reason
-    answer_text(
+    send_text(
         exchange,
         status,
-        _REFUSAL_TEXTS.get(reason, f"Request rejected: {reason}"),
+        _REJECTION_TEXTS.get(reason, f"Request rejected: {reason}"),
         now_s=now_s,
         cache_status=CacheStatus(detail=reason.encode("ascii")),
     )
@@ -145,7 +145,7 @@ def error_type_of(error: UpstreamError) -> bytes:
     return proxy.HTTP_PROTOCOL_ERROR
 
 
-def answer_failure(
+def send_origin_error(
     exchange: ClientExchange, error: UpstreamError, *, now_s: int, status: int | None = None
 ) -> None:
     """Send the error response for a failed origin request, hiding the origin's address."""
@@ -161,15 +161,15 @@ def answer_failure(
         text = "All connections to the origin server are in use; try again later"
     else:
         text = "The origin server did not return a valid response"
-    lines = [(PROXY_STATUS, proxy_status(error_type_of(error)))]
+    extra_headers = [(PROXY_STATUS, proxy_status(error_type_of(error)))]
     if isinstance(error, UpstreamBusy):
-        lines.append((b"Retry-After", b"1"))
-    answer_text(
+        extra_headers.append((b"Retry-After", b"1"))
+    send_text(
         exchange,
         status or status_of_failure(error),
         text,
         now_s=now_s,
-        lines=lines,
+        extra_headers=extra_headers,
         cache_status=CacheStatus(forward=b"miss", detail=error.code.encode("ascii")),
     )
 
@@ -182,27 +182,27 @@ def count_request(exchange: ClientExchange, rules: SiteRules, clock: Clock) -> D
 
     The router releases the request's concurrency slot when the request ends.
     """
-    facts = exchange.request
-    wait_ms = rules.limits.enter(facts.request, facts.client_address, clock.monotonic_ms())
+    info = exchange.request
+    wait_ms = rules.limits.enter(info.request, info.client_address, clock.monotonic_ms())
     return rules.too_many(math.ceil(wait_ms / _MS_PER_S)) if wait_ms > 0 else None
 
 
-def answer_denial(exchange: ClientExchange, denial: Denial, *, now_s: int) -> None:
+def send_denial(exchange: ClientExchange, denial: Denial, *, now_s: int) -> None:
     """Send the response that a site rule produced, such as a 403, a 429 or a redirect."""
     exchange.reason = denial.reason
     status = CacheStatus(detail=denial.reason.encode("ascii"))
     if denial.text:
-        answer_text(
+        send_text(
             exchange,
             denial.status,
             denial.text,
             now_s=now_s,
             cache_status=status,
-            lines=denial.lines,
+            extra_headers=denial.lines,
         )
         return
-    fields = text_fields(now_s, status, denial.lines).without(b"content-type")
+    headers = text_headers(now_s, status, denial.lines).without(b"content-type")
     if denial.status in _PERMANENT:
-        fields = fields.without(b"cache-control")  # Browsers may cache it.
+        headers = headers.without(b"cache-control")  # Browsers may cache it.
     length = None if denial.status == 204 else 0
-    exchange.answer_head(denial.status, fields, length=length, outcome=Outcome.BYPASS)
+    exchange.send_headers(denial.status, headers, length=length, outcome=Outcome.BYPASS)

@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
     from neuro.native import Engine
-    from neuro.proxy.fair_slots import Places
+    from neuro.proxy.fair_slots import FairSlots
     from neuro.proxy.session import ClientExchange
     from neuro.upstream.response import UpstreamResponse
 
@@ -23,18 +23,18 @@ TUNNELS_FULL: Final = "tunnels-full"
 class Tunnels:
     """The WebSocket tunnels of one site. All sites share one pool of slots."""
 
-    def __init__(self, engine: Engine, places: Places, site: str, *, idle_ms: int) -> None:
+    def __init__(self, engine: Engine, slots: FairSlots, site: str, *, idle_ms: int) -> None:
         self._engine = engine
-        self._places = places
+        self._slots = slots
         self._site = site
         self._idle_ms = idle_ms
 
-    def has_place(self, client: str) -> bool:
+    def has_slot(self, client: str) -> bool:
         """Whether the client could get a tunnel slot now. Check before contacting the origin."""
-        return self._places.has_one(client, self._site)
+        return self._slots.can_acquire(client, self._site)
 
     async def join(
-        self, exchange: ClientExchange, response: UpstreamResponse, fields: Fields
+        self, exchange: ClientExchange, response: UpstreamResponse, headers: Headers
     ) -> bool:
         """Forward the origin's 101 response and tunnel the connection until either side closes it.
 
@@ -44,21 +44,21 @@ class Tunnels:
         Raises:
             ClientGone: The client has disconnected.
         """
-        facts = exchange.request
-        if not self._places.try_take(facts.request, facts.client_address, self._site):
+        info = exchange.request
+        if not self._slots.try_acquire(info.request, info.client_address, self._site):
             response.close()
             return False
         try:
-            await self._join(exchange, response, fields)
+            await self._join(exchange, response, headers)
         finally:
-            self._places.give_back(facts.request)
+            self._slots.release(info.request)
         return True
 
     async def _join(
-        self, exchange: ClientExchange, response: UpstreamResponse, fields: Fields
+        self, exchange: ClientExchange, response: UpstreamResponse, headers: Headers
     ) -> None:
         descriptor, rest = response.detach()
-        lines = fields.to_bytes()
+        lines = headers.to_bytes()
 
         def begin(request: int) -> bool:
             number = descriptor.fileno()
@@ -68,6 +68,6 @@ class Tunnels:
             return is_present
 
         try:
-            await exchange.leave_http(begin)
+            await exchange.switch_to_tunnel(begin)
         finally:
             descriptor.close()

@@ -15,7 +15,7 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.cache.purge_rule import Kind, Purge, Selector
+from neuro.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
@@ -32,20 +32,20 @@ JOBS_KEPT: Final = 1_024
 RETRY_S: Final = 1.0
 
 
-class Striker(Protocol):
+class PurgeTarget(Protocol):
     """Interface for applying purges to the local cache and hiding objects during catch-up."""
 
     def hide(self) -> None: ...
     def show(self) -> None: ...
-    def enter(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob: ...
+    def enqueue(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob: ...
 
 
-class SharedPurges:
+class ClusterPurges:
     """Background service that applies the cluster's purge log to this node's cache."""
 
     def __init__(
         self,
-        purger: Striker,
+        purger: PurgeTarget,
         local: LocalPurgeLog,
         shared: SharedPurgeLog,
         *,
@@ -57,12 +57,12 @@ class SharedPurges:
         self._position = 0
         self._identity = b""
         self._jobs: dict[int, PurgeJob] = {}
-        self._has_news = asyncio.Event()
+        self._has_updates = asyncio.Event()
         self._moved = asyncio.Condition()
         self._failure: OSError | None = None
-        self._leave: Callable[[], None] | None = None
+        self._unsubscribe: Callable[[], None] | None = None
         self._task: asyncio.Task[None] | None = None
-        self.is_hiding = may_have_missed
+        self.is_catching_up = may_have_missed
         """Whether purge catch-up is active, so that objects from before the start are not served.
         """
 
@@ -73,18 +73,18 @@ class SharedPurges:
 
     def start(self) -> None:
         """Start applying cluster purges. Call this before the node serves its first hit."""
-        self._find_position()
-        if self.is_hiding:
+        self._load_position()
+        if self.is_catching_up:
             self._purger.hide()
-        self._leave = self._shared.watch_purges(self._has_news.set)
-        self._has_news.set()
+        self._unsubscribe = self._shared.watch_purges(self._has_updates.set)
+        self._has_updates.set()
         self._task = keep_running(self._run, "shared purges")
 
     async def stop(self) -> None:
         """Stop applying purges. Pending ones are applied after the next start. Idempotent."""
-        if self._leave is not None:
-            self._leave()
-            self._leave = None
+        if self._unsubscribe is not None:
+            self._unsubscribe()
+            self._unsubscribe = None
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
@@ -93,7 +93,7 @@ class SharedPurges:
         async with self._moved:
             self._moved.notify_all()
 
-    async def carry_out(self, purge: Purge) -> tuple[int, PurgeJob | None]:
+    async def submit(self, purge: Purge) -> tuple[int, PurgeJob | None]:
         """Append a purge to the cluster's log, and wait until it is in effect on this node.
 
         Returns:
@@ -106,7 +106,7 @@ class SharedPurges:
         sequence = await self._shared.append(purge)
         async with self._moved:
             self._failure = None  # Clear an earlier failure, so that the disk is retried.
-            self._has_news.set()
+            self._has_updates.set()
             await self._moved.wait_for(lambda: self._position >= sequence or self._is_stuck)
         if self._position < sequence and self._failure is not None:
             raise self._failure
@@ -122,8 +122,8 @@ class SharedPurges:
 
     async def _run(self) -> None:
         while True:
-            await self._has_news.wait()
-            self._has_news.clear()
+            await self._has_updates.wait()
+            self._has_updates.clear()
             try:
                 # Read this first: a current replica already contains all earlier purges.
                 is_current = self._shared.is_current
@@ -135,28 +135,28 @@ class SharedPurges:
                     self._moved.notify_all()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(RETRY_S):
-                        await self._has_news.wait()
-                self._has_news.set()
+                        await self._has_updates.wait()
+                self._has_updates.set()
                 continue
             if self._shared.has_left:
-                await self._forget_all()
-            if self.is_hiding and is_current:
-                self.is_hiding = False
+                await self._hide_forever()
+            if self.is_catching_up and is_current:
+                self.is_catching_up = False
                 self._purger.show()
                 _log.info("purge catch-up finished", extra={"position": self._position})
 
-    async def _forget_all(self) -> None:
+    async def _hide_forever(self) -> None:
         """Hide all cached objects repeatedly until the node stops, since it gets no purges."""
         _log.error(
             "node removed from the cluster no longer receives purges",
             extra={"fix": "stop this node"},
         )
-        self.is_hiding = True
+        self.is_catching_up = True
         while True:
             self._purger.hide()
             await asyncio.sleep(RETRY_S)
 
-    def _find_position(self) -> None:
+    def _load_position(self) -> None:
         """Load this node's position when the log's identity becomes known or changes."""
         identity = self._shared.identity
         if identity != self._identity:
@@ -166,22 +166,22 @@ class SharedPurges:
             self._shared.mark_applied(self._position)
 
     async def _catch_up(self) -> None:
-        self._find_position()
+        self._load_position()
         replay = self._shared.replay(self._position)
         purges = replay.purges
         if not replay.is_complete:
             # Missed purges were dropped from the log, and they could have matched anything.
             _log.warning("cluster purges missed, entire cache purged")
             last = max(self._shared.last_sequence, self._position)
-            everything = Purge(last, 0, False, "missed purges", (Selector(Kind.ALL, b""),))
+            everything = Purge(last, 0, False, "missed purges", (Selector(SelectorKind.ALL, b""),))
             purges = (*purges[:-1], everything) if purges else (everything,)
         if not purges:
             return
         identity = self._identity
-        jobs = [self._purger.enter(purge, (identity, purge.sequence)) for purge in purges]
+        jobs = [self._purger.enqueue(purge, (identity, purge.sequence)) for purge in purges]
         for purge, job in zip(purges, jobs, strict=True):
             self._jobs[purge.sequence] = job
-        await asyncio.gather(*(asyncio.shield(job.in_force) for job in jobs))
+        await asyncio.gather(*(asyncio.shield(job.in_effect) for job in jobs))
         async with self._moved:
             self._failure = None
             self._position = purges[-1].sequence

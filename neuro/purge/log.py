@@ -13,7 +13,7 @@ import struct
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.purge_rule import Kind, Purge, PurgeInvalid, Selector
+from neuro.cache.purge_rule import Purge, PurgeInvalid, Selector, SelectorKind
 from neuro.errors import SlabFull
 from neuro.storage import PurgeJournal, PurgeRecord
 
@@ -25,7 +25,7 @@ _log = logging.getLogger("neuro.edge")
 
 RETAINED_MAX: Final = 4_096
 """Purges retained for replay after a host crash. Beyond this, the arena is synced to drop them."""
-_REACH: Final = struct.Struct("<I")  # The generation, which precedes the purge message.
+_GENERATION: Final = struct.Struct("<I")  # The generation, which precedes the purge message.
 _SEQUENCE: Final = struct.Struct("<Q")
 _POSITION: Final = struct.Struct("<16sQ")
 _PURGE, _APPLIED, _SHARED = 1, 2, 3
@@ -48,7 +48,7 @@ class PurgeJob:
     """A purge in progress. `shared` is the cluster log's identity and sequence number, if any."""
 
     entry: LoggedPurge
-    in_force: asyncio.Future[LoggedPurge]
+    in_effect: asyncio.Future[LoggedPurge]
     shared: tuple[bytes, int] | None
     swept: asyncio.Future[tuple[int, int, list[bytes]]] = field(init=False)
 
@@ -73,11 +73,11 @@ class LocalPurgeLog:
         is_damaged = self._journal.is_damaged
         for record in self._journal.records:
             try:
-                self._take(record)
+                self._load_record(record)
             except (PurgeInvalid, struct.error):
                 is_damaged = True
         if is_damaged:
-            self._distrust()
+            self._recover_from_corruption()
 
     @property
     def last_sequence(self) -> int:
@@ -90,7 +90,7 @@ class LocalPurgeLog:
         return self._applied
 
     @property
-    def is_long(self) -> bool:
+    def needs_compaction(self) -> bool:
         """Whether the log needs compaction, which requires syncing the slab's file first."""
         return len(self._purges) > RETAINED_MAX or self._journal.needs_compaction
 
@@ -105,7 +105,7 @@ class LocalPurgeLog:
 
         `shared` is the cluster log's identity and the position that these purges reach in it.
         """
-        self.mend()
+        self.repair()
         numbered = [
             replace(entry, purge=replace(entry.purge, sequence=self._last + number))
             for number, entry in enumerate(purges, 1)
@@ -125,16 +125,16 @@ class LocalPurgeLog:
         self._last += len(numbered)
         return numbered
 
-    def purge_all(self, why: str) -> None:
+    def purge_all(self, reason: str) -> None:
         """Durably log a purge of all objects stored before this start or the next one.
 
         Raises:
             OSError: The disk write failed.
         """
-        everything = Purge(0, 0, False, why, (Selector(Kind.ALL, b""),))
+        everything = Purge(0, 0, False, reason, (Selector(SelectorKind.ALL, b""),))
         self.append([LoggedPurge(everything, GENERATION_ANY)])
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """Rewrite the journal to a new file if an earlier write failed.
 
         Raises:
@@ -166,10 +166,10 @@ class LocalPurgeLog:
 
     # ------------------------------------------------------------- helpers
 
-    def _take(self, record: PurgeRecord) -> None:
+    def _load_record(self, record: PurgeRecord) -> None:
         if record.kind == _PURGE:
-            purge = Purge.from_bytes(record.payload[_REACH.size :])
-            self._purges.append(LoggedPurge(purge, *_REACH.unpack_from(record.payload)))
+            purge = Purge.from_bytes(record.payload[_GENERATION.size :])
+            self._purges.append(LoggedPurge(purge, *_GENERATION.unpack_from(record.payload)))
             self._records[purge.sequence] = record
             self._last = max(self._last, purge.sequence)
         elif record.kind == _APPLIED:
@@ -181,7 +181,7 @@ class LocalPurgeLog:
         else:
             raise PurgeInvalid(f"unknown record kind {record.kind} in the purge log")
 
-    def _distrust(self) -> None:
+    def _recover_from_corruption(self) -> None:
         """Purge the entire cache, because unreadable records could have matched anything.
 
         Raises:
@@ -194,14 +194,14 @@ class LocalPurgeLog:
 
     def _compact(self) -> None:
         """Rewrite the file with only the retained purges and the current positions."""
-        applied = self._journal.number(_APPLIED, _SEQUENCE.pack(self._applied))
+        applied = self._journal.make_record(_APPLIED, _SEQUENCE.pack(self._applied))
         kept = {entry.purge.sequence for entry in self._purges}
         self._records = {
             sequence: record for sequence, record in self._records.items() if sequence in kept
         }
-        shared = self._journal.number(_SHARED, _POSITION.pack(*self._shared))
+        shared = self._journal.make_record(_SHARED, _POSITION.pack(*self._shared))
         self._journal.compact([*self._records.values(), applied, shared])
 
 
 def _payload(entry: LoggedPurge) -> bytes:
-    return _REACH.pack(entry.generation) + entry.purge.to_bytes()
+    return _GENERATION.pack(entry.generation) + entry.purge.to_bytes()

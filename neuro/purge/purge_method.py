@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 from neuro.cache import Outcome
 from neuro.cache.purge_rule import PurgeInvalid
-from neuro.cluster.metadata.directory_api import PurgeRefused, PurgeUncertain
+from neuro.cluster.metadata.directory_api import PurgeRejected, PurgeUncertain
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.proxying.header_classes import is_claim
-from neuro.proxy.synthetic_responses import answer_text, text_fields
+from neuro.http.proxying.header_classes import is_proxy_header
+from neuro.proxy.synthetic_responses import send_text, text_headers
 from neuro.purge.purger import PurgeBusy
 from neuro.purge.request import parse_method
 from neuro.rules.matchers import NetworkSet
@@ -37,7 +37,9 @@ class PurgeMethod:
         self._clock = clock
         self._clients = self._proxies = NetworkSet(())
 
-    def admit(self, clients: Iterable[Network], *, proxies: Iterable[Network]) -> None:
+    def set_allowed_clients(
+        self, clients: Iterable[Network], *, proxies: Iterable[Network]
+    ) -> None:
         """Set the client networks that may purge without a token, and the trusted proxies."""
         self._clients, self._proxies = NetworkSet(clients), NetworkSet(proxies)
 
@@ -46,63 +48,72 @@ class PurgeMethod:
         exchange.reason = "purge"
         if not self._may_purge(exchange):
             return
-        facts = exchange.request
-        url = "http://" + (facts.authority + facts.target).decode("latin-1")
+        info = exchange.request
+        url = "http://" + (info.authority + info.target).decode("latin-1")
         try:
-            asked = parse_method(url, exchange.fields)
-            if asked.is_dry_run:
-                report = await self._purger.dry_run(asked.selectors, is_soft=asked.is_soft)
+            purge_request = parse_method(url, exchange.headers)
+            if purge_request.is_dry_run:
+                report = await self._purger.dry_run(
+                    purge_request.selectors, is_soft=purge_request.is_soft
+                )
             else:
                 report = await self._purger.purge(
-                    asked.selectors, is_soft=asked.is_soft, actor=f"edge {facts.client_address}"
+                    purge_request.selectors,
+                    is_soft=purge_request.is_soft,
+                    actor=f"edge {info.client_address}",
                 )
-        except (PurgeBusy, PurgeRefused, PurgeUncertain) as error:
-            self._say(exchange, 503, error.message)
+        except (PurgeBusy, PurgeRejected, PurgeUncertain) as error:
+            self._send_text(exchange, 503, error.message)
             return
         except PurgeInvalid as error:
-            self._say(exchange, 400, error.message)
+            self._send_text(exchange, 400, error.message)
             return
         except OSError:
-            self._say(exchange, 500, "The purge could not be written to disk; retry the request")
+            self._send_text(
+                exchange, 500, "The purge could not be written to disk; retry the request"
+            )
             return
-        fields = text_fields(self._clock.wall_s(), CacheStatus(detail=b"purged"))
-        fields = fields.replace(b"Content-Type", b"application/json")
+        headers = text_headers(self._clock.wall_s(), CacheStatus(detail=b"purged"))
+        headers = headers.replace(b"Content-Type", b"application/json")
         body = json.dumps(report.to_document()).encode("ascii") + b"\n"
-        exchange.answer_bytes(200, fields, body, outcome=Outcome.BYPASS)
+        exchange.send_bytes(200, headers, body, outcome=Outcome.BYPASS)
 
     def _may_purge(self, exchange: ClientExchange) -> bool:
-        if self._tokens.admit(exchange.fields.get_single(b"authorization")):
+        if self._tokens.authorizes(exchange.headers.get_single(b"authorization")):
             return True
-        address, doubt = exchange.request.client_address, self._find_doubt(exchange)
-        if not doubt and address in self._clients:
+        address, distrust_reason = (
+            exchange.request.client_address,
+            self._find_distrust_reason(exchange),
+        )
+        if not distrust_reason and address in self._clients:
             return True
-        if doubt:
-            hint = f"`--purge-from` does not apply, because {doubt}"
+        if distrust_reason:
+            hint = f"`--purge-from` does not apply, because {distrust_reason}"
         else:
             hint = f"To purge without a token, start the node with `--purge-from {address}`"
-        answer_text(
+        send_text(
             exchange,
-            self._tokens.refusal_status,
+            self._tokens.rejection_status,
             f"Purge denied: send a valid `Authorization: Bearer TOKEN` header. {hint}",
             now_s=self._clock.wall_s(),
-            lines=[(b"WWW-Authenticate", b'Bearer realm="neurocache"')],
+            extra_headers=[(b"WWW-Authenticate", b'Bearer realm="neurocache"')],
         )
         return False
 
-    def _find_doubt(self, exchange: ClientExchange) -> str:
+    def _find_distrust_reason(self, exchange: ClientExchange) -> str:
         """Return why the client address may belong to an intermediary, or "" if it is reliable."""
-        facts = exchange.request
-        names = {name.lower() for name, _ in facts.fields}
+        info = exchange.request
+        names = {name.lower() for name, _ in info.headers}
         if b"origin" in names:
             return "the request has an `Origin` header, so it may come from a web page"
-        if b"via" not in names and not any(map(is_claim, names)):
+        if b"via" not in names and not any(map(is_proxy_header, names)):
             return ""
-        if not facts.is_relayed:
+        if not info.is_relayed:
             return "the request came through a proxy that is not in `--trusted-proxies`"
         # A proxy that writes one of these two headers passes the other on unchecked.
-        if facts.client_address in self._proxies or names >= {b"forwarded", b"x-forwarded-for"}:
+        if info.client_address in self._proxies or names >= {b"forwarded", b"x-forwarded-for"}:
             return "the proxy did not identify exactly one client in `X-Forwarded-For`"
         return ""
 
-    def _say(self, exchange: ClientExchange, status: int, text: str) -> None:
-        answer_text(exchange, status, text, now_s=self._clock.wall_s())
+    def _send_text(self, exchange: ClientExchange, status: int, text: str) -> None:
+        send_text(exchange, status, text, now_s=self._clock.wall_s())

@@ -25,14 +25,14 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.cache.key import primary_of
 from neuro.cache.purge_rule import (
     SELECTORS_MAX,
-    Kind,
     PackedRules,
     Purge,
     PurgeInvalid,
     Selector,
+    SelectorKind,
     pack_rules,
 )
-from neuro.purge.cluster_purge import SharedPurges
+from neuro.purge.cluster_purge import ClusterPurges
 from neuro.purge.log import GENERATION_ANY, LoggedPurge, PurgeJob
 from neuro.tasks import finish_in_thread, keep_running
 
@@ -41,8 +41,8 @@ if TYPE_CHECKING:
 
     from neuro.clock import Clock
     from neuro.cluster.metadata.directory_api import PurgeProgress, SharedPurgeLog
-    from neuro.proxy.cache_storage import Shelf
-    from neuro.proxy.collapsed_requests import Flights
+    from neuro.proxy.cache_storage import CacheStorage
+    from neuro.proxy.collapsed_requests import CollapsedRequests
     from neuro.purge.log import LocalPurgeLog
     from neuro.storage import ObjectStore
 
@@ -53,7 +53,7 @@ QUEUE_MAX: Final = 1_024
 SWEEP_WAIT_S: Final = 0.1
 """How long a purge response waits for the sweep in order to report the number of objects."""
 ATTACH_POLL_S: Final = 0.05
-REFUSED_POLL_S: Final = 2.0
+DISK_RETRY_S: Final = 2.0
 SAMPLE_COUNT: Final = 10
 _NO_RULES: Final = PackedRules(b"", b"", (0, 0, 0), 0)
 
@@ -108,43 +108,43 @@ class Purger:
         self,
         store: ObjectStore,
         log: LocalPurgeLog,
-        shelf: Shelf,
-        flights: Flights,
+        storage: CacheStorage,
+        collapser: CollapsedRequests,
         clock: Clock,
-        normalise: Callable[[Selector], Selector],
+        normalize: Callable[[Selector], Selector],
     ) -> None:
-        self._normalise = normalise
+        self._normalize = normalize
         self._store = store
         self._log = log
-        self._shelf = shelf
-        self._flights = flights
+        self._storage = storage
+        self._collapser = collapser
         self._clock = clock
         self._queue: list[PurgeJob] = []
-        self._standing: list[LoggedPurge] = []  # In effect, but not yet swept.
+        self._unswept: list[LoggedPurge] = []  # In effect, but not yet swept.
         self._waiting: list[PurgeJob] = []
         self._hidden: list[LoggedPurge] = []
-        self._veiled: list[LoggedPurge] = []
-        self._shared: SharedPurges | None = None
-        self._holds_log = asyncio.Lock()
+        self._hidden_matching: list[LoggedPurge] = []
+        self._shared: ClusterPurges | None = None
+        self._log_lock = asyncio.Lock()
         self._wakes_logger = asyncio.Event()
         self._wakes_sweeper = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
-        self.is_refused = False
+        self.is_disk_failing = False
         """Whether purge log writes are failing. They are retried until they succeed."""
 
     @property
     def is_sweeping(self) -> bool:
         """Whether a purge is in effect whose objects have not all been removed yet."""
-        return bool(self._standing)
+        return bool(self._unswept)
 
     def start(self) -> None:
         """Reapply purges left unfinished by the previous process, and start the workers."""
-        self._standing = self._find_unfinished()
-        if self._standing:
+        self._unswept = self._find_unfinished()
+        if self._unswept:
             self._enforce()
             self._wakes_sweeper.set()
-            _log.info("unfinished purges resumed", extra={"count": len(self._standing)})
-        elif self._log.last_sequence and self._store.attachment().previous != "killed":
+            _log.info("unfinished purges resumed", extra={"count": len(self._unswept)})
+        elif self._log.last_sequence and self._store.restore_status().previous != "killed":
             # After a kill, the previous process's removals may not be on disk yet.
             self._log.forget(self._log.last_sequence)
         self._tasks = [
@@ -154,12 +154,12 @@ class Purger:
         if self._shared is not None:
             self._shared.start()
 
-    def share(self, log: SharedPurgeLog, *, may_have_missed: bool) -> SharedPurges:
+    def use_cluster_log(self, log: SharedPurgeLog, *, may_have_missed: bool) -> ClusterPurges:
         """Route purges through the cluster's replicated log. Call this before `start`.
 
         With `may_have_missed`, cached objects are hidden until purge catch-up has finished.
         """
-        self._shared = SharedPurges(self, self._log, log, may_have_missed=may_have_missed)
+        self._shared = ClusterPurges(self, self._log, log, may_have_missed=may_have_missed)
         return self._shared
 
     async def stop(self) -> None:
@@ -172,7 +172,7 @@ class Purger:
         if tasks:
             await asyncio.wait(tasks)
         for job in (*self._queue, *self._waiting):
-            for future in (job.in_force, job.swept):
+            for future in (job.in_effect, job.swept):
                 future.cancel()
         self._queue.clear()
         self._waiting.clear()
@@ -191,16 +191,16 @@ class Purger:
         self._check(selectors)
         if len(self._queue) >= QUEUE_MAX or not self._tasks:
             raise PurgeBusy("too many purges are in progress; try again later")
-        unique = tuple(dict.fromkeys(map(self._normalise, selectors)))
+        unique = tuple(dict.fromkeys(map(self._normalize, selectors)))
         purge = Purge(0, self._clock.wall_s(), is_soft, actor, unique)
         purge.to_bytes()
         progress: PurgeProgress | None = None
         if self._shared is not None:
-            sequence, job = await self._shared.carry_out(purge)
+            sequence, job = await self._shared.submit(purge)
             progress = await self._shared.wait_applied(sequence)
         else:
-            job = self.enter(purge)
-            sequence = (await asyncio.shield(job.in_force)).purge.sequence
+            job = self.enqueue(purge)
+            sequence = (await asyncio.shield(job.in_effect)).purge.sequence
         count, size, sample = None, None, list[bytes]()
         if job is not None:
             done, _ = await asyncio.wait({job.swept}, timeout=SWEEP_WAIT_S)
@@ -208,7 +208,7 @@ class Purger:
                 count, size, sample = job.swept.result()
         return PurgeReport(sequence, is_soft, False, count, size, tuple(sample), progress)
 
-    def enter(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob:
+    def enqueue(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob:
         """Queue a purge on this node, and return the job that tracks it.
 
         `shared` is the cluster log's identity and sequence number, for a replicated purge.
@@ -216,9 +216,9 @@ class Purger:
         # A soft purge expires objects at its timestamp, which clock skew may put in the future.
         purge = replace(purge, at_s=min(purge.at_s, self._clock.wall_s()))
         # From here, earlier requests cannot store anything, and old bodies cannot be restored.
-        self._shelf.purges.begin_pending()
-        self._shelf.note_purge(purge)
-        self._flights.restart(lambda key: purge.matches(primary_of(key), ()))
+        self._storage.purges.begin_pending()
+        self._storage.record_purge(purge)
+        self._collapser.restart(lambda key: purge.matches(primary_of(key), ()))
         entry = LoggedPurge(purge, self._store.slab.generation() or 1)
         job = PurgeJob(entry, asyncio.get_running_loop().create_future(), shared)
         self._queue.append(job)
@@ -227,7 +227,7 @@ class Purger:
 
     def hide(self) -> None:
         """Stop serving all objects stored so far, including restored ones, until `show`."""
-        everything = Purge(0, 0, False, "", (Selector(Kind.ALL, b""),))
+        everything = Purge(0, 0, False, "", (Selector(SelectorKind.ALL, b""),))
         self._hidden = [LoggedPurge(everything, self._store.slab.generation() or 1)]
         self._enforce()
 
@@ -236,24 +236,26 @@ class Purger:
         self._hidden = []
         self._enforce()
 
-    def veil(self, selectors: Sequence[Selector]) -> None:
+    def hide_matching(self, selectors: Sequence[Selector]) -> None:
         """Stop serving matching objects stored so far, replacing the previous call's selectors."""
         purge = Purge(0, 0, False, "", tuple(selectors))
-        self._veiled = [LoggedPurge(purge, self._store.slab.generation() or 1)] if selectors else []
+        self._hidden_matching = (
+            [LoggedPurge(purge, self._store.slab.generation() or 1)] if selectors else []
+        )
         self._enforce()
 
-    async def purge_here(self, selectors: Sequence[Selector], *, actor: str) -> None:
+    async def purge_locally(self, selectors: Sequence[Selector], *, actor: str) -> None:
         """Purge matching objects on this node only, without needing a quorum.
 
         Raises:
             OSError: The disk write failed.
         """
-        job = self.enter(Purge(0, self._clock.wall_s(), False, actor, tuple(selectors)))
-        await asyncio.shield(job.in_force)
+        job = self.enqueue(Purge(0, self._clock.wall_s(), False, actor, tuple(selectors)))
+        await asyncio.shield(job.in_effect)
 
-    def refuse_rules(self, digest: bytes) -> None:
+    def block_rules(self, digest: bytes) -> None:
         """Prevent in-flight requests under the site rules with this digest from storing objects."""
-        self._shelf.refused_rules = digest
+        self._storage.refused_rules = digest
 
     async def dry_run(self, selectors: Sequence[Selector], *, is_soft: bool) -> PurgeReport:
         """Report which objects a purge would match, without changing or logging anything.
@@ -262,7 +264,7 @@ class Purger:
             PurgeInvalid: There are no selectors, or too many.
         """
         self._check(selectors)
-        purge = Purge(0, self._clock.wall_s(), is_soft, "", tuple(map(self._normalise, selectors)))
+        purge = Purge(0, self._clock.wall_s(), is_soft, "", tuple(map(self._normalize, selectors)))
         rules = pack_rules([(purge, self._store.slab.generation() or 1)])
         count, size, sample = await finish_in_thread(partial(self._sweep, rules, is_dry_run=True))
         return PurgeReport(0, is_soft, True, count, size, tuple(sample))
@@ -287,75 +289,75 @@ class Purger:
             try:
                 entries = [job.entry for job in jobs]
                 shared = max((job.shared for job in jobs if job.shared), default=None)
-                async with self._holds_log:
+                async with self._log_lock:
                     logged = await finish_in_thread(partial(self._log.append, entries, shared))
             except Exception as error:
-                self._shelf.purges.end_pending(len(jobs))
+                self._storage.purges.end_pending(len(jobs))
                 for job in jobs:
-                    job.in_force.set_exception(error)
+                    job.in_effect.set_exception(error)
                 if not isinstance(error, OSError):
                     raise
-                self._note_refusal(error)
+                self._record_disk_error(error)
                 continue
-            self.is_refused = False
-            self._standing += logged
+            self.is_disk_failing = False
+            self._unswept += logged
             self._enforce()
-            self._shelf.purges.end_pending(len(jobs))
+            self._storage.purges.end_pending(len(jobs))
             for job, entry in zip(jobs, logged, strict=True):
-                job.in_force.set_result(entry)
-                _note_in_audit(entry.purge, job.shared)
+                job.in_effect.set_result(entry)
+                _write_audit_log(entry.purge, job.shared)
             self._waiting += jobs
             self._wakes_sweeper.set()
 
     async def _wait_for_purges(self) -> None:
         """Wait for queued purges, retrying a failed disk so that the node becomes ready again."""
-        while self.is_refused and not self._wakes_logger.is_set():
+        while self.is_disk_failing and not self._wakes_logger.is_set():
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(REFUSED_POLL_S):
+                async with asyncio.timeout(DISK_RETRY_S):
                     await self._wakes_logger.wait()
                     break
             try:
-                async with self._holds_log:
-                    await finish_in_thread(self._mend)
+                async with self._log_lock:
+                    await finish_in_thread(self._repair_log)
             except OSError:
                 continue
-            self.is_refused = False
+            self.is_disk_failing = False
         await self._wakes_logger.wait()
         self._wakes_logger.clear()
 
-    def _note_refusal(self, error: OSError) -> None:
-        if not self.is_refused:
+    def _record_disk_error(self, error: OSError) -> None:
+        if not self.is_disk_failing:
             _log.error("cannot write purges to disk", extra={"reason": str(error)})
-        self.is_refused = True
+        self.is_disk_failing = True
 
     async def _run_sweeper(self) -> None:
         while True:
             await self._wakes_sweeper.wait()
-            while self._store.attachment().is_scanning:
+            while self._store.restore_status().is_scanning:
                 await asyncio.sleep(ATTACH_POLL_S)
             # The event is cleared only at the end, so that a failure from here on is retried.
-            swept, count = list(self._standing), len(self._waiting)
+            swept, count = list(self._unswept), len(self._waiting)
             if swept:
                 found = await finish_in_thread(partial(self._sweep, _pack(swept), is_dry_run=False))
                 jobs, self._waiting = self._waiting[:count], self._waiting[count:]
                 # Keep the purges that took effect during the sweep.
-                self._standing = self._standing[len(swept) :]
+                self._unswept = self._unswept[len(swept) :]
                 self._enforce()
                 for job in jobs:
                     job.swept.set_result(found)
                 try:
-                    async with self._holds_log:
+                    async with self._log_lock:
                         await finish_in_thread(partial(self._finish, swept[-1].purge.sequence))
                 except OSError as error:
-                    self._note_refusal(error)
+                    self._record_disk_error(error)
                     self._wakes_logger.set()
-            if not self._standing:
+            if not self._unswept:
                 self._wakes_sweeper.clear()
 
     def _enforce(self) -> None:
         from neuro.native import purge_enforce  # noqa: PLC0415
 
-        entries = [*self._standing, *self._hidden, *self._veiled]
+        entries = [*self._unswept, *self._hidden, *self._hidden_matching]
         rules = _pack(entries) if entries else _NO_RULES
         purge_enforce(self._store.slab, rules.text, rules.rules, rules.counts, rules.wall_s)
 
@@ -375,19 +377,19 @@ class Purger:
 
     def _finish(self, sequence: int) -> None:
         self._log.mark_applied(sequence)
-        if self._log.is_long:
+        if self._log.needs_compaction:
             self._store.slab.sync()
             self._log.forget(sequence)
 
-    def _mend(self) -> None:
-        self._log.mend()
-        if self._log.is_long and not self._standing:
+    def _repair_log(self) -> None:
+        self._log.repair()
+        if self._log.needs_compaction and not self._unswept:
             self._store.slab.sync()
             self._log.forget(self._log.last_sequence)
 
     def _find_unfinished(self) -> list[LoggedPurge]:
         """Return the purges to reapply, depending on how the previous process ended."""
-        previous = self._store.attachment().previous
+        previous = self._store.restore_status().previous
         if previous == "crashed":
             after = 0
         elif previous in ("killed", "clean"):
@@ -401,7 +403,7 @@ class Purger:
         ]
 
 
-def _note_in_audit(purge: Purge, shared: tuple[bytes, int] | None) -> None:
+def _write_audit_log(purge: Purge, shared: tuple[bytes, int] | None) -> None:
     first = purge.selectors[0]
     _audit.info(
         "purge",

@@ -6,33 +6,39 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cache.purge_rule import SELECTORS_MAX, Kind, PurgeInvalid, Selector, parse_selector
+from neuro.cache.purge_rule import (
+    SELECTORS_MAX,
+    PurgeInvalid,
+    Selector,
+    SelectorKind,
+    parse_selector,
+)
 from neuro.http.caching.surrogate import parse_tags
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
 
 BODY_BYTES_MAX: Final = 4 << 20
 _LISTS: Final = {
-    "urls": Kind.URL,
-    "prefixes": Kind.PREFIX,
-    "hosts": Kind.HOST,
-    "tags": Kind.TAG,
+    "urls": SelectorKind.URL,
+    "prefixes": SelectorKind.PREFIX,
+    "hosts": SelectorKind.HOST,
+    "tags": SelectorKind.TAG,
 }
 _SWITCHES: Final = ("all", "soft", "dry_run")
 SOFT: Final = b"neurocache-purge-soft"
 DRY_RUN: Final = b"neurocache-purge-dry-run"
-WHAT: Final = b"neurocache-purge"
-_OF_OTHER_CACHES: Final = (
+PURGE_KIND: Final = b"neurocache-purge"
+_FOREIGN_HEADERS: Final = (
     b"cache-tag cache-tags purge-cache-tags surrogate-key x-ban-regex x-ban-url x-cache-tags "
     b"x-cache-tags-pattern x-magento-tags-pattern x-purge-regex xkey xkey-purge xkey-softpurge"
 ).split()
 """Headers with which plugins for other caches select something other than the request URL."""
-_BEGINNING: Final = re.compile(r"((?:[^\\^$*+?()\[\]{}|]|\\\W)*)(?:\.\*|\(\.\*\))\$?")
+_PREFIX_PATTERN: Final = re.compile(r"((?:[^\\^$*+?()\[\]{}|]|\\\W)*)(?:\.\*|\(\.\*\))\$?")
 """Matches a regular expression that only specifies a URL prefix. Dots are taken literally."""
-_WAYS: Final = "set the `NeuroCache-Purge` header to url, prefix, host, tag or all"
+_HINT: Final = "set the `NeuroCache-Purge` header to url, prefix, host, tag or all"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +87,7 @@ def parse_document(document: Any) -> PurgeRequest:
     )
 
 
-def _read(document: Mapping[str, Any], name: str, kind: Kind) -> list[Selector]:
+def _read(document: Mapping[str, Any], name: str, kind: SelectorKind) -> list[Selector]:
     texts = document.get(name, [])
     if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
         raise PurgeInvalid(f"invalid `{name}`: expected a list of strings")
@@ -101,7 +107,7 @@ def _parse_pattern(kind: str, text: str) -> Selector:
     selector = parse_selector(kind, text)
     if b"*" not in selector.text:
         return selector
-    if selector.kind in (Kind.HOST, Kind.TAG):
+    if selector.kind in (SelectorKind.HOST, SelectorKind.TAG):
         raise PurgeInvalid(
             f"`*` is not supported in a {kind}: `{text[:80]}`; name each {kind}, or purge all"
         )
@@ -111,10 +117,10 @@ def _parse_pattern(kind: str, text: str) -> Selector:
             f"`*` is supported only at the end of a path: `{text[:80]}`; "
             "purge a prefix that ends before the first `*`"
         )
-    return Selector(Kind.PREFIX, prefix)
+    return Selector(SelectorKind.PREFIX, prefix)
 
 
-def parse_method(url: str, fields: Fields) -> PurgeRequest:
+def parse_method(url: str, headers: Headers) -> PurgeRequest:
     """Parse an HTTP PURGE request from its URL and headers.
 
     `NeuroCache-Purge` is `url` (the default), `prefix`, `host`, `all` or `tag`; tags come from
@@ -124,62 +130,64 @@ def parse_method(url: str, fields: Fields) -> PurgeRequest:
     Raises:
         PurgeInvalid: A header has an unsupported value, or nothing is selected.
     """
-    what = (fields.combined(WHAT) or b"").decode("latin-1").lower()
+    what = (headers.combined(PURGE_KIND) or b"").decode("latin-1").lower()
     selectors: tuple[Selector, ...]
     if not what:
-        selectors = (_read_plugin(url, fields),)
-    elif what == Kind.TAG:
-        selectors = tuple(_parse_pattern(what, tag.decode("latin-1")) for tag in parse_tags(fields))
+        selectors = (_read_plugin(url, headers),)
+    elif what == SelectorKind.TAG:
+        selectors = tuple(
+            _parse_pattern(what, tag.decode("latin-1")) for tag in parse_tags(headers)
+        )
         if not selectors:
             raise PurgeInvalid(
                 "no tags to purge: list them in a `Surrogate-Key` or `Cache-Tag` header"
             )
-    elif what == Kind.HOST:
+    elif what == SelectorKind.HOST:
         authority = url.partition("://")[2].partition("/")[0]
         selectors = (_parse_pattern(what, authority),)
-    elif what == Kind.URL:  # The way to name a URL that contains a literal `*`.
+    elif what == SelectorKind.URL:  # The way to name a URL that contains a literal `*`.
         selectors = (parse_selector(what, url),)
     else:
-        selectors = (_parse_pattern(what, "" if what == Kind.ALL else url),)
-    return PurgeRequest(selectors, _is_on(fields, SOFT), _is_on(fields, DRY_RUN))
+        selectors = (_parse_pattern(what, "" if what == SelectorKind.ALL else url),)
+    return PurgeRequest(selectors, _is_on(headers, SOFT), _is_on(headers, DRY_RUN))
 
 
-def _read_plugin(url: str, fields: Fields) -> Selector:
+def _read_plugin(url: str, headers: Headers) -> Selector:
     """Parse a request from a Varnish or nginx purge plugin.
 
     Unsupported forms are rejected, because a 200 for a narrower purge would leave old content
     cached.
     """
-    for name in _OF_OTHER_CACHES:
-        if name in fields:
+    for name in _FOREIGN_HEADERS:
+        if name in headers:
             raise PurgeInvalid(
-                f"purging by the `{name.decode()}` header alone is not supported; {_WAYS}"
+                f"purging by the `{name.decode()}` header alone is not supported; {_HINT}"
             )
-    method = (fields.combined(b"x-purge-method") or b"default").decode("latin-1").lower()
+    method = (headers.combined(b"x-purge-method") or b"default").decode("latin-1").lower()
     if method not in ("default", "exact", "regex"):
         raise PurgeInvalid(
             f"invalid `X-Purge-Method` `{method[:80]}`: expected default, exact or regex; "
-            f"alternatively, {_WAYS}"
+            f"alternatively, {_HINT}"
         )
     if method == "exact":
-        return parse_selector(Kind.URL, url)
+        return parse_selector(SelectorKind.URL, url)
     if method == "default" and not url.endswith("*"):
-        return _parse_pattern(Kind.URL, url)
+        return _parse_pattern(SelectorKind.URL, url)
     authority, slash, rest = url.partition("://")[2].partition("/")
     if method == "default" and not rest.endswith(".*") and rest.count("*") == 1:
-        return parse_selector(Kind.PREFIX, url.removesuffix("*"))
-    found = _BEGINNING.fullmatch(rest)
+        return parse_selector(SelectorKind.PREFIX, url.removesuffix("*"))
+    found = _PREFIX_PATTERN.fullmatch(rest)
     if found is None:
         raise PurgeInvalid(
             f"unsupported pattern `/{rest[:80]}`, so nothing was purged; use a prefix followed by "
             "`.*`, such as `/news/.*`"
         )
     start = re.sub(r"\\(.)", r"\1", found[1])
-    return parse_selector(Kind.PREFIX, f"http://{authority}{slash}{start}")
+    return parse_selector(SelectorKind.PREFIX, f"http://{authority}{slash}{start}")
 
 
-def _is_on(fields: Fields, name: bytes) -> bool:
-    value = (fields.get_single(name) or b"").lower()
+def _is_on(headers: Headers, name: bytes) -> bool:
+    value = (headers.get_single(name) or b"").lower()
     if value not in (b"", b"0", b"1", b"false", b"true"):
         raise PurgeInvalid(
             f"invalid `{name.decode()}` header `{value[:80].decode('latin-1')}`: expected 0 or 1"

@@ -56,12 +56,12 @@ from neuro.raft.errors import (
 )
 from neuro.raft.log_store import LogStore
 from neuro.raft.messages import Message
-from neuro.raft.node import EMPTY_BASE, Node, found_group
+from neuro.raft.node import EMPTY_BASE, Node, bootstrap_snapshot
 from neuro.raft.options import Options
-from neuro.raft.progress import PeerPosition, ProgressState
+from neuro.raft.progress import PeerStatus, ProgressState
 from neuro.raft.ready import Leadership, ProposalState, ReadState, Ready
 from neuro.raft.types import (
-    NOBODY,
+    NO_NODE,
     Entry,
     EntryKind,
     HardState,
@@ -74,7 +74,7 @@ from neuro.raft.types import (
 
 __all__ = [
     "EMPTY_BASE",
-    "NOBODY",
+    "NO_NODE",
     "Busy",
     "Change",
     "ChangeKind",
@@ -95,7 +95,7 @@ __all__ = [
     "NotLeader",
     "Options",
     "PayloadTooLarge",
-    "PeerPosition",
+    "PeerStatus",
     "ProgressState",
     "ProposalState",
     "RaftError",
@@ -107,5 +107,5 @@ __all__ = [
     "SnapshotMeta",
     "Term",
     "Transferring",
-    "found_group",
+    "bootstrap_snapshot",
 ]

@@ -140,10 +140,10 @@ def change_configuration(base: Configuration, changes: Iterable[Change]) -> Conf
     """
     if base.is_joint:
         raise InvalidChange("another membership change is in progress (joint configuration)")
-    draft = _Draft(base)
+    builder = _ConfigurationBuilder(base)
     for change in changes:
-        draft.apply(change)
-    return draft.finish()
+        builder.apply(change)
+    return builder.finish()
 
 
 def leave_joint(base: Configuration) -> Configuration:
@@ -162,7 +162,7 @@ def leave_joint(base: Configuration) -> Configuration:
     )
 
 
-class _Draft:
+class _ConfigurationBuilder:
     """Mutable builder of the next configuration."""
 
     def __init__(self, base: Configuration) -> None:
@@ -198,9 +198,9 @@ class _Draft:
         self.learners.discard(node)
         self.promotable.discard(node)
         self.witnesses.discard(node)
-        self._place(change)
+        self._add_or_remove(change)
 
-    def _place(self, change: Change) -> None:
+    def _add_or_remove(self, change: Change) -> None:
         node = change.node
         if change.kind is ChangeKind.REMOVE:
             self.removed.add(node)

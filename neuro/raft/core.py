@@ -16,7 +16,7 @@ from neuro.raft.messages import Message
 from neuro.raft.options import Options
 from neuro.raft.progress import Progress
 from neuro.raft.ready import ProposalState, ReadState
-from neuro.raft.types import NOBODY, HardState, LogIndex, NodeId, RequestId, SnapshotMeta, Term
+from neuro.raft.types import NO_NODE, HardState, LogIndex, NodeId, RequestId, SnapshotMeta, Term
 
 
 class RandomSource(Protocol):
@@ -49,7 +49,7 @@ class PendingRead:
 
 
 @dataclass(slots=True)
-class Write:
+class PendingWrite:
     """Ready whose disk write is in progress. Readies without a write are not tracked."""
 
     number: int
@@ -79,7 +79,7 @@ class Core:
         self.term: Term = hard_state.term
         self.vote: NodeId = hard_state.vote
         self.role = Role.FOLLOWER
-        self.leader: NodeId = NOBODY
+        self.leader: NodeId = NO_NODE
         self.snapshot = snapshot
         self.is_removed = False
         self.is_campaign_blocked = False
@@ -101,7 +101,7 @@ class Core:
         self.round_started_ms: dict[int, int] = {}
         self.is_round_due = False
         self.term_start_index: LogIndex = 0
-        self.transfer_target: NodeId = NOBODY
+        self.transfer_target: NodeId = NO_NODE
         self.transfer_deadline_ms = 0
         self.may_use_lease = False
         self.reads_waiting: list[PendingRead] = []
@@ -117,7 +117,7 @@ class Core:
         self.messages_after_persist: list[Message] = []
         self.reads: list[ReadState] = []
         self.proposals: list[ProposalState] = []
-        self.writes: deque[Write] = deque()
+        self.writes: deque[PendingWrite] = deque()
         self.taken_hard_state = hard_state
         self.durable_term: Term = hard_state.term
         self.durable_vote: NodeId = hard_state.vote
@@ -132,7 +132,7 @@ class Core:
         self.election_timeout_ms = low + self.random.randrange(high - low)
         self.election_deadline_ms = self.now + self.election_timeout_ms
 
-    def note_leader_heard(self) -> None:
+    def record_leader_contact(self) -> None:
         """Record contact with the leader, and restart the election timer with the same timeout."""
         self.leader_heard_ms = self.now
         self.election_deadline_ms = self.now + self.election_timeout_ms
@@ -190,7 +190,7 @@ class Core:
         self.next_request += 1
         return self.next_request
 
-    def note_waiting(self, peer: NodeId, index: LogIndex) -> None:
+    def record_waiting_client(self, peer: NodeId, index: LogIndex) -> None:
         """Record that a client of `peer` waits for `index`, so its commit is sent without delay."""
         progress = self.progress.get(peer)
         if progress is not None:

@@ -19,9 +19,9 @@ from neuro.raft import (
 )
 from neuro.raft import messages as m
 from neuro.raft.core import Core
-from neuro.raft.types import NOBODY
+from neuro.raft.types import NO_NODE
 
-_RULES: Final[dict[type[m.Message], Callable[[Core, Any], None]]] = {
+_HANDLERS: Final[dict[type[m.Message], Callable[[Core, Any], None]]] = {
     m.Append: replication.on_append,
     m.AppendReply: replication.on_append_reply,
     m.Heartbeat: replication.on_heartbeat,
@@ -43,21 +43,21 @@ _ANY_TERM: Final = (m.Propose, m.ProposeReply, m.ReadRequest, m.ReadReply)
 
 def dispatch(core: Core, message: m.Message) -> None:
     """Process a message: check its sender and term, then call the handler for its type."""
-    if not non_members.is_heeded(core, message):
+    if not non_members.is_accepted(core, message):
         if message.term < core.term:
             # The sender may be a deposed leader that still has followers, so send it the term.
-            _answer_lower_term(core, message)
+            _reject_lower_term(core, message)
         return
     if message.term != core.term and not isinstance(message, _ANY_TERM):
         if message.term < core.term:
-            _answer_lower_term(core, message)
+            _reject_lower_term(core, message)
             return
-        if not _take_higher_term(core, message):
+        if not _handle_higher_term(core, message):
             return
-    _RULES[type(message)](core, message)
+    _HANDLERS[type(message)](core, message)
 
 
-def _take_higher_term(core: Core, message: m.Message) -> bool:
+def _handle_higher_term(core: Core, message: m.Message) -> bool:
     """Step down to a higher term if the message requires it. Return False to drop the message."""
     if isinstance(message, m.PreVote):
         return True
@@ -65,19 +65,19 @@ def _take_higher_term(core: Core, message: m.Message) -> bool:
         return True
     if isinstance(message, m.RequestVote) and not message.transfer and core.has_fresh_leader():
         return False
-    leader = message.sender if isinstance(message, m.LEADER_MESSAGES) else NOBODY
+    leader = message.sender if isinstance(message, m.LEADER_MESSAGES) else NO_NODE
     election.become_follower(core, message.term, leader)
     return True
 
 
-def _answer_lower_term(core: Core, message: m.Message) -> None:
+def _reject_lower_term(core: Core, message: m.Message) -> None:
     """Send the current term to a stale candidate or leader, and drop other stale messages.
 
     Otherwise a candidate with a longer log but a lower term would campaign forever, and a deposed
     leader would not step down until its next quorum check.
     """
     if isinstance(message, m.PreVote):
-        is_removed = membership.is_gone(core, message.sender)
+        is_removed = membership.is_removed(core, message.sender)
         core.send_after_persist(
             m.PreVoteReply(core.id, message.sender, core.term, False, is_removed)
         )

@@ -15,8 +15,8 @@ from neuro.raft import membership, quorum, read_index, replication
 from neuro.raft.core import Core, Role
 from neuro.raft.messages import PreVote, PreVoteReply, RequestVote, VoteReply
 from neuro.raft.progress import Inflight, Progress
-from neuro.raft.quorum import Tally
-from neuro.raft.types import NOBODY, EntryKind, NodeId, Term
+from neuro.raft.quorum import VoteResult
+from neuro.raft.types import NO_NODE, EntryKind, NodeId, Term
 
 
 def become_follower(core: Core, term: Term, leader: NodeId) -> None:
@@ -24,7 +24,7 @@ def become_follower(core: Core, term: Term, leader: NodeId) -> None:
     check(term >= core.term, "terms never go back")
     if term > core.term:
         core.term = term
-        core.vote = NOBODY
+        core.vote = NO_NODE
     if core.role is Role.LEADER:
         _leave_leadership(core)
     if leader != core.leader:
@@ -42,10 +42,10 @@ def start_pre_vote(core: Core) -> None:
     """
     read_index.fail_forwarded(core)
     core.role = Role.PRE_CANDIDATE
-    core.leader = NOBODY
+    core.leader = NO_NODE
     core.votes = {core.id: True}
     core.reset_election_deadline()
-    _ask_for_pre_votes(core)
+    _request_pre_votes(core)
     _count_pre_votes(core)
 
 
@@ -60,7 +60,7 @@ def start_election(core: Core, is_transfer: bool) -> None:
     core.term += 1
     core.vote = core.id
     core.role = Role.CANDIDATE
-    core.leader = NOBODY
+    core.leader = NO_NODE
     core.votes = {}
     core.reset_election_deadline()
     log = core.log
@@ -70,7 +70,7 @@ def start_election(core: Core, is_transfer: bool) -> None:
         )
 
 
-def note_durable_vote(core: Core) -> None:
+def count_durable_vote(core: Core) -> None:
     """Count a candidate's vote for itself, if that vote has become durable."""
     if core.role is Role.CANDIDATE and (core.durable_term, core.durable_vote) == (
         core.term,
@@ -90,7 +90,7 @@ def on_pre_vote(core: Core, message: PreVote) -> None:
         and not core.has_fresh_leader()
         and core.log.is_up_to_date(message.last_index, message.last_term)
     )
-    is_removed = membership.is_gone(core, message.sender)
+    is_removed = membership.is_removed(core, message.sender)
     term = message.term if granted else core.term
     core.send_after_persist(PreVoteReply(core.id, message.sender, term, granted, is_removed))
 
@@ -99,7 +99,7 @@ def on_pre_vote_reply(core: Core, message: PreVoteReply) -> None:
     """Count a pre-vote for the current campaign, and handle a removal notice."""
     # A removal notice takes the node out of service, so it is not accepted from a witness. A member
     # that has a leader has requested no pre-vote, so it ignores the notice too.
-    is_credible = core.leader == NOBODY and message.sender not in core.log.configuration.witnesses
+    is_credible = core.leader == NO_NODE and message.sender not in core.log.configuration.witnesses
     if message.removed and is_credible:
         core.is_removed = True
     if core.role is not Role.PRE_CANDIDATE:
@@ -115,7 +115,7 @@ def on_request_vote(core: Core, message: RequestVote) -> None:
 
     Source: dissertation sections 3.4 and 3.6.1.
     """
-    is_free = core.vote == message.sender or (core.vote == NOBODY and core.leader == NOBODY)
+    is_free = core.vote == message.sender or (core.vote == NO_NODE and core.leader == NO_NODE)
     # Check stickiness here as well as in `dispatch`: this member may have learned the term from
     # another node, while the leader it heard from still relies on its lease.
     may_vote = message.transfer or not core.has_fresh_leader()
@@ -147,11 +147,11 @@ def on_tick(core: Core) -> None:
     if core.now < core.election_deadline_ms:
         return
     if not core.may_campaign():
-        core.leader = NOBODY
+        core.leader = NO_NODE
         read_index.fail_forwarded(core)
         core.reset_election_deadline()
         if not core.is_removed:
-            _ask_for_pre_votes(core)
+            _request_pre_votes(core)
     elif core.options.pre_vote:
         start_pre_vote(core)
     else:
@@ -166,10 +166,10 @@ def check_quorum(core: Core) -> None:
     heard = core.heard_times()
     silent_since = quorum.quorum_value(core.log.configuration, heard)
     if core.now - silent_since > core.options.election_timeout_ms_min:
-        become_follower(core, core.term, NOBODY)
+        become_follower(core, core.term, NO_NODE)
 
 
-def _ask_for_pre_votes(core: Core) -> None:
+def _request_pre_votes(core: Core) -> None:
     log = core.log
     for peer in _other_voters(core):
         core.send_after_persist(
@@ -179,18 +179,18 @@ def _ask_for_pre_votes(core: Core) -> None:
 
 def _count_pre_votes(core: Core) -> None:
     tally = quorum.tally_votes(core.log.configuration, core.votes)
-    if tally is Tally.WON:
+    if tally is VoteResult.WON:
         start_election(core, is_transfer=False)
-    elif tally is Tally.LOST:
-        become_follower(core, core.term, NOBODY)
+    elif tally is VoteResult.LOST:
+        become_follower(core, core.term, NO_NODE)
 
 
 def _count_votes(core: Core) -> None:
     tally = quorum.tally_votes(core.log.configuration, core.votes)
-    if tally is Tally.WON:
+    if tally is VoteResult.WON:
         _become_leader(core)
-    elif tally is Tally.LOST:
-        become_follower(core, core.term, NOBODY)
+    elif tally is VoteResult.LOST:
+        become_follower(core, core.term, NO_NODE)
 
 
 def _become_leader(core: Core) -> None:
@@ -206,7 +206,7 @@ def _become_leader(core: Core) -> None:
     core.heartbeat_due_ms = core.now
     core.commit_due_ms = None
     core.may_use_lease = True
-    core.transfer_target = NOBODY
+    core.transfer_target = NO_NODE
     core.progress.clear()
     sync_progress(core)
     core.term_start_index = core.log.last_index + 1
@@ -231,7 +231,7 @@ def _leave_leadership(core: Core) -> None:
     core.progress.clear()
     core.round_started_ms.clear()
     core.is_round_due = False
-    core.transfer_target = NOBODY
+    core.transfer_target = NO_NODE
     core.may_use_lease = False
     read_index.fail_pending(core)
 

@@ -12,9 +12,9 @@ from neuro.raft.core import Core, Role
 from neuro.raft.errors import InvalidTransfer, NotLeader, Transferring
 from neuro.raft.messages import TimeoutNow
 from neuro.raft.progress import Progress
-from neuro.raft.types import NOBODY, NodeId
+from neuro.raft.types import NO_NODE, NodeId
 
-_OFFER_PAUSE_TIMEOUTS = 5
+_REELECTION_PAUSE_TIMEOUTS = 5
 """Pause between elections forced by the same lost log, in maximum election timeouts."""
 
 
@@ -42,9 +42,9 @@ def start_transfer(core: Core, target: NodeId) -> None:
         raise InvalidTransfer(
             f"cannot transfer leadership to node {target}: it is a witness", target=target
         )
-    if core.transfer_target not in (NOBODY, target):
+    if core.transfer_target not in (NO_NODE, target):
         raise Transferring(target=core.transfer_target)
-    if core.transfer_target == NOBODY:
+    if core.transfer_target == NO_NODE:
         # Only the first call sets the deadline, because proposals are rejected until then.
         core.transfer_target = target
         core.transfer_deadline_ms = core.now + core.options.election_timeout_ms_min
@@ -62,8 +62,8 @@ def on_match(core: Core, peer: NodeId, progress: Progress) -> None:
 
 def on_tick(core: Core) -> None:
     """Abort a leadership transfer that has timed out, so that proposals are accepted again."""
-    if core.transfer_target != NOBODY and core.now >= core.transfer_deadline_ms:
-        core.transfer_target = NOBODY
+    if core.transfer_target != NO_NODE and core.now >= core.transfer_deadline_ms:
+        core.transfer_target = NO_NODE
 
 
 def resign_if_disk_stalled(core: Core) -> None:
@@ -80,10 +80,10 @@ def on_timeout_now(core: Core, _message: TimeoutNow) -> None:
 
 def resign(core: Core) -> None:
     """Step down as leader, after sending `TimeoutNow` to the most up-to-date voter."""
-    heir = _find_heir(core)
-    if heir != NOBODY:
-        core.send(TimeoutNow(core.id, heir, core.term))
-    election.become_follower(core, core.term, NOBODY)
+    transferee = _find_transferee(core)
+    if transferee != NO_NODE:
+        core.send(TimeoutNow(core.id, transferee, core.term))
+    election.become_follower(core, core.term, NO_NODE)
 
 
 def elect_without(core: Core, lost: NodeId) -> None:
@@ -95,22 +95,22 @@ def elect_without(core: Core, lost: NodeId) -> None:
     limited, because proposals wait meanwhile.
     """
     progress = core.progress[lost]
-    pause_ms = _OFFER_PAUSE_TIMEOUTS * core.options.election_timeout_ms_max
+    pause_ms = _REELECTION_PAUSE_TIMEOUTS * core.options.election_timeout_ms_max
     is_early = progress.lost_log_ms is not None and core.now - progress.lost_log_ms < pause_ms
-    if is_early or core.transfer_target != NOBODY:
+    if is_early or core.transfer_target != NO_NODE:
         return
     progress.lost_log_ms = core.now
-    heir = _find_heir(core, lost)
-    if heir != NOBODY:
-        start_transfer(core, heir)
+    transferee = _find_transferee(core, lost)
+    if transferee != NO_NODE:
+        start_transfer(core, transferee)
     elif core.may_campaign():
-        election.become_follower(core, core.term, NOBODY)
+        election.become_follower(core, core.term, NO_NODE)
         election.start_election(core, is_transfer=True)
 
 
-def _find_heir(core: Core, lost: NodeId = NOBODY) -> NodeId:
+def _find_transferee(core: Core, lost: NodeId = NO_NODE) -> NodeId:
     """Return the most up-to-date, recently active voter that can lead, or 0 if there is none."""
-    best = NOBODY
+    best = NO_NODE
     best_match = -1
     configuration = core.log.configuration
     for peer, progress in core.progress.items():

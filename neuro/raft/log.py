@@ -41,7 +41,7 @@ class RaftLog:
         self._configurations: list[tuple[LogIndex, Configuration]] = [(store.base_index, base)]
         if store.last_index > store.base_index:
             held = store.entries(store.base_index + 1, store.last_index, 1 << 62)
-            self._note_kinds(held)
+            self._track_special_entries(held)
 
     @property
     def last_index(self) -> LogIndex:
@@ -86,7 +86,7 @@ class RaftLog:
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries to the log, activating any membership configuration among them."""
         self.store.append(entries)
-        self._note_kinds(entries)
+        self._track_special_entries(entries)
 
     def merge(self, entries: Sequence[Entry]) -> LogIndex:
         """Merge the leader's entries into the log, and return the last one's index (0 if empty).
@@ -148,12 +148,12 @@ class RaftLog:
         if index <= self.store.base_index:
             return
         check(index <= min(self.applied_index, self.stable_index), "only applied entries go")
-        in_force = self.configuration_at(index)
+        active = self.configuration_at(index)
         later = [item for item in self._configurations if item[0] > index]
-        self._configurations = [(index, in_force), *later]
+        self._configurations = [(index, active), *later]
         self.store.compact(index)
 
-    def take_unstable(self) -> tuple[Entry, ...]:
+    def next_unstable_entries(self) -> tuple[Entry, ...]:
         """Return the entries to persist that no Ready has carried yet, and mark them handed out."""
         last = self.store.last_index
         if self._taken_index >= last:
@@ -162,7 +162,7 @@ class RaftLog:
         self._taken_index = last
         return self.store.entries(first, last, 1 << 62)
 
-    def take_committed(self, bytes_max: int) -> tuple[Entry, ...]:
+    def next_committed_entries(self, bytes_max: int) -> tuple[Entry, ...]:
         """Return the next durable, committed entries, and advance the applied index past them.
 
         They total at most `bytes_max`, unless a single entry is larger.
@@ -192,11 +192,11 @@ class RaftLog:
             _, last = self._writes.popleft()
             self.stable_index = max(self.stable_index, last)
 
-    def size_after_commit(self) -> int:
+    def uncommitted_size_bytes(self) -> int:
         """Return the total size of the uncommitted entries, in bytes."""
         return self.store.size_bytes(self.commit_index + 1, self.last_index)
 
-    def _note_kinds(self, entries: Sequence[Entry]) -> None:
+    def _track_special_entries(self, entries: Sequence[Entry]) -> None:
         for entry in entries:
             if entry.kind is EntryKind.CONFIGURATION:
                 decoded = Configuration.from_bytes(entry.data)

@@ -24,7 +24,7 @@ from neuro.raft.configuration import (
 from neuro.raft.core import Core, Role
 from neuro.raft.errors import ChangePending, NotLeader, Transferring
 from neuro.raft.progress import Progress
-from neuro.raft.types import NOBODY, EntryKind, LogIndex, NodeId
+from neuro.raft.types import NO_NODE, EntryKind, LogIndex, NodeId
 
 
 def propose_change(core: Core, changes: Sequence[Change]) -> LogIndex:
@@ -40,7 +40,7 @@ def propose_change(core: Core, changes: Sequence[Change]) -> LogIndex:
     """
     if core.role is not Role.LEADER:
         raise NotLeader(leader=core.leader)
-    if core.transfer_target != NOBODY:
+    if core.transfer_target != NO_NODE:
         raise Transferring(target=core.transfer_target)
     if is_change_pending(core):
         raise ChangePending(
@@ -82,16 +82,16 @@ def promote_caught_up(core: Core) -> None:
     promotable = configuration.promotable
     if not promotable or len(configuration.voters) >= core.options.voter_count_max:
         return
-    if is_change_pending(core) or core.transfer_target != NOBODY:
+    if is_change_pending(core) or core.transfer_target != NO_NODE:
         return
     for node in promotable:
-        if _keeps_up(core, core.progress[node]):
+        if _is_caught_up(core, core.progress[node]):
             change = Change(ChangeKind.ADD_VOTER, node)
             _append(core, change_configuration(configuration, (change,)))
             return
 
 
-def _keeps_up(core: Core, progress: Progress) -> bool:
+def _is_caught_up(core: Core, progress: Progress) -> bool:
     """Whether the peer replicated the leader's log within one election timeout.
 
     As a voter, it then delays commits or elections by at most that long. Its lag in entries is no
@@ -108,7 +108,7 @@ def _keeps_up(core: Core, progress: Progress) -> bool:
     return progress.match_index >= progress.goal_index
 
 
-def is_gone(core: Core, node: NodeId) -> bool:
+def is_removed(core: Core, node: NodeId) -> bool:
     """Whether the node's removal from the cluster is committed and complete."""
     log = core.log
     configuration = log.configuration

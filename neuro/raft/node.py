@@ -22,17 +22,17 @@ from neuro.raft import (
 )
 from neuro.raft import read_index as reading
 from neuro.raft.configuration import Change, Configuration
-from neuro.raft.core import Core, RandomSource, Role, Write
+from neuro.raft.core import Core, PendingWrite, RandomSource, Role
 from neuro.raft.log import RaftLog
 from neuro.raft.log_store import LogStore
 from neuro.raft.messages import Message
 from neuro.raft.options import Options
-from neuro.raft.progress import PeerPosition, ProgressState
+from neuro.raft.progress import PeerStatus, ProgressState
 from neuro.raft.ready import Leadership, Ready
-from neuro.raft.types import NOBODY, HardState, LogIndex, NodeId, RequestId, SnapshotMeta, Term
+from neuro.raft.types import NO_NODE, HardState, LogIndex, NodeId, RequestId, SnapshotMeta, Term
 
 ItemT = TypeVar("ItemT")
-_LEADER_RULES: Final = (
+_LEADER_TICK_STEPS: Final = (
     election.check_quorum,
     leadership_transfer.resign_if_disk_stalled,
     leadership_transfer.on_tick,
@@ -44,7 +44,7 @@ EMPTY_BASE: Final = SnapshotMeta(0, 0, Configuration())
 """Initial log base of a member that joins an existing cluster."""
 
 
-def found_group(configuration: Configuration) -> SnapshotMeta:
+def bootstrap_snapshot(configuration: Configuration) -> SnapshotMeta:
     """Return the log base for the initial members of a new cluster: an empty snapshot at index 1.
 
     This gives the initial configuration a log position, so that later members receive it.
@@ -101,7 +101,7 @@ class Node:
         self._number = 0
         self._advanced = 0
         self._is_dirty = False
-        self._leadership = Leadership(hard_state.term, NOBODY, False)
+        self._leadership = Leadership(hard_state.term, NO_NODE, False)
 
     @property
     def id(self) -> NodeId:
@@ -153,13 +153,13 @@ class Node:
         """Whether an unfinished change, or no commit in this term, blocks a membership change."""
         return membership.is_change_pending(self._core)
 
-    def peers(self) -> tuple[PeerPosition, ...]:
+    def peers(self) -> tuple[PeerStatus, ...]:
         """Return each peer's replication status, sorted by ID. Empty unless this is the leader."""
         core = self._core
         if core.role is not Role.LEADER:
             return ()
         return tuple(
-            PeerPosition(peer, progress.state, progress.match_index, core.now - progress.heard_ms)
+            PeerStatus(peer, progress.state, progress.match_index, core.now - progress.heard_ms)
             for peer, progress in sorted(core.progress.items())
         )
 
@@ -179,7 +179,7 @@ class Node:
         Returns:
             Why the message was dropped, for the log. Empty if it was valid.
         """
-        self._at(now)
+        self._set_time(now)
         violation = self.find_violation(message)
         if not violation:
             dispatch.dispatch(self._core, message)
@@ -189,20 +189,20 @@ class Node:
         """Return why no correct member could have sent the message, or an empty string."""
         return validation.find_violation(self._core, message)
 
-    def heeds(self, message: Message) -> bool:
+    def accepts(self, message: Message) -> bool:
         """Whether the message passes the filter for non-members and implausible positions."""
-        return non_members.is_heeded(self._core, message)
+        return non_members.is_accepted(self._core, message)
 
     def tick(self, now: int) -> None:
         """Run election, heartbeat and request timers. Call at or before `next_deadline_ms`."""
-        self._at(now)
+        self._set_time(now)
         core = self._core
         reading.expire_forwarded(core)
         proposals.expire_forwarded(core)
         if core.role is not Role.LEADER:
             election.on_tick(core)
             return
-        for rule in _LEADER_RULES:
+        for rule in _LEADER_TICK_STEPS:
             if core.role is Role.LEADER:
                 rule(core)
 
@@ -225,7 +225,7 @@ class Node:
 
         See `proposals.propose` for errors.
         """
-        self._at(now)
+        self._set_time(now)
         return proposals.propose(self._core, payloads)
 
     def propose_change(self, changes: Sequence[Change], now: int) -> LogIndex:
@@ -233,7 +233,7 @@ class Node:
 
         See `membership.propose_change` for errors.
         """
-        self._at(now)
+        self._set_time(now)
         return membership.propose_change(self._core, changes)
 
     def read_index(self, now: int) -> RequestId:
@@ -242,17 +242,17 @@ class Node:
         `now` must be sampled after the client's request arrived, because the leader lease is
         checked against it. See `read_index.request_read` for errors.
         """
-        self._at(now)
+        self._set_time(now)
         return reading.request_read(self._core)
 
     def transfer_leadership(self, target: NodeId, now: int) -> None:
         """Begin transferring leadership to `target`. See `leadership_transfer.start_transfer`."""
-        self._at(now)
+        self._set_time(now)
         leadership_transfer.start_transfer(self._core, target)
 
     def campaign(self, now: int) -> None:
         """Start an election now instead of waiting for the timeout. Does nothing on the leader."""
-        self._at(now)
+        self._set_time(now)
         if self._core.role is not Role.LEADER:
             self._core.election_deadline_ms = self._core.now
             election.on_tick(self._core)
@@ -263,13 +263,13 @@ class Node:
 
     def resign(self, now: int) -> None:
         """Step down if this is the leader, for example because its snapshot is unreadable."""
-        self._at(now)
+        self._set_time(now)
         if self._core.role is Role.LEADER:
             leadership_transfer.resign(self._core)
 
     def report_unreachable(self, peer: NodeId, now: int) -> None:
         """Report that messages to `peer` were lost, so replication falls back to probing."""
-        self._at(now)
+        self._set_time(now)
         progress = self._core.progress.get(peer)
         if progress is not None and progress.state is ProgressState.REPLICATE:
             progress.become_probe()
@@ -287,21 +287,21 @@ class Node:
         Polling is needed because the acknowledgment may be lost, as may the snapshot if `peer`
         crashes.
         """
-        self._at(now)
+        self._set_time(now)
         progress = self._core.progress.get(peer)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
             progress.is_snapshot_delivered = True
 
     def report_snapshot_failed(self, peer: NodeId, now: int) -> None:
         """Report that a snapshot could not be sent to `peer`, so replication returns to probing."""
-        self._at(now)
+        self._set_time(now)
         progress = self._core.progress.get(peer)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
             progress.snapshot_index = 0
             progress.become_probe()
-            progress.is_probe_out = True
+            progress.is_probe_sent = True
 
-    def note_snapshot(self, index: LogIndex) -> SnapshotMeta:
+    def make_snapshot_meta(self, index: LogIndex) -> SnapshotMeta:
         """Return the metadata for a snapshot of the state machine at the applied `index`.
 
         The caller persists the snapshot, then calls `set_snapshot`, and later `compact`.
@@ -311,7 +311,7 @@ class Node:
         check(index <= log.applied_index, "only what was applied is in a snapshot")
         return SnapshotMeta(index, log.store.term_at(index) or 0, log.configuration_at(index))
 
-    def keep_snapshot(self, snapshot: SnapshotMeta) -> None:
+    def set_snapshot(self, snapshot: SnapshotMeta) -> None:
         """Register a durable snapshot as the one to send to lagging peers, if it is newer."""
         held = self._core.snapshot
         if held is None or held.index < snapshot.index:
@@ -331,7 +331,7 @@ class Node:
 
         See `replication.choose_compaction_index` for the arguments.
         """
-        return replication.find_compaction(self._core, entry_count_kept, catch_up_bytes_max)
+        return replication.choose_compaction_index(self._core, entry_count_kept, catch_up_bytes_max)
 
     def ready(self) -> Ready | None:
         """Return the effects accumulated since the last Ready, or None if there are none.
@@ -356,17 +356,17 @@ class Node:
         if not core.writes or core.writes[0].number > number:
             # These Readies wrote nothing, so nothing new is durable.
             return
-        self._at(now)
+        self._set_time(now)
         core.log.end_write(number)
         while core.writes and core.writes[0].number <= number:
             write = core.writes.popleft()
             core.durable_term, core.durable_vote = write.term, write.vote
         if core.role is Role.CANDIDATE:
-            election.note_durable_vote(core)
+            election.count_durable_vote(core)
         elif core.role is Role.LEADER:
             replication.maybe_commit(core)
 
-    def _at(self, now: int) -> None:
+    def _set_time(self, now: int) -> None:
         core = self._core
         if now > core.now:
             core.now = now
@@ -396,7 +396,7 @@ class Node:
         if must_sync or log.commit_index != taken.commit:
             hard_state = core.taken_hard_state = core.hard_state()
         snapshot, log.snapshot = log.snapshot, None
-        entries = log.take_unstable()
+        entries = log.next_unstable_entries()
         known, leadership = self._leadership, None
         is_leader = core.role is Role.LEADER
         if (core.term, core.leader, is_leader) != (known.term, known.leader, known.is_leader):
@@ -409,19 +409,19 @@ class Node:
             must_sync or bool(entries) or snapshot is not None,
             snapshot,
             entries,
-            _take(core.messages) if core.messages else (),
-            _take(core.messages_after_persist) if core.messages_after_persist else (),
-            log.take_committed(core.options.apply_bytes_max),
-            _take(core.reads) if core.reads else (),
-            _take(core.proposals) if core.proposals else (),
+            _drain(core.messages) if core.messages else (),
+            _drain(core.messages_after_persist) if core.messages_after_persist else (),
+            log.next_committed_entries(core.options.apply_bytes_max),
+            _drain(core.reads) if core.reads else (),
+            _drain(core.proposals) if core.proposals else (),
         )
         if ready.must_sync:
             log.begin_write(ready.number)
-            core.writes.append(Write(ready.number, core.term, core.vote, core.now))
+            core.writes.append(PendingWrite(ready.number, core.term, core.vote, core.now))
         return ready
 
 
-def _take(outbox: list[ItemT]) -> tuple[ItemT, ...]:
+def _drain(outbox: list[ItemT]) -> tuple[ItemT, ...]:
     """Empty an outbox and return its items."""
     items = tuple(outbox)
     outbox.clear()

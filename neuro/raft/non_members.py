@@ -15,7 +15,7 @@ from neuro.raft import messages as m
 from neuro.raft.configuration import Configuration, IdSet
 from neuro.raft.core import Core
 from neuro.raft.quorum import majority_count
-from neuro.raft.types import NOBODY, HardState, NodeId, Term
+from neuro.raft.types import NO_NODE, HardState, NodeId, Term
 
 TERM_JUMP_MAX: Final = 1 << 33
 """Largest accepted increase of the term. No cluster holds this many elections."""
@@ -30,7 +30,7 @@ _FOR_MEMBERS: Final = (
 )
 
 
-def is_heeded(core: Core, message: m.Message) -> bool:
+def is_accepted(core: Core, message: m.Message) -> bool:
     """Whether a message may be processed, given its sender's membership, term and index."""
     if message.term > core.term + TERM_JUMP_MAX:
         return False
@@ -46,8 +46,8 @@ def is_heeded(core: Core, message: m.Message) -> bool:
         return True
     if isinstance(message, _FOR_MEMBERS):
         return False
-    settled = core.log.configuration_at(core.log.commit_index)
-    if sender in settled.removed and sender not in settled.members():
+    committed = core.log.configuration_at(core.log.commit_index)
+    if sender in committed.removed and sender not in committed.members():
         return False  # IDs are never reused, so this node cannot have rejoined.
     return not core.has_fresh_leader() and not _has_missed_nothing(core)
 
@@ -81,7 +81,7 @@ def restore_term(hard_state: HardState, last_term: Term) -> HardState:
     above all terms really used and so preserves earlier votes.
     """
     if hard_state.term >= TERM_MAX:
-        return HardState((last_term // TERM_EPOCH + 1) * TERM_EPOCH, NOBODY, hard_state.commit)
+        return HardState((last_term // TERM_EPOCH + 1) * TERM_EPOCH, NO_NODE, hard_state.commit)
     if hard_state.term < last_term:
-        return HardState(last_term, NOBODY, hard_state.commit)
+        return HardState(last_term, NO_NODE, hard_state.commit)
     return hard_state

@@ -30,7 +30,7 @@ class ProgressState(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class PeerPosition:
+class PeerStatus:
     """Leader's view of one peer's replication. `silent_ms` is the time since last contact."""
 
     node: NodeId
@@ -39,7 +39,7 @@ class PeerPosition:
     silent_ms: int
 
 
-_WINDOW_COUNT_AT_FIRST: Final = 4
+_INITIAL_WINDOW_COUNT: Final = 4
 """Initial inflight window. Keeps a healthy peer busy, and grows to 64 in four round trips."""
 
 
@@ -56,7 +56,7 @@ class Inflight:
         self._sent: deque[tuple[LogIndex, int]] = deque()
         self._bytes = 0
         self._count_max = count_max
-        self._window_count = min(_WINDOW_COUNT_AT_FIRST, count_max)
+        self._window_count = min(_INITIAL_WINDOW_COUNT, count_max)
         self._bytes_max = bytes_max
 
     def __len__(self) -> int:
@@ -90,7 +90,7 @@ class Inflight:
         """Drop all tracked appends, and reset the window to its initial size."""
         self._sent.clear()
         self._bytes = 0
-        self._window_count = min(_WINDOW_COUNT_AT_FIRST, self._count_max)
+        self._window_count = min(_INITIAL_WINDOW_COUNT, self._count_max)
 
 
 class Progress:
@@ -102,12 +102,12 @@ class Progress:
         "goal_set_ms",
         "heard_ms",
         "inflight",
-        "is_probe_out",
+        "is_probe_sent",
         "is_snapshot_delivered",
         "lost_log_ms",
         "match_index",
         "match_round",
-        "must_poke",
+        "needs_empty_append",
         "next_index",
         "prompt_index",
         "sent_commit",
@@ -123,8 +123,8 @@ class Progress:
         self.inflight = inflight
         self.heard_ms = now
         self.acked_round = 0
-        self.is_probe_out = False
-        self.must_poke = False
+        self.is_probe_sent = False
+        self.needs_empty_append = False
         self.sent_commit: LogIndex = 0
         self.prompt_index: LogIndex = 0
         """Index that a client of this peer waits for. Its commit is sent to the peer without delay.
@@ -148,7 +148,7 @@ class Progress:
         self.state = ProgressState.PROBE
         self.next_index = floor + 1
         self.snapshot_index = 0
-        self.is_probe_out = False
+        self.is_probe_sent = False
         self.inflight.clear()
 
     def become_replicate(self) -> None:
@@ -156,7 +156,7 @@ class Progress:
         self.state = ProgressState.REPLICATE
         self.next_index = self.match_index + 1
         self.snapshot_index = 0
-        self.is_probe_out = False
+        self.is_probe_sent = False
         self.inflight.clear()
 
     def become_snapshot(self, index: LogIndex, now: int) -> None:
@@ -165,10 +165,10 @@ class Progress:
         self.snapshot_index = index
         self.snapshot_sent_ms = now
         self.is_snapshot_delivered = False
-        self.is_probe_out = False
+        self.is_probe_sent = False
         self.inflight.clear()
 
-    def note_sent(self, last: LogIndex, size_bytes: int) -> None:
+    def record_sent(self, last: LogIndex, size_bytes: int) -> None:
         """Record that entries up to `last` were sent, advancing the next index if pipelining."""
         if self.state is ProgressState.REPLICATE:
             self.inflight.add(last, size_bytes)
@@ -189,12 +189,12 @@ class Progress:
 
         A late or duplicate acknowledgment never lowers the match index.
         """
-        is_news = match > self.match_index
-        if is_news:
+        has_advanced = match > self.match_index
+        if has_advanced:
             self.match_index = match
         self.next_index = max(self.next_index, match + 1)
         self.inflight.free_to(match)
-        return is_news
+        return has_advanced
 
     def reject(self, rejected: LogIndex, hint: LogIndex) -> bool:
         """Back off the next index after a rejected append. Return False if the rejection is stale.
@@ -219,7 +219,7 @@ class Progress:
         if rejected != self.next_index - 1:
             return False
         self.next_index = max(min(rejected, hint + 1), self.match_index + 1)
-        self.is_probe_out = False
+        self.is_probe_sent = False
         return True
 
     @property
@@ -231,7 +231,7 @@ class Progress:
     def is_paused(self) -> bool:
         """Whether flow control currently forbids sending entries to the peer."""
         if self.state is ProgressState.PROBE:
-            return self.is_probe_out
+            return self.is_probe_sent
         if self.state is ProgressState.REPLICATE:
             return self.inflight.is_full
         return True

@@ -15,7 +15,7 @@ from neuro.raft.core import Core, Role
 from neuro.raft.errors import Busy, Code, NotLeader, PayloadTooLarge, RaftError, Transferring
 from neuro.raft.messages import Propose, ProposeReply
 from neuro.raft.ready import ProposalState
-from neuro.raft.types import ENTRY_OVERHEAD_BYTES, NOBODY, EntryKind, LogIndex, RequestId
+from neuro.raft.types import ENTRY_OVERHEAD_BYTES, NO_NODE, EntryKind, LogIndex, RequestId
 
 
 def propose(core: Core, payloads: Sequence[bytes]) -> RequestId:
@@ -33,8 +33,8 @@ def propose(core: Core, payloads: Sequence[bytes]) -> RequestId:
         request = core.new_request()
         core.proposals.append(ProposalState(request, Code.OK, core.term, first, core.id))
         return request
-    if core.leader == NOBODY:
-        raise NotLeader("no leader is known", leader=NOBODY)
+    if core.leader == NO_NODE:
+        raise NotLeader("no leader is known", leader=NO_NODE)
     _count_bytes(core, payloads)
     if len(core.forwarded_proposals) >= core.options.forwards_pending_max:
         raise Busy(bound="forwards_pending_max", limit=core.options.forwards_pending_max)
@@ -58,7 +58,7 @@ def on_propose(core: Core, message: Propose) -> None:
         except RaftError as error:
             code = error.wire
         else:
-            core.note_waiting(message.sender, core.log.last_index)
+            core.record_waiting_client(message.sender, core.log.last_index)
     core.send(
         ProposeReply(
             core.id, message.sender, core.term, message.request, code, core.term, first, core.leader
@@ -88,10 +88,10 @@ def expire_forwarded(core: Core) -> None:
 
 
 def _append(core: Core, payloads: Sequence[bytes]) -> LogIndex:
-    if core.transfer_target != NOBODY:
+    if core.transfer_target != NO_NODE:
         raise Transferring(target=core.transfer_target)
     new_bytes = _count_bytes(core, payloads) + ENTRY_OVERHEAD_BYTES * len(payloads)
-    tail_bytes = core.log.size_after_commit()
+    tail_bytes = core.log.uncommitted_size_bytes()
     limit = core.options.uncommitted_bytes_max
     if tail_bytes and tail_bytes + new_bytes > limit:
         raise Busy(bound="uncommitted_bytes_max", limit=limit)

@@ -13,7 +13,7 @@ from enum import IntEnum
 from neuro.raft.configuration import Configuration, IdSet
 
 
-class Tally(IntEnum):
+class VoteResult(IntEnum):
     """Result of counting the votes of an election."""
 
     PENDING = 0
@@ -46,23 +46,23 @@ def quorum_value(configuration: Configuration, values: dict[int, int]) -> int:
     return agreed
 
 
-def tally_votes(configuration: Configuration, votes: Mapping[int, bool]) -> Tally:
+def tally_votes(configuration: Configuration, votes: Mapping[int, bool]) -> VoteResult:
     """Return `WON` if a quorum granted its vote, `LOST` if that is impossible, else `PENDING`."""
     result = _tally_half(configuration.voters, votes)
     if configuration.outgoing:
         other = _tally_half(configuration.outgoing, votes)
-        if Tally.LOST in (result, other):
-            return Tally.LOST
-        return result if result is other else Tally.PENDING
+        if VoteResult.LOST in (result, other):
+            return VoteResult.LOST
+        return result if result is other else VoteResult.PENDING
     return result
 
 
-def _tally_half(voters: IdSet, votes: Mapping[int, bool]) -> Tally:
+def _tally_half(voters: IdSet, votes: Mapping[int, bool]) -> VoteResult:
     granted = sum(1 for node in voters if votes.get(node) is True)
-    refused = sum(1 for node in voters if votes.get(node) is False)
+    rejected = sum(1 for node in voters if votes.get(node) is False)
     needed = majority_count(len(voters))
     if granted >= needed:
-        return Tally.WON
-    if refused > len(voters) - needed:
-        return Tally.LOST
-    return Tally.PENDING
+        return VoteResult.WON
+    if rejected > len(voters) - needed:
+        return VoteResult.LOST
+    return VoteResult.PENDING

@@ -19,7 +19,7 @@ from neuro.raft.core import Core, PendingRead, Role
 from neuro.raft.errors import Busy, Code, NotLeader
 from neuro.raft.messages import ReadReply, ReadRequest
 from neuro.raft.ready import ReadState
-from neuro.raft.types import NOBODY, NodeId, RequestId
+from neuro.raft.types import NO_NODE, NodeId, RequestId
 
 _ROUND_COUNT_KEPT: Final = 16
 """Number of stored round start times at which they are pruned even without a pending read."""
@@ -39,8 +39,8 @@ def request_read(core: Core) -> RequestId:
         request = core.new_request()
         _admit(core, core.id, (request,))
         return request
-    if core.leader == NOBODY:
-        raise NotLeader("no leader is known", leader=NOBODY)
+    if core.leader == NO_NODE:
+        raise NotLeader("no leader is known", leader=NO_NODE)
     request = core.new_request()
     core.forwarded_reads[request] = core.now + core.options.election_timeout_ms_max
     core.reads_to_forward.append(request)
@@ -67,12 +67,12 @@ def confirm(core: Core) -> None:
         return
     acked = _acknowledged_round(core)
     while core.reads_pending and core.reads_pending[0].round <= acked:
-        _answer(core, core.reads_pending.popleft(), Code.OK)
+        _respond(core, core.reads_pending.popleft(), Code.OK)
     for old in [number for number in core.round_started_ms if number < acked]:
         del core.round_started_ms[old]
 
 
-def start_waiting(core: Core) -> None:
+def release_waiting_reads(core: Core) -> None:
     """Assign a read index to the reads that waited for the leader's first commit in this term."""
     if not core.reads_waiting or core.log.commit_index < core.term_start_index:
         return
@@ -87,7 +87,7 @@ def has_lease(core: Core) -> bool:
 
     Source: dissertation section 6.4.1.
     """
-    if not core.may_use_lease or core.transfer_target != NOBODY:
+    if not core.may_use_lease or core.transfer_target != NO_NODE:
         return False
     started_ms = core.round_started_ms.get(_acknowledged_round(core))
     return started_ms is not None and core.now - started_ms < core.options.lease_ms
@@ -116,7 +116,7 @@ def on_read_reply(core: Core, message: ReadReply) -> None:
 def fail_pending(core: Core) -> None:
     """Fail all of the leader's pending reads with `NOT_LEADER` after it loses leadership."""
     for read in (*core.reads_waiting, *core.reads_pending):
-        _answer(core, read, Code.NOT_LEADER)
+        _respond(core, read, Code.NOT_LEADER)
     core.reads_waiting.clear()
     core.reads_pending.clear()
     check(core.read_count == 0, "every read completes once")
@@ -149,18 +149,18 @@ def _admit(core: Core, origin: NodeId, requests: tuple[RequestId, ...]) -> None:
     # stale read.
     read = PendingRead(origin, requests, core.log.commit_index, core.round + 1)
     if core.options.lease_reads and has_lease(core):
-        _answer(core, read, Code.OK)
+        _respond(core, read, Code.OK)
         return
     core.reads_pending.append(read)
     core.is_round_due = True
 
 
-def _answer(core: Core, read: PendingRead, code: Code) -> None:
+def _respond(core: Core, read: PendingRead, code: Code) -> None:
     core.read_count -= len(read.requests)
     if read.origin == core.id:
         core.reads.extend(ReadState(request, read.index, code) for request in read.requests)
         return
-    core.note_waiting(read.origin, read.index)
+    core.record_waiting_client(read.origin, read.index)
     core.send(ReadReply(core.id, read.origin, core.term, read.requests, code, read.index))
 
 

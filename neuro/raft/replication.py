@@ -21,7 +21,7 @@ from neuro.raft.messages import (
     InstallSnapshot,
 )
 from neuro.raft.progress import Progress, ProgressState
-from neuro.raft.types import NOBODY, Entry, EntryKind, LogIndex, NodeId
+from neuro.raft.types import NO_NODE, Entry, EntryKind, LogIndex, NodeId
 
 
 def append_as_leader(core: Core, kind: EntryKind, payloads: Sequence[bytes]) -> LogIndex:
@@ -55,11 +55,11 @@ def flush(core: Core) -> None:
             progress.state is ProgressState.REPLICATE
             and progress.next_index > sendable
             and progress.sent_commit >= commit
-            and not progress.must_poke
+            and not progress.needs_empty_append
         ):
             continue
         _send_appends(core, peer, progress, sendable)
-        if _must_tell(core, progress, is_commit_due):
+        if _needs_empty_append(core, progress, is_commit_due):
             _send_append(core, peer, progress, 0)
         is_owed = is_owed or (progress.is_streaming and progress.sent_commit < commit)
     if not is_owed:
@@ -71,8 +71,10 @@ def _last_held(core: Core) -> LogIndex:
     configuration, stable = core.log.configuration, core.log.stable_index
     if configuration.may_lead(core.id):
         return stable
-    heirs = (p.match_index for peer, p in core.progress.items() if configuration.may_lead(peer))
-    return min(stable, max(heirs, default=0))
+    match_indexes = (
+        p.match_index for peer, p in core.progress.items() if configuration.may_lead(peer)
+    )
+    return min(stable, max(match_indexes, default=0))
 
 
 def start_round(core: Core) -> None:
@@ -100,7 +102,7 @@ def on_tick(core: Core) -> None:
                 progress.become_probe()
 
 
-def find_compaction(core: Core, entry_count_kept: int, catch_up_bytes_max: int) -> LogIndex:
+def choose_compaction_index(core: Core, entry_count_kept: int, catch_up_bytes_max: int) -> LogIndex:
     """Return the index up to which to compact the log, keeping entries for lagging peers.
 
     A peer that is further behind than these limits allow will need a snapshot.
@@ -135,7 +137,7 @@ def on_append(core: Core, message: Append) -> None:
 
     Source: dissertation figure 3.1, AppendEntries; back-off by term, section 3.5.
     """
-    note_leader(core, message.sender)
+    follow_leader(core, message.sender)
     log = core.log
     if message.prev_index < log.commit_index:
         # A stale append: everything up to the commit index already matches the leader.
@@ -165,7 +167,7 @@ def on_append(core: Core, message: Append) -> None:
 
 def on_heartbeat(core: Core, message: Heartbeat) -> None:
     """Handle a heartbeat on a follower: reset the election timer, commit and reply."""
-    note_leader(core, message.sender)
+    follow_leader(core, message.sender)
     core.log.commit_to(message.commit)
     reply = HeartbeatReply(core.id, message.sender, core.term, message.round)
     if core.durable_term == core.term:
@@ -180,7 +182,7 @@ def on_install_snapshot(core: Core, message: InstallSnapshot) -> None:
 
     Source: dissertation figure 5.3.
     """
-    note_leader(core, message.sender)
+    follow_leader(core, message.sender)
     log, snapshot = core.log, message.snapshot
     if snapshot.index <= log.commit_index:
         _acknowledge(core, message.sender, log.commit_index, message.round)
@@ -204,7 +206,7 @@ def on_append_reply(core: Core, message: AppendReply) -> None:
         leadership_transfer.elect_without(core, message.sender)
         return
     # A rejection shows that the peer is alive, but not whom it follows, so it confirms no read.
-    _note_alive(core, progress, 0 if message.rejected else message.round)
+    _record_contact(core, progress, 0 if message.rejected else message.round)
     if message.rejected:
         hint = core.log.store.last_with_term_at_most(message.hint_index, message.hint_term)
         progress.reject(message.rejected_index, hint)
@@ -216,8 +218,8 @@ def on_append_reply(core: Core, message: AppendReply) -> None:
 def on_match(core: Core, peer: NodeId, progress: Progress, match: LogIndex) -> None:
     """Record that `peer` has persisted entries up to `match`; commit and promote if possible."""
     check(match <= core.log.last_index, "a follower acknowledges only what it was sent")
-    is_news = progress.acknowledge(match)
-    if is_news:
+    has_advanced = progress.acknowledge(match)
+    if has_advanced:
         progress.match_round = core.round
     is_log_enough = match + 1 >= core.log.first_index
     if progress.state is ProgressState.PROBE or (
@@ -227,7 +229,7 @@ def on_match(core: Core, peer: NodeId, progress: Progress, match: LogIndex) -> N
     elif progress.state is ProgressState.SNAPSHOT and match >= progress.snapshot_index:
         # The log was compacted past that snapshot meanwhile, so the peer needs a newer one.
         progress.become_probe()
-    if is_news and match > core.log.commit_index:
+    if has_advanced and match > core.log.commit_index:
         maybe_commit(core)
     if core.role is Role.LEADER:
         leadership_transfer.on_match(core, peer, progress)
@@ -239,21 +241,21 @@ def on_heartbeat_reply(core: Core, message: HeartbeatReply) -> None:
     progress = core.progress.get(message.sender)
     if core.role is not Role.LEADER or progress is None:
         return
-    _note_alive(core, progress, message.round)
-    progress.is_probe_out = False
+    _record_contact(core, progress, message.round)
+    progress.is_probe_sent = False
     is_behind = progress.match_index < core.log.last_index
     if progress.is_snapshot_delivered or (progress.is_streaming and is_behind):
-        progress.must_poke = True
+        progress.needs_empty_append = True
     read_index.confirm(core)
 
 
-def note_leader(core: Core, leader: NodeId) -> None:
+def follow_leader(core: Core, leader: NodeId) -> None:
     """Follow the sender of a leader's message in this term, and restart the election timer."""
     check(core.role is not Role.LEADER, "one leader a term")
     if core.role is not Role.FOLLOWER or core.leader != leader:
-        check(core.leader in (NOBODY, leader), "one leader a term")
+        check(core.leader in (NO_NODE, leader), "one leader a term")
         election.become_follower(core, core.term, leader)
-    core.note_leader_heard()
+    core.record_leader_contact()
 
 
 def maybe_commit(core: Core) -> None:
@@ -269,25 +271,25 @@ def maybe_commit(core: Core) -> None:
     agreed = quorum.quorum_value(log.configuration, core.match_indexes(log.stable_index))
     if agreed > log.commit_index and log.store.term_at(agreed) == core.term:
         log.commit_to(agreed)
-        read_index.start_waiting(core)
+        read_index.release_waiting_reads(core)
         membership.on_commit(core)
 
 
 def _send_appends(core: Core, peer: NodeId, progress: Progress, last: LogIndex) -> None:
     """Send a peer entries up to `last`, as far as its state and inflight window allow."""
     if progress.state is ProgressState.PROBE:
-        if not progress.is_probe_out:
+        if not progress.is_probe_sent:
             _send_append(core, peer, progress, last)
         return
     if progress.state is ProgressState.SNAPSHOT:
-        if progress.must_poke:
-            _ask_for_snapshot(core, peer, progress)
+        if progress.needs_empty_append:
+            _poll_snapshot_ack(core, peer, progress)
         return
     while progress.next_index <= last and not progress.is_paused:
         _send_append(core, peer, progress, last)
 
 
-def _must_tell(core: Core, progress: Progress, is_commit_due: bool) -> bool:
+def _needs_empty_append(core: Core, progress: Progress, is_commit_due: bool) -> bool:
     """Whether to send the peer an empty append now. May schedule a delayed one instead.
 
     A new commit index can wait for the next append, which under load follows soon. Sending it
@@ -295,7 +297,7 @@ def _must_tell(core: Core, progress: Progress, is_commit_due: bool) -> bool:
     """
     if not progress.is_streaming:
         return False
-    if progress.must_poke:
+    if progress.needs_empty_append:
         return True
     if progress.sent_commit >= core.log.commit_index:
         return False
@@ -318,11 +320,11 @@ def _send_append(core: Core, peer: NodeId, progress: Progress, last: LogIndex) -
     if progress.next_index <= last:
         entries = log.store.entries(progress.next_index, last, core.options.append_bytes_max)
         size_bytes = log.store.size_bytes(entries[0].index, entries[-1].index)
-        progress.note_sent(entries[-1].index, size_bytes)
+        progress.record_sent(entries[-1].index, size_bytes)
         if peer in log.configuration.witnesses:
             entries = tuple(_withhold(entry) for entry in entries)
-    progress.is_probe_out = progress.state is ProgressState.PROBE
-    progress.must_poke = False
+    progress.is_probe_sent = progress.state is ProgressState.PROBE
+    progress.needs_empty_append = False
     progress.sent_commit = log.commit_index
     core.send(
         Append(
@@ -342,9 +344,9 @@ def _send_snapshot(core: Core, peer: NodeId, progress: Progress) -> None:
     core.send(InstallSnapshot(core.id, peer, core.term, snapshot, core.round, is_witness))
 
 
-def _ask_for_snapshot(core: Core, peer: NodeId, progress: Progress) -> None:
+def _poll_snapshot_ack(core: Core, peer: NodeId, progress: Progress) -> None:
     """Send an empty append after a delivered snapshot. The peer acks it once that is durable."""
-    progress.must_poke = False
+    progress.needs_empty_append = False
     index = progress.snapshot_index
     term = core.log.store.term_at(index)
     if term is not None:
@@ -364,6 +366,6 @@ def _acknowledge(core: Core, leader: NodeId, match: LogIndex, round_: int) -> No
     core.send_after_persist(AppendReply(core.id, leader, core.term, match, round_))
 
 
-def _note_alive(core: Core, progress: Progress, round_: int) -> None:
+def _record_contact(core: Core, progress: Progress, round_: int) -> None:
     progress.heard_ms = core.now
     progress.acked_round = max(progress.acked_round, round_)

@@ -21,7 +21,7 @@ LogIndex: TypeAlias = int
 RequestId: TypeAlias = int
 """ID of a proposal or read. Unique across restarts."""
 
-NOBODY: Final[NodeId] = 0
+NO_NODE: Final[NodeId] = 0
 ENTRY_OVERHEAD_BYTES: Final[int] = 16
 """Size added to each entry's data in all limits, so that empty entries are bounded too."""
 
@@ -68,7 +68,7 @@ class HardState:
     """
 
     term: Term = 0
-    vote: NodeId = NOBODY
+    vote: NodeId = NO_NODE
     commit: LogIndex = 0
 
 

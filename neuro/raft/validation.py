@@ -16,7 +16,7 @@ from neuro.raft import messages as m
 from neuro.raft.configuration import MEMBER_COUNT_MAX, Configuration
 from neuro.raft.core import Core, Role
 from neuro.raft.non_members import TERM_MAX
-from neuro.raft.types import NOBODY, EntryKind
+from neuro.raft.types import NO_NODE, EntryKind
 
 INDEX_MAX: Final = 1 << 62
 """No log gets this long. Indexes have 63 bits on the wire and on disk."""
@@ -53,7 +53,7 @@ def _check_acknowledgment(core: Core, message: m.AppendReply | m.HeartbeatReply)
 
 
 def _check_leader_message(core: Core, message: m.Message) -> str:
-    if message.term == core.term and core.leader not in (NOBODY, message.sender):
+    if message.term == core.term and core.leader not in (NO_NODE, message.sender):
         return "another node is the leader of this term"
     if message.sender in _committed_configuration(core).witnesses:
         return "a witness cannot be the leader"

@@ -12,7 +12,7 @@ import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.purge_rule import SELECTORS_MAX, Kind, Selector
+from neuro.cache.purge_rule import SELECTORS_MAX, Selector, SelectorKind
 from neuro.rules.config_hash import digest_rules
 from neuro.storage.atomic_files import replace_file
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     Pair = tuple[SiteSettings | None, SiteSettings | None]
 
-NOTE_NAME: Final = "in-doubt"
+PENDING_PURGE_FILE: Final = "in-doubt"
 ACTOR: Final = "revision rollback"
 
 
@@ -37,7 +37,7 @@ def pair_changed(old: EdgeSettings, new: EdgeSettings) -> dict[str, Pair]:
     return {host: (one, other) for host, one, other in pairs if one is not other and one != other}
 
 
-def asks_otherwise(old: SiteSettings | None, new: SiteSettings | None) -> bool:
+def changes_origin_requests(old: SiteSettings | None, new: SiteSettings | None) -> bool:
     """Whether a site change affects origin requests, so a miss could get another response."""
     if old is None or new is None or old.rules is None or new.rules is None:
         return old is not None
@@ -49,27 +49,29 @@ def asks_otherwise(old: SiteSettings | None, new: SiteSettings | None) -> bool:
     )
 
 
-def stores_otherwise(old: SiteSettings | None, new: SiteSettings | None) -> bool:
+def invalidates_cache(old: SiteSettings | None, new: SiteSettings | None) -> bool:
     """Whether objects cached under the old site settings may be wrong under the new ones."""
     if old is None or new is None or old.rules is None or new.rules is None:
         return True
-    if asks_otherwise(old, new) or old.rules.bypass != new.rules.bypass:
+    if changes_origin_requests(old, new) or old.rules.bypass != new.rules.bypass:
         return True
     return digest_rules(old, old.rules) != digest_rules(new, new.rules)
 
 
-def mark_tasted(changed: dict[str, Pair], name: bytes) -> Callable[[EdgeSettings], EdgeSettings]:
+def make_canary_marker(
+    changed: dict[str, Pair], name: bytes
+) -> Callable[[EdgeSettings], EdgeSettings]:
     """Return a function that tags the changed sites in edge settings with the canary `name`.
 
     If a host was removed, wildcard sites are also tagged, because they take over its requests.
     """
     has_lost = any(new is None for _, new in changed.values())
 
-    def is_tasted(site: SiteSettings) -> bool:
+    def is_canary(site: SiteSettings) -> bool:
         return any(host in changed or (has_lost and host.startswith("*")) for host in site.hosts)
 
     def mark(settings: EdgeSettings) -> EdgeSettings:
-        sites = (replace(s, tasted_as=name) if is_tasted(s) else s for s in settings.sites)
+        sites = (replace(s, canary_hash=name) if is_canary(s) else s for s in settings.sites)
         return replace(settings, sites=tuple(sites))
 
     return mark
@@ -78,38 +80,38 @@ def mark_tasted(changed: dict[str, Pair], name: bytes) -> Callable[[EdgeSettings
 def select_hosts(hosts: Collection[str]) -> list[Selector]:
     """Return purge selectors for `hosts`, or purge-all if there are wildcards or too many."""
     if len(hosts) > SELECTORS_MAX or any(host.startswith("*") for host in hosts):
-        return [Selector(Kind.ALL, b"")]
-    return [Selector(Kind.HOST, host.encode("ascii")) for host in sorted(hosts)]
+        return [Selector(SelectorKind.ALL, b"")]
+    return [Selector(SelectorKind.HOST, host.encode("ascii")) for host in sorted(hosts)]
 
 
-class Doubts:
+class PendingPurgeList:
     """Persistent list of hosts whose cached objects must be purged if a revision is aborted."""
 
     def __init__(self, directory: Path, purger: Purger) -> None:
         """Load the list, and stop serving the objects of any hosts left by a previous process."""
-        self._file = directory / NOTE_NAME
+        self._file = directory / PENDING_PURGE_FILE
         self._purger = purger
         self._hosts: list[str] = []
         self._is_due = False
         if self._file.exists():
             self._hosts = self._file.read_text("ascii").split()
-            self.condemn()
+            self.schedule_purge()
 
-    async def note(self, hosts: Collection[str]) -> None:
+    async def add(self, hosts: Collection[str]) -> None:
         """Durably add hosts to the list. Call before caching anything under unproven rules.
 
         Raises:
             OSError: The file cannot be written.
         """
-        named = sorted({*self._hosts, *hosts})
-        await asyncio.to_thread(replace_file, self._file, "\n".join(named).encode("ascii"))
-        self._hosts = named
+        merged = sorted({*self._hosts, *hosts})
+        await asyncio.to_thread(replace_file, self._file, "\n".join(merged).encode("ascii"))
+        self._hosts = merged
 
     def hide(self, hosts: Collection[str]) -> None:
         """Stop serving the existing objects of `hosts`, so that requests exercise the new rules."""
-        self._purger.veil(select_hosts(hosts))
+        self._purger.hide_matching(select_hosts(hosts))
 
-    def condemn(self) -> None:
+    def schedule_purge(self) -> None:
         """Stop serving the objects of all listed hosts, and mark them for the next `purge`."""
         self._is_due = True
         self.hide(self._hosts)
@@ -122,11 +124,11 @@ class Doubts:
         """
         if self._is_due:
             if self._hosts:
-                await self._purger.purge_here(select_hosts(self._hosts), actor=ACTOR)
+                await self._purger.purge_locally(select_hosts(self._hosts), actor=ACTOR)
             self.clear()
 
     def clear(self) -> None:
         """Empty the list, delete its file, and serve the hidden objects again."""
         self._hosts, self._is_due = [], False
-        self._purger.veil(())
+        self._purger.hide_matching(())
         self._file.unlink(missing_ok=True)

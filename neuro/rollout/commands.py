@@ -14,23 +14,23 @@ from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.control_plane.replicated_log import CommandRefused
-from neuro.config.diff import tell_difference
+from neuro.cluster.control_plane.replicated_log import CommandRejected
+from neuro.config.diff import diff_revisions
 from neuro.config.revision import (
     Revision,
     complete_files,
-    find_named_files,
+    find_referenced_files,
     gather_files,
-    name_bytes,
-    read_kept,
-    refuse,
+    hash_bytes,
+    make_config_error,
+    read_saved_revision,
 )
-from neuro.errors import ConfigError, NeuroCacheError, RevisionRefused
+from neuro.errors import ConfigError, NeuroCacheError, RevisionRejected
 from neuro.rollout import rollout
-from neuro.rollout.reconciler import Follower, Parts
+from neuro.rollout.reconciler import Reconciler, ReconcilerDependencies
 from neuro.rollout.rollout import Entry, State
 from neuro.tasks import keep_running
-from neuro.tls.service import is_way_private
+from neuro.tls.service import is_cluster_traffic_private
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Mapping
@@ -40,45 +40,45 @@ START_WAIT_S: Final = 3.0
 does not serve an outdated configuration.
 """
 CURRENT_WAIT_S: Final = 5.0
-AGAIN_S: Final = 1.0
+RETRY_INTERVAL_S: Final = 1.0
 _log = logging.getLogger("neuro.server")
 
 
 @contextlib.asynccontextmanager
-async def following(parts: Parts) -> AsyncIterator[Orders]:
+async def run_reconciler(parts: ReconcilerDependencies) -> AsyncIterator[RevisionCommands]:
     """Run the revision reconciler for the duration of the context, and yield its commands.
 
     On entry, waits up to `START_WAIT_S` for the node to apply the cluster's active revision.
     """
-    orders = Orders(parts)
+    commands = RevisionCommands(parts)
     tasks = [
-        keep_running(orders.follower.run, "revision reconciler"),
-        keep_running(orders.found, "create initial revision"),
+        keep_running(commands.reconciler.run, "revision reconciler"),
+        keep_running(commands.create_initial_revision, "create initial revision"),
     ]
     try:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(START_WAIT_S):
-                await orders.follower.is_current.wait()
-        yield orders
+                await commands.reconciler.is_current.wait()
+        yield commands
     finally:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-class Orders:
+class RevisionCommands:
     """Admin commands on configuration revisions.
 
     Implements `neuro.admin.config_revisions.RevisionsView`, which documents the arguments.
     """
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: ReconcilerDependencies) -> None:
         self._parts = parts
-        self.follower = Follower(parts)
-        self._ledger = self.follower.ledger
+        self.reconciler = Reconciler(parts)
+        self._revision_store = self.reconciler.revision_store
         self._node = parts.reloader.loaded.config.node.id
 
-    async def found(self) -> None:
+    async def create_initial_revision(self) -> None:
         """Create the cluster's initial revision from this node's configuration, if it has none.
 
         If the Raft log was lost, restores the last revision saved on this node's disk instead.
@@ -87,18 +87,20 @@ class Orders:
         if (shared := loaded.shared) is None:
             return
         await self._parts.plane.secrets.wait_current()
-        while not self._ledger.read()[1].stable:
-            version, state = self._ledger.read()
+        while not self._revision_store.read()[1].stable:
+            version, state = self._revision_store.read()
             try:
                 if not state.next:
-                    kept = read_kept(loaded.config.node.data_dir) if shared.number else None
+                    saved = (
+                        read_saved_revision(loaded.config.node.data_dir) if shared.number else None
+                    )
                     revision = (
-                        Revision.from_bytes(kept[1])
-                        if kept
+                        Revision.from_bytes(saved[1])
+                        if saved
                         else gather_files(shared.text, shared.directory)
                     )
                     packed = self._pack(revision)
-                    entry = self._enter(packed, number=shared.number, note="initial revision")
+                    entry = self._make_entry(packed, number=shared.number, note="initial revision")
                     await self._begin(version, state, entry, packed)
                     return
             except ConfigError as error:
@@ -106,20 +108,20 @@ class Orders:
                 return
             except NeuroCacheError as error:
                 _log.debug("initial revision deferred", extra={"reason": error.message})
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RETRY_INTERVAL_S)
 
     def describe(self) -> dict[str, Any]:
         """Return the rollout state, the revision history and each node's active revision."""
-        state, live = self._ledger.read()[1], self.follower.find_live()
+        state, live = self._revision_store.read()[1], self.reconciler.get_live_reports()
         last = state.entries[-1].number if state.entries else 0
-        heard = {node: report for node, report in live.items() if report.about == last}
-        taster = heard.get(state.taster)
+        reports = {node: report for node, report in live.items() if report.about == last}
+        canary_report = reports.get(state.taster)
         return {
             "stable": state.stable,
             "next": state.next,
-            "step": "canary" if state.step == rollout.TASTE else state.step,
+            "step": "canary" if state.step == rollout.CANARY else state.step,
             "canary_node": state.taster,
-            "canary_elapsed_s": taster.tasted_s if taster else 0,
+            "canary_elapsed_s": canary_report.tasted_s if canary_report else 0,
             "revisions": [_describe_entry(entry, state) for entry in reversed(state.entries)],
             "nodes": [
                 {"node": node, "revision": report.runs, "error": report.behind}
@@ -128,57 +130,61 @@ class Orders:
             "unmanaged_nodes": sorted(
                 {node.id for node in self._parts.plane.nodes()} - live.keys()
             ),
-            "replay": tell_replay(row for report in heard.values() for row in report.replay),
+            "replay": summarize_replay(row for report in reports.values() for row in report.replay),
         }
 
     async def show(self, number: int) -> dict[str, Any]:
         """Return the text and file names of a revision. 0 selects the active revision."""
-        state = self._ledger.read()[1]
+        state = self._revision_store.read()[1]
         revision = await self._read(state, number or state.stable)
         files = sorted(revision.files)
         return {"number": number or state.stable, "text": revision.text, "files": files}
 
     async def compare(self, old: int, new: int) -> dict[str, Any]:
         """Diff two revisions. `new` 0 means the active one; `old` 0 means its predecessor."""
-        state = self._ledger.read()[1]
+        state = self._revision_store.read()[1]
         new = new or state.stable
         old = old or self._find(state, new).before
         one, other = await self._read(state, old), await self._read(state, new)
-        lines = await asyncio.to_thread(tell_difference, one, other)
+        lines = await asyncio.to_thread(diff_revisions, one, other)
         return {"old": old, "new": new, "lines": lines}
 
-    async def push(self, order: Mapping[str, Any], *, by: str) -> dict[str, Any]:
+    async def push(self, request: Mapping[str, Any], *, by: str) -> dict[str, Any]:
         """Validate a new revision and start its rollout, unless it is a dry run or unchanged."""
         version, state = await self._read_current()
-        base = order.get("base", state.stable)
+        base = request.get("base", state.stable)
         if state.next or base != state.stable:
             raise await self._explain_conflict(state, base)
         stable = await self._read(state, state.stable)
-        revision = await asyncio.to_thread(complete_files, order["text"], order["files"], stable)
+        revision = await asyncio.to_thread(
+            complete_files, request["text"], request["files"], stable
+        )
         packed = await asyncio.to_thread(self._pack, revision)
-        taste_s = order.get("canary_s", rollout.TASTE_S)
-        result = await self.follower.check(revision, order["name"], probes_origins=taste_s > 0)
-        lines = await asyncio.to_thread(tell_difference, stable, revision)
-        answer = {"number": 0, "lines": lines, "replay": tell_replay(result.changes)}
-        if order["dry_run"] or (state.stable and revision == stable):
-            return answer
-        entry = self._enter(packed, note=order["note"], taste_s=taste_s, before=state.stable)
+        canary_s = request.get("canary_s", rollout.CANARY_S)
+        result = await self.reconciler.check(revision, request["name"], probes_origins=canary_s > 0)
+        lines = await asyncio.to_thread(diff_revisions, stable, revision)
+        response = {"number": 0, "lines": lines, "replay": summarize_replay(result.changes)}
+        if request["dry_run"] or (state.stable and revision == stable):
+            return response
+        entry = self._make_entry(
+            packed, note=request["note"], taste_s=canary_s, before=state.stable
+        )
         number = await self._begin(version, state, entry, packed)
         _log.warning("revision pushed", extra={"by": by, "revision": number})
-        return answer | {"number": number}
+        return response | {"number": number}
 
-    async def stop(self, number: int, *, by: str) -> dict[str, Any]:
+    async def abort(self, number: int, *, by: str) -> dict[str, Any]:
         """Abort the rollout of revision `number`, which must still be in progress."""
         version, state = await self._read_current()
         while number and state.next == number:
             if await self._swap(version, rollout.end(state, "stopped by an operator")):
                 _log.warning("rollout stopped", extra={"by": by, "revision": number})
                 return {"number": number, "lines": [], "replay": []}
-            version, state = self._ledger.read()
+            version, state = self._revision_store.read()
         text = f"revision {number} is no longer rolling out: see `neurocache ctl config history`"
-        raise RevisionRefused(text)
+        raise RevisionRejected(text)
 
-    async def go_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
+    async def roll_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
         """Roll back to revision `number` (0: the previous one) by pushing it without a canary
         phase.
         """
@@ -187,39 +193,43 @@ class Orders:
             raise await self._explain_conflict(state, state.stable)
         number = number or self._find(state, state.stable).before
         if number in (0, state.stable):
-            raise RevisionRefused(
+            raise RevisionRejected(
                 f"cannot roll back from revision {state.stable}: no other revision to return to"
             )
         old = self._find(state, number)
         if not old.was_in_force:
-            raise RevisionRefused(
+            raise RevisionRejected(
                 f"cannot roll back to revision {number} because it was never active: push it "
                 "instead"
             )
         stable, revision = await self._read(state, state.stable), await self._read(state, number)
         packed = await asyncio.to_thread(revision.to_bytes)
-        entry = self._enter(packed, note=f"rollback to {number}", before=old.before)
+        entry = self._make_entry(packed, note=f"rollback to {number}", before=old.before)
         made = await self._begin(version, state, replace(entry, drops=not keeps_cache), packed)
         _log.warning("rollback started", extra={"by": by, "revision": made, "to": number})
-        lines = await asyncio.to_thread(tell_difference, stable, revision)
+        lines = await asyncio.to_thread(diff_revisions, stable, revision)
         return {"number": made, "lines": lines, "replay": []}
 
     # ------------------------------------------------------------- helpers
 
-    def _enter(self, packed: bytes, **facts: Any) -> Entry:
-        digest, at_s = name_bytes(packed), int(time.time())
-        return Entry(digest=digest, size_bytes=len(packed), at_s=at_s, node=self._node, **facts)
+    def _make_entry(self, packed: bytes, **attributes: Any) -> Entry:
+        digest, at_s = hash_bytes(packed), int(time.time())
+        return Entry(
+            digest=digest, size_bytes=len(packed), at_s=at_s, node=self._node, **attributes
+        )
 
     def _pack(self, revision: Revision) -> bytes:
-        secret = [name for name, is_secret in find_named_files(revision.text).items() if is_secret]
-        if secret and not is_way_private(self._parts.reloader.loaded.config):
-            raise refuse(
+        secret = [
+            name for name, is_secret in find_referenced_files(revision.text).items() if is_secret
+        ]
+        if secret and not is_cluster_traffic_private(self._parts.reloader.loaded.config):
+            raise make_config_error(
                 f"`{secret[0]}` contains a secret, but cluster traffic is not encrypted: issue "
                 "certificates for the nodes with `neurocache ctl ca`"
             )
         packed = revision.to_bytes()
         if len(packed) > rollout.PACKED_BYTES_MAX:
-            raise refuse(
+            raise make_config_error(
                 f"the revision is too large: {len(packed) >> 10} KiB compressed, including its "
                 f"files; the limit is {rollout.PACKED_BYTES_MAX >> 10} KiB: reference fewer or "
                 "smaller files"
@@ -229,27 +239,27 @@ class Orders:
     async def _begin(self, version: int, state: State, entry: Entry, packed: bytes) -> int:
         begun = rollout.begin(state, entry)
         if not await self._swap(version, begun):
-            raise await self._explain_conflict(self._ledger.read()[1], state.stable)
+            raise await self._explain_conflict(self._revision_store.read()[1], state.stable)
         try:
-            await self._ledger.write_packed(begun.next, packed)
-        except CommandRefused as error:
+            await self._revision_store.write_packed(begun.next, packed)
+        except CommandRejected as error:
             text = (
                 "no space for the revision in the cluster's secret store, which also holds the "
                 "certificates"
             )
-            version, state = self._ledger.read()
+            version, state = self._revision_store.read()
             if state.next == begun.next:
                 await self._swap(version, rollout.end(state, text))
-            raise refuse(text) from error
+            raise make_config_error(text) from error
         except NeuroCacheError as error:
-            raise _doubt(error) from error
+            raise _make_unconfirmed_error(error) from error
         return begun.next
 
     async def _swap(self, version: int, state: State) -> bool:
         try:
-            return await self._ledger.swap(version, state)
+            return await self._revision_store.swap(version, state)
         except NeuroCacheError as error:
-            raise _doubt(error) from error
+            raise _make_unconfirmed_error(error) from error
 
     async def _read_current(self) -> tuple[int, State]:
         """Return the version and rollout state, including every acknowledged command."""
@@ -258,10 +268,10 @@ class Orders:
                 await self._parts.plane.secrets.wait_current()
         except TimeoutError:
             text = "the cluster has no quorum: nothing was changed, and all nodes keep serving"
-            raise RevisionRefused(text, status=503) from None
-        return self._ledger.read()
+            raise RevisionRejected(text, status=503) from None
+        return self._revision_store.read()
 
-    async def _explain_conflict(self, state: State, base: int) -> RevisionRefused:
+    async def _explain_conflict(self, state: State, base: int) -> RevisionRejected:
         newest = state.next or (state.entries[-1].number if base == state.stable else state.stable)
         text = f"conflict: revision {newest} was pushed first"
         if state.next:
@@ -270,41 +280,43 @@ class Orders:
             )
         else:
             text += ": merge its changes into yours (`neurocache ctl config get`) and push again"
-        with contextlib.suppress(RevisionRefused):
+        with contextlib.suppress(RevisionRejected):
             old, new = await self._read(state, base), await self._read(state, newest)
-            lines = await asyncio.to_thread(tell_difference, old, new)
+            lines = await asyncio.to_thread(diff_revisions, old, new)
             text = "\n".join([text, f"its changes compared with revision {base}:", *lines])
-        return RevisionRefused(text)
+        return RevisionRejected(text)
 
     def _find(self, state: State, number: int) -> Entry:
         if (entry := state.find(number)) is None:
             text = f"revision {number} not found: see `neurocache ctl config history`"
-            raise RevisionRefused(text, status=404)
+            raise RevisionRejected(text, status=404)
         return entry
 
     async def _read(self, state: State, number: int) -> Revision:
         """Load a revision. Number 0 is the empty revision that precedes the first."""
         if not number:
             return Revision("")
-        packed = await self._ledger.wait_for_packed(self._find(state, number), CURRENT_WAIT_S)
+        packed = await self._revision_store.wait_for_packed(
+            self._find(state, number), CURRENT_WAIT_S
+        )
         if packed is None:
-            raise RevisionRefused(f"revision {number} has not been fully replicated", status=404)
+            raise RevisionRejected(f"revision {number} has not been fully replicated", status=404)
         return await asyncio.to_thread(Revision.from_bytes, packed)
 
 
-def _doubt(error: NeuroCacheError) -> RevisionRefused:
+def _make_unconfirmed_error(error: NeuroCacheError) -> RevisionRejected:
     text = (
         f"a quorum did not confirm the change ({error.message}): check `neurocache ctl config "
         "history` for the result"
     )
-    return RevisionRefused(text, status=503)
+    return RevisionRejected(text, status=503)
 
 
 def _describe_entry(entry: Entry, state: State) -> dict[str, Any]:
-    word = "superseded" if entry.was_in_force else "aborted"
+    status = "superseded" if entry.was_in_force else "aborted"
     return {
         "number": entry.number,
-        "state": {state.stable: "active", state.next: "rolling_out"}.get(entry.number, word),
+        "state": {state.stable: "active", state.next: "rolling_out"}.get(entry.number, status),
         "at": entry.at_s,
         "node": entry.node,
         "note": entry.note,
@@ -313,7 +325,7 @@ def _describe_entry(entry: Entry, state: State) -> dict[str, Any]:
     }
 
 
-def tell_replay(rows: Iterable[tuple[str, str, int, int, str]]) -> list[str]:
+def summarize_replay(rows: Iterable[tuple[str, str, int, int, str]]) -> list[str]:
     """Merge the nodes' dry-run results into one sentence per change. Rows are `dry_run.Change`."""
     totals, counts = Counter[str](), Counter[tuple[str, str]]()
     examples = {}
@@ -323,10 +335,10 @@ def tell_replay(rows: Iterable[tuple[str, str, int, int, str]]) -> list[str]:
             examples[kind, text] = f", for example {example}" if example else ""
         else:
             totals[kind] += total
-    told = [
+    sentences = [
         f"{count} of {totals[kind]} {kind} {text}{examples[kind, text]}"
         for (kind, text), count in counts.most_common()
     ]
-    if totals and not told:
+    if totals and not sentences:
         return [f"none of the last {totals.total()} requests would be handled differently"]
-    return told
+    return sentences

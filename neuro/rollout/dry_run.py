@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.cache import Outcome
 from neuro.cache.key import SITE_PREFIXES, primary_of, site_key, url_of
-from neuro.engine.request_info import RequestFacts
-from neuro.http.headers import Fields
-from neuro.http.proxying.ignored_cookies import cookies_of
+from neuro.engine.request_info import RequestInfo
+from neuro.http.headers import Headers
+from neuro.http.proxying.ignored_cookies import parse_cookies
 from neuro.http.semantics import CACHEABLE_METHODS
 from neuro.rules.host_routing import HostTable
 from neuro.rules.matchers import path_of
@@ -34,12 +34,12 @@ REQUESTS_MAX: Final = 1_000
 CHANGES_MAX: Final = 12
 _EXAMPLE_LENGTH_MAX: Final = 120
 _RECORD: Final = struct.Struct("=40xQ6xBB8x")  # Object, outcome and flags of nc_access.
-_HAS_OWN_COOKIE: Final = 16  # NC_ACCESS_COOKIE
+_HAS_SESSION_COOKIE: Final = 16  # NC_ACCESS_COOKIE
 _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
 _KINDS: Final[dict[int, str]] = {Outcome.BYPASS: "bypasses", Outcome.ERROR: "errors"}
 
 
-class Seen(NamedTuple):
+class RequestSummary(NamedTuple):
     """Anonymized summary of one recent request. `names` are its header names."""
 
     kind: str
@@ -71,7 +71,7 @@ class RecentRequests:
     def __init__(self, find_key: Callable[[int], bytes | None]) -> None:
         self._find_key = find_key
         self._records = b""
-        self._others: deque[Seen] = deque(maxlen=REQUESTS_MAX)
+        self._others: deque[RequestSummary] = deque(maxlen=REQUESTS_MAX)
 
     def pick(self, block: bytes) -> bytes:
         """Keep the newest access records of `block`. Return empty bytes, so none are queued."""
@@ -79,30 +79,30 @@ class RecentRequests:
         self._records = (self._records + block[-size:])[-size:]
         return b""
 
-    def note(self, exchange: ClientExchange) -> None:
+    def record(self, exchange: ClientExchange) -> None:
         """Record an anonymized summary of a slow-path request, unless it was a hit."""
-        (status, outcome), asked, fields = exchange.answered, exchange.request, exchange.fields
+        (status, outcome), request, headers = exchange.sent, exchange.request, exchange.headers
         if not status or outcome in _HITS:
             return
-        target, _, query = asked.target.partition(b"?")
+        target, _, query = request.target.partition(b"?")
         if query:
             parts = (part.partition(b"=") for part in query.split(b"&"))
             target += b"?" + b"&".join(b"%b=%x" % (name, hash(value)) for name, _, value in parts)
-        address = asked.client_address
+        address = request.client_address
         self._others.append(
-            Seen(
+            RequestSummary(
                 _KINDS.get(outcome, "misses"),
-                asked.method,
-                asked.scheme,
-                asked.authority,
+                request.method,
+                request.scheme,
+                request.authority,
                 target,
-                tuple([name for name, _ in fields]),
-                tuple([name for name, _ in cookies_of(fields)]) if b"cookie" in fields else (),
-                _name_network(address),
+                tuple([name for name, _ in headers]),
+                tuple([name for name, _ in parse_cookies(headers)]) if b"cookie" in headers else (),
+                _mask_address(address),
             )
         )
 
-    def gather(self) -> list[Seen]:
+    def gather(self) -> list[RequestSummary]:
         """Return the recent hits and other requests, in their actual proportions."""
         hits, other_count = [], 0
         for handle, outcome, flags in _RECORD.iter_unpack(self._records):
@@ -113,19 +113,21 @@ class RecentRequests:
                 if url.startswith(SITE_PREFIXES):
                     scheme, _, rest = url.partition(b"://")
                     authority, _, path = rest.partition(b"/")
-                    cookies = (b"hidden",) if flags & _HAS_OWN_COOKIE else ()
-                    hits.append(Seen("hits", b"GET", scheme, authority, b"/" + path, (), cookies))
+                    cookies = (b"hidden",) if flags & _HAS_SESSION_COOKIE else ()
+                    hits.append(
+                        RequestSummary("hits", b"GET", scheme, authority, b"/" + path, (), cookies)
+                    )
         return [*hits, *islice(reversed(self._others), other_count)]
 
 
-def _name_network(address: str) -> str:
+def _mask_address(address: str) -> str:
     """Return the network address of the client's /24 or /48."""
     if "." in address:
         return address.rpartition(".")[0] + ".0"
     return ":".join(address.partition("::")[0].split(":")[:3]) + "::"
 
 
-def replay(seen: Iterable[Seen], old: EdgeSettings, new: EdgeSettings) -> list[Change]:
+def replay(seen: Iterable[RequestSummary], old: EdgeSettings, new: EdgeSettings) -> list[Change]:
     """Return how `new` settings would handle the requests differently, most frequent first.
 
     May be called from any thread.
@@ -133,12 +135,12 @@ def replay(seen: Iterable[Seen], old: EdgeSettings, new: EdgeSettings) -> list[C
     tables = [HostTable((h, s) for s in each.sites for h in s.hosts) for each in (old, new)]
     made: dict[int, SiteRules] = {}
 
-    def judge(site: SiteSettings | None, request: Seen) -> _Way:
+    def evaluate(site: SiteSettings | None, request: RequestSummary) -> _Handling:
         if site is None:
-            return _Way("would match no site")
+            return _Handling("would match no site")
         if id(site) not in made:
             made[id(site)] = make_rules(site)
-        return _find_way(site, made[id(site)], request)
+        return _predict_handling(site, made[id(site)], request)
 
     totals, counts = Counter[str](), Counter[tuple[str, str]]()
     examples: dict[tuple[str, str], str] = {}
@@ -146,7 +148,7 @@ def replay(seen: Iterable[Seen], old: EdgeSettings, new: EdgeSettings) -> list[C
         totals[request.kind] += 1
         before, after = (table.find(request.authority) for table in tables)
         if before is not after and (
-            text := _compare(judge(before, request), judge(after, request))
+            text := _compare(evaluate(before, request), evaluate(after, request))
         ):
             counts[request.kind, text] += 1
             if request.kind == "hits":
@@ -161,24 +163,24 @@ def replay(seen: Iterable[Seen], old: EdgeSettings, new: EdgeSettings) -> list[C
     ]
 
 
-class _Way(NamedTuple):
-    end: str
+class _Handling(NamedTuple):
+    action: str
     key: object = None
-    asked: bytes = b""
+    origin_target: bytes = b""
     origins: object = None
 
 
-def _find_way(site: SiteSettings, rules: SiteRules, request: Seen) -> _Way:
+def _predict_handling(site: SiteSettings, rules: SiteRules, request: RequestSummary) -> _Handling:
     """Predict how a site handles a request, in the same order as `neuro.proxy.router`."""
     lines = [(name, b"1") for name in request.names if name.lower() != b"cookie"]
     if request.cookies:
         lines.append((b"Cookie", b"; ".join(name + b"=1" for name in request.cookies)))
-    fields = Fields(lines)
+    headers = Headers(lines)
     # If both schemes share a cache key, a hit's key does not show which was used.
     scheme = (
         b"https" if request.kind == "hits" and not rules.query.counts_scheme else request.scheme
     )
-    facts = RequestFacts(
+    info = RequestInfo(
         method=request.method,
         target=request.target,
         authority=request.authority,
@@ -186,25 +188,28 @@ def _find_way(site: SiteSettings, rules: SiteRules, request: Seen) -> _Way:
         client_address=request.network,
         scheme=scheme,
     )
-    denial = rules.may_ask(facts) if request.network else None
-    if denial := denial or rules.find_denial(facts, fields, 0):
-        return _Way(
+    denial = rules.is_network_allowed(info) if request.network else None
+    if denial := denial or rules.find_denial(info, headers, 0):
+        return _Handling(
             f"would be {'rejected' if denial.text else 'served'} with status {denial.status}"
         )
     origins = [member.origin.url for member in site.all_origins.members]
-    if request.method not in CACHEABLE_METHODS or rules.bypasses(facts, fields):
-        return _Way(
-            "would bypass the cache", None, rules.origin_target(facts, is_cached=False), origins
+    if request.method not in CACHEABLE_METHODS or rules.bypasses(info, headers):
+        return _Handling(
+            "would bypass the cache", None, rules.origin_target(info, is_cached=False), origins
         )
-    key, asked = (facts.key, rules.selection.names), rules.origin_target(facts, is_cached=True)
-    return _Way("would become cacheable", key, asked, origins)
+    key, origin_target = (
+        (info.key, rules.selection.names),
+        rules.origin_target(info, is_cached=True),
+    )
+    return _Handling("would become cacheable", key, origin_target, origins)
 
 
-def _compare(old: _Way, new: _Way) -> str:
-    if old.end != new.end:
-        return new.end
+def _compare(old: _Handling, new: _Handling) -> str:
+    if old.action != new.action:
+        return new.action
     if old.key != new.key:
         return "would get a different cache key"
-    if old.asked != new.asked:
+    if old.origin_target != new.origin_target:
         return "would request a different path from the origin"
     return "would go to a different origin" if old.origins != new.origins else ""

@@ -57,8 +57,8 @@ async def check_new_origins(old: EdgeSettings, new: EdgeSettings, probe: Probe) 
                 tasks.create_task(check(origin))
     if errors:
         shown = sorted(errors)[:_ERRORS_SHOWN_MAX]
-        faults = (*(f"new origin is unreachable: {error}" for error in shown), _OVERRIDE)
-        raise ConfigError("; ".join(faults), faults=faults)
+        messages = (*(f"new origin is unreachable: {error}" for error in shown), _OVERRIDE)
+        raise ConfigError("; ".join(messages), faults=messages)
 
 
 def _index_origins(settings: EdgeSettings) -> dict[tuple[str | None, ...], OriginSettings]:

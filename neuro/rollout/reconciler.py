@@ -21,7 +21,7 @@ from neuro.errors import ConfigError, NeuroCacheError
 from neuro.rollout import canary, rollout
 from neuro.rollout.dry_run import RecentRequests, replay
 from neuro.rollout.origin_check import check_new_origins
-from neuro.rollout.revision_store import Ledger
+from neuro.rollout.revision_store import RevisionStore
 from neuro.rollout.rollout import Counts, Report
 from neuro.rollout.site_samples import SiteSampler, find_changed_titles
 from neuro.storage.atomic_files import replace_file
@@ -29,7 +29,7 @@ from neuro.storage.atomic_files import replace_file
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from neuro.cluster.control_plane.control_plane import GroupPlane
+    from neuro.cluster.control_plane.control_plane import ClusterControlPlane
     from neuro.config.revision import SharedText
     from neuro.engine.settings import EdgeSettings
     from neuro.purge.purger import Purger
@@ -39,23 +39,23 @@ if TYPE_CHECKING:
     from neuro.storage import ObjectStore
     from neuro.tls.service import HttpsService
 
-TURN_S: Final = 1.0
-BEFORE_TURNS: Final = 60
-AGAIN_S: Final = 10.0
+INTERVAL_S: Final = 1.0
+BASELINE_INTERVALS: Final = 60
+RETRY_INTERVAL_S: Final = 10.0
 """Delay before retrying an active revision that this node failed to apply."""
 SILENCE_S: Final = 15.0
 """How long a canary node may be cut off from the cluster before it rolls back by itself."""
-FAULT_LENGTH_MAX: Final = 1_000
+ERROR_LENGTH_MAX: Final = 1_000
 _log = logging.getLogger("neuro.server")
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class ReconcilerDependencies:
     """The components of a node that the reconciler depends on."""
 
-    plane: GroupPlane
+    plane: ClusterControlPlane
     reloader: ConfigReloader
-    maker: EdgeSettingsFactory
+    settings_factory: EdgeSettingsFactory
     edge: RolloutEdge
     purger: Purger
     https: HttpsService
@@ -73,31 +73,31 @@ class CheckResult:
 
 
 @dataclass(slots=True)
-class _Taste:
+class _CanaryRun:
     number: int
     name: bytes
     stable: SharedText
 
 
-class Follower:
+class Reconciler:
     """Control loop that validates, canaries and applies configuration revisions on one node."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: ReconcilerDependencies) -> None:
         self._parts = parts
         self._reloader = parts.reloader
         node = parts.reloader.loaded.config.node
         self._node, self._data_dir = node.id, node.data_dir
         self._directory = node.data_dir / revisions.DIRECTORY_NAME
         self._directory.mkdir(mode=0o700, exist_ok=True)
-        self.ledger = Ledger(parts.plane.secrets)
-        self._doubts = canary.Doubts(self._directory, parts.purger)
+        self.revision_store = RevisionStore(parts.plane.secrets)
+        self._pending_purges = canary.PendingPurgeList(self._directory, parts.purger)
         self._recent = RecentRequests(parts.store.find_key)
         self._now_s = asyncio.get_running_loop().time
-        self._counts: deque[Counts] = deque([Counts()], maxlen=BEFORE_TURNS + 1)
+        self._counts: deque[Counts] = deque([Counts()], maxlen=BASELINE_INTERVALS + 1)
         self._sampler = SiteSampler(parts.edge)
         self._counted_s = self._heard_s = self._now_s()
         self._report = Report()
-        self._taste: _Taste | None = None
+        self._canary_run: _CanaryRun | None = None
         self._watched: tuple[int, float, Counts] | None = None  # Any node's canary phase.
         self._step: tuple[int, float] = (0, 0.0)  # State version, and when it was first seen.
         self._failed: tuple[int, float] = (0, 0.0)
@@ -107,7 +107,7 @@ class Follower:
         """Set once the node has applied the cluster's active revision, or has failed to."""
 
     @property
-    def behind(self) -> str:
+    def apply_error(self) -> str:
         """Error that keeps this node from running the active revision; empty if it runs it."""
         return self._report.behind
 
@@ -118,21 +118,23 @@ class Follower:
 
     def describe(self) -> dict[str, object]:
         """Return this node's revision, canary flag and error, for the status document."""
-        runs = self._shared.number if self._shared else 0
+        revision = self._shared.number if self._shared else 0
         return {
-            "revision": runs,
-            "is_canary": self._taste is not None,
-            "error": self.behind or None,
+            "revision": revision,
+            "is_canary": self._canary_run is not None,
+            "error": self.apply_error or None,
         }
 
     @property
     def _shared(self) -> SharedText | None:
         return self._reloader.loaded.shared
 
-    def find_live(self) -> dict[int, Report]:
+    def get_live_reports(self) -> dict[int, Report]:
         """Return the rollout reports of the live nodes, by node ID."""
-        there = {self._node, *(node.id for node in self._parts.plane.nodes())}
-        return {node: each for node, each in self.ledger.read_reports().items() if node in there}
+        live = {self._node, *(node.id for node in self._parts.plane.nodes())}
+        return {
+            node: each for node, each in self.revision_store.read_reports().items() if node in live
+        }
 
     async def check(self, revision: Revision, name: str, *, probes_origins: bool) -> CheckResult:
         """Validate a revision on this node without activating it.
@@ -145,11 +147,11 @@ class Follower:
         """
         parts = self._parts
         try:
-            shared = await asyncio.to_thread(self._place, revision, name)
+            shared = await asyncio.to_thread(self._write_files, revision, name)
             config = await self._reloader.try_shared(shared)
             await parts.https.prepare(config)
-            old = await self._find_settings()
-            new = await asyncio.to_thread(parts.maker.make, config)
+            old = await self._build_settings()
+            new = await asyncio.to_thread(parts.settings_factory.make, config)
             await parts.edge.check(new)
             if probes_origins:
                 await check_new_origins(old, new, parts.edge.probe_origin)
@@ -157,94 +159,94 @@ class Follower:
             changes = await asyncio.to_thread(replay, self._recent.gather(), old, new)
             return CheckResult(changes, await asyncio.to_thread(find_changed_titles, old, new))
         except OSError as error:
-            raise revisions.refuse(str(error)) from error
+            raise revisions.make_config_error(str(error)) from error
 
     async def run(self) -> None:
         """Reconcile on every change of the cluster's state, and once a second, until cancelled."""
-        edge, secrets, has_news = self._parts.edge, self._parts.plane.secrets, asyncio.Event()
-        edge.watch_answers(self._recent.note)
+        edge, secrets, changed_event = self._parts.edge, self._parts.plane.secrets, asyncio.Event()
+        edge.watch_responses(self._recent.record)
         subscription = edge.access.subscribe(pick=self._recent.pick)
-        leave = secrets.watch(has_news.set)
+        unsubscribe = secrets.watch(changed_event.set)
         try:
             await secrets.wait_current()
             while True:
-                has_news.clear()
-                await self._turn()
+                changed_event.clear()
+                await self._reconcile()
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout_at(self._counted_s + TURN_S):
-                        await has_news.wait()
+                    async with asyncio.timeout_at(self._counted_s + INTERVAL_S):
+                        await changed_event.wait()
         finally:
-            leave()
+            unsubscribe()
             edge.access.unsubscribe(subscription)
 
-    async def _turn(self) -> None:
-        version, state = self.ledger.read()
+    async def _reconcile(self) -> None:
+        version, state = self.revision_store.read()
         if version != self._step[0]:
             self._step = version, self._now_s()
         self._is_expected = bool(state.stable or state.next)
         is_first = self._report.about != state.next and not self.is_current.is_set()
         if is_first and state.taster == self._node:
             self._report = Report(about=state.next, fault="restarted during the canary phase")
-        await self._end_taste(state)
-        await self._take_stable(state)
+        await self._end_canary(state)
+        await self._apply_stable(state)
         if state.stable or not (state.next or self._shared):
             self.is_current.set()
-        await self._doubts.purge()
+        await self._pending_purges.purge()
         await self._check_next(state)
-        await self._begin_taste(state)
+        await self._begin_canary(state)
         self._count(state)
         try:
             self._report = replace(self._report, runs=self._shared.number if self._shared else 0)
-            await self.ledger.report(self._node, self._report)
+            await self.revision_store.report(self._node, self._report)
             self._heard_s = self._now_s()
             await self._advance(version, state)
             await self._purge_everywhere()
         except NeuroCacheError as error:
             _log.debug("revision sync deferred", extra={"reason": error.message})
-            if self._taste is not None and self._now_s() - self._heard_s > SILENCE_S:
+            if self._canary_run is not None and self._now_s() - self._heard_s > SILENCE_S:
                 self._report = replace(
                     self._report, fault="lost contact with the cluster during the canary phase"
                 )
 
     # ------------------------------------------------------------- active revision
 
-    async def _take_stable(self, state: State) -> None:
+    async def _apply_stable(self, state: State) -> None:
         entry, shared = state.find(state.stable), self._shared
-        if entry is None or self._taste is not None:
+        if entry is None or self._canary_run is not None:
             return
         if shared is not None and (shared.number, shared.digest) == (entry.number, entry.digest):
             return
-        if self._failed[0] == entry.number and self._now_s() < self._failed[1] + AGAIN_S:
+        if self._failed[0] == entry.number and self._now_s() < self._failed[1] + RETRY_INTERVAL_S:
             return
         since = shared.number if shared else entry.number
         drops = any(e.drops and e.was_in_force and e.number > since for e in state.entries)
         try:
             new, packed = await self._fetch(entry)
-            hosts = await self._note_wrong(new) if drops else []
+            hosts = await self._record_invalidated_hosts(new) if drops else []
             await self._reloader.put_shared(new)
         except (ConfigError, OSError) as error:
-            self._failed, fault = (entry.number, self._now_s()), _describe(error)
-            if fault != self.behind:
-                facts = {"revision": entry.number, "reason": fault}
-                _log.error("applying revision failed", extra=facts)
-            self._report = replace(self._report, behind=fault)
+            self._failed, problem = (entry.number, self._now_s()), _describe(error)
+            if problem != self.apply_error:
+                extra = {"revision": entry.number, "reason": problem}
+                _log.error("applying revision failed", extra=extra)
+            self._report = replace(self._report, behind=problem)
             return
         if hosts:
-            self._doubts.condemn()
+            self._pending_purges.schedule_purge()
             if entry.node == self._node:
                 self._dropped = entry.number, self._now_s(), hosts
-        await self._keep(new, packed)
+        await self._save(new, packed)
 
-    async def _note_wrong(self, new: SharedText) -> list[str]:
+    async def _record_invalidated_hosts(self, new: SharedText) -> list[str]:
         """Add the hosts whose objects a rollback invalidates to the pending purge list; return
         them.
         """
         changed = await self._pair(new)
         hosts = await asyncio.to_thread(
-            lambda: [host for host, pair in changed.items() if canary.stores_otherwise(*pair)]
+            lambda: [host for host, pair in changed.items() if canary.invalidates_cache(*pair)]
         )
         if hosts:
-            await self._doubts.note(hosts)
+            await self._pending_purges.add(hosts)
         return hosts
 
     async def _purge_everywhere(self) -> None:
@@ -255,19 +257,19 @@ class Follower:
         if self._dropped is None:
             return
         number, since_s, hosts = self._dropped
-        is_due = all(report.runs >= number for report in self.find_live().values())
+        is_due = all(report.runs >= number for report in self.get_live_reports().values())
         if is_due or self._now_s() > since_s + rollout.CHECK_S:
             selectors = canary.select_hosts(hosts)
             await self._parts.purger.purge(selectors, is_soft=False, actor=canary.ACTOR)
             self._dropped = None
 
-    async def _keep(self, shared: SharedText, packed: bytes) -> None:
+    async def _save(self, shared: SharedText, packed: bytes) -> None:
         """Save the applied revision to disk for the next start."""
         self._report = replace(self._report, behind="")
         _log.info("revision applied", extra={"revision": shared.number})
         file, data = (
-            self._directory / revisions.KEPT_NAME,
-            revisions.pack_kept(shared.number, packed),
+            self._directory / revisions.SAVED_FILE_NAME,
+            revisions.pack_saved_revision(shared.number, packed),
         )
         try:
             await asyncio.to_thread(replace_file, file, data)
@@ -288,10 +290,10 @@ class Follower:
         entry = state.find(state.next)
         if entry is None or self._report.about == entry.number:
             return
-        if (packed := self.ledger.read_packed(entry)) is None:
+        if (packed := self.revision_store.read_packed(entry)) is None:
             return
         changes: list[Change] = []
-        fault = ""
+        problem = ""
         try:
             revision = await asyncio.to_thread(Revision.from_bytes, packed)
             # Rollbacks and the first revision have no canary phase, and no origin may block them.
@@ -300,117 +302,135 @@ class Follower:
             changes = result.changes
             self._sampler.select(result.site_titles)
         except ConfigError as error:
-            fault = _describe(error)
+            problem = _describe(error)
         self._report = Report(
-            behind=self.behind,
+            behind=self.apply_error,
             about=entry.number,
-            fault=fault,
+            fault=problem,
             replay=tuple(changes),
             before=self._read_counts().since(self._counts[0]),
             samples=(),
         )
 
-    async def _begin_taste(self, state: State) -> None:
+    async def _begin_canary(self, state: State) -> None:
         entry, stable = state.find(state.next), self._shared
-        if entry is None or state.taster != self._node or self._taste or self._report.fault:
+        if entry is None or state.taster != self._node or self._canary_run or self._report.fault:
             return
-        name, maker = b"tasted-%d" % entry.number, self._parts.maker
-        plain = maker.mark
+        name, settings_factory = b"tasted-%d" % entry.number, self._parts.settings_factory
+        plain = settings_factory.mark
         try:
-            if stable is None or self.behind:
-                raise revisions.refuse(
+            if stable is None or self.apply_error:
+                raise revisions.make_config_error(
                     "cannot be the canary node because it does not run the previous revision"
                 )
             new, _ = await self._fetch(entry)
             changed = await self._pair(new)
-            await self._doubts.note(changed)
-            maker.mark = canary.mark_tasted(changed, name)
+            await self._pending_purges.add(changed)
+            settings_factory.mark = canary.make_canary_marker(changed, name)
             await self._reloader.put_shared(new)
         except (ConfigError, OSError) as error:
-            maker.mark = plain
-            self._doubts.condemn()
+            settings_factory.mark = plain
+            self._pending_purges.schedule_purge()
             self._report = replace(self._report, fault=_describe(error))
             return
-        self._doubts.hide([host for host, pair in changed.items() if canary.asks_otherwise(*pair)])
-        self._taste = _Taste(entry.number, name, stable)
+        self._pending_purges.hide(
+            [host for host, pair in changed.items() if canary.changes_origin_requests(*pair)]
+        )
+        self._canary_run = _CanaryRun(entry.number, name, stable)
         _log.info("canary started", extra={"revision": entry.number})
 
-    async def _end_taste(self, state: State) -> None:
-        taste = self._taste
-        if taste is None or (state.next == taste.number and not self._report.fault):
+    async def _end_canary(self, state: State) -> None:
+        canary_run = self._canary_run
+        if canary_run is None or (state.next == canary_run.number and not self._report.fault):
             return
-        entry, tasted = state.find(taste.number), self._shared
-        packed = self.ledger.read_packed(entry) if entry and state.stable == taste.number else None
-        self._parts.maker.mark = lambda settings: settings
-        if packed is not None and tasted is not None:
-            await self._reloader.put_shared(tasted)
-            self._taste = None
-            self._doubts.clear()
-            await self._keep(tasted, packed)
+        entry, candidate = state.find(canary_run.number), self._shared
+        packed = (
+            self.revision_store.read_packed(entry)
+            if entry and state.stable == canary_run.number
+            else None
+        )
+        self._parts.settings_factory.mark = lambda settings: settings
+        if packed is not None and candidate is not None:
+            await self._reloader.put_shared(candidate)
+            self._canary_run = None
+            self._pending_purges.clear()
+            await self._save(candidate, packed)
             return
-        await self._reloader.put_shared(taste.stable)
-        self._taste = None
+        await self._reloader.put_shared(canary_run.stable)
+        self._canary_run = None
         self._sampler.reset_baseline()
-        self._parts.purger.refuse_rules(taste.name)
-        self._doubts.condemn()
+        self._parts.purger.block_rules(canary_run.name)
+        self._pending_purges.schedule_purge()
         reason = self._report.fault or (entry.verdict if entry else "")
-        _log.warning("revision rolled back", extra={"revision": taste.number, "reason": reason})
+        _log.warning(
+            "revision rolled back", extra={"revision": canary_run.number, "reason": reason}
+        )
 
     def _count(self, state: State) -> None:
         """Update the response counts once a second at most, or each report would cause another."""
         now_s = self._now_s()
         self._sampler.tick(now_s)
-        is_watching = state.step == rollout.TASTE and self._report.about == state.next
+        is_watching = state.step == rollout.CANARY and self._report.about == state.next
         if is_watching and (self._watched is None or self._watched[0] != state.next):
             self._watched = state.next, now_s, self._read_counts()
             self._sampler.start()
-        if now_s < self._counted_s + TURN_S:
+        if now_s < self._counted_s + INTERVAL_S:
             return
         self._counted_s = now_s
         self._counts.append(counts := self._read_counts())
         if is_watching and self._watched is not None:
             _, since_s, first = self._watched
-            during, tasted_s = counts.since(first), int(now_s - since_s)
+            during, canary_elapsed_s = counts.since(first), int(now_s - since_s)
             samples = self._sampler.sample()
-            self._report = replace(self._report, during=during, tasted_s=tasted_s, samples=samples)
+            self._report = replace(
+                self._report, during=during, tasted_s=canary_elapsed_s, samples=samples
+            )
 
     async def _advance(self, version: int, state: State) -> None:
         if not state.next:
             return
         age_s = self._now_s() - self._step[1]
         # A node without a lease does not yet know which other nodes are live.
-        knows_all = self._parts.plane.own is not None or len(self.ledger.read_reports()) == 1
+        knows_all = (
+            self._parts.plane.own is not None or len(self.revision_store.read_reports()) == 1
+        )
         if knows_all or age_s > rollout.CHECK_S:
-            after = rollout.advance(state, self.find_live(), age_s)
+            after = rollout.advance(state, self.get_live_reports(), age_s)
             if after != state:
-                await self.ledger.swap(version, after)
+                await self.revision_store.swap(version, after)
 
     # ------------------------------------------------------------- helpers
 
     def _read_counts(self) -> Counts:
         return Counts.from_stats(self._parts.edge.stats())
 
-    async def _find_settings(self) -> EdgeSettings:
-        return await asyncio.to_thread(self._parts.maker.make, self._reloader.loaded.config)
+    async def _build_settings(self) -> EdgeSettings:
+        return await asyncio.to_thread(
+            self._parts.settings_factory.make, self._reloader.loaded.config
+        )
 
     async def _pair(self, shared: SharedText) -> dict[str, canary.Pair]:
-        old, config = await self._find_settings(), await self._reloader.try_shared(shared)
-        make = self._parts.maker.make
+        old, config = await self._build_settings(), await self._reloader.try_shared(shared)
+        make = self._parts.settings_factory.make
         return await asyncio.to_thread(lambda: canary.pair_changed(old, make(config)))
 
     async def _fetch(self, entry: Entry) -> tuple[SharedText, bytes]:
-        if (packed := self.ledger.read_packed(entry)) is None:
-            raise revisions.refuse(f"revision {entry.number} is incomplete: push it again")
+        if (packed := self.revision_store.read_packed(entry)) is None:
+            raise revisions.make_config_error(
+                f"revision {entry.number} is incomplete: push it again"
+            )
         name = f"revision {entry.number}"
-        shared = await asyncio.to_thread(lambda: self._place(Revision.from_bytes(packed), name))
+        shared = await asyncio.to_thread(
+            lambda: self._write_files(Revision.from_bytes(packed), name)
+        )
         return replace(shared, number=entry.number, digest=entry.digest), packed
 
-    def _place(self, revision: Revision, name: str) -> SharedText:
+    def _write_files(self, revision: Revision, name: str) -> SharedText:
         """Write a revision's bundled files to the data directory, and return its text."""
-        shared = revision.place(self._data_dir, name)
-        for named, place in (shared.places or {}).items():
-            for rest, data in revision.find_inside(named).items():
-                _write_private(place / rest.lstrip("/"), data)
+        shared = revision.to_shared_text(self._data_dir, name)
+        for name_in_config, directory in (shared.local_paths or {}).items():
+            for rest, data in revision.files_under(name_in_config).items():
+                _write_private(directory / rest.lstrip("/"), data)
         return shared
 
 
@@ -423,5 +443,5 @@ def _write_private(file: Path, data: bytes) -> None:
 
 
 def _describe(error: ConfigError | OSError) -> str:
-    faults = error.faults if isinstance(error, ConfigError) else ()
-    return ("; ".join(faults) or str(error))[:FAULT_LENGTH_MAX]
+    messages = error.faults if isinstance(error, ConfigError) else ()
+    return ("; ".join(messages) or str(error))[:ERROR_LENGTH_MAX]

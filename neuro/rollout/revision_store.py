@@ -15,21 +15,21 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
-from neuro.config.revision import name_bytes
+from neuro.config.revision import hash_bytes
 from neuro.rollout.rollout import Counts, Entry, Report, Sample, State, Statuses
 
 if TYPE_CHECKING:
-    from neuro.cluster.control_plane.secret_store import GroupSecrets
+    from neuro.cluster.control_plane.secret_store import ClusterSecrets
 
 _STATE: Final = "config/state"
 _NODES: Final = "config/node/"
 _PARTS: Final = "config/part/"
 
 
-class Ledger:
+class RevisionStore:
     """Store of revisions and rollout state. Reads are local; writes may raise `ReplicaError`."""
 
-    def __init__(self, secrets: GroupSecrets) -> None:
+    def __init__(self, secrets: ClusterSecrets) -> None:
         self._secrets = secrets
 
     def read(self) -> tuple[int, State]:
@@ -49,7 +49,7 @@ class Ledger:
         """Return a revision's packed data, or None until all of it has been replicated here."""
         parts = self._secrets.items(f"{_PARTS}{entry.number}/")
         data = b"".join(part for _, part in sorted(parts.items()))
-        return data if name_bytes(data) == entry.digest else None
+        return data if hash_bytes(data) == entry.digest else None
 
     async def write_packed(self, number: int, packed: bytes) -> None:
         """Write the data of a revision listed in the state, after deleting unlisted revisions."""
@@ -78,18 +78,18 @@ class Ledger:
 
     async def wait_for_packed(self, entry: Entry, timeout_s: float) -> bytes | None:
         """Wait until a revision's packed data is replicated here. Return it, or None on timeout."""
-        has_news = asyncio.Event()
-        leave = self._secrets.watch(has_news.set)
+        changed_event = asyncio.Event()
+        unsubscribe = self._secrets.watch(changed_event.set)
         try:
             async with asyncio.timeout(timeout_s):
                 while (packed := self.read_packed(entry)) is None:
-                    await has_news.wait()
-                    has_news.clear()
+                    await changed_event.wait()
+                    changed_event.clear()
                 return packed
         except TimeoutError:
             return None
         finally:
-            leave()
+            unsubscribe()
 
 
 def _parse_report(data: bytes) -> Report:

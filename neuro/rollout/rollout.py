@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 CHECK: Final = "check"
-TASTE: Final = "taste"  # dialect: ok
+CANARY: Final = "taste"  # dialect: ok
 CHECK_S: Final = 30.0
 """Timeout for a live node's validation report. Thousands of new sites take seconds."""
-TASTE_S: Final = 30
+CANARY_S: Final = 30
 """Default canary duration. 18 s detects a 10% failure rate at 5 requests/s, or 2% at 50."""
 REQUESTS_MIN: Final = 30
 FAILURES_MIN: Final = 3
@@ -49,8 +49,8 @@ class Counts(NamedTuple):
         Excludes 503s from overload protection: they do not indicate a bad revision, and this
         revision may be the fix for the overload.
         """
-        classes, told = edge["status_class"], edge["turned_away"]
-        return cls(max(0, sum(classes[2:]) - told), max(0, sum(classes[4:]) - told))
+        classes, shed = edge["status_class"], edge["turned_away"]
+        return cls(max(0, sum(classes[2:]) - shed), max(0, sum(classes[4:]) - shed))
 
     def since(self, earlier: Counts) -> Counts:
         """Return the increase since `earlier`, clamped to 0.
@@ -151,13 +151,15 @@ def begin(state: State, entry: Entry) -> State:
     return replace(state, entries=tuple(kept), next=entry.number, step=CHECK)
 
 
-def end(state: State, verdict: str, *, is_taken: bool = False) -> State:
+def end(state: State, decision: str, *, is_accepted: bool = False) -> State:
     """Return the state after the rollout ends: activated if `is_accepted`, otherwise aborted."""
     entries = tuple(
-        replace(each, verdict=verdict, was_in_force=is_taken) if each.number == state.next else each
+        replace(each, verdict=decision, was_in_force=is_accepted)
+        if each.number == state.next
+        else each
         for each in state.entries
     )
-    return State(entries=entries, stable=state.next if is_taken else state.stable)
+    return State(entries=entries, stable=state.next if is_accepted else state.stable)
 
 
 def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:
@@ -170,43 +172,47 @@ def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:
     entry = state.find(state.next)
     if entry is None:
         return state
-    heard = {node: report for node, report in sorted(live.items()) if report.about == state.next}
-    for node, report in heard.items():
+    reports = {node: report for node, report in sorted(live.items()) if report.about == state.next}
+    for node, report in reports.items():
         if report.fault:
             return end(state, f"node {node}: {report.fault}")
-    if state.step == TASTE:
-        return _judge_taste(state, entry, heard, age_s)
-    if len(heard) < len(live) and age_s <= CHECK_S:
+    if state.step == CANARY:
+        return _evaluate_canary(state, entry, reports, age_s)
+    if len(reports) < len(live) and age_s <= CHECK_S:
         return state
-    if not heard:
+    if not reports:
         return end(state, "no node validated the revision: it was not fully replicated")
-    taster = max(heard, key=lambda node: heard[node].before.requests)  # Busiest node.
+    busiest = max(reports, key=lambda node: reports[node].before.requests)  # Busiest node.
     if not entry.taste_s or not state.stable:
-        return end(state, "", is_taken=True)
-    if len(heard) == 1 or not heard[taster].before.requests:
-        lacking = "other node" if len(heard) == 1 else "request in the last minute"
-        return end(state, f"canary phase skipped: there was no {lacking}", is_taken=True)
-    return replace(state, step=TASTE, taster=taster)
+        return end(state, "", is_accepted=True)
+    if len(reports) == 1 or not reports[busiest].before.requests:
+        lacking = "other node" if len(reports) == 1 else "request in the last minute"
+        return end(state, f"canary phase skipped: there was no {lacking}", is_accepted=True)
+    return replace(state, step=CANARY, taster=busiest)
 
 
-def _judge_taste(state: State, entry: Entry, heard: Mapping[int, Report], age_s: float) -> State:
-    taster = heard.get(state.taster)
-    if taster is None or age_s > entry.taste_s + CHECK_S:
+def _evaluate_canary(
+    state: State, entry: Entry, reports: Mapping[int, Report], age_s: float
+) -> State:
+    canary = reports.get(state.taster)
+    if canary is None or age_s > entry.taste_s + CHECK_S:
         return end(state, f"canary node {state.taster} stopped reporting")
-    others = [report for node, report in heard.items() if node != state.taster]
-    is_over = taster.tasted_s >= entry.taste_s
-    comparisons = _compare(taster, others)
+    others = [report for node, report in reports.items() if node != state.taster]
+    is_over = canary.tasted_s >= entry.taste_s
+    comparisons = _compare(canary, others)
     for each in comparisons:
         if each.is_regression(is_final=is_over):
             return end(state, each.describe(state.taster))
     if not is_over:
         return state
     total = comparisons[-1]
-    told = total.describe(state.taster)
+    summary = total.describe(state.taster)
     baseline_requests = max(total.others.requests, total.before.requests)
     is_shown = min(total.canary.requests, baseline_requests) >= REQUESTS_MIN
     return end(
-        state, told if is_shown else f"{told}: too few requests for a comparison", is_taken=True
+        state,
+        summary if is_shown else f"{summary}: too few requests for a comparison",
+        is_accepted=True,
     )
 
 
@@ -262,10 +268,10 @@ def _compare(canary: Report, others: list[Report]) -> list[_Comparison]:
     for title, before, own in canary.samples:
         rows = own, Statuses.total(each[title] for each in elsewhere if title in each), before
         scope = "changed sites" if title == ALL_CHANGED else f"site {title}"
-        now, there, earlier = (Counts(row.requests, row.server_errors) for row in rows)
-        comparisons.append(_Comparison(now, there, earlier, f" ({scope}, 5xx)", True))
-        now, there, earlier = (Counts(row.requests, row.failures) for row in rows)
-        comparisons.append(_Comparison(now, there, earlier, f" ({scope}, 4xx and 5xx)"))
+        now, peers, earlier = (Counts(row.requests, row.server_errors) for row in rows)
+        comparisons.append(_Comparison(now, peers, earlier, f" ({scope}, 5xx)", True))
+        now, peers, earlier = (Counts(row.requests, row.failures) for row in rows)
+        comparisons.append(_Comparison(now, peers, earlier, f" ({scope}, 4xx and 5xx)"))
     return comparisons
 
 

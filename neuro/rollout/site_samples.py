@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from neuro.engine.settings import EdgeSettings
-    from neuro.overload.admission_registry import Lines
+    from neuro.overload.admission_registry import AdmissionRegistry
     from neuro.telemetry.site_rollups import SiteCounts
 
 SITES_MAX: Final = 32
@@ -37,7 +37,7 @@ class SiteCountSource(Protocol):
     """The parts of the edge service that count responses and shed requests per site."""
 
     @property
-    def lines(self) -> Lines: ...
+    def overload(self) -> AdmissionRegistry: ...
 
     def read_site_counts(self) -> SiteCounts: ...
 
@@ -128,4 +128,6 @@ class SiteSampler:
         )
 
     def _read(self) -> _Reading:
-        return _Reading(self._edge.read_site_counts(), dict(self._edge.lines.visitors.shed_by_site))
+        return _Reading(
+            self._edge.read_site_counts(), dict(self._edge.overload.clients.shed_by_site)
+        )

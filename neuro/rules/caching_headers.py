@@ -18,7 +18,7 @@ from neuro.http.caching.freshness import WINDOWS
 from neuro.http.caching.storability import allows_authorized
 from neuro.http.caching.vary import parse_vary
 from neuro.http.dates import parse_date_s
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.semantics import CACHEABLE_METHODS, CONTENT_STATUSES
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ class Scope(Enum):
 
 
 def classify_response(
-    request: CacheRequest, status: int, headers: Fields, keyed: tuple[bytes, ...]
+    request: CacheRequest, status: int, headers: Headers, keyed: tuple[bytes, ...]
 ) -> Scope:
     """Determine the scope of a response from the origin's headers, ignoring `Set-Cookie`.
 
@@ -62,7 +62,7 @@ def classify_response(
     return Scope.SHARED
 
 
-def limit_edits(original: Fields, edited: Fields, scope: Scope) -> Fields:
+def limit_edits(original: Headers, edited: Headers, scope: Scope) -> Headers:
     """Undo the edits of caching headers that would allow caching beyond `scope`."""
     if scope is Scope.SHARED:
         return edited
@@ -74,7 +74,7 @@ def limit_edits(original: Fields, edited: Fields, scope: Scope) -> Fields:
     return edited
 
 
-def _is_allowed(name: bytes, value: bytes | None, original: Fields, scope: Scope) -> bool:
+def _is_allowed(name: bytes, value: bytes | None, original: Headers, scope: Scope) -> bool:
     """Whether the header `name` may be set to `value`, or removed if that is None."""
     if name == b"last-modified":  # It enables heuristic freshness.
         return value is None
@@ -85,7 +85,7 @@ def _is_allowed(name: bytes, value: bytes | None, original: Fields, scope: Scope
     if value is None:
         removed = response_directives(original.only({name}))
         return _lifetime_s(removed) > 0 and b"private" not in removed
-    new = response_directives(Fields([(name, value)]))
+    new = response_directives(Headers([(name, value)]))
     return _is_within(new, response_directives(original), scope)
 
 

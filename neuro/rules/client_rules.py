@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from neuro.config.sites.client_rules import ClientRule
     from neuro.engine.request_info import AnyRequest
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
 
 BURST: Final = 10
 """Requests that a rule lets through at once before its rate counts."""
@@ -34,7 +34,7 @@ GUESSES: Final = Rate(10, 60_000)
 """Wrong passwords of one client, after as many at once."""
 
 
-class NamedRule:
+class ClientRuleMatcher:
     """One `[[site.client]]`."""
 
     def __init__(self, config: ClientRule) -> None:
@@ -64,7 +64,9 @@ class NamedRule:
         return 0.0 if self._limit is None else self._limit.take(EVERYBODY, now_ms)
 
 
-def find_rule(rules: Sequence[NamedRule], facts: AnyRequest, fields: Fields) -> NamedRule | None:
+def find_rule(
+    rules: Sequence[ClientRuleMatcher], facts: AnyRequest, fields: Headers
+) -> ClientRuleMatcher | None:
     """The first that is for a request. Everybody may read what robots are asked to leave alone.
 
     A path with several readings may be another rule's to the origin: it gets the severest of them.
@@ -89,7 +91,7 @@ class Password:
         self._digest = hashlib.sha256(secret.reveal().encode("ascii")).digest()
         self._guesses = RateLimit(GUESSES, GUESSES.events)
 
-    def is_given(self, fields: Fields) -> bool:
+    def is_given(self, fields: Headers) -> bool:
         """Whether a request has both right."""
         scheme, _, text = (fields.get_single(b"authorization") or b"").partition(b" ")
         try:
@@ -99,7 +101,7 @@ class Password:
         is_same = hmac.compare_digest(hashlib.sha256(given).digest(), self._digest)
         return is_same and scheme.lower() == b"basic"
 
-    def count_guess(self, address: str, fields: Fields, now_ms: float) -> float:
+    def count_guess(self, address: str, fields: Headers, now_ms: float) -> float:
         """0, or the milliseconds for which a client is not told whether it is right."""
         if b"authorization" not in fields:
             return 0.0

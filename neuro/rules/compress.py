@@ -22,7 +22,7 @@ from neuro.http.caching.vary import OLD_CODINGS, add_vary
 
 if TYPE_CHECKING:
     from neuro.config.sites.rules import CompressionConfig
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
 
 # Levels at which the encoder is not slower than one origin connection fills it.
 _GZIP_LEVEL: Final = 6
@@ -36,7 +36,7 @@ _COMPACT_WINDOW_LOG: Final = 16
 _FULL_SIZE_BYTES: Final = 6 << 20
 _COMPACT_BYTES: Final = 448 << 10
 # These describe bytes that change, or parts of them.
-_SPOILED: Final = (
+_INVALIDATED_HEADERS: Final = (
     *(b"content-length", b"content-md5", b"digest", b"content-digest", b"repr-digest"),
     b"accept-ranges",
 )
@@ -154,7 +154,7 @@ def decode_start(data: bytes, coding: bytes | None, bytes_max: int) -> bytes:
     return data[:bytes_max] if coding is None else b""
 
 
-def accepted_codings(fields: Fields) -> dict[bytes, float]:
+def accepted_codings(fields: Headers) -> dict[bytes, float]:
     """The weight of each coding that a request names; a malformed weight counts as a refusal.
 
     Source: RFC 9110 section 12.5.3.
@@ -185,7 +185,7 @@ class Compression:
         self._bytes_min = config.bytes_min
         self.is_needed = bool(self.codings)
 
-    def reduce(self, fields: Fields) -> Fields:
+    def reduce(self, fields: Headers) -> Headers:
         """The request with the one coding that it gets, or none, in Accept-Encoding."""
         if not self.is_needed:
             return fields
@@ -193,7 +193,7 @@ class Compression:
         plain = fields.without(b"accept-encoding")
         return plain if coding is None else plain.append(b"Accept-Encoding", coding)
 
-    def choose(self, fields: Fields) -> bytes | None:
+    def choose(self, fields: Headers) -> bytes | None:
         """The coding that the client likes best; among equals the site's order decides."""
         if b"cache-control" in fields and b"no-transform" in request_directives(fields):
             return None  # RFC 9111 section 5.2.1.6
@@ -207,7 +207,7 @@ class Compression:
         # Whoever prefers plain bytes gets them.
         return best if best_weight >= weights.get(b"identity", 0.0) else None
 
-    def is_for(self, status: int, fields: Fields, length: int | None) -> bool:
+    def is_for(self, status: int, fields: Headers, length: int | None) -> bool:
         """Whether a response of the origin would be compressed for a client that accepts it."""
         if not self.is_needed or status != 200 or b"content-encoding" in fields:
             return False
@@ -224,14 +224,14 @@ def weaken(etag: bytes) -> bytes:
     return etag if etag.startswith(b"W/") else b"W/" + etag
 
 
-def encoded_fields(fields: Fields, coding: bytes) -> Fields:
+def encoded_fields(fields: Headers, coding: bytes) -> Headers:
     """The fields of the compressed representation. Source: RFC 9110 sections 8.4 and 8.8.3.3."""
-    changed = fields.without(*_SPOILED).append(b"Content-Encoding", coding)
+    changed = fields.without(*_INVALIDATED_HEADERS).append(b"Content-Encoding", coding)
     etag = changed.get_single(b"etag")
     return changed if etag is None else changed.replace(b"ETag", weaken(etag))
 
 
-def confirmed_fields(fields: Fields, request: Fields, coding: bytes | None) -> Fields:
+def confirmed_fields(fields: Headers, request: Headers, coding: bytes | None) -> Headers:
     """The fields of a 304 with which an origin answered a client's own condition.
 
     The client may hold what was compressed here: its tag says so.
@@ -243,14 +243,14 @@ def confirmed_fields(fields: Fields, request: Fields, coding: bytes | None) -> F
     return add_vary(fields.replace(b"ETag", weaken(etag)), b"Accept-Encoding")
 
 
-def updated_fields(update: Fields, stored: Fields) -> Fields:
+def updated_fields(update: Headers, stored: Headers) -> Headers:
     """The fields of a 304 as they have to be to renew a response that was compressed here.
 
     The origin speaks of the plain representation: same page, other tag, no Vary of ours.
     """
     if b"content-encoding" not in stored or b"content-encoding" in update:
         return update
-    changed = update.without(*_SPOILED)
+    changed = update.without(*_INVALIDATED_HEADERS)
     etag = changed.get_single(b"etag")
     if etag is not None and stored.get(b"etag") == weaken(etag):
         changed = changed.replace(b"ETag", weaken(etag))

@@ -42,9 +42,9 @@ def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
     """Hash a site's caching rules to 16 hex digits, the same on every node; empty if all are
     default.
     """
-    if site.tasted_as:
-        return site.tasted_as
-    written = {**_find_set(config, _TABLES), **_find_set(site, _INHERITED)}
+    if site.canary_hash:
+        return site.canary_hash
+    written = {**_non_default_settings(config, _TABLES), **_non_default_settings(site, _INHERITED)}
     if any("*" in name for name in config.key.cookies):
         written["cookie_patterns"] = True  # Earlier versions stored such pages for all clients.
     if not written:
@@ -53,7 +53,7 @@ def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
     return blake2b(text.encode(), digest_size=_DIGEST_BYTES).hexdigest().encode("ascii")
 
 
-def _find_set(table: Any, names: tuple[str, ...] = ()) -> dict[str, Any]:
+def _non_default_settings(table: Any, names: tuple[str, ...] = ()) -> dict[str, Any]:
     """Return the settings that differ from their defaults, so that new settings keep the hash."""
     found = {}
     for item in dataclasses.fields(table):
@@ -73,4 +73,4 @@ def _to_plain(value: Any) -> Any:
     if isinstance(value, Path):  # Hash the content, because paths differ by node.
         with contextlib.suppress(OSError):
             return blake2b(value.read_bytes(), digest_size=_DIGEST_BYTES).hexdigest()
-    return _find_set(value) if dataclasses.is_dataclass(value) else str(value)
+    return _non_default_settings(value) if dataclasses.is_dataclass(value) else str(value)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from neuro.config.sites.rules import CorsConfig, ErrorPage
     from neuro.config.sites.site_value_types import StatusRange
-    from neuro.http.headers import FieldLine, Fields
+    from neuro.http.headers import Header, Headers
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ class Cors:
         self._headers = [name.encode("ascii") for name in config.headers]
         self._has_credentials = config.credentials
         self._max_age = b"%d" % (config.max_age_ms // 1_000)
-        self._extra: list[FieldLine] = []
+        self._extra: list[Header] = []
         if config.credentials:
             self._extra.append((b"Access-Control-Allow-Credentials", b"true"))
         if config.expose:
@@ -83,7 +83,7 @@ class Cors:
         self.is_open = b"*" in self._origins
         """Every origin gets the same fields, so they can be stored with the response."""
 
-    def lines(self, origin: bytes | None) -> list[FieldLine]:
+    def lines(self, origin: bytes | None) -> list[Header]:
         """The fields of an answer to a page of that origin; none for origins that may not read."""
         if self.is_open:
             return [(b"Access-Control-Allow-Origin", b"*"), *self._extra]
@@ -91,14 +91,14 @@ class Cors:
             return []
         return [(b"Access-Control-Allow-Origin", origin), *self._extra]
 
-    def stored_fields(self, fields: Fields) -> Fields:
+    def stored_fields(self, fields: Headers) -> Headers:
         """The fields of a response with ours where they are the same for everybody."""
         if not self.is_needed:
             return fields
         fields = fields.without(*Cors.NAMES)
         return fields.extend(self.lines(None)) if self.is_open else add_vary(fields, b"Origin")
 
-    def preflight(self, fields: Fields) -> list[FieldLine] | None:
+    def preflight(self, fields: Headers) -> list[Header] | None:
         """The fields of the answer to a preflight, or None where the request is none."""
         origin = fields.get_single(b"origin")
         if not self.is_needed or origin is None:
@@ -116,7 +116,7 @@ class Cors:
         vary = b"Origin, Access-Control-Request-Method, Access-Control-Request-Headers"
         return [*allowed, (b"Vary", vary)]
 
-    def _expand(self, allowed: list[bytes], request: Fields, header: bytes) -> bytes:
+    def _expand(self, allowed: list[bytes], request: Headers, header: bytes) -> bytes:
         """Join the allowed names, replacing patterns with the names in `header` that they match.
 
         Browsers expand only a lone `*`, and only in requests without credentials.

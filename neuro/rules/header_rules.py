@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from neuro.config.sites.rules import RESERVED_FIELDS
+from neuro.config.sites.rules import RESERVED_HEADERS
 from neuro.http.proxying.name_patterns import NamePatterns
 from neuro.rules.matchers import PathSet, normal_path
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
 
-    from neuro.config.sites.rules import HeaderEdit
-    from neuro.http.headers import Fields
+    from neuro.config.sites.rules import HeaderRule
+    from neuro.http.headers import Headers
 
 _CACHE_FIELDS: Final = frozenset(
     (b"cache-control", b"cdn-cache-control", b"surrogate-control", b"expires", b"last-modified")
@@ -28,13 +28,13 @@ _FOR_THIS_CACHE: Final = frozenset(
         *(b"if-unmodified-since", b"pragma", b"range"),
     )
 )
-_RESERVED: Final = frozenset(name.encode("ascii") for name in RESERVED_FIELDS)
+_RESERVED: Final = frozenset(name.encode("ascii") for name in RESERVED_HEADERS)
 # Without these, a partial, compressed or negotiated body would pass as the plain response.
 _REMOVED_ONLY_BY_NAME: Final = frozenset((b"content-encoding", b"content-range", b"vary"))
 
 
 class _Edit:
-    def __init__(self, config: HeaderEdit) -> None:
+    def __init__(self, config: HeaderRule) -> None:
         self.paths = PathSet(config.path)
         self.lines = [
             (name.encode("ascii"), value.strip().encode("ascii")) for name, value in config.set
@@ -54,7 +54,7 @@ class _Edit:
 class Edits:
     """The edits of requests, or of responses, in the order of the configuration."""
 
-    def __init__(self, configs: tuple[HeaderEdit, ...]) -> None:
+    def __init__(self, configs: tuple[HeaderRule, ...]) -> None:
         self._edits = [_Edit(config) for config in configs]
 
     def __bool__(self) -> bool:
@@ -66,7 +66,7 @@ class Edits:
         return [name for edit in self._edits for name in (*edit.remove_patterns, *edit.set_names)]
 
     @staticmethod
-    def have_changed_lifetime(told: Fields, edited: Fields) -> bool:
+    def have_changed_lifetime(told: Headers, edited: Headers) -> bool:
         """Whether the edits of a response say something else about how long it lives."""
         return told.only(_CACHE_FIELDS) != edited.only(_CACHE_FIELDS)
 
@@ -74,7 +74,7 @@ class Edits:
         """Whether a field of that lower-case name stays behind on every path."""
         return any(edit.paths.is_any and edit.removes(name) for edit in self._edits)
 
-    def strip(self, fields: Fields, path: bytes, kept: Container[bytes]) -> Fields:
+    def strip(self, fields: Headers, path: bytes, kept: Container[bytes]) -> Headers:
         """A request without the fields that the edits would remove or replace.
 
         Args:
@@ -85,7 +85,7 @@ class Edits:
             edited.update(edit.set_names, filter(edit.removes, fields.names()))
         return fields.without_set({name for name in edited - _FOR_THIS_CACHE if name not in kept})
 
-    def apply(self, fields: Fields, path: bytes, normal: bytes) -> Fields:
+    def apply(self, fields: Headers, path: bytes, normal: bytes) -> Headers:
         """The fields after the edits."""
         for edit in self._find(path, normal):
             fields = fields.without_set(set(filter(edit.removes, fields.names())))

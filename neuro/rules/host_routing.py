@@ -32,7 +32,7 @@ PYTHON_WITH_DIRECTIVES: Final = 128
 PYTHON_BY_HTTP: Final = 256
 ANY_SCHEME: Final = 512
 PYTHON_WITH_OWN_COOKIE: Final = 16_384
-ANY_ANSWER: Final = {
+NO_IMPLICIT_VARY_FLAGS: Final = {
     b"accept": 1_024,
     b"content-type": 2_048,
     b"x-requested-with": 4_096,
@@ -111,7 +111,7 @@ def encode_sites(
                     query.deny,
                     site.guarded_paths,
                     site.compression.codings,
-                    site.harmless_cookies.patterns,
+                    site.ignored_cookies.patterns,
                 )
             )
         )

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from neuro.cache.key import QueryRules
     from neuro.engine.request_info import AnyRequest
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
 
 _HSTS: Final = b"Strict-Transport-Security"
 
@@ -29,7 +29,7 @@ class HttpsRules(NamedTuple):
             return None
         return b"https://" + facts.authority + facts.target
 
-    def add_hsts(self, facts: AnyRequest, fields: Fields, key: QueryRules) -> Fields:
+    def add_hsts(self, facts: AnyRequest, fields: Headers, key: QueryRules) -> Headers:
         """A response with the promise, unless the origin has made its own. Browsers pass over one
         that comes in clear, which happens where both schemes share what is stored."""
         is_secure = facts.scheme == b"https" or not key.counts_scheme

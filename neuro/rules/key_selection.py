@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import QueryRules
 from neuro.http.caching.vary import add_vary
-from neuro.http.proxying.ignored_cookies import cookies_of
+from neuro.http.proxying.ignored_cookies import parse_cookies
 from neuro.http.proxying.name_patterns import is_listed
 from neuro.rules.signed_urls import PARAMETERS
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from neuro.config.sites.schema import KeyConfig, SiteConfig
-    from neuro.http.headers import FieldLine, Fields
+    from neuro.http.headers import Header, Headers
 
 DEVICE_FIELD: Final = b"X-Device-Class"
 COOKIE_PREFIX: Final = b"x-neurocache-cookie-"
@@ -50,14 +50,14 @@ def is_stand_in(name: bytes) -> bool:
     return name.startswith(COOKIE_PREFIX) or name == DEVICE_FIELD.lower()
 
 
-def find_keyed_cookies(fields: Fields, selecting: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
+def find_keyed_cookies(fields: Headers, selecting: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
     """Return the cookies of a request that these lower-case selecting names stand for."""
     patterns = [
         name.removeprefix(_PATTERN_PREFIX).removeprefix(COOKIE_PREFIX)
         for name in selecting
         if name.startswith(COOKIE_PREFIX)
     ]
-    return [pair for pair in cookies_of(fields) if is_listed(pair[0].lower(), patterns)]
+    return [pair for pair in parse_cookies(fields) if is_listed(pair[0].lower(), patterns)]
 
 
 def _selecting_name(cookie: bytes) -> bytes:
@@ -115,14 +115,14 @@ class Selection:
         self.handled = frozenset(handled)
         """Names in Vary that this selection stands for."""
 
-    def request(self, fields: Fields) -> Fields:
+    def request(self, fields: Headers) -> Headers:
         """The request with the selecting fields in it, and none that the client made up."""
         kept = fields.without_set(_copies_among(fields.names()))
         if self._device:
             kept = kept.without(DEVICE_FIELD)
-        lines: list[FieldLine] = []
+        lines: list[Header] = []
         if self._cookies:
-            present = cookies_of(fields)
+            present = parse_cookies(fields)
             lines += [
                 (_selecting_name(wanted), b"v" + b"-".join(values))
                 for wanted in self._cookies
@@ -132,11 +132,11 @@ class Selection:
             lines.append((DEVICE_FIELD, device_class(fields.get(b"user-agent"))))
         return kept.extend(lines) if lines else kept
 
-    def forwarded(self, fields: Fields) -> Fields:
+    def forwarded(self, fields: Headers) -> Headers:
         """The request as the origin may see it: the device class stays, the cookies' copies go."""
         return fields.without_set(_copies_among(fields.names()))
 
-    def response(self, fields: Fields) -> Fields:
+    def response(self, fields: Headers) -> Headers:
         """The response with what it depends on in Vary, for the caches behind this one."""
         for name in self._headers:
             fields = add_vary(fields, name)

@@ -20,13 +20,13 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote_from_bytes
 
-from neuro.http.proxying.ignored_cookies import cookies_of
+from neuro.http.proxying.ignored_cookies import parse_cookies
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Sequence
 
     from neuro.config.sites.site_value_types import Network, StatusRange
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
 
 _ESCAPE_START: Final = re.compile(rb"%(?=[0-9A-Fa-f]{2})")
 # Where some server ends a path, or begins another segment: `/ \\ . ; NUL`, line breaks, `# ?`, and
@@ -306,6 +306,6 @@ class NetworkSet:
         )
 
 
-def has_cookie(fields: Fields, names: Container[bytes]) -> bool:
+def has_cookie(fields: Headers, names: Container[bytes]) -> bool:
     """Whether a request has a cookie with one of the names."""
-    return any(name in names for name, _ in cookies_of(fields))
+    return any(name in names for name, _ in parse_cookies(fields))

@@ -48,7 +48,7 @@ def make_policy(site: SiteSettings, rules: SiteRules) -> SharedCachePolicy:
     handled = rules.selection.handled
     if rules.cors.is_needed:
         handled |= {b"origin"}  # The CORS headers are added to each response.
-    believes = site.profile == PERMISSIVE
+    is_permissive = site.profile == PERMISSIVE
     heuristic = HeuristicRule(site.heuristic_percent, site.heuristic_max_s)
     return SharedCachePolicy(
         default_ttl_s=site.default_ttl_s,
@@ -58,16 +58,16 @@ def make_policy(site: SiteSettings, rules: SiteRules) -> SharedCachePolicy:
         slice_bytes=site.slice_bytes,
         respects_request_directives=not site.ignore_request_cache_control,
         stale_when_disconnected_s=site.stale_when_disconnected_s,
-        refuses_deceptive_types=site.checks_content_type,
-        stores_set_cookie=cache.set_cookie == "store" if cache.set_cookie else believes,
-        stores_bad_request=believes,
-        renews_on_other_etag=believes,
-        combines_without_validator=believes,
+        rejects_deceptive_types=site.checks_content_type,
+        stores_set_cookie=cache.set_cookie == "store" if cache.set_cookie else is_permissive,
+        stores_bad_request=is_permissive,
+        revalidates_on_other_etag=is_permissive,
+        combines_without_validator=is_permissive,
         selects_language=True,
         variants_max=cache.variants_max,
         selecting_names=rules.selection.names,
         handled_vary=handled,
-        asking_names=frozenset(name for group in rules.asking for name in GROUPS[group]),
+        implicit_vary_names=frozenset(name for group in rules.vary_names for name in GROUPS[group]),
         edited_names=rules.edited_names,
         rules_digest=digest_rules(site, rules.config),
         targets=(RULE_FIELD, *SharedCachePolicy().targets),

@@ -41,20 +41,22 @@ def sign(
     """
     path, _, query = strip(target).partition(b"?")
     covered, signed_query = (path, query) if prefix is None else (prefix, b"")
-    words = [b"nc_expires=%d" % expires_s, b"nc_key=" + key_id.encode("ascii")]
+    parameters = [b"nc_expires=%d" % expires_s, b"nc_key=" + key_id.encode("ascii")]
     if prefix is not None:
-        words.append(b"nc_prefix=" + prefix)
-    code = _code(secret, authority, covered, signed_query, b"%d" % expires_s, key_id)
-    words.append(b"nc_signature=" + code)
-    return path + b"?" + b"&".join([query, *words] if query else words)
+        parameters.append(b"nc_prefix=" + prefix)
+    signature = compute_signature(
+        secret, authority, covered, signed_query, b"%d" % expires_s, key_id
+    )
+    parameters.append(b"nc_signature=" + signature)
+    return path + b"?" + b"&".join([query, *parameters] if query else parameters)
 
 
-def find_fault(
+def find_signature_error(
     secrets: Mapping[str, bytes],
     authority: bytes,
     target: bytes,
     now_s: int,
-    normalise: Callable[[bytes], bytes],
+    normalize: Callable[[bytes], bytes],
 ) -> str | None:
     """Verify a signed URL; return a reason such as `signature-expired`, or None if it is valid.
 
@@ -84,11 +86,11 @@ def find_fault(
             return "signature-malformed"
         covered, signed_query = prefix, b""
     key_id = found[b"nc_key"].decode("latin-1")
-    code = _code(secret, authority, covered, signed_query, expires, key_id)
-    if not hmac.compare_digest(code, found[b"nc_signature"]):
+    signature = compute_signature(secret, authority, covered, signed_query, expires, key_id)
+    if not hmac.compare_digest(signature, found[b"nc_signature"]):
         return "signature-wrong"
     if prefix is not None and not (
-        path.startswith(prefix) and normalise(path).startswith(normalise(prefix))
+        path.startswith(prefix) and normalize(path).startswith(normalize(prefix))
     ):
         return "signature-wrong"
     return "signature-expired" if int(expires) < now_s else None
@@ -101,7 +103,7 @@ def strip(target: bytes) -> bytes:
     return path + mark + b"&".join(kept) if any(kept) else path
 
 
-def _code(
+def compute_signature(
     secret: bytes, authority: bytes, path: bytes, query: bytes, expires: bytes, key_id: str
 ) -> bytes:
     text = b"\n".join((_VERSION, authority, path, query, expires, key_id.encode("latin-1")))

@@ -25,7 +25,7 @@ from neuro.cache.shareability import GRACE_FIELD, RULE_FIELD
 from neuro.config.secret import read_secret
 from neuro.http.caching.surrogate import SURROGATE_CONTROL, TAG_FIELDS
 from neuro.http.caching.vary import add_vary, parse_vary
-from neuro.http.proxying.ignored_cookies import HarmlessCookies
+from neuro.http.proxying.ignored_cookies import IgnoredCookies
 from neuro.http.proxying.implicit_vary import GROUPS
 from neuro.http.proxying.name_patterns import NamePatterns, is_listed
 from neuro.record_decorator import record
@@ -38,7 +38,7 @@ from neuro.rules.caching_headers import (
     classify_response,
     limit_edits,
 )
-from neuro.rules.client_rules import NamedRule, Password, find_rule
+from neuro.rules.client_rules import ClientRuleMatcher, Password, find_rule
 from neuro.rules.compress import (
     Compression,
     confirmed_fields,
@@ -63,7 +63,7 @@ from neuro.rules.matchers import (
 )
 from neuro.rules.rate_limit import Limits
 from neuro.rules.response_transform import BodySource, EncodedResponse, ReplacedResponse
-from neuro.rules.ttl import TtlRules, judge_edit
+from neuro.rules.ttl import TtlRules, evaluate_edit
 
 if TYPE_CHECKING:
     from neuro.cache import (
@@ -78,7 +78,7 @@ if TYPE_CHECKING:
     from neuro.config.sites.rules import BypassRule
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.request_info import AnyRequest
-    from neuro.http.headers import FieldLine, Fields
+    from neuro.http.headers import Header, Headers
     from neuro.native import RequestEvent
 
 _ACCEPT_ENCODING: Final = b"accept-encoding"
@@ -101,7 +101,7 @@ class Denial:
     status: int
     text: str
     reason: str
-    lines: tuple[FieldLine, ...] = ()
+    lines: tuple[Header, ...] = ()
 
 
 _TRAVERSAL: Final = Denial(400, "The path contains a `..` segment", "path-traversal")
@@ -112,38 +112,38 @@ class Shaped:
     """An origin's response after the rules: `judged` is what the cache decides by."""
 
     response: BodySource
-    fields: Fields
-    judged: Fields
+    fields: Headers
+    evaluated: Headers
     length: int | None
-    unstripped: Fields | None = None
+    unstripped: Headers | None = None
     """If `Set-Cookie` was stripped: the cookies and caching headers to use if it is not shared."""
 
     def plan(
         self,
         request: CacheRequest,
-        asked: Fetch | Revalidate | PassThrough,
+        requested: Fetch | Revalidate | PassThrough,
         times: tuple[int, int],
         policy: SharedCachePolicy,
         *,
         marker: StoredResponse | None = None,
         nonce: int,
-    ) -> tuple[ResponsePlan, Fields]:
+    ) -> tuple[ResponsePlan, Headers]:
         """Return the plan for the response (see `plan_response`) and the headers for its client.
 
         `Set-Cookie` stays stripped only if other clients can be served from the response.
         """
 
-        def plan_for(fields: Fields) -> ResponsePlan:
+        def plan_for(fields: Headers) -> ResponsePlan:
             response = OriginResponse(self.response.head.status, fields, self.length)
             return plan_response(
-                request, response, asked, *times, policy, marker=marker, nonce=nonce
+                request, response, requested, *times, policy, marker=marker, nonce=nonce
             )
 
-        plan, fields = plan_for(self.judged), self.fields
+        plan, fields = plan_for(self.evaluated), self.fields
         if self.unstripped is not None and not _is_reusable(plan, times[1]):
             fields = fields.without_set(_UNSTRIPPED).extend(self.unstripped)
             if not isinstance(plan, StreamOnly):
-                plan = plan_for(self.judged.without_set(_UNSTRIPPED).extend(self.unstripped))
+                plan = plan_for(self.evaluated.without_set(_UNSTRIPPED).extend(self.unstripped))
         return plan, fields.without_set(_FOR_US)
 
 
@@ -163,7 +163,7 @@ def _is_reusable(plan: ResponsePlan, now_s: int) -> bool:
 
 
 class _Bypass:
-    def __init__(self, config: BypassRule, harmless: HarmlessCookies) -> None:
+    def __init__(self, config: BypassRule, harmless: IgnoredCookies) -> None:
         self.paths = PathSet(config.path)
         self._exceptions = PathSet(config.except_path)
         self._harmless = harmless if config.signed_in else None
@@ -173,12 +173,12 @@ class _Bypass:
         self.cookies = NamePatterns(name.encode("ascii") for name in config.cookies)
         self.headers = NamePatterns(name.lower().encode("ascii") for name in config.headers)
 
-    def is_for(self, fields: Fields, path: bytes) -> bool:
+    def is_for(self, fields: Headers, path: bytes) -> bool:
         if not self.paths.protects(path):
             return False
         if self.cookies and not has_cookie(fields, self.cookies):
             return False
-        if self._harmless is not None and self._harmless.are_all_of(fields):
+        if self._harmless is not None and self._harmless.covers_all(fields):
             return False
         if self._exceptions.patterns and self._exceptions.covers(path, normal_path(path)):
             return False
@@ -210,7 +210,7 @@ class SiteRules:
         self._ttl = TtlRules(config.ttl)
         self._allow = NetworkSet(config.access.allow)
         self._deny = NetworkSet(config.access.deny)
-        self._named = [NamedRule(rule) for rule in config.client]
+        self._named = [ClientRuleMatcher(rule) for rule in config.client]
         self._named_paths = [rule.paths for rule in self._named if rule.counts_hits]
         password_file = config.access.password_file
         self._password = None if password_file is None else Password(password_file)
@@ -218,20 +218,20 @@ class SiteRules:
         self._rewrites = [(PathPattern(rule.path), rule) for rule in config.rewrite]
         self._request_edits = Edits(config.request_headers)
         self.edited_names = NamePatterns((*self._request_edits.patterns, COOKIE_PREFIX + b"*"))
-        self.harmless_names = tuple(
+        self.ignored_headers = tuple(
             name.lower().encode("ascii") for name in config.key.ignored_headers
         )
         is_cut = self._request_edits.takes_away
         told = [name for name, fields in GROUPS.items() if not all(map(is_cut, fields))]
-        self.asking = [name for name in told if not is_listed(name, self.harmless_names)]
+        self.vary_names = [name for name in told if not is_listed(name, self.ignored_headers)]
         """Groups of fields by which an answer may be another than the page."""
         app = b"x-requested-with"
-        self.shares_apps = app in self.asking and app not in self.selection.names
+        self.shares_apps = app in self.vary_names and app not in self.selection.names
         """Whether Android's apps, which name themselves in that field, get the page of all."""
         # A cookie in the key selects its own variant, so it does not make a request personal.
         names = ["*"] if is_cut(b"cookie") else [*config.key.cookies, *config.key.ignored_cookies]
-        self.harmless_cookies = HarmlessCookies(name.encode("ascii") for name in names)
-        self._bypass = [_Bypass(rule, self.harmless_cookies) for rule in config.bypass]
+        self.ignored_cookies = IgnoredCookies(name.encode("ascii") for name in names)
+        self._bypass = [_Bypass(rule, self.ignored_cookies) for rule in config.bypass]
         self._response_edits = Edits(config.response_headers)
         self._signed = PathSet(config.signed.paths)
         self._secrets = {
@@ -243,7 +243,9 @@ class SiteRules:
             or (https.redirects or self.limits.counts_hits or self.cors.is_needed)
             or (self._named_paths or self._password or self._rewrites)
         )
-        """Whether there is a request that `may_ask`, `find_denial` or the limits would end."""
+        """Whether there is a request that `is_network_allowed`, `find_denial` or the limits would
+        end.
+        """
         self.may_deny_misses = (self.limits.is_needed and not self.limits.counts_hits) or any(
             rule.action != "allow" and not rule.counts_hits for rule in self._named
         )
@@ -260,10 +262,12 @@ class SiteRules:
     def native_flags(self) -> int:
         """The bits of the engine's table that keep it from answering what a rule must see."""
         flags = 0
-        asks_all = self._allow or self._deny or self.limits.counts_hits or self.selection.is_needed
+        applies_to_all = (
+            self._allow or self._deny or self.limits.counts_hits or self.selection.is_needed
+        )
         if self._password is not None or any(paths.is_any for paths in self._named_paths):
             flags |= rules_hosts.ALWAYS_PYTHON
-        if asks_all or any(rule.headers and rule.paths.is_any for rule in self._bypass):
+        if applies_to_all or any(rule.headers and rule.paths.is_any for rule in self._bypass):
             flags |= rules_hosts.ALWAYS_PYTHON
         for rule in self._bypass:
             flags |= rule.cookie_flag if rule.paths.is_any else 0
@@ -275,8 +279,8 @@ class SiteRules:
         flags |= 0 if self.query.keeps_query else rules_hosts.QUERY_NONE
         flags |= 0 if self.query.allow is None else rules_hosts.QUERY_ALLOW
         flags |= rules_hosts.QUERY_SORT if self.query.sorts else 0
-        for name, flag in rules_hosts.ANY_ANSWER.items():
-            flags |= 0 if name in self.asking else flag
+        for name, flag in rules_hosts.NO_IMPLICIT_VARY_FLAGS.items():
+            flags |= 0 if name in self.vary_names else flag
         return flags | (rules_hosts.X_CACHE if self.x_cache else 0)
 
     @property
@@ -306,7 +310,7 @@ class SiteRules:
 
     # ------------------------------------------------------ before the cache
 
-    def may_ask(self, facts: AnyRequest) -> Denial | None:
+    def is_network_allowed(self, facts: AnyRequest) -> Denial | None:
         """Whether a client's network is let in."""
         if not self._allow and not self._deny:
             return None
@@ -324,7 +328,7 @@ class SiteRules:
         return Denial(429, "Too many requests; try again later", "rate-limited", lines)
 
     def refuse_named(
-        self, facts: AnyRequest, fields: Fields, *, is_miss: bool = False
+        self, facts: AnyRequest, fields: Headers, *, is_miss: bool = False
     ) -> Denial | None:
         """Whether a rule refuses the client by name: one for all requests, or for misses."""
         rule = find_rule(self._named, facts, fields)
@@ -337,7 +341,7 @@ class SiteRules:
         )
 
     def count_named(
-        self, facts: AnyRequest, fields: Fields, now_ms: int, *, is_miss: bool = False
+        self, facts: AnyRequest, fields: Headers, now_ms: int, *, is_miss: bool = False
     ) -> Denial | None:
         """Counts a request against the rule that slows its client down, and a wrong password."""
         rule, wait_ms = find_rule(self._named, facts, fields), 0.0
@@ -351,7 +355,7 @@ class SiteRules:
             wait_ms = self._password.count_guess(facts.client_address, fields, now_ms)
         return self.too_many(math.ceil(wait_ms / _MS_PER_S)) if wait_ms else None
 
-    def without_password(self, fields: Fields) -> Fields:
+    def without_password(self, fields: Headers) -> Headers:
         """The site's own password is for nobody behind this rule: no cache, origin or node."""
         return fields if self._password is None else fields.without(b"authorization")
 
@@ -360,13 +364,13 @@ class SiteRules:
         """Whether clients come by https alone, and the keys that they share begin with http."""
         return self._https.redirects and not self.query.counts_scheme
 
-    def find_denial(self, facts: AnyRequest, fields: Fields, now_s: int) -> Denial | None:
+    def find_denial(self, facts: AnyRequest, fields: Headers, now_s: int) -> Denial | None:
         """The answer that a rule gives by itself: a redirect, a preflight, a refused signature."""
         location = self._https.find_location(facts)
         if location is not None:
             return Denial(308, "", "https-redirect", ((b"Location", location),))
-        if (refusal := self.refuse_named(facts, fields)) is not None:
-            return refusal
+        if (rejection := self.refuse_named(facts, fields)) is not None:
+            return rejection
         path = path_of(facts.target)
         for pattern, redirect in self._redirects:
             stars = pattern.match(path)
@@ -388,7 +392,7 @@ class SiteRules:
                 401, "This site requires a username and password", "password", (challenge,)
             )
         if self._secrets and self._signed.protects(path):
-            fault = rules_signed.find_fault(
+            fault = rules_signed.find_signature_error(
                 self._secrets, facts.authority, facts.target, now_s, plainest_path
             )
             if fault is not None:
@@ -409,7 +413,7 @@ class SiteRules:
                 return rewrite.to, stars
         return None
 
-    def bypasses(self, facts: AnyRequest, fields: Fields) -> bool:
+    def bypasses(self, facts: AnyRequest, fields: Headers) -> bool:
         """Whether the request neither reads nor writes the cache."""
         if not self._bypass:
             return False
@@ -417,7 +421,7 @@ class SiteRules:
         return any(rule.is_for(fields, path) for rule in self._bypass)
 
     def name_matches(
-        self, path: bytes, normal: bytes, fields: Fields, stored: StoredResponse | None
+        self, path: bytes, normal: bytes, fields: Headers, stored: StoredResponse | None
     ) -> list[str]:
         """The rules that a request meets, by their place in the configuration, for people."""
         named = [
@@ -437,11 +441,11 @@ class SiteRules:
         own = self._ttl.name_matches(path, normal, stored)
         return [*(name for name, is_met in named if is_met), *own]
 
-    def select(self, fields: Fields) -> Fields:
+    def select(self, fields: Headers) -> Headers:
         """The request's fields as cache keys and variants are made of them."""
         return self.compression.reduce(self.selection.request(fields))
 
-    def without_edited(self, facts: AnyRequest, fields: Fields) -> Fields:
+    def without_edited(self, facts: AnyRequest, fields: Headers) -> Headers:
         """The request without what the operator's edits take away or replace: the origin does not
         choose by it."""
         if not self._request_edits:
@@ -461,7 +465,7 @@ class SiteRules:
         found = self._find_rewrite(path)
         return target if found is None else fill_target(*found, target[len(path) :])
 
-    def origin_fields(self, facts: RequestEvent, fields: Fields) -> Fields:
+    def origin_fields(self, facts: RequestEvent, fields: Headers) -> Headers:
         """The request's fields after the operator's edits."""
         fields = self.selection.forwarded(fields)
         if not self._request_edits:
@@ -476,12 +480,12 @@ class SiteRules:
         facts: RequestEvent,
         cache_request: CacheRequest,
         response: BodySource,
-        fields: Fields,
+        fields: Headers,
         now_s: int,
         *,
         method: bytes,
         stored_status: int = 0,
-        stored: Fields | None = None,
+        stored: Headers | None = None,
     ) -> Shaped:
         """An origin's response after edits, pages, compression and lifetimes.
 
@@ -499,10 +503,10 @@ class SiteRules:
         normal = normal_path(path) if self._response_edits or self._ttl else path
         told = fields.without(RULE_FIELD, GRACE_FIELD)
         fields = self._https.add_hsts(facts, told, self.query)
-        renewed = stored if status == 304 else None
+        revalidated = stored if status == 304 else None
         scope = Scope.SHARED
         if self._response_edits:
-            basis = told if renewed is None else renewed.without(*told.names()).extend(told)
+            basis = told if revalidated is None else revalidated.without(*told.names()).extend(told)
             meant = (stored_status or 200) if status == 304 else status
             scope = self._find_scope(cache_request, path, normal, meant, basis)
             fields = limit_edits(told, self._response_edits.apply(fields, path, normal), scope)
@@ -516,48 +520,48 @@ class SiteRules:
                 fields = personal
         is_edited = self._response_edits.have_changed_lifetime(told, fields)
         fields = self.selection.response(self.cors.stored_fields(fields))
-        if renewed is not None:
-            fields = updated_encoded_fields(fields, renewed)
+        if revalidated is not None:
+            fields = updated_encoded_fields(fields, revalidated)
         elif status == 304:
             fields = confirmed_fields(fields, request, request.get(_ACCEPT_ENCODING))
         else:
             response, fields, length = self._reshape_body(request, response, fields, length, method)
-        judged = self._ttl.apply(
+        evaluated = self._ttl.apply(
             facts.target,
             normal,
-            status if renewed is None else stored_status,
+            status if revalidated is None else stored_status,
             fields,
             now_s,
-            stored=renewed,
+            stored=revalidated,
         )
         if is_edited:
-            judged = judge_edit(judged, told, now_s)
-        if renewed is None and self._is_of_one_person(request, told):
-            judged = judged.without(b"vary").extend([(b"Vary", b"*")])
-        return Shaped(response, fields, judged, length, unstripped)
+            evaluated = evaluate_edit(evaluated, told, now_s)
+        if revalidated is None and self._is_of_one_person(request, told):
+            evaluated = evaluated.without(b"vary").extend([(b"Vary", b"*")])
+        return Shaped(response, fields, evaluated, length, unstripped)
 
     def _find_scope(
-        self, request: CacheRequest, path: bytes, normal: bytes, status: int, fields: Fields
+        self, request: CacheRequest, path: bytes, normal: bytes, status: int, fields: Headers
     ) -> Scope:
         scope = classify_response(request, status, fields, self.selection.names)
         is_forced = scope is Scope.BROWSER and self._ttl.is_forced(path, normal, status, fields)
         return Scope.SHARED if is_forced else scope
 
-    def _is_of_one_person(self, request: Fields, told: Fields) -> bool:
+    def _is_of_one_person(self, request: Headers, told: Headers) -> bool:
         """Whether its origin says that an answer depends on cookies, of which the key knows only
         some, and one of the others may mean a login."""
-        if b"cookie" not in self.selection.handled or self.harmless_cookies.are_all_of(request):
+        if b"cookie" not in self.selection.handled or self.ignored_cookies.covers_all(request):
             return False
         return b"cookie" in (parse_vary(told) or ())
 
     def _reshape_body(
         self,
-        request: Fields,
+        request: Headers,
         response: BodySource,
-        fields: Fields,
+        fields: Headers,
         length: int | None,
         method: bytes,
-    ) -> tuple[BodySource, Fields, int | None]:
+    ) -> tuple[BodySource, Headers, int | None]:
         """The body as the client gets it, and fields that fit it; to HEAD the fields of a GET."""
         head = response.head
         for page in self.pages:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from neuro.cache import StoredResponse
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
 
 _S: Final = 1_000
 _KEPT: Final = (b"public", b"must-revalidate", b"proxy-revalidate", b"must-understand")
@@ -93,7 +93,7 @@ class TtlRules:
             named.append(f"{name} (not applied: {reason})" if reason else name)
         return named
 
-    def is_forced(self, path: bytes, normal: bytes, status: int, fields: Fields) -> bool:
+    def is_forced(self, path: bytes, normal: bytes, status: int, fields: Headers) -> bool:
         """Whether a rule with `mode = "force"` declares the response the same for all clients."""
         rule = self._find(path, normal, status, fields.get(b"content-type"))
         return rule is not None and rule.config.mode == "force"
@@ -109,11 +109,11 @@ class TtlRules:
         target: bytes,
         normal: bytes,
         status: int,
-        fields: Fields,
+        fields: Headers,
         now_s: int,
         *,
-        stored: Fields | None = None,
-    ) -> Fields:
+        stored: Headers | None = None,
+    ) -> Headers:
         """The response's fields with the rule's field, if a rule has something to say.
 
         Args:
@@ -132,7 +132,7 @@ class TtlRules:
         return fields if value is None else fields.append(RULE_FIELD, value)
 
 
-def judge_edit(judged: Fields, told: Fields, now_s: int) -> Fields:
+def evaluate_edit(evaluated: Headers, told: Headers, now_s: int) -> Headers:
     """A response in which an operator has edited the lifetime, as the cache is to judge it.
 
     What he states is his word and not the origin's, like that of a rule that overrides: what the
@@ -142,17 +142,17 @@ def judge_edit(judged: Fields, told: Fields, now_s: int) -> Fields:
         judged: after edits and rules.
         told: as the origin said it.
     """
-    if FOR_ALL in (judged.get(RULE_FIELD) or b""):
-        return judged
+    if FOR_ALL in (evaluated.get(RULE_FIELD) or b""):
+        return evaluated
     own = response_directives(told)
     if _forbids(own):
-        return judged.without(RULE_FIELD).append(RULE_FIELD, b"no-store")
-    directives = response_directives(judged, (RULE_FIELD, *DEFAULT_TARGETS))
-    explicit = explicit_lifetime_s(judged, directives, now_s)
+        return evaluated.without(RULE_FIELD).append(RULE_FIELD, b"no-store")
+    directives = response_directives(evaluated, (RULE_FIELD, *DEFAULT_TARGETS))
+    explicit = explicit_lifetime_s(evaluated, directives, now_s)
     if explicit is None:
-        return judged
+        return evaluated
     value = _render(own, directives, b"max-age", explicit[0])
-    return judged.without(RULE_FIELD).append(RULE_FIELD, value)
+    return evaluated.without(RULE_FIELD).append(RULE_FIELD, value)
 
 
 def _forbids(directives: Directives) -> bool:
@@ -161,11 +161,11 @@ def _forbids(directives: Directives) -> bool:
     return is_secret or directives.is_unqualified(b"private")
 
 
-def _merged(stored: Fields, update: Fields) -> Fields:
+def _merged(stored: Headers, update: Headers) -> Headers:
     return stored.without(*update.names()).extend(update)
 
 
-def _speak(rule: TtlRule, fields: Fields, now_s: int) -> bytes | None:
+def _speak(rule: TtlRule, fields: Headers, now_s: int) -> bytes | None:
     """The value of the rule's field, or None where the origin's own word stands."""
     ttl_s = rule.ttl_ms // _S
     directives = response_directives(fields)

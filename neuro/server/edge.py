@@ -15,51 +15,51 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro import native
 from neuro.cache import CollapseTable
 from neuro.cache.key import SITE_PREFIX, normalize_prefix, site_key, target_of_key
-from neuro.cache.purge_rule import Kind, Selector
+from neuro.cache.purge_rule import Selector, SelectorKind
 from neuro.engine.abi_constants import Control
 from neuro.engine.access_events import AccessFeed
-from neuro.engine.background_tasks import Background
+from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.buffer_monitor import BufferMonitor
 from neuro.explain.evaluator import Explainer
-from neuro.fastpath.fast_path import Errands
+from neuro.fastpath.fast_path import FastPath
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.objects.api import ObjectApi
-from neuro.objects.cluster_blobs import GroupFiles
+from neuro.objects.cluster_blobs import ClusterBlobs
 from neuro.objects.replication import PeerObjects
-from neuro.overload.admission_registry import Lines
-from neuro.peers.service import PeerContent
+from neuro.overload.admission_registry import AdmissionRegistry
+from neuro.peers.service import PeerService
 from neuro.prefetch.early_hints import SiteHints
-from neuro.prefetch.scheduler import Prediction
-from neuro.proxy.background_revalidation import Renewals
-from neuro.proxy.cache_storage import Shelf
-from neuro.proxy.collapsed_requests import Flights
-from neuro.proxy.decision_log import Decisions
-from neuro.proxy.dispatcher import POLL_COUNT_MAX, EngineBridge
-from neuro.proxy.fair_slots import Places
+from neuro.prefetch.scheduler import PrefetchScheduler
+from neuro.proxy.background_revalidation import BackgroundRevalidator
+from neuro.proxy.cache_storage import CacheStorage
+from neuro.proxy.collapsed_requests import CollapsedRequests
+from neuro.proxy.decision_log import DecisionLog
+from neuro.proxy.dispatcher import POLL_COUNT_MAX, Dispatcher
+from neuro.proxy.fair_slots import FairSlots
 from neuro.proxy.fetch import OriginFetcher
-from neuro.proxy.fill_notifier import FillNotices
+from neuro.proxy.fill_notifier import FillNotifier
 from neuro.proxy.forward import Forwarder
-from neuro.proxy.origin_cost import Costs
-from neuro.proxy.prefetch_request import AheadFetcher
-from neuro.proxy.responder import Answerer
-from neuro.proxy.router import EdgeHandler
+from neuro.proxy.origin_cost import OriginCosts
+from neuro.proxy.prefetch_request import PrefetchFetcher
+from neuro.proxy.responder import Responder
+from neuro.proxy.router import Router
 from neuro.proxy.site_handler import SiteHandler
 from neuro.proxy.site_table import SiteTable
 from neuro.proxy.slices.sender import SliceSender
 from neuro.proxy.slices.source import SliceSource
 from neuro.proxy.slices.storage import SliceStore
-from neuro.proxy.synthetic_responses import text_fields
+from neuro.proxy.synthetic_responses import text_headers
 from neuro.proxy.websocket_tunnels import Tunnels
 from neuro.purge.purge_method import PurgeMethod
 from neuro.purge.purger import Purger
 from neuro.rules.https_redirect import HttpsRules
 from neuro.rules.profiles import make_policy
-from neuro.stale.serve_stale import Lender, Lending
+from neuro.stale.serve_stale import SiteStaleness, StaleRegistry
 from neuro.telemetry.site_rollups import SiteCounts
 from neuro.upstream.exchange import Exchanges
-from neuro.upstream.origin_set import Origins
+from neuro.upstream.origin_set import OriginSet
 from neuro.upstream.pool import OriginPool
-from neuro.upstream.stats_summary import collect_figures
+from neuro.upstream.stats_summary import collect_origin_stats
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -73,7 +73,7 @@ if TYPE_CHECKING:
         SiteSettings,
         TlsEngine,
     )
-    from neuro.peers.service import PeerContentParts
+    from neuro.peers.service import PeerServiceParts
     from neuro.proxy.session import ClientExchange
     from neuro.purge.log import LocalPurgeLog
     from neuro.rules.site_rules import SiteRules
@@ -108,54 +108,60 @@ class EdgeService:
         self._engine = native.Engine(store.slab, settings.listen)
         for host, port in settings.listen.extra_binds:
             self._engine.listen(host, port)
-        self._tunnel_places = Places(settings.listen.tunnels_max, self._engine.abort)
-        self._background = Background()
-        self.costs = Costs(clock)
-        self._shelf = Shelf(store, Decisions(clock), self.costs)
-        self._shelf.purges.on_mark = partial(self._engine.say, Control.SET_PURGE_SEQUENCE, b"")
-        self._shelf.purges.on_pending = partial(self._engine.say, Control.SET_PURGING, b"")
+        self._tunnel_slots = FairSlots(settings.listen.tunnels_max, self._engine.abort)
+        self._background = BackgroundTasks()
+        self.costs = OriginCosts(clock)
+        self._storage = CacheStorage(store, DecisionLog(clock), self.costs)
+        self._storage.purges.on_mark = partial(
+            self._engine.control, Control.SET_PURGE_SEQUENCE, b""
+        )
+        self._storage.purges.on_pending = partial(self._engine.control, Control.SET_PURGING, b"")
         table = CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms)
-        self._flights = Flights(table, self._engine, self._shelf.purges, clock)
+        self._collapser = CollapsedRequests(table, self._engine, self._storage.purges, clock)
         self._exchanges = Exchanges(self._engine)
-        self.lines = Lines(store.slab.hash, clock)
+        self.overload = AdmissionRegistry(store.slab.hash, clock)
         self._pools: dict[OriginSettings, OriginPool] = {}
-        self._origins: dict[OriginsSettings, Origins] = {}
+        self._origins: dict[OriginsSettings, OriginSet] = {}
         self.purger: Purger | None = None
         self._purge_method: PurgeMethod | None = None
         if purge_log is not None:
             self.purger = Purger(
-                store, purge_log, self._shelf, self._flights, clock, self._normalise
+                store, purge_log, self._storage, self._collapser, clock, self._normalize
             )
             self._purge_method = PurgeMethod(self.purger, settings.purge_tokens, clock)
         self._object_api = ObjectApi(store, settings.object_api, clock)
-        self._handler = EdgeHandler(
+        self._handler = Router(
             object_api=self._object_api,
             sites=SiteTable(self._open_site),
             cdn_id=settings.loop_token.encode("ascii"),
             clock=clock,
             purge_method=self._purge_method,
         )
-        self._errands = Errands(
+        self._fast_path = FastPath(
             self._exchanges,
-            self._flights,
+            self._collapser,
             self._handler,
             costs=self.costs,
             background=self._background,
             check_every=settings.listen.shadow_check_every if settings.listen.fast_path else 0,
         )
-        self._notices = FillNotices(self._engine.notify_fill)
-        self.peers: PeerContent | None = None
-        self.files = GroupFiles(store, clock, lambda: self._object_api.group)
-        self.explainer = Explainer(lambda: self._handler.sites, self._shelf, self._flights, clock)
+        self._notices = FillNotifier(self._engine.notify_fill)
+        self.peers: PeerService | None = None
+        self.files = ClusterBlobs(store, clock, lambda: self._object_api.cluster)
+        self.explainer = Explainer(
+            lambda: self._handler.sites, self._storage, self._collapser, clock
+        )
         self._notes: dict[int, str] = {}
-        self._bridge: EngineBridge | None = None
+        self._bridge: Dispatcher | None = None
         self._own_access: AccessSubscription | None = None
         self._text_every = settings.access_text_every
         self._checked = self._handler.sites
         self.access = AccessFeed(self._engine.poll_access)
         self._buffer_monitor = BufferMonitor(self._engine, settings.listen.buffer_bytes_max)
-        self.lending = Lending(store.slab, self.access, clock, lambda: self._handler.sites)
-        self._shelf.on_purge = self.lending.note_purge
+        self.stale_budget = StaleRegistry(
+            store.slab, self.access, clock, lambda: self._handler.sites
+        )
+        self._storage.on_purge = self.stale_budget.record_purge
         self.prediction = self._make_prediction()
 
     @property
@@ -173,57 +179,57 @@ class EdgeService:
         """The engine's TLS interface, for installing certificates and ticket keys."""
         return self._engine
 
-    def answer_authorities(self, find_proof: Callable[[bytes], bytes | None]) -> None:
+    def serve_acme_challenges(self, find_challenge: Callable[[bytes], bytes | None]) -> None:
         """Serve ACME HTTP-01 challenges, using a callback that maps a token to its response."""
-        self._handler.find_proof = find_proof
+        self._handler.find_challenge_response = find_challenge
 
-    def tell_readiness(self, find_unready_reasons: Callable[[], Sequence[str]]) -> None:
+    def serve_readiness(self, find_unready_reasons: Callable[[], Sequence[str]]) -> None:
         """Serve readiness checks on the edge port, using a callback that lists unready reasons."""
-        self._handler.find_unready_reasons = find_unready_reasons
+        self._handler.get_unready_reasons = find_unready_reasons
 
-    def watch_answers(self, listener: Callable[[ClientExchange], None]) -> None:
+    def watch_responses(self, listener: Callable[[ClientExchange], None]) -> None:
         """Register the callback for each site request that the slow path has served."""
-        self._handler.note_answered = listener
+        self._handler.on_response = listener
 
-    def share_content(self, parts: PeerContentParts) -> None:
+    def share_content(self, parts: PeerServiceParts) -> None:
         """Enable fetching misses from peers and serving objects to them. Call before `start`."""
-        self.peers = PeerContent(
+        self.peers = PeerService(
             parts,
             store=self._store,
             notices=self._notices,
             handler=self._handler,
             clock=self._clock,
-            flights=self._flights,
+            flights=self._collapser,
             exchanges=self._exchanges,
         )
-        self._errands.find_nodes = self.peers.sources.find_nodes
-        self.peers.sources.on_epoch = self._errands.note_group
+        self._fast_path.find_nodes = self.peers.sources.find_nodes
+        self.peers.sources.on_epoch = self._fast_path.update_cluster
         self.explainer.find_peers = self.peers.sources.find_holders
         if self.purger is not None:
-            self._object_api.group = PeerObjects(
+            self._object_api.cluster = PeerObjects(
                 self.peers.sources, self.purger, self.peers.is_alone
             )
 
-    def make_own_fetcher(self, excluded: tuple[str, ...]) -> AheadFetcher:
+    def make_background_fetcher(self, excluded: tuple[str, ...]) -> PrefetchFetcher:
         """Create a fetcher for background requests. `excluded` are patterns of private URLs."""
-        return AheadFetcher(lambda: self._handler.sites, self._store.slab, self._clock, excluded)
+        return PrefetchFetcher(lambda: self._handler.sites, self._store.slab, self._clock, excluded)
 
     async def start(self) -> None:
         """Install the sites and start serving requests."""
-        error_fields = text_fields(self._clock.wall_s(), CacheStatus(detail=b"failure"))
+        error_headers = text_headers(self._clock.wall_s(), CacheStatus(detail=b"failure"))
         self._install(self._settings, self._make_table(self._settings))
         if self.purger is not None:
             self.purger.start()  # Must run before the first hit is served.
         if self.peers is not None:
             await self.peers.start()
-        self._bridge = EngineBridge(
+        self._bridge = Dispatcher(
             self._engine,
             self._handler,
-            self._errands,
-            error_fields=error_fields.without(b"date"),
-            notes=self._notes if self._text_every else None,
+            self._fast_path,
+            error_headers=error_headers.without(b"date"),
+            log_reasons=self._notes if self._text_every else None,
         )
-        self._errands.start()
+        self._fast_path.start()
         self._bridge.start()
         self._buffer_monitor.start()
         if self.prediction is not None:
@@ -277,7 +283,7 @@ class EdgeService:
         if self._bridge is None:
             self._buffer_monitor.stop()
             self._engine.stop()
-            await self.lines.stop()
+            await self.overload.stop()
             if self.peers is not None:
                 await self.peers.stop()
             return
@@ -287,7 +293,7 @@ class EdgeService:
         if self.peers is not None:
             # The cluster already knows that this node is leaving, so peers send no new requests.
             await self.peers.server.drain(PEERS_DRAIN_S)
-        self._errands.stop()
+        self._fast_path.stop()
         await self._bridge.stop()
         if self.peers is not None:
             await self.peers.stop()
@@ -296,26 +302,26 @@ class EdgeService:
         await self._background.stop()
         for pool in self._pools.values():
             pool.close()
-        await self.lines.stop()
+        await self.overload.stop()
 
     # ------------------------------------------------------------- statistics
 
     def stats(self) -> dict[str, Any]:
         """Return the engine's counters, merged with those kept in Python."""
-        figures: dict[str, Any] = dict(self._engine.stats())
-        figures["buffer_bytes_max"] = self._buffer_monitor.budget_bytes
-        figures["handler_failures"] = 0 if self._bridge is None else self._bridge.failures
-        figures["fetched_alone"] = self._errands.count_answered()
-        figures["questions"] = self._errands.question_count
-        figures["verdicts_checked"] = self._errands.check_count
-        figures["verdict_differences"] = self._errands.difference_count
-        figures["fast_path_suspensions"] = len(self._errands.suspensions)
-        figures["turned_away"] = self.lines.visitors.told_count
-        figures["background_tasks"] = self._background.count
-        figures["tunnels_open"] = len(self._tunnel_places)
-        figures["tunnels_joined"] = self._tunnel_places.taken_count
-        figures["tunnels_dropped"] = self._tunnel_places.dropped_count
-        return figures
+        stats: dict[str, Any] = dict(self._engine.stats())
+        stats["buffer_bytes_max"] = self._buffer_monitor.budget_bytes
+        stats["handler_failures"] = 0 if self._bridge is None else self._bridge.failures
+        stats["fetched_alone"] = self._fast_path.count_served()
+        stats["questions"] = self._fast_path.upcall_count
+        stats["verdicts_checked"] = self._fast_path.check_count
+        stats["verdict_differences"] = self._fast_path.difference_count
+        stats["fast_path_suspensions"] = len(self._fast_path.suspensions)
+        stats["turned_away"] = self.overload.clients.shed_count
+        stats["background_tasks"] = self._background.count
+        stats["tunnels_open"] = len(self._tunnel_slots)
+        stats["tunnels_joined"] = self._tunnel_slots.taken_count
+        stats["tunnels_dropped"] = self._tunnel_slots.dropped_count
+        return stats
 
     def read_site_counts(self) -> SiteCounts:
         """Return the response counters of each site since startup."""
@@ -324,19 +330,19 @@ class EdgeService:
 
     def upstream_stats(self) -> dict[str, dict[str, Any]]:
         """Return the counters and state of each origin, by URL."""
-        return collect_figures(self._pools.values(), self._origins.values())
+        return collect_origin_stats(self._pools.values(), self._origins.values())
 
     def describe_prediction(self) -> dict[str, Any] | None:
         """Return the prediction and prefetch status, or None if prediction is disabled."""
         return None if self.prediction is None else self.prediction.describe()
 
-    def note_requests(self, every: int) -> None:
+    def set_access_sampling(self, every: int) -> None:
         """Capture the text of one in `every` requests for `drain_access_log`; 0 disables it."""
         self._text_every = every
         self._engine.set_sites(self._handler.sites.encode(every))
         self._notes.clear()
         if self._bridge is not None:
-            self._bridge.notes = self._notes if every else None
+            self._bridge.log_reasons = self._notes if every else None
         if self._own_access is not None:
             self.access.unsubscribe(self._own_access)
         # Subscribe now, so that the next request is included.
@@ -351,7 +357,7 @@ class EdgeService:
         texts = b"".join(islice(iter(self._engine.poll_access_text, b""), _LOG_TEXT_POLLS_MAX))
         # The reason for a fast-path miss is queued as an event before its record, so drain those.
         for _ in range(_LOG_TEXT_POLLS_MAX):
-            if self._bridge is None or self._bridge.take_events() < POLL_COUNT_MAX:
+            if self._bridge is None or self._bridge.poll_events() < POLL_COUNT_MAX:
                 break
         notes = dict(self._notes)
         self._notes.clear()
@@ -369,31 +375,31 @@ class EdgeService:
 
     # ------------------------------------------------------------- helpers
 
-    def _make_prediction(self) -> Prediction | None:
+    def _make_prediction(self) -> PrefetchScheduler | None:
         settings = self._settings.prediction
         if settings is None:
             return None
-        return Prediction(
+        return PrefetchScheduler(
             settings,
             self.access,
             self._store,
-            self.make_own_fetcher(settings.patterns.exclude or ()),
+            self.make_background_fetcher(settings.patterns.exclude or ()),
             self._clock,
             lambda key: self.peers is None or self.peers.sources.is_owner(key),
         )
 
-    def _normalise(self, selector: Selector) -> Selector:
+    def _normalize(self, selector: Selector) -> Selector:
         """Normalize a purge selector by its site's key rules. Object API keys are unchanged."""
-        if selector.kind is Kind.PREFIX and selector.text.startswith(SITE_PREFIX):
-            return Selector(Kind.PREFIX, normalize_prefix(selector.text))
-        if selector.kind is not Kind.URL or not selector.text.startswith(SITE_PREFIX):
+        if selector.kind is SelectorKind.PREFIX and selector.text.startswith(SITE_PREFIX):
+            return Selector(SelectorKind.PREFIX, normalize_prefix(selector.text))
+        if selector.kind is not SelectorKind.URL or not selector.text.startswith(SITE_PREFIX):
             return selector
         authority = selector.text[len(SITE_PREFIX) :].partition(b"/")[0]
         site = self._handler.sites.find(authority)
         if site is None:
             return selector
         target = target_of_key(selector.text, authority)
-        return Selector(Kind.URL, site_key(authority, target, site.rules.query))
+        return Selector(SelectorKind.URL, site_key(authority, target, site.rules.query))
 
     def _make_table(self, settings: EdgeSettings) -> SiteTable:
         """Compile the site table. This is the only step of a reload that can fail. Thread-safe."""
@@ -406,51 +412,63 @@ class EdgeService:
         # Update the engine first: Python can serve slow-path requests under either set of rules.
         self._engine.set_sites(table.encode(self._text_every))
         self._handler.sites, self._settings, self._checked = table, settings, table
-        self._errands.begin_era()
+        self._fast_path.begin_era()
         handlers = table.open()
-        self.lines.install((handler.rules, handler.origins.urls) for handler in handlers)
-        self.lending.keep({handler.rules.title for handler in handlers})
+        self.overload.install((handler.rules, handler.origins.urls) for handler in handlers)
+        self.stale_budget.retain({handler.rules.title for handler in handlers})
         used = {id(handler.origins) for handler in handlers}
         for gone in [each for each in self._origins.values() if id(each) not in used]:
             self._origins.pop(gone.settings).stop_probes()
         pools = {id(member.pool) for each in self._origins.values() for member in each.members}
         for pool in [each for each in self._pools.values() if id(each) not in pools]:
             self._pools.pop(pool.settings).retire()
-        self.explainer.knows_schemes = settings.speaks_tls or bool(settings.trusted_proxies)
+        self.explainer.knows_schemes = settings.is_tls_enabled or bool(settings.trusted_proxies)
         self._object_api.serves_sites = bool(settings.sites)
         if self._purge_method is not None:
-            self._purge_method.admit(settings.purge_from, proxies=settings.trusted_proxies)
-        self._handler.objects_https = HttpsRules(redirects=settings.asks_certificates)
+            self._purge_method.set_allowed_clients(
+                settings.purge_from, proxies=settings.trusted_proxies
+            )
+        self._handler.objects_https = HttpsRules(redirects=settings.requires_client_certificates)
 
     def _open_site(self, site: SiteSettings, rules: SiteRules) -> SiteHandler:
-        group = site.all_origins
-        if (origins := self._origins.get(group)) is None:
-            for member in group.members:
+        origin_settings = site.all_origins
+        if (origins := self._origins.get(origin_settings)) is None:
+            for member in origin_settings.members:
                 if member.origin not in self._pools:
-                    line = self.lines.find(member.origin.url)
-                    self._pools[member.origin] = OriginPool(member.origin, self._exchanges, line)
-            pools = [self._pools[member.origin] for member in group.members]
-            origins = self._origins[group] = Origins(group, pools, clock=self._clock)
+                    admission = self.overload.get_controller(member.origin.url)
+                    self._pools[member.origin] = OriginPool(
+                        member.origin, self._exchanges, admission
+                    )
+            pools = [self._pools[member.origin] for member in origin_settings.members]
+            origins = self._origins[origin_settings] = OriginSet(
+                origin_settings, pools, clock=self._clock
+            )
             origins.start_probes(self._background.spawn)
         return self._make_site(self._settings, site, rules, origins)
 
     def _make_site(
-        self, settings: EdgeSettings, site: SiteSettings, rules: SiteRules, origins: Origins
+        self, settings: EdgeSettings, site: SiteSettings, rules: SiteRules, origins: OriginSet
     ) -> SiteHandler:
-        line = self.lines.make_site(rules, sorted(origins.urls))
+        admission = self.overload.make_site(rules, sorted(origins.urls))
         cdn_id = settings.loop_token.encode("ascii")
-        forwarder = Forwarder(cdn_id, rules, settings, line)
+        forwarder = Forwarder(cdn_id, rules, settings, admission)
         policy = make_policy(site, rules)
-        if site.guesses_by_requests and self.prediction is not None:
-            policy = replace(policy, find_rate=self.prediction.find_rate)
+        if site.adaptive_ttl and self.prediction is not None:
+            policy = replace(policy, find_rate=self.prediction.get_request_rate)
         hints = SiteHints(self.prediction, rules.config)
-        advises = self.prediction is not None
-        lender = Lender(self.lending, rules.config, policy, site.outdated_one_in, advises=advises)
+        has_prediction = self.prediction is not None
+        stale_server = SiteStaleness(
+            self.stale_budget,
+            rules.config,
+            policy,
+            site.outdated_one_in,
+            should_project=has_prediction,
+        )
         idle_ms = self._settings.listen.tunnel_idle_timeout_ms
-        tunnels = Tunnels(self._engine, self._tunnel_places, rules.hosts[0], idle_ms=idle_ms)
+        tunnels = Tunnels(self._engine, self._tunnel_slots, rules.hosts[0], idle_ms=idle_ms)
         slices = SliceStore(
             source=SliceSource(origins, forwarder, rules, self._clock),
-            shelf=self._shelf,
+            storage=self._storage,
             background=self._background,
             limits=self._settings.limits,
             clock=self._clock,
@@ -461,8 +479,8 @@ class EdgeService:
             forwarder=forwarder,
             rules=rules,
             policy=policy,
-            shelf=self._shelf,
-            flights=self._flights,
+            storage=self._storage,
+            flights=self._collapser,
             background=self._background,
             limits=self._settings.limits,
             clock=self._clock,
@@ -471,7 +489,7 @@ class EdgeService:
             set_joinable=self._engine.set_joinable,
             slices=slices,
             hints=hints,
-            lender=lender,
+            stale_server=stale_server,
         )
         return SiteHandler(
             fetcher=fetcher,
@@ -479,22 +497,22 @@ class EdgeService:
             forwarder=forwarder,
             rules=rules,
             policy=policy,
-            shelf=self._shelf,
-            flights=self._flights,
+            storage=self._storage,
+            flights=self._collapser,
             clock=self._clock,
             slices=slices,
             tunnels=tunnels,
             hints=hints,
-            is_plain=rules.treats_all_alike and not site.tasted_as and not lender.is_in_force,
-            renewals=Renewals(
-                fetcher, self._flights, self._background, self._settings.limits.background_max
+            is_plain=rules.treats_all_alike and not site.canary_hash and not stale_server.is_active,
+            revalidator=BackgroundRevalidator(
+                fetcher, self._collapser, self._background, self._settings.limits.background_max
             ),
-            answerer=Answerer(
+            responder=Responder(
                 policy=policy,
                 clock=self._clock,
                 sender=SliceSender(slices, self._clock, policy.object_bytes_max),
                 tunnels=tunnels,
                 start_run=fetcher.start_run,
-                line=line,
+                line=admission,
             ),
         )

@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import fields, replace
 from typing import TYPE_CHECKING, Any
 
-from neuro.config.cache_sizing import choose_buffer_bytes, find_machine_bytes
-from neuro.config.sections.https import OFF, REQUIRED, sends_to_https
+from neuro.config.cache_sizing import choose_buffer_bytes, read_memory_limit_bytes
+from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
 from neuro.engine.settings import (
     EdgeSettings,
     ListenSettings,
@@ -22,7 +22,7 @@ from neuro.engine.settings import (
     SiteSettings,
     UpstreamTimeouts,
 )
-from neuro.fd_limits import ORIGIN_PART, share_clients, share_files, share_tunnels
+from neuro.fd_limits import ORIGIN_DIVISOR, cap_clients, cap_connections, cap_tunnels
 from neuro.prefetch.predictors.model_store import DIRECTORY_NAME
 from neuro.rules.profiles import PERMISSIVE
 from neuro.server.named_files import CaDigests, digest_origin_cas
@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     from neuro.config.sites.schema import SiteConfig
 
 _MS_PER_S = 1_000
-_MADE_KEPT = 3
+_CACHED_RESULTS_MAX = 3
 """Number of cached results: the active settings, the next ones, and one dry run in between."""
 BREAKER_FAILURES = 5  # Default for sites with several origins, where failover is possible.
 _ACCESS_RING_COUNT = 65_536
-_VISIT_RING_COUNT = 16_384
+_SMALL_RING_COUNT = 16_384
 """Ring size without an access log. It covers one read by neuro.engine.access_events, and is small
 enough to stay in the CPU cache while hits are served.
 """
@@ -49,26 +49,26 @@ so the buffer is always allocated and the log can be enabled at any time.
 """
 
 
-class SettingsMaker:
+class EdgeSettingsBuilder:
     """Builder of a node's `EdgeSettings` that reuses unchanged sites across reloads."""
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._made: list[tuple[object, EdgeSettings]] = []
+        self._cached: list[tuple[object, EdgeSettings]] = []
         self._cas = CaDigests()
         self.mark: Callable[[EdgeSettings], EdgeSettings] = lambda settings: settings
         """Hook for a final adjustment of the settings before they are activated."""
 
     def make(self, config: Config, tokens: NodeTokens | None = None) -> EdgeSettings:
         """Build the edge settings for `config` with `make_edge_settings`. Safe in any thread."""
-        https = (config.https.hsts_ms, sends_to_https(config.https))
+        https = (config.https.hsts_ms, should_redirect_to_https(config.https))
         policy = (config.policy.adaptive_ttl, config.policy.outdated_max)
         cas = self._cas = digest_origin_cas(config, self._cas)
         common = (config.origin, config.cache, policy, https, cas)
-        known = [settings for made_by, settings in self._made if made_by == common]
+        known = [settings for inputs, settings in self._cached if inputs == common]
         sites = (site for settings in known for site in settings.sites)
         settings = make_edge_settings(config, self._name, tokens, sites, cas)
-        self._made = [*self._made[1 - _MADE_KEPT :], (common, settings)]
+        self._cached = [*self._cached[1 - _CACHED_RESULTS_MAX :], (common, settings)]
         return settings
 
 
@@ -95,13 +95,13 @@ def make_edge_settings(
         object_api=ObjectApiSettings(
             config.objects,
             token=tokens.write,
-            own_token=tokens.own,
+            node_token=tokens.own,
             object_bytes_max=config.cache.object_bytes_max,
         ),
         trusted_proxies=edge.trusted_proxies,
         trusts_forwarded_host=edge.trust_forwarded_host,
-        speaks_tls=config.https.certificates != OFF,
-        asks_certificates=config.https.client_certificates == REQUIRED,
+        is_tls_enabled=config.https.certificates != OFF,
+        requires_client_certificates=config.https.client_certificates == REQUIRED,
         purge_tokens=tokens.for_purges,
         purge_from=config.admin.purge_from,
         loop_token=name,
@@ -121,14 +121,14 @@ def _make_listen_settings(config: Config) -> ListenSettings:
     edge, node = config.edge, config.node
     effective = replace(
         edge,
-        connections_max=share_clients(edge.connections_max, edge.tunnels_max),
-        tunnels_max=share_tunnels(edge.tunnels_max),
+        connections_max=cap_clients(edge.connections_max, edge.tunnels_max),
+        tunnels_max=cap_tunnels(edge.tunnels_max),
         buffer_bytes_max=edge.buffer_bytes_max
-        or choose_buffer_bytes(node.cache_size_bytes, node.memory_bytes, find_machine_bytes()),
+        or choose_buffer_bytes(node.cache_size_bytes, node.memory_bytes, read_memory_limit_bytes()),
     )
     return ListenSettings(
         **{item.name: getattr(effective, item.name) for item in fields(effective)},
-        access_ring_count=_ACCESS_RING_COUNT if config.log.access else _VISIT_RING_COUNT,
+        access_ring_count=_ACCESS_RING_COUNT if config.log.access else _SMALL_RING_COUNT,
         access_text_bytes=_ACCESS_TEXT_BYTES,
     )
 
@@ -136,9 +136,9 @@ def _make_listen_settings(config: Config) -> ListenSettings:
 def _make_sites(
     config: Config, known: Iterable[SiteSettings], cas: CaDigests
 ) -> tuple[SiteSettings, ...]:
-    made = {id(site.rules): site for site in known}
+    reusable = {id(site.rules): site for site in known}
     return tuple(
-        made.get(id(site)) or _make_site(config, site, cas.get(site.tls_ca_file, b""))
+        reusable.get(id(site)) or _make_site(config, site, cas.get(site.tls_ca_file, b""))
         for site in config.sites
     )
 
@@ -148,8 +148,8 @@ def _make_site(config: Config, site: SiteConfig, ca_digest: bytes) -> SiteSettin
 
     def inherit(name: str) -> Any:
         """Return the site's value of a cache option, or that of `[cache]` if it is unset."""
-        own = getattr(site.cache, name)
-        return getattr(config.cache, name) if own is None else own
+        site_value = getattr(site.cache, name)
+        return getattr(config.cache, name) if site_value is None else site_value
 
     return SiteSettings(
         origin=origins.members[0].origin,
@@ -160,14 +160,14 @@ def _make_site(config: Config, site: SiteConfig, ca_digest: bytes) -> SiteSettin
         default_ttl_s=inherit("default_ttl_ms") // _MS_PER_S,
         negative_ttl_s=inherit("negative_ttl_ms") // _MS_PER_S,
         heuristic_percent=config.cache.heuristic_percent,
-        guesses_by_requests=config.policy.adaptive_ttl,
+        adaptive_ttl=config.policy.adaptive_ttl,
         outdated_one_in=config.policy.outdated_max,
         stale_when_disconnected_s=inherit("stale_when_disconnected_ms") // _MS_PER_S,
         object_bytes_max=min(inherit("object_bytes_max"), config.cache.object_bytes_max),
         slice_bytes=min(site.cache.slice_bytes, config.cache.object_bytes_max),
         checks_content_type=inherit("check_content_type"),
         ignore_request_cache_control=not config.cache.request_directives,
-        redirects_to_https=sends_to_https(config.https),
+        redirects_to_https=should_redirect_to_https(config.https),
         hsts_s=config.https.hsts_ms // _MS_PER_S,
     )
 
@@ -198,21 +198,21 @@ def _make_origins(config: Config, site: SiteConfig, ca_digest: bytes) -> Origins
 def _make_origin(
     config: Config, site: SiteConfig, url: str, ca_digest: bytes, *, is_shield: bool
 ) -> OriginSettings:
-    origin, own = config.origin, site.timeouts
-    first_byte_ms = own.first_byte_ms or origin.first_byte_timeout_ms
+    origin, site_value = config.origin, site.timeouts
+    first_byte_ms = site_value.first_byte_ms or origin.first_byte_timeout_ms
     return OriginSettings(
         url=url,
-        host_field=None if is_shield else site.origin_host,
+        host_header=None if is_shield else site.origin_host,
         tls_ca_file=str(site.tls_ca_file) if site.tls_ca_file else None,
         tls_ca_digest=ca_digest if url.lower().startswith("https:") else b"",
         tls_server_name=None if is_shield else site.tls_server_name,
-        connections_max=share_files(origin.connections_max, ORIGIN_PART),
+        connections_max=cap_connections(origin.connections_max, ORIGIN_DIVISOR),
         tolerates_loose_framing=(site.cache.profile or config.cache.profile) == PERMISSIVE,
         timeouts=UpstreamTimeouts(
-            connect_ms=own.connect_ms or origin.connect_timeout_ms,
+            connect_ms=site_value.connect_ms or origin.connect_timeout_ms,
             first_byte_ms=first_byte_ms,
-            between_bytes_ms=own.between_bytes_ms or origin.between_bytes_timeout_ms,
-            total_ms=own.total_ms or 0,
+            between_bytes_ms=site_value.between_bytes_ms or origin.between_bytes_timeout_ms,
+            total_ms=site_value.total_ms or 0,
             queue_ms=first_byte_ms,
         ),
     )

@@ -27,7 +27,7 @@ from neuro.server.node import Node
 from neuro.telemetry.logs import LogPipe, start_logs
 from neuro.telemetry.span_export import SpanExporter
 from neuro.telemetry.spans import tracing
-from neuro.tls.internal_ca import find_authority
+from neuro.tls.internal_ca import get_local_ca_path
 from neuro.units import format_duration_ms
 
 if TYPE_CHECKING:
@@ -74,8 +74,8 @@ def run_node(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -> int:
 class _Signals:
     """Signal handlers. The first stop signal resolves `first`; the second exits the process."""
 
-    def __init__(self, supervisor: Supervisor) -> None:
-        self._supervisor = supervisor
+    def __init__(self, notifier: SystemdNotifier) -> None:
+        self._notifier = notifier
         self.first: asyncio.Future[signal.Signals] = asyncio.get_running_loop().create_future()
         self._reloads: set[asyncio.Task[ReloadReport]] = set()
 
@@ -98,16 +98,16 @@ class _Signals:
 
     def _reload(self, node: Node) -> None:
         if not self.first.done():
-            self._supervisor.tell_reloading()
+            self._notifier.notify_reloading()
             task = asyncio.get_running_loop().create_task(node.reloader.run(by="SIGHUP"))
             self._reloads.add(task)
             task.add_done_callback(self._end_reload)
 
     def _end_reload(self, task: asyncio.Task[ReloadReport]) -> None:
         self._reloads.discard(task)
-        is_refused = task.cancelled() or task.exception() is not None or bool(task.result().faults)
-        refused = "reload failed, serving with the previous configuration"
-        self._supervisor.tell_ready(refused if is_refused else "serving")
+        has_failed = task.cancelled() or task.exception() is not None or bool(task.result().errors)
+        failure_status = "reload failed, serving with the previous configuration"
+        self._notifier.notify_ready(failure_status if has_failed else "serving")
 
     def _on_signal(self, number: signal.Signals) -> None:
         if not self.first.done():
@@ -135,8 +135,8 @@ def _tracing(config: Config) -> Iterator[None]:
 
 async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: LogPipe) -> int:
     config = loaded.config
-    supervisor = Supervisor(os.environ)
-    signals = _Signals(supervisor)
+    notifier = SystemdNotifier(os.environ)
+    signals = _Signals(notifier)
     signals.install()
     node = Node(loaded, load, log_records_dropped=lambda: pipe.dropped)
     await node.start()
@@ -151,22 +151,22 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
         extra={
             "edge": str(node.edge_address),
             "admin": str(node.admin_address),
-            "raft": node.control.describe_door() if node.control else None,
+            "raft": node.control.describe_listener() if node.control else None,
             "client": node.control.client_address if node.control else None,
             "region": config.node.region,
             "sites": _name_sites(node.reloader.loaded.config),
             "threads": config.edge.threads,
             "cache_size_bytes": config.node.cache_size_bytes,
-            "cache": node.room.sizes if node.room else None,
+            "cache": node.capacity_monitor.sizes if node.capacity_monitor else None,
             "pid": os.getpid(),
         },
     )
-    supervisor.tell_ready("serving")
-    _greet(make_banner(node.reloader.loaded.config, node))
+    notifier.notify_ready("serving")
+    _print_banner(make_banner(node.reloader.loaded.config, node))
     # The edge outlives a failed Raft member. A witness has no edge, so it exits to be restarted.
     ended = node.control.ended if node.control and config.cluster.witness else signals.first
     await asyncio.wait({signals.first, ended}, return_when=asyncio.FIRST_COMPLETED)
-    supervisor.tell_stopping()
+    notifier.notify_stopping()
     timeout = format_duration_ms(config.node.shutdown_timeout_ms)
     is_healthy = signals.first.done()
     if is_healthy:
@@ -191,11 +191,11 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
 
 
 def _name_sites(config: Config) -> list[str]:
-    named, others = config.sites[:_SITES_NAMED_MAX], config.sites[_SITES_NAMED_MAX:]
-    return [*(site.title for site in named), *([f"{len(others)} more"] if others else [])]
+    listed, others = config.sites[:_SITES_NAMED_MAX], config.sites[_SITES_NAMED_MAX:]
+    return [*(site.title for site in listed), *([f"{len(others)} more"] if others else [])]
 
 
-def _greet(text: str) -> None:
+def _print_banner(text: str) -> None:
     """Print the banner if stdout or stderr is a terminal. Otherwise the log is enough."""
     for stream in (sys.stdout, sys.stderr):
         if stream.isatty():
@@ -217,10 +217,10 @@ def make_banner(config: Config, node: Node) -> str:
     else:
         lines.append(f"  edge    {edge}  for {', '.join(_name_sites(config))}")
     if config.https.certificates == AUTO:
-        authority = find_authority(config.node.data_dir)
-        lines.append(f"  https   on the same port; clients must trust the local CA {authority}")
-    if node.room is not None:
-        lines.append(f"  cache   {node.room.sizes}")
+        ca_file = get_local_ca_path(config.node.data_dir)
+        lines.append(f"  https   on the same port; clients must trust the local CA {ca_file}")
+    if node.capacity_monitor is not None:
+        lines.append(f"  cache   {node.capacity_monitor.sizes}")
     if config.cluster.enabled and config.cluster.control_plane:
         lines.append(f"  etcd    {','.join(map(str, config.cluster.control_plane))}")
     elif node.control is not None:
@@ -228,8 +228,8 @@ def make_banner(config: Config, node: Node) -> str:
     lines += [f"  admin   {admin}/  (dashboard)", "try:"]
     if config.sites:
         host = config.sites[0].hosts[0].removeprefix("*.")
-        field = "" if any(site.is_default for site in config.sites) else f" -H 'Host: {host}'"
-        lines.append(f"  curl -i {edge}/{field}")
+        header = "" if any(site.is_default for site in config.sites) else f" -H 'Host: {host}'"
+        lines.append(f"  curl -i {edge}/{header}")
     if not config.sites or (config.objects.local_writes and "127.0.0.1" in config.objects.hosts):
         lines += [
             f"  curl -X PUT {edge}/cache/hello.txt --data-binary 'hello'",
@@ -248,7 +248,7 @@ def make_banner(config: Config, node: Node) -> str:
 # Source: sd_notify(3), sd_watchdog_enabled(3).
 
 
-class Supervisor:
+class SystemdNotifier:
     """Client of systemd's notification protocol. Does nothing without `NOTIFY_SOCKET`."""
 
     def __init__(self, environment: MutableMapping[str, str]) -> None:
@@ -258,29 +258,31 @@ class Supervisor:
         pid = environment.pop("WATCHDOG_PID", str(os.getpid()))
         is_watched = interval_us.isdigit() and pid == str(os.getpid())
         # Ping at half the interval, as the manual advises, so that one late ping is not fatal.
-        self._sign_s = int(interval_us) / _US_PER_S / 2 if is_watched else 0.0
+        self._ping_interval_s = int(interval_us) / _US_PER_S / 2 if is_watched else 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._is_reached = True  # Used to log only the first of consecutive failures.
 
-    def tell_ready(self, status: str) -> None:
+    def notify_ready(self, status: str) -> None:
         """Notify systemd that the node is ready, and start the watchdog pings."""
-        self._tell("READY=1", f"STATUS={status}")
-        if self._sign_s > 0 and self._timer is None:
-            self._give_sign()
+        self._notify("READY=1", f"STATUS={status}")
+        if self._ping_interval_s > 0 and self._timer is None:
+            self._ping_watchdog()
 
-    def tell_reloading(self) -> None:
+    def notify_reloading(self) -> None:
         """Notify systemd that a reload has begun. `notify_ready` reports its end."""
-        self._tell("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1_000}")
+        self._notify("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1_000}")
 
-    def tell_stopping(self) -> None:
+    def notify_stopping(self) -> None:
         """Notify systemd that shutdown has begun. Its stop timeout then covers a hung loop."""
-        self._tell("STOPPING=1")
+        self._notify("STOPPING=1")
 
-    def _give_sign(self) -> None:
-        self._tell("WATCHDOG=1")
-        self._timer = asyncio.get_running_loop().call_later(self._sign_s, self._give_sign)
+    def _ping_watchdog(self) -> None:
+        self._notify("WATCHDOG=1")
+        self._timer = asyncio.get_running_loop().call_later(
+            self._ping_interval_s, self._ping_watchdog
+        )
 
-    def _tell(self, *lines: str) -> None:
+    def _notify(self, *lines: str) -> None:
         if not self._path:
             return
         # A leading @ denotes the abstract socket namespace.

@@ -8,7 +8,7 @@ import ssl
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from neuro.config.revision import refuse
+from neuro.config.revision import make_config_error
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -55,7 +55,7 @@ def digest_origin_cas(config: Config, previous: Mapping[Path | None, bytes]) -> 
                 ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(file)
             except OSError as error:
                 text = f"tls_ca_file: cannot load `{file}`: expected certificates in PEM format"
-                raise refuse(text) from error
+                raise make_config_error(text) from error
     return digests
 
 

@@ -16,34 +16,34 @@ from typing import TYPE_CHECKING, Any
 import neuro
 from neuro.admin.server import AdminServer
 from neuro.clock import SystemClock
-from neuro.config.cache_sizing import ARENA_FILE_NAME, choose_memory_bytes, find_machine_bytes
-from neuro.config.sections.https import find_names
+from neuro.config.cache_sizing import ARENA_FILE_NAME, choose_memory_bytes, read_memory_limit_bytes
+from neuro.config.sections.https import certificate_names
 from neuro.dns.service import DnsService
 from neuro.errors import ConfigError, SlabError, StartError
 from neuro.listener import describe_bind_error
-from neuro.overload.metrics import LineCollector
+from neuro.overload.metrics import OverloadCollector
 from neuro.prefetch.metrics import PolicyCollector, PrefetchCollector
-from neuro.prefetch.model_sync import following_models
-from neuro.prefetch.pattern_collector import VisitSettings, VisitWatch
-from neuro.prefetch.sessionizer import GAP_MS, VisitLimits
+from neuro.prefetch.model_sync import run_model_sync
+from neuro.prefetch.pattern_collector import PatternCollector, PatternSettings
+from neuro.prefetch.sessionizer import GAP_MS, SessionLimits
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.server.edge import EdgeService
-from neuro.server.edge_settings import SettingsMaker
+from neuro.server.edge_settings import EdgeSettingsBuilder
 from neuro.server.node_token import open_tokens
-from neuro.server.reload import Reloader, warn_of_settings
-from neuro.server.reports.capacity_monitor import RoomWatch
+from neuro.server.reload import Reloader, log_deprecated_settings
+from neuro.server.reports.capacity_monitor import CapacityMonitor
 from neuro.server.reports.object_search import search_objects
-from neuro.server.reports.site_analytics import SiteNumbers
-from neuro.server.reports.stats_sampler import NodeWatch
+from neuro.server.reports.site_analytics import SiteAnalytics
+from neuro.server.reports.stats_sampler import StatsSampler
 from neuro.server.reports.status import NodeStatus
 from neuro.server.startup_resources import (
     DataDirectory,
-    RestoreReport,
+    RestoreLogger,
     close_store,
-    name_arena,
+    make_arena_identity,
     probe_address,
     warn_about_limits,
-    warn_of_old_place,
+    warn_about_old_data_dir,
 )
 from neuro.storage import ObjectStore
 from neuro.telemetry.access_log import AccessLog
@@ -52,11 +52,11 @@ from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import NodeMetrics
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
-from neuro.telemetry.unhandled_errors import Failures
+from neuro.telemetry.unhandled_errors import UnhandledErrorCounter
 from neuro.tls.certificate_store import create_ca_early
 from neuro.tls.metrics import CertificateCollector
 from neuro.tls.service import HttpsService
-from neuro.tuning.service import NodePolicy
+from neuro.tuning.service import TuningService
 from neuro.units import Address, format_size_bytes
 
 if TYPE_CHECKING:
@@ -70,8 +70,8 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata.access_patterns import Patterns
     from neuro.config import Config, LoadedConfig
     from neuro.engine.settings import EdgeSettings
-    from neuro.peers.listener import ContentDoor
-    from neuro.rollout.commands import Orders
+    from neuro.peers.listener import PeerListener
+    from neuro.rollout.commands import RevisionCommands
     from neuro.server.shared_cache import SharedCache
 
 _log = logging.getLogger("neuro.server")
@@ -93,24 +93,24 @@ class Node:
     ) -> None:
         self._loaded = loaded
         config = self._config = loaded.config
-        self._admin_names = find_admin_names(config)
+        self._admin_names = get_admin_names(config)
         self.reloader = Reloader(loaded, load, self._apply)
         self._clock = SystemClock()
-        self._failures = Failures(self._clock)
+        self._failures = UnhandledErrorCounter(self._clock)
         self._log_records_dropped = log_records_dropped
         self._stack = contextlib.AsyncExitStack()
         self._edge: EdgeService | None = None
         self._store: ObjectStore | None = None
         self.access_log: AccessSwitch | None = None
         self.status: NodeStatus | None = None
-        self.room: RoomWatch | None = None
+        self.capacity_monitor: CapacityMonitor | None = None
         self.control: Control | None = None
         self.shared: SharedCache | None = None
-        self.policy: NodePolicy | None = None
+        self.policy: TuningService | None = None
         self.https: HttpsService | None = None
         self._dns: DnsService | None = None
         self.last_summary: Mapping[str, Any] = {}
-        self._maker = SettingsMaker("")
+        self._settings_factory = EdgeSettingsBuilder("")
         self.edge_address = config.edge.bind
         self.admin_address = config.admin.bind
 
@@ -125,37 +125,37 @@ class Node:
         async with contextlib.AsyncExitStack() as stack:
             self._failures.start()
             stack.callback(self._failures.stop)
-            await self._start_parts(stack)
+            await self._start_components(stack)
             self._stack = stack.pop_all()
 
-    async def _start_parts(self, stack: contextlib.AsyncExitStack) -> None:
+    async def _start_components(self, stack: contextlib.AsyncExitStack) -> None:
         config = self._config
         _probe_addresses(config)
         warn_about_limits(config)
-        warn_of_old_place(self._loaded)
-        warn_of_settings(self._loaded.warnings)
+        warn_about_old_data_dir(self._loaded)
+        log_deprecated_settings(self._loaded.warnings)
         directory = DataDirectory(config.node.data_dir)
         directory.open()
         stack.callback(directory.close)
-        self._maker = SettingsMaker(directory.read_name())
+        self._settings_factory = EdgeSettingsBuilder(directory.read_name())
         tokens = open_tokens(config)
         create_ca_early(config)
 
         store = await self._start_store(stack)
         purge_log = self._open_purge_log()
         stack.callback(purge_log.close)
-        edge = self._bind_edge(self._maker.make(config, tokens), store, purge_log)
+        edge = self._bind_edge(self._settings_factory.make(config, tokens), store, purge_log)
         stack.push_async_callback(edge.stop)
         self._edge = edge
-        self.policy = NodePolicy(config, edge, store, self._clock)
+        self.policy = TuningService(config, edge, store, self._clock)
         self.edge_address = Address(config.edge.bind.host, edge.port)
         self.https = https = HttpsService(edge, config)
         await https.install(config, await https.prepare(config))
         stack.push_async_callback(https.close)
 
         lag = LoopLag()
-        watch = NodeWatch(config.node.data_dir, store.find_key, self._clock)
-        status = self._make_status(edge, store, lag, watch)
+        sampler = StatsSampler(config.node.data_dir, store.find_key, self._clock)
+        status = self._make_status(edge, store, lag, sampler)
         admin = AdminServer(status, tokens.for_purges, lambda: self._admin_names)
         stack.push_async_callback(admin.stop)
         try:
@@ -163,11 +163,11 @@ class Node:
         except OSError as error:
             raise describe_bind_error(error, config.admin.bind, "--admin") from error
         if config.cluster.enabled:
-            door = self._open_content_door(stack)
-            self.control = _make_control(config, "" if door is None else door.address)
+            listener = self._open_peer_listener(stack)
+            self.control = _make_control(config, "" if listener is None else listener.address)
             await self.control.start()
             stack.push_async_callback(self.control.stop)
-            self._share(self.control, edge, store, door)
+            self._share(self.control, edge, store, listener)
         status.revisions = await self._follow_revisions(stack, edge, store)
         await https.start(self.control, self._join_cdn(stack, edge, status))
         status.describe_https, status.describe_failures = https.describe, self._failures.describe
@@ -175,19 +175,19 @@ class Node:
         status.admin_address = str(self.admin_address)
         status.is_slab_open = True
         self.status = status
-        following = following_models(config, edge, self.control)
-        status.models = await stack.enter_async_context(following)
+        model_sync = run_model_sync(config, edge, self.control)
+        status.models = await stack.enter_async_context(model_sync)
         await admin.start()
 
         lag.start()
         stack.callback(lag.stop)
-        await https.wait_for_group()
-        edge.lines.start(edge.access, config.node.data_dir)
+        await https.wait_for_cluster()
+        edge.overload.start(edge.access, config.node.data_dir)
         await edge.start()
         self.policy.start()
         stack.push_async_callback(self.policy.stop)
-        watch.start(edge)
-        stack.push_async_callback(watch.stop)
+        sampler.start(edge)
+        stack.push_async_callback(sampler.stop)
         self.access_log = self._start_access_log(edge)
         status.access_tap = self.access_log.tap
         stack.callback(self.access_log.stop)
@@ -200,33 +200,33 @@ class Node:
         self, stack: contextlib.AsyncExitStack, edge: EdgeService, status: NodeStatus
     ) -> DnsService:
         """Start the readiness endpoint, the DNS service and the cluster-wide analytics."""
-        edge.tell_readiness(status.find_unready_reasons)
+        edge.serve_readiness(status.get_unready_reasons)
         self._dns = dns = DnsService(
-            lambda: self._config, self.control, edge.port, lambda: not status.find_unready_reasons()
+            lambda: self._config, self.control, edge.port, lambda: not status.get_unready_reasons()
         )
         dns.start()
         stack.push_async_callback(dns.close)
         status.describe_dns = dns.describe
-        status.numbers = SiteNumbers(self._config, edge, self.control, self._clock)
-        status.numbers.start()
-        stack.push_async_callback(status.numbers.stop)
+        status.analytics = SiteAnalytics(self._config, edge, self.control, self._clock)
+        status.analytics.start()
+        stack.push_async_callback(status.analytics.stop)
         return dns
 
     async def _start_store(self, stack: contextlib.AsyncExitStack) -> ObjectStore:
         """Open the object store, and start its restore logger and capacity monitor."""
         self._store = store = self._open_store()
         stack.callback(close_store, store)
-        report = RestoreReport(store)
+        report = RestoreLogger(store)
         report.start()
         stack.callback(report.stop)
-        self.room = RoomWatch(self._config.node, store)
-        await self.room.start()
-        stack.push_async_callback(self.room.stop)
+        self.capacity_monitor = CapacityMonitor(self._config.node, store)
+        await self.capacity_monitor.start()
+        stack.push_async_callback(self.capacity_monitor.stop)
         return store
 
     async def _follow_revisions(
         self, stack: contextlib.AsyncExitStack, edge: EdgeService, store: ObjectStore
-    ) -> Orders | None:
+    ) -> RevisionCommands | None:
         """Start the revision reconciler; return None if cluster configuration is disabled.
 
         The active revision is applied on return, provided that the cluster responds in time.
@@ -237,57 +237,59 @@ class Node:
             return None
         from neuro.rollout import commands, reconciler  # noqa: PLC0415  (as the control plane)
 
-        parts = reconciler.Parts(plane, self.reloader, self._maker, edge, purger, https, store)
-        return await stack.enter_async_context(commands.following(parts))
+        parts = reconciler.ReconcilerDependencies(
+            plane, self.reloader, self._settings_factory, edge, purger, https, store
+        )
+        return await stack.enter_async_context(commands.run_reconciler(parts))
 
-    def _open_content_door(self, stack: contextlib.AsyncExitStack) -> ContentDoor | None:
+    def _open_peer_listener(self, stack: contextlib.AsyncExitStack) -> PeerListener | None:
         """Open the listener for peer requests. Return None on a witness or if sharing is off."""
-        from neuro.peers.listener import ContentDoor  # noqa: PLC0415  (as the control plane)
+        from neuro.peers.listener import PeerListener  # noqa: PLC0415  (as the control plane)
 
         if not self._config.sharing.enabled or self._config.cluster.witness:
             return None
-        door = ContentDoor(self._config)
-        stack.callback(door.close)
-        return door
+        listener = PeerListener(self._config)
+        stack.callback(listener.close)
+        return listener
 
     def _share(
         self,
         control: Control,
         edge: EdgeService,
         store: ObjectStore,
-        door: ContentDoor | None,
+        listener: PeerListener | None,
     ) -> None:
         """Enable cluster-wide purges, object announcements and fetching from peers."""
-        from neuro.peers.warmup_gate import Warmth  # noqa: PLC0415
+        from neuro.peers.warmup_gate import WarmupGate  # noqa: PLC0415
         from neuro.server.shared_cache import SharedCache  # noqa: PLC0415  (as the control plane)
 
         plane, purger = control.plane, edge.purger
         if plane is None or purger is None:
             return
-        shared = purger.share(plane.purges, may_have_missed=control.has_peers)
-        visits = self._watch_visits(plane.patterns, edge, store)
-        warmth = None
-        if door is not None:
-            edge.share_content(door.hand_over(control, plane))
-            warmth = Warmth(
+        shared = purger.use_cluster_log(plane.purges, may_have_missed=control.has_peers)
+        pattern_recorder = self._make_pattern_recorder(plane.patterns, edge, store)
+        warmer = None
+        if listener is not None:
+            edge.share_content(listener.detach(control, plane))
+            warmer = WarmupGate(
                 self._config, edge, store, plane.metadata, control.has_peers, self._lacks_sites
             )
-        self.shared = SharedCache(plane, shared, store, control, visits, warmth)
+        self.shared = SharedCache(plane, shared, store, control, pattern_recorder, warmer)
 
     def _lacks_sites(self) -> bool:
         revisions = None if self.status is None else self.status.revisions
-        return revisions is not None and revisions.follower.is_missing
+        return revisions is not None and revisions.reconciler.is_missing
 
-    def _watch_visits(
+    def _make_pattern_recorder(
         self, patterns: Patterns, edge: EdgeService, store: ObjectStore
-    ) -> VisitWatch | None:
+    ) -> PatternCollector | None:
         config = self._config.patterns
         if not config.enabled:
             return None
         gap_ms = GAP_MS // self._config.prediction.time_scale
-        limits = VisitLimits(gap_ms, excluded=config.exclude or ())
-        settings = VisitSettings(limits, with_cookies=config.cookies)
-        return VisitWatch(settings, edge.access, store, patterns, self._clock)
+        limits = SessionLimits(gap_ms, excluded=config.exclude or ())
+        settings = PatternSettings(limits, with_cookies=config.cookies)
+        return PatternCollector(settings, edge.access, store, patterns, self._clock)
 
     async def _apply(self, config: Config) -> None:
         """Apply a new configuration's sites, certificates, policy and access log settings."""
@@ -300,15 +302,15 @@ class Node:
             if self.https is not None and certificates is not None:
                 await self.https.install(config, certificates)
         except (ConfigError, OSError):
-            await self._take_back()
+            await self._roll_back()
             raise
         if self.policy is not None:
             self.policy.configure(config)
-        self._config, self._admin_names = config, find_admin_names(config)
+        self._config, self._admin_names = config, get_admin_names(config)
         if self._dns is not None:
-            self._dns.note_config(config)
+            self._dns.on_config_change(config)
 
-    async def _take_back(self) -> None:
+    async def _roll_back(self) -> None:
         """Undo the partial changes of a configuration that failed to apply."""
         if self.access_log is not None:
             self.access_log.apply(self._config.log)
@@ -318,8 +320,10 @@ class Node:
                 await self._reload_edge(self._edge, self._config)
 
     async def _reload_edge(self, edge: EdgeService, config: Config) -> None:
-        maker = self._maker
-        await edge.reload(await asyncio.to_thread(lambda: maker.mark(maker.make(config))))
+        settings_factory = self._settings_factory
+        await edge.reload(
+            await asyncio.to_thread(lambda: settings_factory.mark(settings_factory.make(config)))
+        )
 
     async def stop(self, timeout_ms: int, *, delay_ms: int = 0) -> bool:
         """Shut down gracefully, and return whether all in-flight requests finished.
@@ -366,7 +370,9 @@ class Node:
     def _open_store(self) -> ObjectStore:
         node = self._config.node
         path = node.data_dir / ARENA_FILE_NAME
-        memory = choose_memory_bytes(node.cache_size_bytes, node.memory_bytes, find_machine_bytes())
+        memory = choose_memory_bytes(
+            node.cache_size_bytes, node.memory_bytes, read_memory_limit_bytes()
+        )
         try:
             return ObjectStore.open(
                 node.cache_size_bytes,
@@ -374,7 +380,7 @@ class Node:
                 memory_bytes=memory,
                 object_bytes_max=self._config.cache.object_bytes_max,
                 scrub_bytes_per_s=SCRUB_BYTES_PER_S,
-                identity=name_arena(self._config),
+                identity=make_arena_identity(self._config),
             )
         except (OSError, MemoryError, SlabError) as error:
             size = format_size_bytes(node.cache_size_bytes)
@@ -403,7 +409,7 @@ class Node:
             raise describe_bind_error(error, self._config.edge.bind, "--edge") from error
 
     def _make_status(
-        self, edge: EdgeService, store: ObjectStore, lag: LoopLag, watch: NodeWatch
+        self, edge: EdgeService, store: ObjectStore, lag: LoopLag, sampler: StatsSampler
     ) -> NodeStatus:
         metrics = NodeMetrics(
             version=neuro.__version__,
@@ -417,7 +423,7 @@ class Node:
             failure_count=lambda: self._failures.count,
         )
         metrics.registry.register(EtcdCollector(self._find_etcd_stats))
-        metrics.registry.register(LineCollector(edge.lines.describe))
+        metrics.registry.register(OverloadCollector(edge.overload.describe))
         metrics.registry.register(PurgeCollector(lambda: self.shared))
         metrics.registry.register(SiteCollector(edge.read_site_counts))
         metrics.registry.register(DnsCollector(lambda: self._dns.describe() if self._dns else None))
@@ -437,7 +443,7 @@ class Node:
             version=neuro.__version__,
             clock=self._clock,
             metrics=metrics,
-            watch=watch,
+            sampler=sampler,
             engine_stats=edge.stats,
             slab_stats=lambda: {**store.slab.stats(), "policy": store.slab.policy()},
             slab_pages=store.slab.pages,
@@ -445,7 +451,7 @@ class Node:
             reloader=self.reloader,
             edge_explain=edge.explainer.explain,
             costs=edge.costs,
-            describe_lines=edge.lines.describe,
+            describe_overload=edge.overload.describe,
             search=partial(search_objects, store),
             find_sites=lambda: edge.sites,
             purger=None if self._config.cluster.witness else edge.purger,
@@ -453,7 +459,7 @@ class Node:
             find_shared=lambda: self.shared,
             prediction=edge.prediction,
             policy=self.policy,
-            room=self.room,
+            capacity_monitor=self.capacity_monitor,
         )
 
     def _find_store_stats(self) -> Mapping[str, Any] | None:
@@ -488,23 +494,23 @@ def _probe_addresses(config: Config) -> None:
 def _make_control(config: Config, content_address: str) -> Control:
     """Create the etcd or Raft control plane. Imports are lazy, so only one of them is loaded."""
     if config.cluster.control_plane:
-        from neuro.cluster.service.etcd_control_plane import EtcdControl  # noqa: PLC0415
+        from neuro.cluster.service.etcd_control_plane import EtcdControlPlane  # noqa: PLC0415
 
-        return EtcdControl(config, content_address)
-    from neuro.cluster.service.raft_control_plane import ControlPlane  # noqa: PLC0415
+        return EtcdControlPlane(config, content_address)
+    from neuro.cluster.service.raft_control_plane import RaftControlPlane  # noqa: PLC0415
 
-    return ControlPlane(config, content_address)
+    return RaftControlPlane(config, content_address)
 
 
 # -- Host names allowed on the admin port.
 
 
-def find_admin_names(config: Config) -> frozenset[str]:
+def get_admin_names(config: Config) -> frozenset[str]:
     """Return the lowercase host names that the admin port accepts.
 
     These are the host's own name, its names in the cluster and the certificate, and `admin.names`.
     """
-    certified = find_names(config.https.names, config.sites)
+    certified = certificate_names(config.https.names, config.sites)
     peers = config.cluster.peers or ()
     own = [peer.raft.host.lower() for peer in peers if peer.node == config.node.id]
     return frozenset((socket.gethostname().lower(), *own, *certified, *config.admin.names))
@@ -552,7 +558,7 @@ class AccessSwitch:
         config = self._config
         if config is None or config.access:
             return
-        if self.tap.has_listeners != (self._log is not None):
+        if self.tap.has_subscribers != (self._log is not None):
             self._change()
 
     def _end(self) -> None:
@@ -563,7 +569,7 @@ class AccessSwitch:
     def _change(self) -> None:
         config = self._config
         log = None
-        if config is not None and (config.access or self.tap.has_listeners):
+        if config is not None and (config.access or self.tap.has_subscribers):
             log = AccessLog(
                 self._edge.drain_access_log,
                 log_format=config.access_format,
@@ -574,6 +580,6 @@ class AccessSwitch:
             )
         self._end()
         self._log = log
-        self._edge.note_requests(config.access_sample if config is not None and log else 0)
+        self._edge.set_access_sampling(config.access_sample if config is not None and log else 0)
         if log is not None:
             log.start()

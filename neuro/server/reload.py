@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.config.revision import refuse
+from neuro.config.revision import make_config_error
 from neuro.config.sites.site_loader import hide_credentials
 from neuro.errors import ConfigError
 from neuro.server.named_files import digest_named_files, find_replaced_files
@@ -41,7 +41,7 @@ class ReloadReport:
     is_applied: bool
     changes: tuple[tuple[str, str, str], ...] = ()
     needs_restart: tuple[str, ...] = ()
-    faults: tuple[str, ...] = ()
+    errors: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
 
     def to_document(self) -> dict[str, Any]:
@@ -50,7 +50,7 @@ class ReloadReport:
             "applied": self.is_applied,
             "changes": [{"path": path, "old": old, "new": new} for path, old, new in self.changes],
             "needs_restart": list(self.needs_restart),
-            "errors": list(self.faults),
+            "errors": list(self.errors),
             "warnings": list(self.warnings),
         }
 
@@ -68,7 +68,7 @@ class Reloader:
         self._files = digest_named_files(loaded)
         self._load = load
         self._apply = apply
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     @property
     def has_file(self) -> bool:
@@ -95,10 +95,10 @@ class Reloader:
         Raises:
             ConfigError, OSError: The revision was not applied, and nothing has changed.
         """
-        async with self._turn:
+        async with self._lock:
             logged = self._loaded.warnings
             await self._put(await asyncio.to_thread(self._loaded.with_shared, shared))
-            warn_of_settings([each for each in self._loaded.warnings if each not in logged])
+            log_deprecated_settings([each for each in self._loaded.warnings if each not in logged])
 
     def describe(self) -> dict[str, str]:
         """Return the active option values by path, with origin credentials redacted."""
@@ -122,46 +122,46 @@ class Reloader:
         Args:
             by: The requester, for the audit log.
         """
-        async with self._turn:
+        async with self._lock:
             report = await self._run(is_dry_run=is_dry_run)
-        facts = {
+        extra = {
             "by": by,
             "changes": [path for path, _, _ in report.changes],
             "needs_restart": list(report.needs_restart),
         }
-        if report.faults:
+        if report.errors:
             _log.error(
-                "configuration reload failed", extra={**facts, "errors": list(report.faults)}
+                "configuration reload failed", extra={**extra, "errors": list(report.errors)}
             )
         elif not is_dry_run:
-            warn_of_settings(report.warnings)
-            _log.info("configuration reloaded", extra=facts)
+            log_deprecated_settings(report.warnings)
+            _log.info("configuration reloaded", extra=extra)
         return report
 
     async def _run(self, *, is_dry_run: bool) -> ReloadReport:
         try:
             loaded, changes = await asyncio.to_thread(self._read)
         except ConfigError as error:
-            return ReloadReport(False, faults=error.faults or (error.message,))
+            return ReloadReport(False, errors=error.faults or (error.message,))
         fixed = tuple(path for path, _, _ in changes if not _is_live(path))
         if is_dry_run:
             return ReloadReport(False, changes, fixed, warnings=loaded.warnings)
         try:
             await self._put(loaded)
         except (ConfigError, OSError) as error:
-            return ReloadReport(False, changes, fixed, faults=(str(error),))
+            return ReloadReport(False, changes, fixed, errors=(str(error),))
         return ReloadReport(True, changes, fixed, warnings=loaded.warnings)
 
     def _read(self) -> tuple[LoadedConfig, tuple[tuple[str, str, str], ...]]:
         old, new = self._loaded, self._load()
         if new.config.cluster.shared_config != old.config.cluster.shared_config:
-            raise refuse(
+            raise make_config_error(
                 "cluster.shared_config: cannot be changed by a reload, because it selects the "
                 "source of all sites: restart the node"
             )
         if new.shared != old.shared:  # Only a rollout changes the cluster configuration.
             new = new.with_shared(old.shared)
-        changes = _compare(_describe_beside(old, new), _describe_beside(new, old))
+        changes = _compare(_describe_changed(old, new), _describe_changed(new, old))
         return new, (*changes, *find_replaced_files(self._files, digest_named_files(new)))
 
     async def _put(self, loaded: LoadedConfig) -> None:
@@ -178,7 +178,7 @@ class Reloader:
         self._files = {path: file for path, file in files.items() if _is_live(path)} | fixed
 
 
-def warn_of_settings(warnings: Sequence[str]) -> None:
+def log_deprecated_settings(warnings: Sequence[str]) -> None:
     """Log a warning that lists the deprecated settings, if there are any."""
     if warnings:
         _log.warning("deprecated settings in configuration", extra={"settings": list(warnings)})
@@ -211,7 +211,7 @@ def _merge(old: Config, new: Config) -> Config:
     )
 
 
-def _describe_beside(loaded: LoadedConfig, other: LoadedConfig) -> dict[str, str]:
+def _describe_changed(loaded: LoadedConfig, other: LoadedConfig) -> dict[str, str]:
     """Describe `loaded` without the sites that it shares with `other`, which may be thousands."""
     same = set(map(id, other.config.sites))
     sites = tuple(site for site in loaded.config.sites if id(site) not in same)

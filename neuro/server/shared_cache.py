@@ -21,22 +21,22 @@ from neuro.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from neuro.cluster.control_plane.control_plane import GroupPlane
+    from neuro.cluster.control_plane.control_plane import ClusterControlPlane
     from neuro.cluster.metadata.access_patterns import AccessPattern
     from neuro.cluster.service.membership_admin import Control
-    from neuro.peers.warmup_gate import Warmth
-    from neuro.prefetch.pattern_collector import VisitWatch
-    from neuro.purge.cluster_purge import SharedPurges
+    from neuro.peers.warmup_gate import WarmupGate
+    from neuro.prefetch.pattern_collector import PatternCollector
+    from neuro.purge.cluster_purge import ClusterPurges
     from neuro.storage import ObjectStore
 
 _log = logging.getLogger("neuro.server")
 
-PATIENCE_S: Final = 15.0
+CLUSTER_TIMEOUT_S: Final = 15.0
 """How long startup waits for an unreachable cluster. Covers several elections, and the startup of
 nodes that start at the same time.
 """
 POLL_S: Final = 0.25
-UNHEARD: Final = frozenset(("store_no_leader", "store_ended", "etcd_unreachable"))
+UNREACHABLE_REASONS: Final = frozenset(("store_no_leader", "store_ended", "etcd_unreachable"))
 """Reason codes that mean the cluster is unreachable, so the wait could be unbounded."""
 
 
@@ -45,18 +45,18 @@ class SharedCache:
 
     def __init__(
         self,
-        plane: GroupPlane,
-        purges: SharedPurges,
+        plane: ClusterControlPlane,
+        purges: ClusterPurges,
         store: ObjectStore,
         control: Control,
-        visits: VisitWatch | None = None,
-        warmth: Warmth | None = None,
+        pattern_recorder: PatternCollector | None = None,
+        warmer: WarmupGate | None = None,
     ) -> None:
-        self._warmth = warmth
+        self._warmer = warmer
         self._plane = plane
         self._control = control
-        self._wait = StartWait(self._find_faults)
-        self._visits = visits
+        self._wait = StartWait(self._get_problems)
+        self._pattern_recorder = pattern_recorder
         self._purges = purges
         self._announcer = Announcer(store, plane.metadata, plane.membership)
 
@@ -64,47 +64,47 @@ class SharedCache:
         """Start the background tasks. A standalone node has no epoch, so it announces nothing."""
         self._wait.start()
         self._announcer.start()
-        if self._warmth is not None:
-            self._warmth.start(self._find_faults, self._announcer.note_hits)
-        if self._visits is not None:
-            self._visits.start()
+        if self._warmer is not None:
+            self._warmer.start(self._get_problems, self._announcer.record_hits)
+        if self._pattern_recorder is not None:
+            self._pattern_recorder.start()
 
     async def stop(self) -> None:
         """Stop the background tasks and release all pins."""
-        if self._visits is not None:
-            await self._visits.stop()
-        if self._warmth is not None:
-            await self._warmth.stop()
+        if self._pattern_recorder is not None:
+            await self._pattern_recorder.stop()
+        if self._warmer is not None:
+            await self._warmer.stop()
         await self._announcer.stop()
         await self._wait.stop()
 
-    def _find_faults(self) -> Sequence[str]:
+    def _get_problems(self) -> Sequence[str]:
         """Return the root-cause codes for why this node may be behind the cluster.
 
         `purges_replaying` means that it is connected, but hides older objects until it has caught
         up.
         """
-        replaying = ["purges_replaying"] if self._purges.is_hiding else []
+        replaying = ["purges_replaying"] if self._purges.is_catching_up else []
         return self._control.find_faults() or replaying
 
     def find_unready_reasons(self) -> Sequence[str]:
         """Return the cluster-related reasons for being unready: still starting, or removed."""
-        faults = self._find_faults()
-        if not faults and self._warmth is not None and self._warmth.is_due:
+        problems = self._get_problems()
+        if not problems and self._warmer is not None and self._warmer.is_due:
             return ["warming"]
-        return [fault for fault in faults if self._is_forbidding(fault)]
+        return [problem for problem in problems if self._blocks_readiness(problem)]
 
     def find_warnings(self) -> Sequence[str]:
         """Return the codes of cluster problems that do not make the node unready."""
-        return [fault for fault in self._find_faults() if not self._is_forbidding(fault)]
+        return [problem for problem in self._get_problems() if not self._blocks_readiness(problem)]
 
-    def _is_forbidding(self, fault: str) -> bool:
-        return fault == "store_removed" or not self._wait.is_over
+    def _blocks_readiness(self, problem: str) -> bool:
+        return problem == "store_removed" or not self._wait.is_over
 
     def purge_stats(self) -> dict[str, int]:
         """Return whether purge catch-up is active, and how many purges this node lags behind."""
         behind = self._plane.purges.last_sequence - self._purges.position
-        return {"catchup_active": int(self._purges.is_hiding), "lag": max(0, behind)}
+        return {"catchup_active": int(self._purges.is_catching_up), "lag": max(0, behind)}
 
     def pattern_stats(self) -> dict[str, Any]:
         """Return statistics on the access patterns stored here, and on those this node records."""
@@ -113,7 +113,7 @@ class SharedCache:
             "batches": patterns.batch_count,
             "bytes": patterns.size_bytes,
             "lost": patterns.lost,
-            "watch": None if self._visits is None else self._visits.stats(),
+            "watch": None if self._pattern_recorder is None else self._pattern_recorder.stats(),
         }
 
     async def describe_patterns(self, count: int, skip: int) -> dict[str, Any]:
@@ -143,13 +143,13 @@ class SharedCache:
             "entry_bytes": plane.memory_bytes,
             "purge_position": self._purges.position,
             "purge_last": plane.purges.last_sequence,
-            "purge_catchup": self._purges.is_hiding,
+            "purge_catchup": self._purges.is_catching_up,
             "patterns": self.pattern_stats(),
             "pending": len(member.pending),
             "counts": {
                 "batches": member.batches_sent,
                 "changes": member.changes_sent,
-                "rejected": member.changes_refused,
+                "rejected": member.changes_rejected,
                 "dropped": member.pending.dropped,
                 **self._announcer.stats(),
             },
@@ -184,9 +184,9 @@ def _read_newest(
 class StartWait:
     """Gate that keeps a starting node unready until it has caught up or the cluster times out."""
 
-    def __init__(self, find_faults: Callable[[], Sequence[str]]) -> None:
+    def __init__(self, get_problems: Callable[[], Sequence[str]]) -> None:
         """`get_problems` returns cluster problem codes: none once the node has caught up."""
-        self._find_faults = find_faults
+        self._get_problems = get_problems
         self._task: asyncio.Task[None] | None = None
         self.is_over = False
         """Whether the wait has ended. Later cluster outages do not reset this."""
@@ -202,15 +202,17 @@ class StartWait:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self) -> None:
-        unheard_s = 0.0
-        while (faults := self._find_faults()) and unheard_s < PATIENCE_S:
+        unreachable_s = 0.0
+        while (problems := self._get_problems()) and unreachable_s < CLUSTER_TIMEOUT_S:
             await asyncio.sleep(POLL_S)
-            unheard_s = unheard_s + POLL_S if UNHEARD.intersection(faults) else 0.0
-        if faults:
+            unreachable_s = (
+                unreachable_s + POLL_S if UNREACHABLE_REASONS.intersection(problems) else 0.0
+            )
+        if problems:
             _log.warning(
                 "serving without the cluster",
                 extra={
-                    "reasons": list(faults),
+                    "reasons": list(problems),
                     "effect": "objects cached before the restart are fetched from the origin "
                     "until missed purges are applied",
                 },

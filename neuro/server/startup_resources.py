@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from neuro.config.sections.https import AUTO, OFF
 from neuro.errors import SlabError, StartError
-from neuro.fd_limits import BESIDE_CLIENTS, ORIGIN_PART, raise_limit, share_clients, share_tunnels
+from neuro.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_tunnels, raise_limit
 from neuro.listener import describe_bind_error
 from neuro.units import Address
 
@@ -30,11 +30,11 @@ RESTORE_FIRST_US = 1_000_000
 RESTORE_AGAIN_US = 5_000_000
 """Interval of restore progress logs. The first is logged after `RESTORE_FIRST_US`."""
 _LOCK_NAME = "lock"
-_NAME_NAME = "name"
+_NODE_NAME_FILE = "name"
 _log = logging.getLogger("neuro.server")
 
 
-def warn_of_old_place(loaded: LoadedConfig) -> None:
+def warn_about_old_data_dir(loaded: LoadedConfig) -> None:
     """Warn if data exists in the former default location, under the working directory."""
     used = next(item for item in loaded.values if item.option.path == "node.data_dir")
     old = Path.cwd() / ".neurocache" / f"node-{loaded.config.node.id}"
@@ -88,7 +88,7 @@ class DataDirectory:
         Raises:
             StartError: The name cannot be written.
         """
-        file = self.path / _NAME_NAME
+        file = self.path / _NODE_NAME_FILE
         try:
             name = file.read_text("ascii", "replace").strip() if file.exists() else ""
             if re.fullmatch(r"neurocache-[0-9a-f]{12}", name) is None:
@@ -113,15 +113,15 @@ class DataDirectory:
 def warn_about_limits(config: Config) -> None:
     """Raise the open file limit. Warn if it is too low, or if a public listener lacks TLS."""
     edge = config.edge
-    wanted = edge.connections_max + edge.tunnels_max + BESIDE_CLIENTS
-    limit = raise_limit(max(wanted, ORIGIN_PART * config.origin.connections_max))
+    wanted = edge.connections_max + edge.tunnels_max + RESERVED_FDS
+    limit = raise_limit(max(wanted, ORIGIN_DIVISOR * config.origin.connections_max))
     if limit < wanted:
         _log.warning(
             "open file limit too low, connection limits reduced",
             extra={
                 "open_files": limit,
-                "connections_max": share_clients(edge.connections_max, edge.tunnels_max),
-                "tunnels_max": share_tunnels(edge.tunnels_max),
+                "connections_max": cap_clients(edge.connections_max, edge.tunnels_max),
+                "tunnels_max": cap_tunnels(edge.tunnels_max),
                 "fix": f"set LimitNOFILE={wanted} in the systemd unit, or --ulimit "
                 f"nofile={wanted} for a container",
             },
@@ -166,7 +166,7 @@ def close_store(store: ObjectStore) -> None:
         _log.exception("closing the cache failed")
 
 
-def name_arena(config: Config) -> bytes:
+def make_arena_identity(config: Config) -> bytes:
     """Return the identity stored in the cache arena, so that a change of origin discards it."""
     origin = config.origin
     return f"format 1\norigin {origin.url or ''}\nhost {origin.host or ''}\n".encode()
@@ -176,7 +176,7 @@ def name_arena(config: Config) -> bytes:
 # serves, and its progress is polled here.
 
 
-class RestoreReport:
+class RestoreLogger:
     """Logger of the progress and result of an object store's recovery scan."""
 
     def __init__(self, store: ObjectStore) -> None:
@@ -186,14 +186,14 @@ class RestoreReport:
 
     def start(self) -> None:
         """Log why the previous cache was discarded, or else start polling the recovery scan."""
-        attachment = self._store.attachment()
+        attachment = self._store.restore_status()
         reason = attachment.drop_reason
         if not self._store.is_claimed:
             reason = "the origin has changed"
         if reason is not None:
             _log.warning("cache starting empty", extra={"reason": reason})
         elif attachment.previous != "none":
-            self._look()
+            self._poll()
 
     def stop(self) -> None:
         """Stop polling the scan. Idempotent."""
@@ -201,8 +201,8 @@ class RestoreReport:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self) -> None:
-        attachment = self._store.attachment()
+    def _poll(self) -> None:
+        attachment = self._store.restore_status()
         found = {
             "objects": attachment.objects,
             "bytes": attachment.bytes,
@@ -212,7 +212,7 @@ class RestoreReport:
             if attachment.duration_us >= self._due_us:
                 self._due_us = attachment.duration_us + RESTORE_AGAIN_US
                 _log.info("cache restore in progress", extra=found)
-            self._timer = asyncio.get_running_loop().call_later(RESTORE_POLL_S, self._look)
+            self._timer = asyncio.get_running_loop().call_later(RESTORE_POLL_S, self._poll)
             return
         self._timer = None
         _log.info(

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 KINDS: Final = ("page", "code", "media", "data")
 """Content kinds: documents; styles, scripts and fonts; images, audio and video; the rest."""
 PAGE, CODE, MEDIA, DATA = range(len(KINDS))
-ADVISED_ONE_IN: Final = 1_000
+PROJECTED_ONE_IN: Final = 1_000
 """Budget (1 in N responses) whose effect is projected when none is configured."""
 STALE_S_MAX: Final = 86_400
 """Maximum time past expiry for which an object is served, however rarely it changes."""
@@ -31,9 +31,9 @@ RISK_SHARES: Final = 40
 responses risk far less.
 """
 RISK_MAX: Final = 0.25
-PURSE_MIN: Final = 10.0
+CAPACITY_MIN: Final = 10.0
 """Minimum bucket capacity in responses: one page with its subresources."""
-PURSE_S: Final = 600.0
+CAPACITY_WINDOW_S: Final = 600.0
 """The bucket holds this period's income, so that savings cannot pay for a later burst."""
 HISTORIES_MAX: Final = 32_768
 """Per-object histories kept (about 7 MB, LRU). Other objects use the rate of their kind."""
@@ -44,24 +44,24 @@ _OWN_WEIGHT: Final = 0.5
 _REMEMBERED: Final = 2_048
 _OWN_REMEMBERED: Final = 64
 """Revalidations after which a rate's history is halved."""
-_RESTLESS: Final = 2
+_VOLATILE: Final = 2
 """Consecutive changes after which an object is not served stale until it is unchanged once."""
 _UNLIKELY: Final = 0.25
-_DOUBT: Final = 3
+_SUSPICION: Final = 3
 """Unchanged revalidations needed to clear the suspicion from an improbable change or a purge."""
 _DEPLOY: Final = 10
 """Suspicion that indicates a deployment (about 4 improbable changes in a row). Older objects are
 then never served stale.
 """
-_TOUCH_RENEWALS: Final = 30
+_TOUCH_REVALIDATIONS: Final = 30
 _TOUCHES_MAX: Final = 10.0
 """Burst of purges or POSTs that raise suspicion; after that, one per 30 revalidations does."""
 
 
-class Held(NamedTuple):
+class CachedCopy(NamedTuple):
     """Identity, content kind and freshness times of a cached object."""
 
-    name: int
+    url_hash: int
     """Hash of the object's URL."""
     kind: int
     born_s: float
@@ -74,7 +74,7 @@ class Tally:
     """Request and stale response counters of one or more staleness budgets."""
 
     requests: float = 0
-    spared: int = 0
+    served_stale: int = 0
     """Responses served stale, each of which avoided a wait."""
     confirmed: int = 0
     outdated: int = 0
@@ -83,7 +83,7 @@ class Tally:
     def add(self, other: Tally) -> None:
         """Add the counters of `other` to this tally, in place."""
         self.requests += other.requests
-        self.spared += other.spared
+        self.served_stale += other.served_stale
         self.confirmed += other.confirmed
         self.outdated += other.outdated
 
@@ -91,33 +91,33 @@ class Tally:
         """Return the stale response counters as JSON data."""
         return {
             "requests": round(self.requests),
-            "served_stale": self.spared,
+            "served_stale": self.served_stale,
             "confirmed": self.confirmed,
             "outdated": self.outdated,
         }
 
 
 @dataclass(slots=True)
-class StaleFigures:
+class StaleStats:
     """Cumulative statistics of a node's active staleness budgets, used for policy tuning."""
 
-    spared: int = 0
+    served_stale: int = 0
     lost: float = 0.0
     """Cost of the outdated responses, in client waits."""
-    renewed: tuple[int, ...] = (0,) * len(KINDS)
+    revalidated: tuple[int, ...] = (0,) * len(KINDS)
     changed: tuple[int, ...] = (0,) * len(KINDS)
     fill: float = 0.0
     """Fill level of the most recently used budget, up to 1."""
     risk_max: float = 0.0
     """Maximum risk per response of the most recently used budget."""
 
-    def since(self, before: StaleFigures) -> StaleFigures:
+    def since(self, before: StaleStats) -> StaleStats:
         """Return the change in the counters since the snapshot `before`."""
         return replace(
             self,
-            spared=self.spared - before.spared,
+            served_stale=self.served_stale - before.served_stale,
             lost=self.lost - before.lost,
-            renewed=tuple(map(sub, self.renewed, before.renewed)),
+            revalidated=tuple(map(sub, self.revalidated, before.revalidated)),
             changed=tuple(map(sub, self.changed, before.changed)),
         )
 
@@ -126,24 +126,24 @@ class StaleFigures:
 class _Rate:
     changes: float = 0.0
     watched_s: float = 0.0
-    renewals: int = 0
+    revalidations: int = 0
     in_a_row: int = 0
 
-    def find(self, prior: float, weight: float) -> float:
+    def estimate(self, prior: float, weight: float) -> float:
         """Return the changes per second, as the mean of a gamma posterior."""
         return (self.changes + weight) / (self.watched_s + weight / prior)
 
-    def note(self, age_s: float, remembered: int, *, is_changed: bool) -> None:
+    def record(self, age_s: float, remembered: int, *, is_changed: bool) -> None:
         self.changes += is_changed
         self.watched_s += age_s / 2 if is_changed else age_s
-        self.renewals += 1
-        if self.renewals >= remembered:
+        self.revalidations += 1
+        if self.revalidations >= remembered:
             self.changes, self.watched_s = self.changes / 2, self.watched_s / 2
-            self.renewals //= 2
+            self.revalidations //= 2
 
 
 @dataclass(slots=True)
-class _Doubt:
+class _Suspicion:
     """Suspicion that the cached objects of one content kind have changed."""
 
     since_s: float = 0.0
@@ -151,46 +151,46 @@ class _Doubt:
     deployed_s: float = -1.0
 
 
-class Staleness:
+class StalenessState:
     """State shared by a node's staleness budgets: risk multipliers, statistics and histories."""
 
     def __init__(self) -> None:
-        self.darings: tuple[float, ...] = (1.0,) * len(KINDS)
+        self.risk_multipliers: tuple[float, ...] = (1.0,) * len(KINDS)
         """Multiplier of the baseline risk limit for each content kind."""
-        self.figures = StaleFigures()
+        self.stats = StaleStats()
         self.histories: OrderedDict[int, _Rate] = OrderedDict()
 
-    def read(self) -> StaleFigures:
+    def read(self) -> StaleStats:
         """Return a snapshot of the staleness statistics."""
-        return replace(self.figures)
+        return replace(self.stats)
 
 
-class Budget:
+class StalenessBudget:
     """Limit on the share of outdated responses for a site or some of its paths.
 
     Until `set_limit` activates it, it only projects what a budget would achieve.
     """
 
-    def __init__(self, node: Staleness) -> None:
+    def __init__(self, node: StalenessState) -> None:
         self._node = node
         self._site = _Rate()
         # Per kind, the rates of objects never revalidated, never changed, and changed.
         self._kinds = [(_Rate(), _Rate(), _Rate()) for _ in KINDS]
-        self._doubts = [_Doubt() for _ in KINDS]
+        self._suspicions = [_Suspicion() for _ in KINDS]
         self._touches = _TOUCHES_MAX
-        self._level = self._of_late = self._paid_s = self._touched_s = 0.0
-        self.one_in = ADVISED_ONE_IN
-        self.is_in_force = False
+        self._level = self._recent_income = self._paid_s = self._touched_s = 0.0
+        self.one_in = PROJECTED_ONE_IN
+        self.is_active = False
         self.tally = Tally()
 
-    def allow(self, one_in: int) -> None:
+    def set_limit(self, one_in: int) -> None:
         """Allow 1 in `one_in` responses to be outdated; 0 deactivates the budget.
 
         A new value resets the tokens and counters, but keeps the learned change rates.
         """
-        if one_in != self.one_in * self.is_in_force:
-            self.one_in, self.is_in_force = one_in or ADVISED_ONE_IN, one_in > 0
-            self._level = self._of_late = 0.0
+        if one_in != self.one_in * self.is_active:
+            self.one_in, self.is_active = one_in or PROJECTED_ONE_IN, one_in > 0
+            self._level = self._recent_income = 0.0
             self.tally = Tally()
 
     @property
@@ -198,123 +198,128 @@ class Budget:
         """Highest accepted probability that a stale response is outdated, with a full bucket."""
         return min(RISK_MAX, RISK_SHARES / self.one_in)
 
-    def note_requests(self, count: float, now_s: float) -> None:
+    def record_requests(self, count: float, now_s: float) -> None:
         """Refill the budget for `count` client requests."""
         income = count / self.one_in
-        self._of_late = self._of_late * exp(min(0.0, self._paid_s - now_s) / PURSE_S) + income
+        self._recent_income = (
+            self._recent_income * exp(min(0.0, self._paid_s - now_s) / CAPACITY_WINDOW_S) + income
+        )
         self._paid_s = now_s
         self._level = min(self._capacity, self._level + income)
         self.tally.requests += count
 
-    def may_lend(self, held: Held, now_s: float) -> bool:
+    def may_serve_stale(self, cached: CachedCopy, now_s: float) -> bool:
         """Whether an object that has expired by `now_s` may be served stale within the budget."""
-        if self._level < 1 or now_s - held.expires_s > STALE_S_MAX:
+        if self._level < 1 or now_s - cached.expires_s > STALE_S_MAX:
             return False
-        doubt = self._doubts[held.kind]
-        if held.born_s <= (doubt.since_s if doubt.weight else doubt.deployed_s):
+        suspicion = self._suspicions[cached.kind]
+        if cached.born_s <= (suspicion.since_s if suspicion.weight else suspicion.deployed_s):
             return False
-        daring = self._node.darings[held.kind]
-        return self._find_risk(held, now_s) < self.risk_max * daring * self._level / self._capacity
+        risk_multiplier = self._node.risk_multipliers[cached.kind]
+        return (
+            self._find_risk(cached, now_s)
+            < self.risk_max * risk_multiplier * self._level / self._capacity
+        )
 
-    def lend(self, count: int = 1) -> None:
+    def charge(self, count: int = 1) -> None:
         """Charge the budget for `count` stale responses."""
         self._level -= count
-        self.tally.spared += count
-        self._node.figures.spared += count * self.is_in_force
+        self.tally.served_stale += count
+        self._node.stats.served_stale += count * self.is_active
 
     def settle(self, count: int, *, is_changed: bool) -> None:
         """Settle `count` stale responses after revalidation, refunding them if nothing changed."""
         if is_changed:
             self.tally.outdated += count
-            self._node.figures.lost += count * self.is_in_force / self.risk_max
+            self._node.stats.lost += count * self.is_active / self.risk_max
         else:
             self.tally.confirmed += count
             self._level = min(self._capacity, self._level + count)
 
-    def rehearse(self, held: Held, now_s: float, count: int, *, is_changed: bool) -> None:
+    def simulate(self, cached: CachedCopy, now_s: float, count: int, *, is_changed: bool) -> None:
         """Simulate serving stale to `count` clients that waited because the budget is inactive.
 
         Call this before `learn`.
         """
-        if self.may_lend(held, now_s):
-            self.lend(count)
+        if self.may_serve_stale(cached, now_s):
+            self.charge(count)
             self.settle(count, is_changed=is_changed)
 
-    def learn(self, held: Held, now_s: float, *, is_changed: bool) -> None:
+    def learn(self, cached: CachedCopy, now_s: float, *, is_changed: bool) -> None:
         """Update the estimated change rates with the result of revalidating an object."""
-        age_s = now_s - held.born_s
+        age_s = now_s - cached.born_s
         if age_s <= 0:
             return
-        self._count(held.kind, is_changed=is_changed)
-        self._touches = min(_TOUCHES_MAX, self._touches + 1 / _TOUCH_RENEWALS)
-        if held.born_s <= self._doubts[held.kind].deployed_s and is_changed:
+        self._count(cached.kind, is_changed=is_changed)
+        self._touches = min(_TOUCHES_MAX, self._touches + 1 / _TOUCH_REVALIDATIONS)
+        if cached.born_s <= self._suspicions[cached.kind].deployed_s and is_changed:
             return  # A deployment says nothing about this object's rate.
         histories = self._node.histories
-        own = histories.get(held.name)
+        own = histories.get(cached.url_hash)
         if own is None or not own.in_a_row:
-            self._note_doubt(held, now_s, is_changed=is_changed)
-        if own is None or own.in_a_row < _RESTLESS:
-            for rate in (self._site, self._find_kind(held, own)):
-                rate.note(age_s, _REMEMBERED, is_changed=is_changed)
-        own = histories[held.name] = own or _Rate()
-        histories.move_to_end(held.name)
+            self._update_suspicion(cached, now_s, is_changed=is_changed)
+        if own is None or own.in_a_row < _VOLATILE:
+            for rate in (self._site, self._find_kind(cached, own)):
+                rate.record(age_s, _REMEMBERED, is_changed=is_changed)
+        own = histories[cached.url_hash] = own or _Rate()
+        histories.move_to_end(cached.url_hash)
         if len(histories) > HISTORIES_MAX:
             histories.popitem(last=False)
-        own.note(age_s, _OWN_REMEMBERED, is_changed=is_changed)
+        own.record(age_s, _OWN_REMEMBERED, is_changed=is_changed)
         own.in_a_row = own.in_a_row + 1 if is_changed else 0
 
-    def touch(self, name: int | None, now_s: float) -> None:
+    def record_edit(self, url_hash: int | None, now_s: float) -> None:
         """Record a purge or unsafe request, which suggests that other pages have changed too.
 
         Args:
             url_hash: Hash of the affected URL, or None if there is no single one.
         """
-        if name is not None and (own := self._node.histories.get(name)) is not None:
+        if url_hash is not None and (own := self._node.histories.get(url_hash)) is not None:
             own.changes += 1
         is_same_edit = 0 <= now_s - self._touched_s < 1
         if not is_same_edit and self._touches >= 1:
             self._touches, self._touched_s, is_same_edit = self._touches - 1, now_s, True
         if is_same_edit:
-            for doubt in (self._doubts[PAGE], self._doubts[DATA]):
-                doubt.since_s, doubt.weight = now_s, max(doubt.weight, _DOUBT)
+            for suspicion in (self._suspicions[PAGE], self._suspicions[DATA]):
+                suspicion.since_s, suspicion.weight = now_s, max(suspicion.weight, _SUSPICION)
 
     # ------------------------------------------------------------- helpers
 
     @property
     def _capacity(self) -> float:
-        return max(PURSE_MIN, self._of_late)
+        return max(CAPACITY_MIN, self._recent_income)
 
-    def _find_kind(self, held: Held, own: _Rate | None) -> _Rate:
-        return self._kinds[held.kind][0 if own is None else 1 + (own.changes > 0)]
+    def _find_kind(self, cached: CachedCopy, own: _Rate | None) -> _Rate:
+        return self._kinds[cached.kind][0 if own is None else 1 + (own.changes > 0)]
 
-    def _find_risk(self, held: Held, now_s: float) -> float:
-        own = self._node.histories.get(held.name)
-        if not self._site.watched_s or (own is not None and own.in_a_row >= _RESTLESS):
+    def _find_risk(self, cached: CachedCopy, now_s: float) -> float:
+        own = self._node.histories.get(cached.url_hash)
+        if not self._site.watched_s or (own is not None and own.in_a_row >= _VOLATILE):
             return float("inf")
         rate = (self._site.changes + 1) / self._site.watched_s
-        rate = self._find_kind(held, own).find(rate, _KIND_WEIGHT)
+        rate = self._find_kind(cached, own).estimate(rate, _KIND_WEIGHT)
         if own is not None:
-            rate = own.find(rate, _OWN_WEIGHT)
-        return -expm1(-rate * max(0.0, now_s - held.born_s))
+            rate = own.estimate(rate, _OWN_WEIGHT)
+        return -expm1(-rate * max(0.0, now_s - cached.born_s))
 
-    def _note_doubt(self, held: Held, now_s: float, *, is_changed: bool) -> None:
-        doubt = self._doubts[held.kind]
-        is_doubted = doubt.weight > 0 and held.born_s <= doubt.since_s
+    def _update_suspicion(self, cached: CachedCopy, now_s: float, *, is_changed: bool) -> None:
+        suspicion = self._suspicions[cached.kind]
+        is_suspected = suspicion.weight > 0 and cached.born_s <= suspicion.since_s
         if not is_changed:
-            doubt.weight -= is_doubted
-        elif self._find_risk(held, now_s) < _UNLIKELY:
-            doubt.since_s = doubt.since_s if is_doubted else now_s
-            doubt.weight += _DOUBT
-            if doubt.weight >= _DEPLOY:
-                doubt.deployed_s, doubt.weight = now_s, 0
+            suspicion.weight -= is_suspected
+        elif self._find_risk(cached, now_s) < _UNLIKELY:
+            suspicion.since_s = suspicion.since_s if is_suspected else now_s
+            suspicion.weight += _SUSPICION
+            if suspicion.weight >= _DEPLOY:
+                suspicion.deployed_s, suspicion.weight = now_s, 0
 
     def _count(self, kind: int, *, is_changed: bool) -> None:
-        if not self.is_in_force:
+        if not self.is_active:
             return
-        figures = self._node.figures
-        figures.renewed = _add(figures.renewed, kind, 1)
-        figures.changed = _add(figures.changed, kind, is_changed)
-        figures.fill, figures.risk_max = self._level / self._capacity, self.risk_max
+        stats = self._node.stats
+        stats.revalidated = _add(stats.revalidated, kind, 1)
+        stats.changed = _add(stats.changed, kind, is_changed)
+        stats.fill, stats.risk_max = self._level / self._capacity, self.risk_max
 
 
 def _add(counts: tuple[int, ...], at: int, count: int) -> tuple[int, ...]:

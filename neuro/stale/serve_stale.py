@@ -15,26 +15,31 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from neuro import native
 from neuro.cache import EntryMalformed, Fetch, Outcome, Revalidate, StoredResponse
 from neuro.cache.key import SITE_PREFIXES, primary_of, url_of
-from neuro.cache.purge_rule import Kind
-from neuro.cache.request_planner import may_be_lent, may_borrow, plan_loan, variant_keys_for
+from neuro.cache.purge_rule import SelectorKind
+from neuro.cache.request_planner import (
+    may_borrow,
+    may_use_stale_budget,
+    plan_stale_hit,
+    variant_keys_for,
+)
 from neuro.engine.access_events import RECORD, RECORD_BYTES
-from neuro.engine.request_info import asker_of, is_for_everybody
-from neuro.errors import InvalidFieldError
-from neuro.proxy.background_request import OwnFetchRefused
+from neuro.engine.request_info import is_background_request, peer_node_of
+from neuro.errors import InvalidHeaderError
+from neuro.proxy.background_request import BackgroundFetchRejected
 from neuro.proxy.fetch_result import Failed, Filling, Freshened, Streaming
 from neuro.rules.matchers import PathSet, normal_path, path_of
 from neuro.stale.budget import (
-    ADVISED_ONE_IN,
     CODE,
     DATA,
     MEDIA,
     PAGE,
-    Budget,
-    Held,
-    Staleness,
+    PROJECTED_ONE_IN,
+    CachedCopy,
+    StalenessBudget,
+    StalenessState,
     Tally,
 )
-from neuro.storage.async_io import is_at_hand
+from neuro.storage.async_io import is_resident
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -45,16 +50,16 @@ if TYPE_CHECKING:
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.access_events import AccessFeed, AccessSubscription
     from neuro.native import Object, RequestEvent, Slab
-    from neuro.proxy.background_revalidation import Renewals
+    from neuro.proxy.background_revalidation import BackgroundRevalidator
     from neuro.proxy.fetch_result import FetchResult
-    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.site_table import SiteTable
 
-LOOKED_MAX: Final = 32
+SAMPLED_MAX: Final = 32
 """Access records sampled per 100 ms block to attribute requests to sites."""
 COMPARED_BYTES_MAX: Final = 1 << 20
 """Largest body that is compared by checksum. Larger ones are compared by validators."""
-NOTED_MAX: Final = 16_384
+ENTRIES_MAX: Final = 16_384
 """Entries in the tables of pending stale responses and fast-path fetches; 4 MB each."""
 SHOWN_MAX: Final = 20
 _KINDS: Final = (
@@ -62,7 +67,7 @@ _KINDS: Final = (
     (CODE, (b"text/css", b"text/javascript", b"application/javascript", b"font/")),
     (MEDIA, (b"image/", b"audio/", b"video/")),
 )
-_SAYS_NOTHING: Final = frozenset((206, 304, 408, 429))
+_INCONCLUSIVE: Final = frozenset((206, 304, 408, 429))
 _SERVER_ERRORS: Final = 500
 _MS_PER_S: Final = 1_000
 ValueT = TypeVar("ValueT")
@@ -79,13 +84,13 @@ class Version(NamedTuple):
     def read(cls, pinned: Object) -> Version:
         """Compute the fingerprint of a complete cached object, without waiting for the disk."""
         length, body = pinned.body_length or 0, None
-        if length <= COMPARED_BYTES_MAX and is_at_hand(pinned, 0, length):
+        if length <= COMPARED_BYTES_MAX and is_resident(pinned, 0, length):
             body = at = 0
             while at < length and (chunk := pinned.chunk(at)):
                 body, at = native.crc32c(chunk, body), at + len(chunk)
-        told = b"%b %d %d" % (pinned.etag, pinned.last_modified, length)
+        validator_text = b"%b %d %d" % (pinned.etag, pinned.last_modified, length)
         has_validator = pinned.etag or pinned.last_modified
-        return cls(pinned.status, body, zlib.crc32(told) if has_validator else None)
+        return cls(pinned.status, body, zlib.crc32(validator_text) if has_validator else None)
 
     def differs(self, other: Version) -> bool:
         """Whether two response fingerprints differ. If they cannot be compared, they do."""
@@ -97,30 +102,30 @@ class Version(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Loan:
+class _PendingStale:
     """Stale responses served from one object whose revalidation result is not yet known."""
 
     born_s: int
     tally: Tally
     """Counters of the budget that was charged for them."""
     count: int = 0
-    is_renewing: bool = True
+    is_revalidating: bool = True
 
 
-class Lending:
+class StaleRegistry:
     """Registry of a node's staleness budgets, which keeps them across configuration reloads."""
 
     def __init__(
         self, slab: Slab, feed: AccessFeed, clock: Clock, get_sites: Callable[[], SiteTable]
     ) -> None:
-        self.staleness = Staleness()
+        self.staleness = StalenessState()
         self.clock = clock
-        self.loans: OrderedDict[int, _Loan] = OrderedDict()
-        self.fetched_alone: OrderedDict[int, tuple[Held, Version]] = OrderedDict()
+        self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
+        self.fast_path_fetches: OrderedDict[int, tuple[CachedCopy, Version]] = OrderedDict()
         self._slab = slab
         self._feed = feed
         self._get_sites = get_sites
-        self._budgets: dict[str, dict[tuple[str, ...], Budget]] = {}
+        self._budgets: dict[str, dict[tuple[str, ...], StalenessBudget]] = {}
         self._subscription: AccessSubscription | None = None
 
     @property
@@ -128,30 +133,32 @@ class Lending:
         """Current Unix time in seconds."""
         return self.clock.wall_ms() / _MS_PER_S
 
-    def open(self, title: str, terms: Iterable[tuple[tuple[str, ...], int]]) -> list[Budget]:
+    def open(
+        self, title: str, rules: Iterable[tuple[tuple[str, ...], int]]
+    ) -> list[StalenessBudget]:
         """Return a site's budget for each (paths, 1-in-N limit) rule, reusing existing ones."""
         known, budgets = self._budgets.get(title, {}), []
         kept = self._budgets[title] = {}
-        for paths, one_in in terms:
+        for paths, one_in in rules:
             if paths not in kept:
-                kept[paths] = known.get(paths) or Budget(self.staleness)
-                kept[paths].allow(one_in)
+                kept[paths] = known.get(paths) or StalenessBudget(self.staleness)
+                kept[paths].set_limit(one_in)
             budgets.append(kept[paths])
         if self._subscription is None:
             self._subscription = self._feed.subscribe(pick=self._count)
         return budgets
 
-    def keep(self, titles: set[str]) -> None:
+    def retain(self, titles: set[str]) -> None:
         """Drop the budgets of all sites except those with these titles."""
         self._budgets = {title: each for title, each in self._budgets.items() if title in titles}
 
-    def find_lender(self, key: bytes) -> Lender | None:
+    def find_site(self, key: bytes) -> SiteStaleness | None:
         """Return the staleness budget handler of the site that a cache key belongs to, if any."""
         key = primary_of(key)
         if not key.startswith(SITE_PREFIXES):
             return None
         site = self._get_sites().find(key.partition(b"://")[2].partition(b"/")[0])
-        return None if site is None else site.lender
+        return None if site is None else site.stale_server
 
     def peek(self, request: CacheRequest) -> tuple[StoredResponse, Version] | None:
         """Return a request's cached response and fingerprint, without counting an access."""
@@ -164,41 +171,41 @@ class Lending:
                 if not stored.meta.is_marker:
                     return stored, Version.read(pinned)
                 keys = variant_keys_for(request, stored)
-            except (EntryMalformed, InvalidFieldError):
+            except (EntryMalformed, InvalidHeaderError):
                 return None
             finally:
                 pinned.release()
         return None
 
-    def note_purge(self, purge: Purge) -> None:
+    def record_purge(self, purge: Purge) -> None:
         """Warn the affected budgets that related content may have changed with a purge.
 
         A tag purge affects every site.
         """
         is_anywhere = False
         for selector in purge.selectors:
-            is_anywhere |= selector.kind is Kind.TAG
-            if lender := self.find_lender(selector.text):
-                lender.touch(selector.urls())
+            is_anywhere |= selector.kind is SelectorKind.TAG
+            if site_staleness := self.find_site(selector.text):
+                site_staleness.record_edit(selector.urls())
         for budgets in self._budgets.values() if is_anywhere else ():
             for budget in budgets.values():
-                budget.touch(None, self.now_s)
+                budget.record_edit(None, self.now_s)
 
     def describe(self) -> dict[str, Any]:
         """Return the results of active budgets and the projections of inactive ones, as JSON."""
         totals, rows = {True: Tally(), False: Tally()}, []
         for title, budgets in self._budgets.items():
             for number, (paths, budget) in enumerate(budgets.items(), 1):
-                if budget.is_in_force or not paths:
-                    totals[budget.is_in_force].add(budget.tally)
+                if budget.is_active or not paths:
+                    totals[budget.is_active].add(budget.tally)
                     rows.append((title, number if paths else 0, budget))
-        rows.sort(key=lambda row: (not row[2].is_in_force, -row[2].tally.spared))
+        rows.sort(key=lambda row: (not row[2].is_active, -row[2].tally.served_stale))
         return {
             "active": totals[True].describe(),
             "projected": totals[False].describe(),
-            "projected_one_in": ADVISED_ONE_IN,
+            "projected_one_in": PROJECTED_ONE_IN,
             "budgets": [
-                {"site": title, "rule": number, "is_active": budget.is_in_force}
+                {"site": title, "rule": number, "is_active": budget.is_active}
                 | {"one_in": budget.one_in, **budget.tally.describe()}
                 for title, number, budget in rows[:SHOWN_MAX]
             ],
@@ -211,31 +218,34 @@ class Lending:
         `SiteStaleness.serve_stale` counts those requests itself.
         """
         count, now_s = len(block) // RECORD_BYTES, self.now_s
-        looked = min(count, LOOKED_MAX)
-        for index in range(looked):
-            at = index * count // looked * RECORD_BYTES
+        sampled = min(count, SAMPLED_MAX)
+        for index in range(sampled):
+            at = index * count // sampled * RECORD_BYTES
             *_, handle, _, _, outcome, _, _ = RECORD.unpack_from(block, at)
             pinned = self._slab.pin(handle) if handle and outcome != Outcome.STALE else None
             if pinned is not None:
                 key = pinned.key
                 pinned.release()
-                lender = self.find_lender(key)
-                if lender is not None and (budget := lender.find_budget(key)) is not None:
-                    budget.note_requests(count / looked, now_s)
+                site_staleness = self.find_site(key)
+                if (
+                    site_staleness is not None
+                    and (budget := site_staleness.find_budget(key)) is not None
+                ):
+                    budget.record_requests(count / sampled, now_s)
         return b""
 
 
-class Lender:
+class SiteStaleness:
     """Per-site handler that serves expired objects within the site's staleness budgets."""
 
     def __init__(
         self,
-        lending: Lending,
+        registry: StaleRegistry,
         config: SiteConfig,
         policy: SharedCachePolicy,
         one_in: int,
         *,
-        advises: bool,
+        should_project: bool,
     ) -> None:
         """Set up the budgets of a site.
 
@@ -243,17 +253,19 @@ class Lender:
             one_in: Limit for paths without their own rule; 0 disables it.
             should_project: Whether to project the effect of a budget if none is active.
         """
-        self._lending = lending
+        self._registry = registry
         self._policy = policy
         self._paths = [PathSet(rule.path) for rule in config.stale]
-        terms = [*((rule.path, rule.outdated_max) for rule in config.stale), ((), one_in)]
-        self.is_in_force = any(allowed for _, allowed in terms)
-        self._budgets: list[Budget | None] = [None] * len(terms)
-        if self.is_in_force or advises:
-            pairs = zip(terms, lending.open(config.title, terms), strict=True)
-            self._budgets = [each if term[1] or not term[0] else None for term, each in pairs]
+        rules = [*((rule.path, rule.outdated_max) for rule in config.stale), ((), one_in)]
+        self.is_active = any(allowed for _, allowed in rules)
+        self._budgets: list[StalenessBudget | None] = [None] * len(rules)
+        if self.is_active or should_project:
+            pairs = zip(rules, registry.open(config.title, rules), strict=True)
+            self._budgets = [
+                each if limit_rule[1] or not limit_rule[0] else None for limit_rule, each in pairs
+            ]
 
-    def find_budget(self, key: bytes) -> Budget | None:
+    def find_budget(self, key: bytes) -> StalenessBudget | None:
         """Return the budget for a cache key, or None if it has none or its path is ambiguous."""
         if self._paths:
             path = path_of(b"/" + url_of(primary_of(key)).partition(b"://")[2].partition(b"/")[2])
@@ -264,80 +276,86 @@ class Lender:
 
     def covers(self, stored: StoredResponse, at_s: float) -> bool:
         """Whether this response is expected to be served stale, without a wait, at `at_s`."""
-        budget = self.find_budget(stored.key) if self.is_in_force else None
-        if budget is None or not budget.is_in_force or not may_be_lent(stored, self._policy):
+        budget = self.find_budget(stored.key) if self.is_active else None
+        if budget is None or not budget.is_active or not may_use_stale_budget(stored, self._policy):
             return False
-        if (loan := self._find_loan(stored)) is not None and not loan.is_renewing:
+        if (pending := self._find_pending(stored)) is not None and not pending.is_revalidating:
             return False  # Its revalidation failed, so the next client must wait.
-        return budget.may_lend(_hold(stored), at_s)
+        return budget.may_serve_stale(_to_cached_copy(stored), at_s)
 
-    def offer(self, request: CacheRequest, plan: Plan) -> Serve | None:
+    def plan_stale(self, request: CacheRequest, plan: Plan) -> Serve | None:
         """Return a plan to serve stale instead of waiting, or None. Has no side effects."""
-        if not self.is_in_force or not isinstance(plan, Fetch | Revalidate) or plan.stored is None:
+        if not self.is_active or not isinstance(plan, Fetch | Revalidate) or plan.stored is None:
             return None
-        if not self.covers(plan.stored, self._lending.now_s):
+        if not self.covers(plan.stored, self._registry.now_s):
             return None
-        return plan_loan(request, plan, self._lending.clock.wall_s(), self._policy)
+        return plan_stale_hit(request, plan, self._registry.clock.wall_s(), self._policy)
 
-    def lend(
+    def serve_stale(
         self,
-        facts: RequestEvent,
+        info: RequestEvent,
         request: CacheRequest,
         plan: Plan,
-        found: Found | None,
-        renewals: Renewals,
+        found: LookupResult | None,
+        revalidations: BackgroundRevalidator,
     ) -> Serve | None:
         """Charge the budget, start a background revalidation and return a plan to serve stale.
 
         Returns None if the client has to wait for the origin.
         """
-        serve = self.offer(request, plan)
-        if serve is None or serve.refresh is None or found is None or asker_of(facts):
+        serve = self.plan_stale(request, plan)
+        if serve is None or serve.refresh is None or found is None or peer_node_of(info):
             return None  # Peers have their own budgets.
         stored, budget = found.stored, self.find_budget(found.stored.key)
         assert budget is not None
-        if (loan := self._find_loan(stored)) is None:
-            new = loan = _Loan(stored.born_s, budget.tally)
+        if (pending := self._find_pending(stored)) is None:
+            new = pending = _PendingStale(stored.born_s, budget.tally)
 
             def end() -> None:
-                new.is_renewing = False
+                new.is_revalidating = False
 
-            if not renewals.refresh(facts, request, serve.refresh, found, end):
+            if not revalidations.refresh(info, request, serve.refresh, found, end):
                 return None
-            _note(self._lending.loans, stored.key, loan)
-        loan.count += 1
-        budget.note_requests(1, self._lending.now_s)
-        budget.lend()
+            _put_lru(self._registry.pending_stale, stored.key, pending)
+        pending.count += 1
+        budget.record_requests(1, self._registry.now_s)
+        budget.charge()
         return serve
 
     def withhold(self, stored: StoredResponse) -> None:
         """Stop serving this cached response stale until a revalidation confirms it."""
-        budget = self.find_budget(stored.key) if self.is_in_force else None
-        loan = self._lending.loans.get(hash(stored.key))
-        if budget is not None and (loan is None or not (loan.is_renewing and loan.count)):
-            _note(self._lending.loans, stored.key, _Loan(stored.born_s, budget.tally, 0, False))
+        budget = self.find_budget(stored.key) if self.is_active else None
+        pending = self._registry.pending_stale.get(hash(stored.key))
+        if budget is not None and (
+            pending is None or not (pending.is_revalidating and pending.count)
+        ):
+            _put_lru(
+                self._registry.pending_stale,
+                stored.key,
+                _PendingStale(stored.born_s, budget.tally, 0, False),
+            )
 
-    def touch(self, keys: Iterable[bytes]) -> None:
+    def record_edit(self, keys: Iterable[bytes]) -> None:
         """Record that these cache keys were purged or modified; empty means unknown URLs."""
         names: list[int | None] = [hash(key) for key in keys]
         for name in names or [None]:
             for budget in filter(None, self._budgets):
-                budget.touch(name, self._lending.now_s)
+                budget.record_edit(name, self._registry.now_s)
 
-    def note_result(
-        self, facts: RequestEvent, request: CacheRequest, found: Found, result: FetchResult
+    def record_result(
+        self, info: RequestEvent, request: CacheRequest, found: LookupResult, result: FetchResult
     ) -> None:
         """Learn from an origin or peer fetch whether the previously cached content changed."""
         stored, budget = found.stored, self.find_budget(found.stored.key)
-        if budget is None or found.pinned is None or not may_be_lent(stored, self._policy):
+        if budget is None or found.pinned is None or not may_use_stale_budget(stored, self._policy):
             return
-        is_client = not is_for_everybody(facts) and not asker_of(facts)
-        has_waited = is_client and not budget.is_in_force and may_borrow(request)
-        key, held = stored.key, _hold(stored)
+        is_client = not is_background_request(info) and not peer_node_of(info)
+        has_waited = is_client and not budget.is_active and may_borrow(request)
+        key, cached = stored.key, _to_cached_copy(stored)
 
         def learn(*, is_changed: bool) -> None:
-            self._lending.fetched_alone.pop(hash(key), None)
-            self._learn(budget, key, held, int(has_waited), is_changed=is_changed)
+            self._registry.fast_path_fetches.pop(hash(key), None)
+            self._learn(budget, key, cached, int(has_waited), is_changed=is_changed)
 
         if isinstance(result, Freshened):
             learn(is_changed=False)
@@ -348,21 +366,23 @@ class Lender:
                 return  # The peer or upstream cache has nothing newer.
             before = Version.read(found.pinned)
             result.run.when_whole(lambda new: learn(is_changed=before.differs(Version.read(new))))
-        elif _is_other(result) and not request.unkeyed:
+        elif _is_gone_or_private(result) and not request.unkeyed:
             learn(is_changed=True)
             self.withhold(stored)
 
-    def note_alone(self, request: CacheRequest, weight: int, *, was_stale: bool) -> None:
+    def record_fast_path_fetch(
+        self, request: CacheRequest, weight: int, *, was_stale: bool
+    ) -> None:
         """Learn from a sampled fast-path fetch that represents `weight` fetches.
 
         A change can be detected only if the previous version was sampled too.
         """
-        budget, seen = self.find_budget(request.key), self._lending.peek(request)
-        if budget is None or seen is None or not may_be_lent(seen[0], self._policy):
+        budget, seen = self.find_budget(request.key), self._registry.peek(request)
+        if budget is None or seen is None or not may_use_stale_budget(seen[0], self._policy):
             return
-        (stored, version), known = seen, self._lending.fetched_alone
+        (stored, version), known = seen, self._registry.fast_path_fetches
         before = known.get(hash(stored.key))
-        _note(known, stored.key, (_hold(stored), version))
+        _put_lru(known, stored.key, (_to_cached_copy(stored), version))
         if before is not None and was_stale:
             waited = weight * may_borrow(request)
             is_changed = version.differs(before[1])
@@ -370,42 +390,48 @@ class Lender:
 
     # ------------------------------------------------------------- helpers
 
-    def _find_loan(self, stored: StoredResponse) -> _Loan | None:
-        loan = self._lending.loans.get(hash(stored.key))
-        return loan if loan is not None and loan.born_s == stored.born_s else None
+    def _find_pending(self, stored: StoredResponse) -> _PendingStale | None:
+        pending = self._registry.pending_stale.get(hash(stored.key))
+        return pending if pending is not None and pending.born_s == stored.born_s else None
 
     def _learn(
-        self, budget: Budget, key: bytes, held: Held, waited: int, *, is_changed: bool
+        self,
+        budget: StalenessBudget,
+        key: bytes,
+        cached: CachedCopy,
+        waited: int,
+        *,
+        is_changed: bool,
     ) -> None:
-        now_s, loan = self._lending.now_s, self._lending.loans.get(hash(key))
-        if loan is not None and loan.born_s == held.born_s:
-            count, loan.count = loan.count, 0
-            if loan.tally is budget.tally:
+        now_s, pending = self._registry.now_s, self._registry.pending_stale.get(hash(key))
+        if pending is not None and pending.born_s == cached.born_s:
+            count, pending.count = pending.count, 0
+            if pending.tally is budget.tally:
                 budget.settle(count, is_changed=is_changed)
             if not is_changed:  # Otherwise the entry keeps blocking the outdated object.
-                del self._lending.loans[hash(key)]
-        if waited and not budget.is_in_force:
-            budget.rehearse(held, now_s, waited, is_changed=is_changed)
-        budget.learn(held, now_s, is_changed=is_changed)
+                del self._registry.pending_stale[hash(key)]
+        if waited and not budget.is_active:
+            budget.simulate(cached, now_s, waited, is_changed=is_changed)
+        budget.learn(cached, now_s, is_changed=is_changed)
 
 
-def _hold(stored: StoredResponse) -> Held:
+def _to_cached_copy(stored: StoredResponse) -> CachedCopy:
     media_type = (stored.fields.get(b"content-type") or b"").lower()
     kind = next((kind for kind, starts in _KINDS if media_type.startswith(starts)), DATA)
-    return Held(hash(primary_of(stored.key)), kind, stored.born_s, stored.expires_s)
+    return CachedCopy(hash(primary_of(stored.key)), kind, stored.born_s, stored.expires_s)
 
 
-def _is_other(result: FetchResult) -> bool:
+def _is_gone_or_private(result: FetchResult) -> bool:
     """Whether the origin's response shows that the object is gone or no longer cacheable."""
     if isinstance(result, Streaming):
         status = result.response.head.status
-        return status < _SERVER_ERRORS and status not in _SAYS_NOTHING
+        return status < _SERVER_ERRORS and status not in _INCONCLUSIVE
     error = result.error if isinstance(result, Failed) else None
-    return isinstance(error, OwnFetchRefused) and error.is_about_the_url
+    return isinstance(error, BackgroundFetchRejected) and error.is_url_specific
 
 
-def _note(table: OrderedDict[int, ValueT], key: bytes, value: ValueT) -> None:
+def _put_lru(table: OrderedDict[int, ValueT], key: bytes, value: ValueT) -> None:
     table[hash(key)] = value
     table.move_to_end(hash(key))
-    if len(table) > NOTED_MAX:
+    if len(table) > ENTRIES_MAX:
         table.popitem(last=False)

@@ -10,10 +10,10 @@ from __future__ import annotations
 from neuro.storage.head import ObjectHead, RenderedHead
 from neuro.storage.objects import ObjectStore, StoredObject
 from neuro.storage.purge_journal import PurgeJournal, PurgeRecord
-from neuro.storage.restore_status import Attachment
+from neuro.storage.restore_status import RestoreStatus
 
 __all__ = [
-    "Attachment",
+    "RestoreStatus",
     "ObjectHead",
     "ObjectStore",
     "PurgeJournal",

@@ -28,7 +28,7 @@ EARLY_BYTES: Final = 256 << 10
 BEHIND_S: Final = 2.0
 """Write delay that indicates that the disk cannot keep up with the origins."""
 
-PIECE_BYTES: Final = 1 << 20
+CHUNK_BYTES: Final = 1 << 20
 """Bytes copied per event loop iteration, which takes about 0.1 ms."""
 
 
@@ -82,10 +82,10 @@ class Transfers:
 
     async def load(self, stored: Object, offset: int, length: int) -> None:
         """Load a byte range of a stored body into memory, so that reading it does not block."""
-        if not is_at_hand(stored, offset, length):
+        if not is_resident(stored, offset, length):
             await self._run(lambda: stored.load(offset, length))
 
-    async def is_sound(self, stored: Object) -> bool:
+    async def verify(self, stored: Object) -> bool:
         """Verify a body restored after a restart. If it is corrupt, remove it and return False."""
         try:
             await self.load(stored, 0, 0)
@@ -99,18 +99,18 @@ class Transfers:
         offset: int,
         length: int,
         fill: Fill,
-        on_piece: Callable[[], None] = lambda: None,
+        on_chunk: Callable[[], None] = lambda: None,
     ) -> None:
         """Append a range of a stored body to a fill, yielding to the event loop between chunks."""
         end = offset + length
-        for start in range(offset, end, PIECE_BYTES):
+        for start in range(offset, end, CHUNK_BYTES):
             if start != offset:
                 await asyncio.sleep(0)
-            at, stop = start, min(start + PIECE_BYTES, end)
+            at, stop = start, min(start + CHUNK_BYTES, end)
             await self.load(source, at, stop - at)
             while at < stop:
                 at += await self._copy_run(source, at, stop, fill)
-            on_piece()
+            on_chunk()
 
     async def _copy_run(self, source: Object, at: int, stop: int, fill: Fill) -> int:
         before = fill.filled
@@ -151,7 +151,7 @@ def write_nowait(fill: Fill, data: bytes | bytearray | memoryview) -> memoryview
     return None
 
 
-def is_at_hand(stored: Object, offset: int, length: int) -> bool:
+def is_resident(stored: Object, offset: int, length: int) -> bool:
     """Whether a range of a stored body is verified and readable without blocking."""
     try:
         stored.load(offset, length, may_wait=False)

@@ -33,7 +33,7 @@ def sync_directory(directory: Path) -> None:
         os.close(descriptor)
 
 
-def check_room(path: Path, size_bytes: int) -> None:
+def check_free_space(path: Path, size_bytes: int) -> None:
     """Check that the disk has space for the file at `path` to grow to `size_bytes`.
 
     Testing this by allocating would temporarily fill the disk for other programs.

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from neuro.errors import InvalidArgument
 from neuro.http.caching.validation import not_modified_fields, stored_etag
-from neuro.http.headers import FieldLine, Fields
+from neuro.http.headers import Header, Headers
 from neuro.native import NEEDS_PYTHON
 from neuro.record_decorator import record
 
@@ -27,8 +27,8 @@ _NEVER_STORED = frozenset(
 class RenderedHead:
     """Serialized headers for full and 304 responses. `etag_length` is 0 without a valid ETag."""
 
-    fields: bytes
-    fields_304: bytes
+    headers: bytes
+    headers_304: bytes
     etag_offset: int
     etag_length: int
 
@@ -41,7 +41,7 @@ class ObjectHead:
     """
 
     status: int
-    fields: Iterable[FieldLine]
+    headers: Iterable[Header]
     born: int
     expires: int
     stale_while_revalidate_s: int = 0
@@ -60,18 +60,18 @@ class ObjectHead:
         Source: RFC 9110 sections 5.5 and 15.4.5.
         """
         self._check_numbers()
-        fields = Fields.checked(self.fields)
+        headers = Headers.checked(self.headers)
         # If the age is too large for `born`, Age is stored and Python serves the object.
         is_ancient = self.born == 0 and self.flags & NEEDS_PYTHON
-        for name in fields.only(_NEVER_STORED).names():
+        for name in headers.only(_NEVER_STORED).names():
             if not (is_ancient and name == b"age"):
                 raise InvalidArgument(
-                    f"header `{name.decode()}` cannot be stored", argument="fields"
+                    f"header `{name.decode()}` cannot be stored", argument="headers"
                 )
-        offset, length = _place_of_etag(fields)
+        offset, length = _locate_etag(headers)
         return RenderedHead(
-            fields=fields.to_bytes(),
-            fields_304=not_modified_fields(fields).to_bytes(),
+            headers=headers.to_bytes(),
+            headers_304=not_modified_fields(headers).to_bytes(),
             etag_offset=offset,
             etag_length=length,
         )
@@ -99,12 +99,12 @@ class ObjectHead:
                 )
 
 
-def _place_of_etag(fields: Fields) -> tuple[int, int]:
-    etag = stored_etag(fields) if b"etag" in fields else None
+def _locate_etag(headers: Headers) -> tuple[int, int]:
+    etag = stored_etag(headers) if b"etag" in headers else None
     if etag is None:
         return 0, 0
     offset = 0
-    for name, value in fields:
+    for name, value in headers:
         if name.lower() == b"etag":
             return offset + len(name) + 2, len(etag)
         offset += len(name) + len(value) + 4  # ": " and CRLF

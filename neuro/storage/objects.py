@@ -13,11 +13,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.storage.async_io import Begin, Transfers
-from neuro.storage.atomic_files import check_room
+from neuro.storage.atomic_files import check_free_space
 from neuro.storage.head import ObjectHead
-from neuro.storage.restore_status import Attachment, claim_arena
+from neuro.storage.restore_status import RestoreStatus, claim_arena
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 class StoredObject:
     """A cached object that is pinned against eviction until `release` or the end of `with`."""
 
-    __slots__ = ("_fields", "pinned")
+    __slots__ = ("_headers", "pinned")
 
     def __init__(self, pinned: Object) -> None:
         self.pinned = pinned
-        self._fields: Fields | None = None
+        self._headers: Headers | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -52,15 +52,15 @@ class StoredObject:
         return self.pinned.key
 
     @property
-    def fields(self) -> Fields:
+    def headers(self) -> Headers:
         """The stored response headers, parsed on first use.
 
         Raises:
             InvalidFieldError: They are corrupt or were not written by `ObjectHead`.
         """
-        if self._fields is None:
-            self._fields = Fields.from_bytes(self.pinned.fields)
-        return self._fields
+        if self._headers is None:
+            self._headers = Headers.from_bytes(self.pinned.headers)
+        return self._headers
 
     @property
     def head(self) -> ObjectHead:
@@ -68,7 +68,7 @@ class StoredObject:
         pinned = self.pinned
         return ObjectHead(
             status=pinned.status,
-            fields=self.fields,
+            headers=self.headers,
             born=pinned.born,
             expires=pinned.expires,
             stale_while_revalidate_s=pinned.stale_while_revalidate_s,
@@ -126,7 +126,7 @@ class ObjectStore:
 
         key = (secrets.randbits(64), secrets.randbits(64))
         if path is not None:
-            check_room(Path(path), arena_bytes)
+            check_free_space(Path(path), arena_bytes)
         is_claimed = path is None or identity is None or claim_arena(Path(path), identity)
         slab = Slab(
             arena_bytes,
@@ -180,7 +180,7 @@ class ObjectStore:
         """
         return self._prepare(key, head, body_length)(may_wait=True)
 
-    async def make_room(self, key: bytes, head: ObjectHead, body_length: int | None) -> Fill:
+    async def begin_async(self, key: bytes, head: ObjectHead, body_length: int | None) -> Fill:
         """Start storing an object without blocking the event loop; otherwise like `begin`."""
         return await self.transfers.begin(self._prepare(key, head, body_length))
 
@@ -190,8 +190,8 @@ class ObjectStore:
             self.slab.begin_fill,
             key,
             status=head.status,
-            fields=rendered.fields,
-            fields_304=rendered.fields_304,
+            headers=rendered.headers,
+            headers_304=rendered.headers_304,
             meta=head.meta,
             body_length=body_length,
             etag_offset=rendered.etag_offset,
@@ -222,9 +222,9 @@ class ObjectStore:
         if self._is_file:
             await asyncio.to_thread(self.slab.flush)
 
-    def attachment(self) -> Attachment:
+    def restore_status(self) -> RestoreStatus:
         """Return the progress and results of restoring objects from the previous process."""
-        return Attachment.from_mapping(self.slab.attachment())
+        return RestoreStatus.from_mapping(self.slab.recovery())
 
     def scan(self) -> Iterator[StoredObject]:
         """Iterate over all live objects. Each is unpinned when the next is requested."""

@@ -137,30 +137,30 @@ class PurgeJournal:
         with self._lock:
             if self._failure is not None:
                 raise self._failure
-            record = self._number(kind, payload)
-            line = _encode(record)
-            if self._size_bytes + len(line) > FILE_BYTES_MAX:
+            record = self._make_record(kind, payload)
+            encoded = _encode(record)
+            if self._size_bytes + len(encoded) > FILE_BYTES_MAX:
                 raise SlabFull("the purge journal is full and must be compacted")
             try:
-                self._write(line)
+                self._write(encoded)
             except OSError as error:
                 self._failure = error
                 raise
-            self._size_bytes += len(line)
+            self._size_bytes += len(encoded)
             self.records.append(record)
             return record
 
-    def number(self, kind: int, payload: bytes) -> PurgeRecord:
+    def make_record(self, kind: int, payload: bytes) -> PurgeRecord:
         """Create a record with the next sequence number for `compact`, without writing it."""
         with self._lock:
-            return self._number(kind, payload)
+            return self._make_record(kind, payload)
 
-    def _number(self, kind: int, payload: bytes) -> PurgeRecord:
+    def _make_record(self, kind: int, payload: bytes) -> PurgeRecord:
         self._next_sequence += 1
         return PurgeRecord(self._next_sequence - 1, kind, payload)
 
-    def _write(self, line: bytes) -> None:
-        rest = memoryview(line)
+    def _write(self, encoded: bytes) -> None:
+        rest = memoryview(encoded)
         while rest:
             rest = rest[self._file.write(rest) :]
 
@@ -228,8 +228,8 @@ def _read_head(content: bytes) -> int | None:
     if len(content) < _HEAD.size:
         return None
     magic, sequence, checksum = _HEAD.unpack_from(content)
-    is_whole = magic == _MAGIC and checksum == _crc32c(content[: _HEAD.size - 4])
-    return int(sequence) if is_whole else None
+    is_intact = magic == _MAGIC and checksum == _crc32c(content[: _HEAD.size - 4])
+    return int(sequence) if is_intact else None
 
 
 def _encode(record: PurgeRecord) -> bytes:
@@ -264,6 +264,6 @@ def _read_records(content: bytes, offset: int) -> Iterator[tuple[PurgeRecord, in
 def _has_later_record(content: bytes, offset: int, sequence: int) -> bool:
     """Whether an intact newer record follows the unreadable data at `offset`."""
     return any(
-        (record := _decode(content, place)) is not None and record.sequence >= sequence
-        for place in range(offset + 1, len(content) - _RECORD.size + 1)
+        (record := _decode(content, position)) is not None and record.sequence >= sequence
+        for position in range(offset + 1, len(content) - _RECORD.size + 1)
     )

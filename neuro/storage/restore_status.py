@@ -30,7 +30,7 @@ _REASONS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Attachment:
+class RestoreStatus:
     """Progress and results of the recovery scan that restores objects after a restart.
 
     `previous` is `none` (no file), `clean`, `killed`, `crashed` (bodies are verified before
@@ -47,9 +47,9 @@ class Attachment:
     is_scanning: bool
 
     @classmethod
-    def from_mapping(cls, figures: Mapping[str, Any]) -> Attachment:
+    def from_mapping(cls, stats: Mapping[str, Any]) -> RestoreStatus:
         """Build the restore status from the result of `Slab.attachment()`."""
-        return cls(**figures)
+        return cls(**stats)
 
     @property
     def drop_reason(self) -> str | None:
@@ -76,10 +76,10 @@ def claim_arena(path: Path, identity: bytes) -> bool:
             f"{len(identity)}",
             argument="identity",
         )
-    note = path.with_name(path.name + IDENTITY_SUFFIX)
-    if note.exists() and note.read_bytes() == identity:
+    identity_file = path.with_name(path.name + IDENTITY_SUFFIX)
+    if identity_file.exists() and identity_file.read_bytes() == identity:
         return True
     was_there = path.exists()
     path.unlink(missing_ok=True)
-    replace_file(note, identity)
+    replace_file(identity_file, identity)
     return not was_there

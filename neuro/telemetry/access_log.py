@@ -15,7 +15,7 @@ import threading
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.telemetry.access_log_format import FORMATS, AccessJoiner, shorten_client
+from neuro.telemetry.access_log_format import FORMATS, AccessJoiner, anonymize_client
 from neuro.telemetry.access_log_tail import AccessTap
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class AccessLog:
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None
-            self._take()
+            self._enqueue_batch()
             with contextlib.suppress(queue.Full):
                 self._batches.put(None, timeout=STOP_TIMEOUT_S)
                 self._writer.join(STOP_TIMEOUT_S)
@@ -94,11 +94,11 @@ class AccessLog:
         self._handle = asyncio.get_running_loop().call_later(DRAIN_INTERVAL_S, self._on_due)
 
     def _on_due(self) -> None:
-        self._take()
+        self._enqueue_batch()
         self._warn()
         self._arm()
 
-    def _take(self) -> None:
+    def _enqueue_batch(self) -> None:
         batch = self._drain()
         if any(batch):
             try:
@@ -151,7 +151,7 @@ class _Writer(threading.Thread):
 
     def _write(self, batch: Batch) -> None:
         joined = [
-            line._replace(client=shorten_client(line.client, self._clients))
+            line._replace(client=anonymize_client(line.client, self._clients))
             for line in self.joiner.join(*batch)
         ]
         self._tap.offer(joined)

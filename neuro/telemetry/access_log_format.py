@@ -32,10 +32,10 @@ _OWN_COOKIE: Final = 16  # NC_ACCESS_COOKIE
 _DURATION_US_MAX: Final = (1 << 32) - 1
 """The duration field saturates at 71 minutes, which long downloads and WebSockets exceed."""
 _US_PER_S: Final = 1_000_000
-_WORDS: Final = tuple(
+_CACHE_STATUSES: Final = tuple(
     "OBJECT" if name == "object_api" else name.upper().replace("_", "-") for name in OUTCOMES
 )
-_HIDDEN: Final = re.compile(r"(nc_signature=)[^&\s]*")
+_SIGNATURE: Final = re.compile(r"(nc_signature=)[^&\s]*")
 _FORBIDDEN: Final = re.compile(r"[^ !#-\[\]-~]")
 _DEFAULT_REASONS: Final = {
     "HIT": "fresh",
@@ -65,7 +65,7 @@ class AccessLine(NamedTuple):
     status: int
     body_bytes: int
     duration_us: int
-    word: str
+    cache_status: str
     reason: str
     selecting: str = ""
     """`name:value` lines of the headers that may select a variant. Never written to the log file.
@@ -89,22 +89,24 @@ class AccessJoiner:
 
     def __init__(self) -> None:
         self._texts: OrderedDict[int, _Text] = OrderedDict()
-        self._notes: dict[int, str] = {}
+        self._reasons: dict[int, str] = {}
         self.lost = 0  # Records whose text was dropped.
 
-    def join(self, records: bytes, texts: bytes, notes: Mapping[int, str]) -> Iterator[AccessLine]:
+    def join(
+        self, records: bytes, texts: bytes, reasons: Mapping[int, str]
+    ) -> Iterator[AccessLine]:
         """Consume a batch from the engine, and yield its log entries in order of completion."""
         for serial, text in _read_texts(texts):
             self._texts[serial] = text
-        self._notes.update(notes)
+        self._reasons.update(reasons)
         while len(self._texts) > PENDING_MAX:
             serial, _ = self._texts.popitem(last=False)
-            self._notes.pop(serial, None)
+            self._reasons.pop(serial, None)
         for row in _RECORD.iter_unpack(records):
             time_us, _, _, _, body_bytes, _, duration_us, status, outcome, flags, serial = row
             if serial == SERIAL_UNLOGGED:
                 continue
-            word = _WORDS[outcome] if outcome < len(_WORDS) else "UNKNOWN"
+            cache_status = _CACHE_STATUSES[outcome] if outcome < len(_CACHE_STATUSES) else "UNKNOWN"
             found = self._texts.pop(serial, None)
             if found is None and serial != _UNREADABLE:
                 self.lost += 1
@@ -117,16 +119,16 @@ class AccessJoiner:
                 received_us=text.received_us,
                 client=str(ipaddress.ip_address(text.address)) if text.address else "",
                 method=text.method.decode("latin-1"),
-                target=_HIDDEN.sub(r"\1...", text.target.decode("latin-1")),
+                target=_SIGNATURE.sub(r"\1...", text.target.decode("latin-1")),
                 host=text.authority.decode("latin-1"),
                 protocol=_PROTOCOLS[text.protocol],
-                referer=_HIDDEN.sub(r"\1...", text.referer.decode("latin-1")),
+                referer=_SIGNATURE.sub(r"\1...", text.referer.decode("latin-1")),
                 agent=text.agent.decode("latin-1"),
                 status=status,
                 body_bytes=body_bytes,
                 duration_us=duration_us,
-                word=word,
-                reason=self._notes.pop(serial, "") or _DEFAULT_REASONS.get(word, "-"),
+                cache_status=cache_status,
+                reason=self._reasons.pop(serial, "") or _DEFAULT_REASONS.get(cache_status, "-"),
                 selecting=text.selecting.decode("latin-1") + cookie,
             )
 
@@ -161,11 +163,11 @@ def _read_texts(data: bytes) -> Iterator[tuple[int, _Text]]:
         position += length
 
 
-def shorten_client(address: str, wanted: str) -> str:
+def anonymize_client(address: str, mode: str) -> str:
     """Anonymize a client IP address. `mode` is `full`, `network` (/24 or /48) or `none`."""
-    if wanted == "full" or not address:
+    if mode == "full" or not address:
         return address
-    if wanted == "none":
+    if mode == "none":
         return ""
     prefix = 48 if ":" in address else 24
     return str(ipaddress.ip_network((address, prefix), strict=False).network_address)
@@ -178,25 +180,25 @@ def format_combined(line: AccessLine) -> str:
 
     Source: Apache HTTP Server, mod_log_config, "Combined Log Format".
     """
-    moment = datetime.fromtimestamp(line.received_us / _US_PER_S, UTC)
+    timestamp = datetime.fromtimestamp(line.received_us / _US_PER_S, UTC)
     request = "-"
     if line.method:
         request = f"{_escape(line.method)} {_escape(line.target)} {line.protocol}"
     return (
-        f"{line.client or '-'} - - [{moment:%d/%b/%Y:%H:%M:%S +0000}] "
+        f"{line.client or '-'} - - [{timestamp:%d/%b/%Y:%H:%M:%S +0000}] "
         f'"{request}" {line.status} {line.body_bytes or "-"} '
         f'"{_escape(line.referer) or "-"}" "{_escape(line.agent) or "-"}" '
-        f"{line.word} {line.reason} {line.duration_us / _US_PER_S:.6f} "
+        f"{line.cache_status} {line.reason} {line.duration_us / _US_PER_S:.6f} "
         f"{_escape(line.host) or '-'}"
     )
 
 
-def format_json(line: AccessLine, **more: object) -> str:
+def format_json(line: AccessLine, **extra: object) -> str:
     """Format an access log entry as one line of JSON, with `extra` as additional fields."""
-    moment = datetime.fromtimestamp(line.received_us / _US_PER_S, UTC)
+    timestamp = datetime.fromtimestamp(line.received_us / _US_PER_S, UTC)
     return json.dumps(
         {
-            "ts": moment.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+            "ts": timestamp.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             "client": line.client or None,
             "host": line.host,
             "method": line.method,
@@ -205,11 +207,11 @@ def format_json(line: AccessLine, **more: object) -> str:
             "status": line.status,
             "bytes": line.body_bytes,
             "duration_s": line.duration_us / _US_PER_S,
-            "cache": line.word,
+            "cache": line.cache_status,
             "reason": line.reason,
             "referer": line.referer,
             "user_agent": line.agent,
-            **more,
+            **extra,
         },
         separators=(",", ":"),
     )

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from neuro.telemetry.access_log_format import AccessLine
 
-LISTENERS_MAX: Final = 8
+SUBSCRIBERS_MAX: Final = 8
 """Maximum concurrent subscribers."""
 QUEUE_LINES_MAX: Final = 4_096
 """Maximum unread entries per subscriber: a few megabytes."""
@@ -40,13 +40,13 @@ class LineFilter:
 
     host: str = ""
     status: str = ""  # 404, or 4xx
-    word: str = ""
+    cache_status: str = ""
     path: str = ""
     is_of_site: Callable[[str], bool] | None = None  # Called with the entry's host.
 
-    def admits(self, line: AccessLine) -> bool:
+    def matches(self, line: AccessLine) -> bool:
         """Whether an access log entry matches all criteria of the filter."""
-        if self.word and line.word != self.word:
+        if self.cache_status and line.cache_status != self.cache_status:
             return False
         if self.host and line.host != self.host:
             return False
@@ -57,7 +57,9 @@ class LineFilter:
         return not self.path or fnmatch.fnmatchcase(line.target, self.path)
 
 
-def parse_filter(words: Mapping[str, str], is_host_of: Callable[[str, str], bool]) -> LineFilter:
+def parse_filter(
+    parameters: Mapping[str, str], is_host_of: Callable[[str, str], bool]
+) -> LineFilter:
     """Build an access log filter from query parameters.
 
     Args:
@@ -66,30 +68,30 @@ def parse_filter(words: Mapping[str, str], is_host_of: Callable[[str, str], bool
     Raises:
         TapInvalid: A parameter is unknown or invalid.
     """
-    for name, text in words.items():
+    for name, text in parameters.items():
         if name not in _NAMES:
             raise TapInvalid(f"unknown filter `{name}`: expected one of {', '.join(_NAMES)}")
         if len(text) > PATTERN_LENGTH_MAX:
             raise TapInvalid(
                 f"invalid filter `{name}`: expected at most {PATTERN_LENGTH_MAX} characters"
             )
-    status = words.get("status", "").lower().replace("x", "?")
+    status = parameters.get("status", "").lower().replace("x", "?")
     if status and (len(status) != 3 or status.strip("0123456789?")):
         raise TapInvalid(
             "invalid filter `status`: expected a code such as 404 or a class such as "
-            f"4xx, got `{words['status']}`"
+            f"4xx, got `{parameters['status']}`"
         )
-    word = words.get("cache_status", "").upper()
-    is_of_site = partial(is_host_of, words["site"]) if words.get("site") else None
-    host, path = words.get("host", "").lower(), words.get("path", "")
-    return LineFilter(host, status, word, path, is_of_site)
+    cache_status = parameters.get("cache_status", "").upper()
+    is_of_site = partial(is_host_of, parameters["site"]) if parameters.get("site") else None
+    host, path = parameters.get("host", "").lower(), parameters.get("path", "")
+    return LineFilter(host, status, cache_status, path, is_of_site)
 
 
-class Listener:
+class Subscriber:
     """One subscriber's queue of access log entries, filled by the log's writer thread."""
 
-    def __init__(self, wanted: LineFilter, lines_max: int) -> None:
-        self._wanted = wanted
+    def __init__(self, line_filter: LineFilter, lines_max: int) -> None:
+        self._line_filter = line_filter
         self._lines: deque[AccessLine] = deque()
         self._lines_max = lines_max
         self._loop = asyncio.get_running_loop()
@@ -99,22 +101,22 @@ class Listener:
 
     def offer(self, lines: Sequence[AccessLine]) -> None:
         """Queue the entries that match the filter, dropping any excess. Runs in the log thread."""
-        wanted = [line for line in lines if self._wanted.admits(line)]
-        self._offered += len(wanted)
-        for line in wanted:
+        matching = [line for line in lines if self._line_filter.matches(line)]
+        self._offered += len(matching)
+        for line in matching:
             if len(self._lines) < self._lines_max:
                 self._lines.append(line)
-        if wanted:
+        if matching:
             self._loop.call_soon_threadsafe(self._has_some.set)
 
-    async def follow(self, silence_s: float) -> AsyncIterator[tuple[list[AccessLine], int]]:
+    async def follow(self, heartbeat_s: float) -> AsyncIterator[tuple[list[AccessLine], int]]:
         """Yield each batch of new entries with the number lost before it.
 
         An empty batch is yielded after `heartbeat_s` seconds without entries.
         """
         while True:
             try:
-                async with asyncio.timeout(silence_s):
+                async with asyncio.timeout(heartbeat_s):
                     await self._has_some.wait()
             except TimeoutError:
                 yield [], 0
@@ -133,41 +135,41 @@ class AccessTap:
     def __init__(
         self,
         *,
-        listeners_max: int = LISTENERS_MAX,
+        subscribers_max: int = SUBSCRIBERS_MAX,
         lines_max: int = QUEUE_LINES_MAX,
         on_change: Callable[[], None] = lambda: None,
     ) -> None:
         self._on_change = on_change
-        self._listeners: tuple[Listener, ...] = ()  # Copy-on-write, for the log thread.
-        self._listeners_max = listeners_max
+        self._subscribers: tuple[Subscriber, ...] = ()  # Copy-on-write, for the log thread.
+        self._subscribers_max = subscribers_max
         self._lines_max = lines_max
 
     @property
-    def has_listeners(self) -> bool:
+    def has_subscribers(self) -> bool:
         """Whether the access log has any live subscribers."""
-        return bool(self._listeners)
+        return bool(self._subscribers)
 
     def offer(self, lines: Sequence[AccessLine]) -> None:
         """Deliver new access log entries to all subscribers. Runs in the log thread."""
-        for listener in self._listeners:
-            listener.offer(lines)
+        for subscriber in self._subscribers:
+            subscriber.offer(lines)
 
-    def listen(self, wanted: LineFilter) -> Listener:
+    def subscribe(self, line_filter: LineFilter) -> Subscriber:
         """Subscribe to future access log entries that match `line_filter`.
 
         Raises:
             TapInvalid: The subscriber limit is reached.
         """
-        if len(self._listeners) >= self._listeners_max:
+        if len(self._subscribers) >= self._subscribers_max:
             raise TapInvalid(
-                f"too many access log streams: the limit is {self._listeners_max}; close one"
+                f"too many access log streams: the limit is {self._subscribers_max}; close one"
             )
-        listener = Listener(wanted, self._lines_max)
-        self._listeners = (*self._listeners, listener)
+        subscriber = Subscriber(line_filter, self._lines_max)
+        self._subscribers = (*self._subscribers, subscriber)
         self._on_change()
-        return listener
+        return subscriber
 
-    def leave(self, listener: Listener) -> None:
+    def unsubscribe(self, subscriber: Subscriber) -> None:
         """Remove a subscriber from the live access log. Idempotent."""
-        self._listeners = tuple(other for other in self._listeners if other is not listener)
+        self._subscribers = tuple(other for other in self._subscribers if other is not subscriber)
         self._on_change()

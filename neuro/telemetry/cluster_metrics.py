@@ -41,8 +41,8 @@ _ETCD_COUNTERS: Final = (
     ("restores", "Times the node loaded the complete state from etcd"),
     ("states_stored", "State snapshots that this node wrote to etcd"),
 )
-ANSWERS = ("entry", "plain", "miss", "failed", "wrong", "skipped")
-GIVEN = ("entry", "plain", "miss")
+SENT_RESULTS = ("entry", "plain", "miss", "failed", "wrong", "skipped")
+RECEIVED_RESULTS = ("entry", "plain", "miss")
 _PURGE_GAUGES: Final = (
     (
         "catchup_active",
@@ -89,8 +89,8 @@ def store_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
 
 def _state(name: str, text: str, current: str, known: tuple[str, ...]) -> GaugeMetricFamily:
     family = GaugeMetricFamily(f"neurocache_store_{name}", text, labels=[name])
-    for word in known:
-        family.add_metric([word], float(word == current))
+    for value in known:
+        family.add_metric([value], float(value == current))
     return family
 
 
@@ -117,8 +117,8 @@ class EtcdCollector(Collector):
         get_stats: Returns `control_plane` of the status document, or None if etcd is not used.
     """
 
-    def __init__(self, find_stats: Callable[[], Mapping[str, Any] | None]) -> None:
-        self._find_stats = find_stats
+    def __init__(self, get_stats: Callable[[], Mapping[str, Any] | None]) -> None:
+        self._get_stats = get_stats
 
     def describe(self) -> Iterable[Metric]:
         """Return no descriptions, so that the registry does not collect at registration."""
@@ -126,7 +126,7 @@ class EtcdCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the etcd client's metrics, or nothing if the node does not use etcd."""
-        stats = self._find_stats()
+        stats = self._get_stats()
         if stats is None:
             return
         for key, text in _ETCD_GAUGES:
@@ -140,7 +140,7 @@ class EtcdCollector(Collector):
 
 def peer_metrics(stats: Mapping[str, Mapping[str, int]]) -> Iterator[Metric]:
     """Yield the Prometheus metrics of peer requests, given the stats of `neuro.peers.service`."""
-    asked, given = stats["asked"], stats["given"]
+    sent, received = stats["asked"], stats["given"]
     family = CounterMetricFamily(
         "neurocache_peer_requests_sent",
         "Requests to peers by result: `entry` (a cached object), `plain` (an ordinary "
@@ -148,8 +148,8 @@ def peer_metrics(stats: Mapping[str, Mapping[str, int]]) -> Iterator[Metric]:
         "(not sent after recent failures)",
         labels=["result"],
     )
-    for answer in ANSWERS:
-        family.add_metric([answer], asked[answer])
+    for result in SENT_RESULTS:
+        family.add_metric([result], sent[result])
     yield family
     family = CounterMetricFamily(
         "neurocache_peer_requests_received",
@@ -157,23 +157,23 @@ def peer_metrics(stats: Mapping[str, Mapping[str, int]]) -> Iterator[Metric]:
         "HTTP response) or `miss`",
         labels=["result"],
     )
-    for answer in GIVEN:
-        family.add_metric([answer], given[answer])
+    for result in RECEIVED_RESULTS:
+        family.add_metric([result], received[result])
     yield family
     yield CounterMetricFamily(
         "neurocache_peer_received_bytes",
         "Body bytes of cached objects received from peers, as announced by them",
-        value=asked["entry_bytes"],
+        value=sent["entry_bytes"],
     )
     yield CounterMetricFamily(
         "neurocache_peer_sent_bytes",
         "Body bytes of cached objects sent to peers",
-        value=given["entry_bytes"],
+        value=received["entry_bytes"],
     )
     yield GaugeMetricFamily(
         "neurocache_peer_connections",
         "Open connections from peers to the content port",
-        value=given["connections"],
+        value=received["connections"],
     )
 
 
@@ -189,8 +189,8 @@ class PurgeView(Protocol):
 class PurgeCollector(Collector):
     """Prometheus collector for purge lag and catch-up. `get_view` returns None if standalone."""
 
-    def __init__(self, find_view: Callable[[], PurgeView | None]) -> None:
-        self._find_view = find_view
+    def __init__(self, get_view: Callable[[], PurgeView | None]) -> None:
+        self._get_view = get_view
 
     def describe(self) -> Iterable[Metric]:
         """Return no descriptions, so that the registry does not collect at registration."""
@@ -198,7 +198,7 @@ class PurgeCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the purge lag and catch-up gauges, or nothing on a standalone node."""
-        view = self._find_view()
+        view = self._get_view()
         if view is None:
             return
         stats = view.purge_stats()

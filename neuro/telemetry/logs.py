@@ -24,7 +24,7 @@ QUEUE_RECORDS_MAX = 8_192
 STOP_TIMEOUT_S = 2
 """How long shutdown waits for a blocked output stream."""
 
-FROM_STRANGERS: Final = ("neuro.edge", "neuro.cluster", "neuro.cluster.transport")
+RATE_LIMITED_LOGGERS: Final = ("neuro.edge", "neuro.cluster", "neuro.cluster.transport")
 """Loggers that remote clients can trigger at any rate. Operator actions use other loggers. The
 messages are constants, so the table that counts them is bounded.
 """
@@ -83,7 +83,9 @@ class ConsoleFormatter(logging.Formatter):
         level = f"{record.levelname:<7}"
         if self._is_colored:
             level = f"\033[{_COLORS.get(record.levelname, '0')}m{level}\033[0m"
-        fields = "".join(f" {name}={_shown(value)}" for name, value in fields_of(record).items())
+        fields = "".join(
+            f" {name}={_format_value(value)}" for name, value in fields_of(record).items()
+        )
         line = f"{time} {level} {_printable(record.getMessage())}{fields}"
         return f"{line}\n{record.exc_text}" if record.exc_text else line
 
@@ -98,16 +100,16 @@ class RepetitionFilter(logging.Filter):
     def __init__(self) -> None:
         super().__init__()
         self._counts: dict[object, int] = {}  # By message, in the current minute.
-        self._left_out: dict[object, int] = {}  # By message, in the previous minute.
+        self._suppressed: dict[object, int] = {}  # By message, in the previous minute.
         self._ends_s = 0.0
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Whether the record is within its message's rate limit and should be written."""
-        if record.name not in FROM_STRANGERS or record.levelno < logging.INFO:
+        if record.name not in RATE_LIMITED_LOGGERS or record.levelno < logging.INFO:
             return True
         now_s = time.monotonic()
         if now_s >= self._ends_s:
-            self._left_out = {
+            self._suppressed = {
                 text: count - REPEATED_MAX
                 for text, count in self._counts.items()
                 if count > REPEATED_MAX
@@ -115,8 +117,8 @@ class RepetitionFilter(logging.Filter):
             self._counts.clear()
             self._ends_s = now_s + REPEATED_S
         count = self._counts[record.msg] = self._counts.get(record.msg, 0) + 1
-        if left_out := self._left_out.pop(record.msg, 0):
-            record.suppressed = left_out
+        if suppressed := self._suppressed.pop(record.msg, 0):
+            record.suppressed = suppressed
         return count <= REPEATED_MAX
 
 
@@ -229,7 +231,7 @@ def _plain(value: object) -> object:
     return value.decode("utf-8", "backslashreplace") if isinstance(value, bytes) else value
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     text = _printable(str(_plain(value)))
     return f'"{text}"' if " " in text or not text else text
 

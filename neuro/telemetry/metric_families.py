@@ -51,7 +51,7 @@ def gauge(name: str, text: str, value: float) -> GaugeMetricFamily:
     return GaugeMetricFamily(f"neurocache_{name}", text, value=value)
 
 
-def labelled(
+def labeled_counter(
     name: str, text: str, label: str, rows: Iterable[tuple[str, float]]
 ) -> CounterMetricFamily:
     """Build a Prometheus counter with one label, from pairs of label value and count."""

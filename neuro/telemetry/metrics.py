@@ -19,7 +19,13 @@ from prometheus_client.registry import Collector
 
 from neuro.telemetry.cluster_metrics import peer_metrics, store_metrics
 from neuro.telemetry.loop_lag import BUCKETS_S, LoopLag
-from neuro.telemetry.metric_families import counter, gauge, histogram, labelled, power_buckets
+from neuro.telemetry.metric_families import (
+    counter,
+    gauge,
+    histogram,
+    labeled_counter,
+    power_buckets,
+)
 from neuro.telemetry.node_schema import Cache, Edge, Origin, SizeClass, Slab
 from neuro.telemetry.site_metrics import OTHER
 from neuro.telemetry.stat_fields import export_labeled_stats, export_stats
@@ -264,31 +270,31 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield from export_stats(Edge, stats)
     for key, name, text in _ENGINE_COUNTERS:
         yield counter(name, text, stats[key])
-    yield labelled(
+    yield labeled_counter(
         "requests",
         "Completed responses by cache status",
         "cache",
         ((name, stats["outcomes"][name]) for name in OUTCOMES),
     )
-    yield labelled(
+    yield labeled_counter(
         "responses",
         "Completed responses by HTTP status class",
         "status_class",
         ((f"{index}xx", stats["status_class"][index]) for index in range(1, 6)),
     )
-    yield labelled(
+    yield labeled_counter(
         "requests_rejected",
         "Requests rejected as malformed, too large or too slow, by HTTP status",
         "status",
         ((status, stats[f"rejected_{status}"]) for status in _REJECTIONS),
     )
-    yield labelled(
+    yield labeled_counter(
         "connection_timeouts",
         "Client connections closed by a timeout: `idle`, `send` or `body`",
         "phase",
         ((phase, stats[f"timeouts_{phase}"]) for phase in _TIMEOUT_PHASES),
     )
-    yield labelled(
+    yield labeled_counter(
         "access_events",
         "Access records of completed responses: `recorded`, `dropped`, or "
         "`text_dropped` (the request's URL and headers were lost)",
@@ -350,7 +356,7 @@ def slab_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield from export_stats(Slab, stats)
     for key, name, text in _SLAB_COUNTERS:
         yield counter(name, text, stats[key])
-    yield labelled(
+    yield labeled_counter(
         "fills",
         "Cache fills: `started` and `aborted`",
         "result",
@@ -405,7 +411,9 @@ def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metri
         }
     yield from export_labeled_stats(Origin, "origin", origins)
     for key, name, text in _UPSTREAM_COUNTERS:
-        yield labelled(name, text, "origin", ((o, stats[key]) for o, stats in origins.items()))
+        yield labeled_counter(
+            name, text, "origin", ((o, stats[key]) for o, stats in origins.items())
+        )
     errors = CounterMetricFamily(
         "neurocache_origin_errors",
         "Failed origin requests, by error code",

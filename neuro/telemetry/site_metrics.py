@@ -12,7 +12,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from neuro.telemetry import site_rollups as numbers
-from neuro.telemetry.metric_families import gauge, histogram, labelled
+from neuro.telemetry.metric_families import gauge, histogram, labeled_counter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -52,7 +52,9 @@ class SiteCollector(Collector):
         others = (0, *range(SITES_MAX + 1, len(found.rows)))
         sites[OTHER] = numbers.add_counts(map(found.read, others))
         for at, name, text in _COUNTERS:
-            yield labelled(name, text, "site", ((site, row[at]) for site, row in sites.items()))
+            yield labeled_counter(
+                name, text, "site", ((site, row[at]) for site, row in sites.items())
+            )
         responses = CounterMetricFamily(
             "neurocache_site_responses",
             "Completed responses of the site by HTTP status class",
@@ -93,7 +95,7 @@ class DnsCollector(Collector):
             "dns_listening", "1 if the node's name server is listening", dns["is_listening"]
         )
         text = "DNS queries: `udp`, `tcp` and `limited` (rate limited)"
-        yield labelled("dns_queries", text, "kind", dns["queries"].items())
+        yield labeled_counter("dns_queries", text, "kind", dns["queries"].items())
         nodes = GaugeMetricFamily(
             "neurocache_dns_nodes",
             "Nodes of the DNS zone by state; `live` nodes are in DNS rotation",

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     """Counts by the period's start in Unix seconds."""
 
 _ROW: Final = struct.Struct("=16Q")
-NOTHING: Final = (0,) * 16
+ZERO_COUNTS: Final = (0,) * 16
 REQUESTS, BYTES, HITS, LOOKUPS, STATUS_2XX, TIME_SUM_US, TIMES = 0, 1, 2, 3, 4, 8, 9
 TIME_BOUNDS_S: Final = tuple(4**index / 1_000 for index in range(6))
 OTHERS: Final = 0
@@ -36,7 +36,7 @@ OTHERS: Final = 0
 MINUTE_S, HOUR_S, DAY_S = 60, 3_600, 86_400
 SPANS: Final = {"hour": 60, "day": 24, "month": 30, "year": 12}
 """Periods per span, including the current one: minutes, hours, days and months in UTC."""
-_KEPT: Final = ("", "hours", "days", "months")
+_TIER_NAMES: Final = ("", "hours", "days", "months")
 _COUNTS: Final = tuple(SPANS.values())
 _MINUTES_SHARE: Final = 32
 """A minute's value may use 1/32 of the size limit of a longer tier."""
@@ -64,18 +64,18 @@ class SiteCounts(NamedTuple):
             at = row * size
             if self.data[at : at + size] != before[at : at + size]:
                 more = tuple(map(sub, self.read(row), _ROW.unpack_from(before, at)))
-                add_sites(sites, {number_site(title): more})
+                add_sites(sites, {hash_site_name(title): more})
         return sites
 
 
-def number_site(title: str) -> int:
+def hash_site_name(title: str) -> int:
     """Hash a site name to a 32-bit ID, which is the same on all nodes without coordination."""
     return int.from_bytes(blake2b(title.encode(), digest_size=4).digest()) if title else OTHERS
 
 
 def add_counts(rows: Iterable[Counts]) -> Counts:
     """Sum rows of traffic counters element by element."""
-    return tuple(map(sum, zip(NOTHING, *rows, strict=True)))
+    return tuple(map(sum, zip(ZERO_COUNTS, *rows, strict=True)))
 
 
 def add_sites(into: Sites, more: Sites) -> Sites:
@@ -85,26 +85,26 @@ def add_sites(into: Sites, more: Sites) -> Sites:
     return into
 
 
-def find_start(tier: int, time_s: int) -> int:
+def period_start(tier: int, time_s: int) -> int:
     """Return the Unix time at which the period containing `time_s` starts.
 
     Args:
         tier: 0 for a minute, 1 for an hour, 2 for a day, 3 for a month (UTC).
     """
     start_s = time_s - time_s % (MINUTE_S, HOUR_S, DAY_S, DAY_S)[tier]
-    is_month = tier == len(_KEPT) - 1
+    is_month = tier == len(_TIER_NAMES) - 1
     return start_s - (datetime.fromtimestamp(time_s, UTC).day - 1) * DAY_S * is_month
 
 
 def list_starts(tier: int, now_s: int) -> list[int]:
     """Return the start times of a tier's most recent periods up to `now_s`, oldest first."""
-    starts = [find_start(tier, now_s)]
+    starts = [period_start(tier, now_s)]
     while len(starts) < _COUNTS[tier]:
-        starts.append(find_start(tier, starts[-1] - 1))
+        starts.append(period_start(tier, starts[-1] - 1))
     return starts[::-1]
 
 
-class Book:
+class Rollup:
     """Read-only view of one node's stored per-site time series, which also computes its updates."""
 
     def __init__(self, values: Mapping[str, bytes], value_bytes_max: int) -> None:
@@ -116,10 +116,10 @@ class Book:
         if not tier:
             ring = (_unpack(value) for name, value in self._values.items() if name.isdecimal())
             return {start_s: sites for minute in ring for start_s, sites in minute.items()}
-        periods = self._read_kept(tier)
+        periods = self._read_stored(tier)
         last_s = max(periods, default=0)
         for time_s, sites in self.read(tier - 1).items():
-            if (start_s := find_start(tier, time_s)) > last_s:
+            if (start_s := period_start(tier, time_s)) > last_s:
                 add_sites(periods.setdefault(start_s, {}), sites)
         return periods
 
@@ -130,17 +130,17 @@ class Book:
         tiers.
         """
         due = {}
-        for tier in range(len(_KEPT) - 1, 0, -1):
-            running_s = find_start(tier, now_s)
+        for tier in range(len(_TIER_NAMES) - 1, 0, -1):
+            running_s = period_start(tier, now_s)
             ended = sorted(each for each in self.read(tier).items() if each[0] < running_s)
-            if ended and ended[-1][0] > max(self._read_kept(tier), default=0):
+            if ended and ended[-1][0] > max(self._read_stored(tier), default=0):
                 # Keep one extra period, because a month can have 31 days.
-                due[_KEPT[tier]] = _pack(dict(ended[-_COUNTS[tier] - 1 :]), self._bytes_max)
+                due[_TIER_NAMES[tier]] = _pack(dict(ended[-_COUNTS[tier] - 1 :]), self._bytes_max)
         return due
 
-    def find_open_minute(self) -> int:
+    def first_open_minute(self) -> int:
         """Return the start time of the earliest minute that can still receive counts."""
-        return max([max(self._read_kept(1), default=0) + HOUR_S, *self.read(0)])
+        return max([max(self._read_stored(1), default=0) + HOUR_S, *self.read(0)])
 
     def add_minute(self, time_s: int, sites: Sites) -> tuple[str, bytes]:
         """Add per-site counts to the minute at `time_s`, and return the name and value to store.
@@ -148,7 +148,7 @@ class Book:
         If the clock has gone back, the counts go to a later minute, because closed periods never
         change.
         """
-        start_s = max(find_start(0, time_s), self.find_open_minute())
+        start_s = max(period_start(0, time_s), self.first_open_minute())
         name = str(start_s // MINUTE_S % _COUNTS[0])
         before = _unpack(self._values.get(name, b"")).get(start_s, {})
         return name, _pack({start_s: add_sites(before, sites)}, self._bytes_max // _MINUTES_SHARE)
@@ -158,15 +158,15 @@ class Book:
 
         Call this only after `close_periods` has nothing left to store.
         """
-        oldest_s = dict.fromkeys(_KEPT, list_starts(len(_KEPT) - 1, now_s)[0])
+        oldest_s = dict.fromkeys(_TIER_NAMES, list_starts(len(_TIER_NAMES) - 1, now_s)[0])
         return [
             name
             for name, value in self._values.items()
             if max(_unpack(value), default=0) < oldest_s.get(name, now_s - 2 * HOUR_S)
         ]
 
-    def _read_kept(self, tier: int) -> Periods:
-        return _unpack(self._values.get(_KEPT[tier], b""))
+    def _read_stored(self, tier: int) -> Periods:
+        return _unpack(self._values.get(_TIER_NAMES[tier], b""))
 
 
 def _pack(periods: Periods, bytes_max: int) -> bytes:

@@ -50,7 +50,7 @@ class SpanExporter:
         self._thread = threading.Thread(target=self._run, name="traces", daemon=True)
         self._thread.start()
 
-    def take(self, span: Span) -> None:
+    def record(self, span: Span) -> None:
         """Queue a finished span for export, or drop it if the queue is full."""
         try:
             self._waiting.put_nowait(span)
@@ -82,14 +82,14 @@ class SpanExporter:
         try:
             status = post(self._url, render(spans, self._node))
         except (OSError, http.client.HTTPException) as error:
-            self._tell_loss(len(spans), str(error))
+            self._log_loss(len(spans), str(error))
             return
         if status // 100 == 2:
             self.sent += len(spans)
         else:
-            self._tell_loss(len(spans), f"status {status}")
+            self._log_loss(len(spans), f"status {status}")
 
-    def _tell_loss(self, count: int, reason: str) -> None:
+    def _log_loss(self, count: int, reason: str) -> None:
         self.lost += count
         if time.monotonic() - self._warned_s >= WARN_INTERVAL_S:
             self._warned_s = time.monotonic()
@@ -111,9 +111,9 @@ def post(url: str, body: bytes) -> int:
     connection = kind(parts.netloc, timeout=TIMEOUT_S)
     try:
         connection.request("POST", _PATH, body, {"Content-Type": "application/json"})
-        answer = connection.getresponse()
-        answer.read()
-        return answer.status
+        response = connection.getresponse()
+        response.read()
+        return response.status
     finally:
         connection.close()
 
@@ -126,7 +126,7 @@ def render(spans: Sequence[Span], node: str) -> bytes:
     document = {
         "resourceSpans": [
             {
-                "resource": {"attributes": _list_facts(resource)},
+                "resource": {"attributes": _encode_attributes(resource)},
                 "scopeSpans": [
                     {"scope": {"name": "neurocache"}, "spans": [_describe(span) for span in spans]}
                 ],
@@ -143,16 +143,16 @@ def _describe(span: Span) -> dict[str, Any]:
         "spanId": span.id,
         "parentSpanId": span.parent,
         "name": span.name,
-        "kind": _KIND_SERVER if "http.request.method" in span.facts else kind,
+        "kind": _KIND_SERVER if "http.request.method" in span.attributes else kind,
         "startTimeUnixNano": str(span.started_ns),
         "endTimeUnixNano": str(span.ended_ns),
-        "attributes": _list_facts(span.facts),
+        "attributes": _encode_attributes(span.attributes),
         "status": {"code": _STATUS_ERROR, "message": span.failure} if span.failure else {},
     }
 
 
-def _list_facts(facts: dict[str, Any]) -> list[dict[str, Any]]:
-    return [{"key": name, "value": _wrap(value)} for name, value in facts.items()]
+def _encode_attributes(attributes: dict[str, Any]) -> list[dict[str, Any]]:
+    return [{"key": name, "value": _wrap(value)} for name, value in attributes.items()]
 
 
 def _wrap(value: str | int | bool) -> dict[str, Any]:

@@ -26,8 +26,8 @@ _IS_SAMPLED: Final = 1
 TEXT_LENGTH_MAX: Final = 1_024
 """Maximum length of an attribute value. Thousands of spans can be queued, and URLs can be long."""
 
-Line = tuple[bytes, bytes]
-Facts = dict[str, str | int | bool]
+Header = tuple[bytes, bytes]
+Attributes = dict[str, str | int | bool]
 
 
 class Recorder(Protocol):
@@ -36,7 +36,7 @@ class Recorder(Protocol):
     every: int
     """Sample one in this many requests that have no `traceparent`; 0 for none."""
 
-    def take(self, span: Span) -> None:
+    def record(self, span: Span) -> None:
         """Accept a finished span without blocking."""
         ...
 
@@ -45,7 +45,7 @@ class Span:
     """A trace span: one timed operation, from the object's creation until `end`."""
 
     __slots__ = (
-        *("_recorder", "ended_ns", "facts", "failure", "id", "is_client", "name"),
+        *("_recorder", "ended_ns", "attributes", "failure", "id", "is_client", "name"),
         *("parent", "started_ns", "trace"),
     )
 
@@ -56,7 +56,7 @@ class Span:
         self.parent = parent  # Empty for a root span.
         self.id = secrets.token_hex(8)
         self.is_client = False  # Whether it covers an outgoing request.
-        self.facts: Facts = {}
+        self.attributes: Attributes = {}
         self.failure = ""
         self.started_ns = time.time_ns()
         self.ended_ns = 0
@@ -65,23 +65,23 @@ class Span:
         """Start a child span of this span."""
         return Span(self._recorder, name, self.trace, self.id)
 
-    def end(self, facts: Mapping[str, str | int | bool], failure: str = "") -> None:
+    def end(self, attributes: Mapping[str, str | int | bool], failure: str = "") -> None:
         """Finish the span with these attributes and pass it to the recorder. Later calls do
         nothing.
         """
         if not self.ended_ns:
             self.ended_ns = time.time_ns()
-            self.facts |= {
-                name: fact[:TEXT_LENGTH_MAX] if isinstance(fact, str) else fact
-                for name, fact in facts.items()
+            self.attributes |= {
+                name: value[:TEXT_LENGTH_MAX] if isinstance(value, str) else value
+                for name, value in attributes.items()
             }
             self.failure = failure
-            self._recorder.take(self)
+            self._recorder.record(self)
 
-    def mark(self, lines: Iterable[Line]) -> list[Line]:
+    def inject(self, headers: Iterable[Header]) -> list[Header]:
         """Return the headers of an outgoing request with `traceparent` set to this span."""
         value = f"00-{self.trace}-{self.id}-01".encode("ascii")
-        return [*(line for line in lines if line[0].lower() != PARENT), (PARENT, value)]
+        return [*(header for header in headers if header[0].lower() != PARENT), (PARENT, value)]
 
 
 CURRENT: Final[ContextVar[Span | None]] = ContextVar("span", default=None)
@@ -107,7 +107,7 @@ def is_tracing() -> bool:
     return bool(_recorders)
 
 
-def begin_request(name: str, lines: Iterable[Line]) -> Span | None:
+def begin_request(name: str, headers: Iterable[Header]) -> Span | None:
     """Start the span for an incoming request with these headers, or return None if not sampled.
 
     A malformed or repeated `traceparent` is ignored (W3C Trace Context, sections 3.2 and 4.3).
@@ -115,7 +115,7 @@ def begin_request(name: str, lines: Iterable[Line]) -> Span | None:
     if not _recorders:
         return None
     recorder = _recorders[0]
-    found = [value for field, value in lines if field.lower() == PARENT]
+    found = [value for field, value in headers if field.lower() == PARENT]
     match = _VALUE.fullmatch(found[0]) if len(found) == 1 else None
     if match is None or (match[1] == b"00" and match[5]):
         if not recorder.every or random.randrange(recorder.every):

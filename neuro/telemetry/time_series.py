@@ -56,7 +56,7 @@ def read_counters(engine: Mapping[str, Any], origins: Mapping[str, Mapping[str, 
     )
 
 
-def find_quantile(durations: Sequence[int], share: float) -> float | None:
+def estimate_quantile(durations: Sequence[int], share: float) -> float | None:
     """Estimate a latency quantile in seconds from a power-of-two histogram; None if it is empty.
 
     `share` is between 0 and 1. The value is interpolated logarithmically within its bucket.
@@ -95,7 +95,7 @@ class _Tier:
             for new, old in zip(counters.rates, before.rates, strict=True)
         ]
         grown = [new - old for new, old in zip(counters.durations, before.durations, strict=True)]
-        quantiles = [find_quantile(grown, share) or 0.0 for share in _QUANTILES]
+        quantiles = [estimate_quantile(grown, share) or 0.0 for share in _QUANTILES]
         self.points.append((round(wall_s, 1), *rates, *(round(s, 7) for s in quantiles)))
 
 

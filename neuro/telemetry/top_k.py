@@ -14,56 +14,58 @@ WINDOWS: Final = 5
 NAMES_MAX: Final = 4_096
 """Maximum names per window. Beyond it, the lower-ranked half is dropped."""
 
-Figures = list[int]
+Counters = list[int]
 CAPACITY: Final = 1_000
 
 
-def find_largest(names: Mapping[str, Figures], count: int) -> dict[str, Figures]:
+def select_top(names: Mapping[str, Counters], count: int) -> dict[str, Counters]:
     """Return the `count` entries with the largest first counter, in descending order."""
     return dict(heapq.nlargest(count, names.items(), key=lambda item: item[1][0]))
 
 
-def add_up(
-    windows: Iterable[Mapping[str, Figures]], is_wanted: Callable[[str], bool] | None = None
-) -> dict[str, Figures]:
+def sum_windows(
+    windows: Iterable[Mapping[str, Counters]], is_wanted: Callable[[str], bool] | None = None
+) -> dict[str, Counters]:
     """Sum each name's counters over all windows, for the names that `is_wanted` accepts."""
-    together: dict[str, Figures] = {}
+    together: dict[str, Counters] = {}
     for names in windows:
-        for name, figures in names.items():
-            known = together.setdefault(name, [0] * len(figures))
-            for index, value in enumerate(figures):
+        for name, values in names.items():
+            known = together.setdefault(name, [0] * len(values))
+            for index, value in enumerate(values):
                 known[index] += value
     if is_wanted is None:
         return together
-    return {name: figures for name, figures in together.items() if is_wanted(name)}
+    return {name: values for name, values in together.items() if is_wanted(name)}
 
 
 class Ranking:
     """Counters by name over a sliding 5-minute window, for top-k queries."""
 
     def __init__(self) -> None:
-        self._windows: deque[dict[str, Figures]] = deque([{}], maxlen=WINDOWS)
+        self._windows: deque[dict[str, Counters]] = deque([{}], maxlen=WINDOWS)
         self._begun_s = 0.0
 
-    def add(self, now_s: float, name: str, *figures: int) -> None:
+    def add(self, now_s: float, name: str, *values: int) -> None:
         """Add `values` to the counters of `name`. The first counter determines the rank."""
         if now_s - self._begun_s >= WINDOW_S:
             passed = int((now_s - self._begun_s) / WINDOW_S)
             self._windows.extend({} for _ in range(min(passed, WINDOWS)))
             self._begun_s = now_s
         window = self._windows[-1]
-        known = window.setdefault(name, [0] * len(figures))
-        for index, value in enumerate(figures):
+        known = window.setdefault(name, [0] * len(values))
+        for index, value in enumerate(values):
             known[index] += value
         if len(window) > NAMES_MAX:
-            self._windows[-1] = find_largest(window, NAMES_MAX // 2)
+            self._windows[-1] = select_top(window, NAMES_MAX // 2)
 
     def rank(
         self, now_s: float, count: int, is_wanted: Callable[[str], bool] | None = None
-    ) -> dict[str, Figures]:
+    ) -> dict[str, Counters]:
         """Return the `count` top-ranked names of the last `WINDOWS` windows, with counters."""
         left = max(0, WINDOWS - int((now_s - self._begun_s) / WINDOW_S))
-        return find_largest(add_up(list(self._windows)[-left:] if left else (), is_wanted), count)
+        return select_top(
+            sum_windows(list(self._windows)[-left:] if left else (), is_wanted), count
+        )
 
 
 # -- The Space-Saving algorithm. Source: Metwally, Agrawal, El Abbadi, "Efficient Computation of

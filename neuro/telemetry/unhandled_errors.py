@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
 
 
-class Failures(logging.Handler):
+class UnhandledErrorCounter(logging.Handler):
     """Logging handler that counts the process's logged exceptions and remembers the latest."""
 
     def __init__(self, clock: Clock) -> None:

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.errors import UnitError
 from neuro.framing import FrameEncoder
 from neuro.testbed.errors import LocalClusterError
-from neuro.testbed.http_client import HOST, TIMEOUT_S, ask_for_hit
-from neuro.testbed.load.generator import LoadReport, measure_ceiling, run_load
+from neuro.testbed.http_client import HOST, TIMEOUT_S, fetch_until_hit
+from neuro.testbed.load.generator import LoadReport, measure_max_rate, run_load
 from neuro.testbed.load.traces import read_trace
-from neuro.testbed.load.workload import HOST_FIELD, Workload, make_trace, make_workload
+from neuro.testbed.load.workload import HOST_HEADER, Workload, make_trace, make_workload
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -72,13 +72,13 @@ class Bench:
             LocalClusterError: nobody can be asked.
         """
         workload = self.workload
-        targets = self._find_targets()
+        targets = self._select_targets()
         connections = connections or CONNECTIONS_PER_NODE * len(targets)
-        answer = self._warm(targets)
+        response = self._warm(targets)
         ceiling_per_s = 0.0
         if has_ceiling:
-            ceiling_per_s = measure_ceiling(
-                workload, answer, connections=connections, workers=workers
+            ceiling_per_s = measure_max_rate(
+                workload, response, connections=connections, workers=workers
             )
         report = run_load(
             workload,
@@ -94,7 +94,7 @@ class Bench:
         report.ceiling_per_s = ceiling_per_s
         return report
 
-    def _find_targets(self) -> list[tuple[int, int]]:
+    def _select_targets(self) -> list[tuple[int, int]]:
         """Nodes and their ports: all edges, or the leader's client port."""
         nodes = self._cluster.state.nodes
         if not self.workload.is_kv:
@@ -115,27 +115,27 @@ class Bench:
         """Has every node store what it is to have; an answer as the generator will see them."""
         if self.workload.is_kv:
             return FrameEncoder().encode({"id": 1, "ok": True, "value": bytes(256)})
-        answer = b"HTTP/1.1 200 OK\r\nContent-Length: 1024\r\n\r\n" + bytes(1_024)
+        response = b"HTTP/1.1 200 OK\r\nContent-Length: 1024\r\n\r\n" + bytes(1_024)
         try:
             for _, port in targets:
                 for path in self.workload.warm_paths:
-                    found = ask_for_hit(port, path, fields={"Host": HOST_FIELD})
+                    found = fetch_until_hit(port, path, headers={"Host": HOST_HEADER})
                     lines = [f"{name}: {value}" for name, value in found.fields.items()]
                     head = "\r\n".join(["HTTP/1.1 200 OK", *lines])
-                    answer = f"{head}\r\n\r\n".encode("latin-1") + found.body
+                    response = f"{head}\r\n\r\n".encode("latin-1") + found.body
         except (OSError, http.client.HTTPException) as error:
             raise LocalClusterError(
                 f"a node at {HOST} did not respond within {TIMEOUT_S:.0f} s: {error}",
                 hint="neurocache test status",
             ) from error
-        return answer
+        return response
 
 
 # -- What a measurement must reach: `p99<5ms`, `rate>10000`, `errors=0`, `hit_ratio>=0.9`.
 
 
 @dataclass(frozen=True)
-class Verdict:
+class TargetResult:
     """A rule, what was found, and whether that is enough."""
 
     rule: str
@@ -149,17 +149,19 @@ class Target:
 
     text: str
     name: str
-    sign: str
+    operator_text: str
     wanted: float
 
-    def judge(self, total: dict[str, Any]) -> Verdict:
+    def evaluate(self, total: dict[str, Any]) -> TargetResult:
         """Compares with the figures of all nodes together."""
         is_latency = self.name in _LATENCIES
         value = total["latency_ms"][self.name] if is_latency else total[self.name]
         if value is None or (is_latency and not total["requests"]):
-            return Verdict(self.text, "no responses received", passed=False)
+            return TargetResult(self.text, "no responses received", passed=False)
         found = f"{value:g} ms" if is_latency else f"{value:g}"
-        return Verdict(self.text, found, _COMPARE[self.sign](float(value), self.wanted))
+        return TargetResult(
+            self.text, found, _COMPARE[self.operator_text](float(value), self.wanted)
+        )
 
 
 def parse_target(text: str) -> Target:
@@ -176,12 +178,12 @@ def parse_target(text: str) -> Target:
             "value, such as `p99<5ms` or `rate>10000`",
             text=text,
         )
-    name, sign, number, unit = match.groups()
+    name, operator_text, number, unit = match.groups()
     if (name in _LATENCIES) != (unit in _MS) or (unit == "%" and name != "hit_ratio"):
         need = (
             "a latency requires the unit `us`, `ms` or `s`; of the others, only `hit_ratio` "
             "takes a unit (`%`)"
         )
         raise UnitError(f"invalid target `{text}`: {need}", text=text)
-    wanted = float(number) * _MS.get(unit or "", 1.0) / (100 if unit == "%" else 1)
-    return Target(text, name, sign, wanted)
+    threshold = float(number) * _MS.get(unit or "", 1.0) / (100 if unit == "%" else 1)
+    return Target(text, name, operator_text, threshold)

@@ -23,11 +23,17 @@ from neuro.cluster.pki.ca import TlsFiles
 from neuro.config.sections.cluster import CONTENT_PORT_OFFSET
 from neuro.testbed import ports
 from neuro.testbed.errors import LocalClusterError, NotReady
-from neuro.testbed.fault_proxy import give_order, isolate, read_order
+from neuro.testbed.fault_proxy import isolate, read_partition, set_partition
 from neuro.testbed.free_ports import reserve_port
-from neuro.testbed.http_client import ask_document, knows_all
-from neuro.testbed.process import ProcessId, find_strays, program_environment, program_words, spawn
-from neuro.testbed.state import ClusterState, NodeState, Place
+from neuro.testbed.http_client import fetch_json, has_discovered_all
+from neuro.testbed.process import (
+    ProcessId,
+    find_orphans,
+    program_command,
+    program_environment,
+    spawn,
+)
+from neuro.testbed.state import ClusterLocation, ClusterState, NodeState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -38,32 +44,32 @@ NODES_MAX: Final = 9
 READY_DEADLINE_S: Final = 60.0
 _POLL_S: Final = 0.05
 _LOG_TAIL_LINES: Final = 8
-ROLE_WORD: Final = "role"
+ROLE_SUBCOMMAND: Final = "role"
 """`neurocache test role ...`: how this program starts its own helpers."""
 
 
 class LocalCluster:
     """One cluster of this machine; every method that changes something saves the state."""
 
-    def __init__(self, place: Place, state: ClusterState) -> None:
-        self.place = place
+    def __init__(self, location: ClusterLocation, state: ClusterState) -> None:
+        self.location = location
         self.state = state
 
     @classmethod
-    def open(cls, place: Place) -> LocalCluster:
+    def open(cls, location: ClusterLocation) -> LocalCluster:
         """One that was started.
 
         Raises:
             NoSuchCluster: there is none.
         """
-        return cls(place, place.load())
+        return cls(location, location.load())
 
     # -- start and end
 
     @classmethod
     def plan(
         cls,
-        place: Place,
+        location: ClusterLocation,
         *,
         count: int,
         has_auto_ports: bool,
@@ -92,7 +98,7 @@ class LocalCluster:
         if not has_auto_ports:
             ports.check_free(nodes, origin_port=origin_port, has_relays=has_faults)
         state = ClusterState(
-            name=place.name,
+            name=location.name,
             transport=transport,
             origin_url=origin_url or f"http://127.0.0.1:{origin_port}",
             origin_port=origin_port,
@@ -101,7 +107,7 @@ class LocalCluster:
             created_at=datetime.now(UTC).isoformat(timespec="seconds"),
             nodes=nodes,
         )
-        cluster = cls(place, state)
+        cluster = cls(location, state)
         cluster._write_token()
         if transport == "quic":
             cluster._make_certificates()
@@ -120,16 +126,16 @@ class LocalCluster:
             self.state.origin = self.spawn_role("origin", str(self.state.origin_port))
             self.save()
         if self.state.has_faults:
-            self.state.relays = self.spawn_role("relays", str(self.place.directory))
+            self.state.relays = self.spawn_role("relays", str(self.location.directory))
             self.save()
         for node in self.state.nodes:
             self.spawn_node(node.id)
         for node in self.state.nodes:
             self.wait_until_ready(node.id)
             report(f"node {node.id} is ready")
-        self._wait_until_acquainted()
+        self._wait_for_discovery()
         if self.state.has_faults:
-            give_order(self.place, self.state, ())
+            set_partition(self.location, self.state, ())
 
     def stop(self) -> list[str]:
         """Ends everything and deletes it; names what had to be killed."""
@@ -137,13 +143,13 @@ class LocalCluster:
         for process in processes:
             if process.signal(signal.SIGTERM):
                 process.signal(signal.SIGCONT)
-        stubborn = [f"process {process.pid}" for process in processes if not process.stop()]
-        for mark in ("serve", ROLE_WORD):
-            for stray in find_strays(self.place.directory, mark):
+        killed = [f"process {process.pid}" for process in processes if not process.stop()]
+        for mark in ("serve", ROLE_SUBCOMMAND):
+            for stray in find_orphans(self.location.directory, mark):
                 stray.kill()
-                stubborn.append(f"process {stray.pid}, left by an interrupted command")
-        self.place.remove()
-        return stubborn
+                killed.append(f"process {stray.pid}, left by an interrupted command")
+        self.location.remove()
+        return killed
 
     # -- nodes
 
@@ -156,9 +162,9 @@ class LocalCluster:
         if self.state.has_faults:
             environment[VARIABLE] = str(self._delay_file(node_id))
         node.process = spawn(
-            [*(node.program or program_words()), *node.command],
-            directory=self.place.directory,
-            log=self.place.log_of(f"node-{node_id}"),
+            [*(node.program or program_command()), *node.command],
+            directory=self.location.directory,
+            log=self.location.log_path(f"node-{node_id}"),
             environment=environment,
         )
         node.is_paused = False
@@ -179,7 +185,7 @@ class LocalCluster:
                     f"node {node_id} exited: {self._tail(node_id)}",
                     hint=f"neurocache test logs {node_id}",
                 )
-            document = ask_document(node.admin, "/readyz")
+            document = fetch_json(node.admin, "/readyz")
             if document is not None and document.get("ready") is True:
                 return
             if document is not None:
@@ -190,11 +196,11 @@ class LocalCluster:
             hint=f"neurocache test logs {node_id}",
         )
 
-    def _wait_until_acquainted(self) -> None:
+    def _wait_for_discovery(self) -> None:
         """A node that is ready serves; until it knows of the others it does so by itself."""
         until_s = time.monotonic() + READY_DEADLINE_S
         for node in self.state.nodes:
-            while not knows_all(self.status(node.id), len(self.state.nodes)):
+            while not has_discovered_all(self.status(node.id), len(self.state.nodes)):
                 if time.monotonic() > until_s:
                     hint = f"neurocache test logs {node.id}"
                     raise NotReady(f"node {node.id} has not discovered all other nodes", hint=hint)
@@ -232,8 +238,8 @@ class LocalCluster:
         Raises:
             LocalClusterError: the cluster has no relays.
         """
-        pairs = read_order(self.place)[1] | isolate(self.state, node_id)
-        give_order(self.place, self.state, pairs)
+        pairs = read_partition(self.location)[1] | isolate(self.state, node_id)
+        set_partition(self.location, self.state, pairs)
 
     def slow_disk(self, node_id: int, delay_us: int) -> None:
         """Makes each sync of a node's log take longer.
@@ -254,8 +260,8 @@ class LocalCluster:
         """Ends every fault and starts what is dead; says what there was to do."""
         done = []
         if self.state.has_faults:
-            if read_order(self.place)[1]:
-                give_order(self.place, self.state, ())
+            if read_partition(self.location)[1]:
+                set_partition(self.location, self.state, ())
                 done.append("healed the network partition")
             for node in self.state.nodes:
                 if self._read_delay(node.id):
@@ -272,14 +278,14 @@ class LocalCluster:
             self.wait_until_ready(node.id)
         return done
 
-    def find_faults(self, node_id: int) -> list[str]:
+    def list_faults(self, node_id: int) -> list[str]:
         """What is done to a node now, in words for a table."""
         node, found = self.state.find_node(node_id), []
         if not node.process.is_running():
             return ["dead"]
         if node.is_paused:
             found.append("paused")
-        if isolate(self.state, node_id) <= read_order(self.place)[1]:
+        if isolate(self.state, node_id) <= read_partition(self.location)[1]:
             found.append("partitioned")
         if delay_us := self._read_delay(node_id):
             found.append(f"slow disk ({delay_us // 1_000} ms)")
@@ -290,7 +296,7 @@ class LocalCluster:
     def status(self, node_id: int, *, timeout_s: float = 2.0) -> dict[str, Any] | None:
         """A node's status document; None while it does not answer."""
         node = self.state.find_node(node_id)
-        return ask_document(node.admin, "/api/v1/status", timeout_s=timeout_s)
+        return fetch_json(node.admin, "/api/v1/status", timeout_s=timeout_s)
 
     def find_leader(self) -> int:
         """Who says that it leads, in the latest term; 0 when nobody does."""
@@ -314,11 +320,11 @@ class LocalCluster:
 
     def purge_token(self) -> str:
         """What purges need."""
-        return (self.place.directory / "purge.token").read_text(encoding="ascii").strip()
+        return (self.location.directory / "purge.token").read_text(encoding="ascii").strip()
 
     def save(self) -> None:
         """Writes the state down."""
-        self.place.save(self.state)
+        self.location.save(self.state)
 
     # -- parts
 
@@ -329,75 +335,75 @@ class LocalCluster:
             f"{each.id}={host}:{each.relay if has_relays else each.raft}/{each.client}"
             for each in self.state.nodes
         )
-        words = [
+        args = [
             *("serve", "--id", str(node.id), "--origin", self.state.origin_url),
             *("--edge", f"{host}:{node.edge}", "--admin", f"{host}:{node.admin}"),
             *("--memory", self.state.memory, "--threads", "1", "--shutdown-timeout", "10s"),
-            *("--data", str(self.place.directory / f"node-{node.id}")),
-            *("--purge-token-file", str(self.place.directory / "purge.token"), "--local-writes"),
+            *("--data", str(self.location.directory / f"node-{node.id}")),
+            *("--purge-token-file", str(self.location.directory / "purge.token"), "--local-writes"),
             *("--cluster-name", f"test-{self.state.name}", "--peers", peers),
         ]
         if has_relays:
-            words += ["--raft-bind", f"{host}:{node.raft}"]
+            args += ["--raft-bind", f"{host}:{node.raft}"]
         if node.content != node.raft + CONTENT_PORT_OFFSET:
-            words += ["--content-bind", f"{host}:{node.content}"]
+            args += ["--content-bind", f"{host}:{node.content}"]
         if self.state.transport == "quic":
-            words += ["--raft-transport", "quic"]
+            args += ["--raft-transport", "quic"]
             files = self._certificates(f"node-{node.id}")
-            words += [
+            args += [
                 "--cluster-tls-ca",
                 str(files.ca),
                 "--cluster-tls-cert",
                 str(files.certificate),
             ]
-            words += ["--cluster-tls-key", str(files.key)]
-        return words
+            args += ["--cluster-tls-key", str(files.key)]
+        return args
 
     def _write_token(self) -> None:
-        file = self.place.directory / "purge.token"
+        file = self.location.directory / "purge.token"
         file.touch(mode=0o600)
         file.write_text(secrets.token_urlsafe(24) + "\n", encoding="ascii")
 
     def _make_certificates(self) -> None:
-        ca.init_authority(self._authority())
+        ca.init_ca(self._ca_directory())
         for node in self.state.nodes:
-            ca.issue_node(self._authority(), node.id)
-        ca.issue_client(self._authority(), "test")
+            ca.issue_node(self._ca_directory(), node.id)
+        ca.issue_client(self._ca_directory(), "test")
 
-    def _authority(self) -> Path:
-        return self.place.directory / "ca"
+    def _ca_directory(self) -> Path:
+        return self.location.directory / "ca"
 
     def _certificates(self, name: str) -> TlsFiles:
-        directory = self._authority()
+        directory = self._ca_directory()
         return TlsFiles(directory / "ca.pem", directory / f"{name}.pem", directory / f"{name}.key")
 
     def _delay_file(self, node_id: int) -> Path:
-        return self.place.directory / f"node-{node_id}.delay"
+        return self.location.directory / f"node-{node_id}.delay"
 
     def _read_delay(self, node_id: int) -> int:
         with suppress(OSError, ValueError):
             return int(self._delay_file(node_id).read_text(encoding="ascii"))
         return 0
 
-    def spawn_role(self, role: str, *words: str) -> ProcessId:
+    def spawn_role(self, role: str, *args: str) -> ProcessId:
         """Starts a helper process of this program; the caller writes down which it is."""
         return spawn(
-            [*program_words(), "test", ROLE_WORD, role, *words],
-            directory=self.place.directory,
-            log=self.place.log_of(role),
+            [*program_command(), "test", ROLE_SUBCOMMAND, role, *args],
+            directory=self.location.directory,
+            log=self.location.log_path(role),
             environment=program_environment(),
         )
 
     def _tail(self, node_id: int) -> str:
         with suppress(OSError):
-            text = self.place.log_of(f"node-{node_id}").read_text(
+            text = self.location.log_path(f"node-{node_id}").read_text(
                 encoding="utf-8", errors="replace"
             )
             return "\n  ".join(text.splitlines()[-_LOG_TAIL_LINES:])
         return "no log file"
 
 
-def show_command(node: NodeState) -> str:
+def format_command(node: NodeState) -> str:
     """The command as it can be typed."""
     return shlex.join(["neurocache", *node.command])
 
@@ -407,16 +413,16 @@ def show_command(node: NodeState) -> str:
 
 @contextlib.contextmanager
 def running_cluster(
-    directory: Path, name: str = "temporary", **wanted: Any
+    directory: Path, name: str = "temporary", **options: Any
 ) -> Iterator[LocalCluster]:
     """A cluster below a directory, on free ports; `wanted` as `LocalCluster.plan` takes it.
 
     Raises:
         LocalClusterError: it can not be started.
     """
-    place = Place(name, directory)
-    with place.locked():
-        cluster = LocalCluster.plan(place, has_auto_ports=True, **wanted)
+    location = ClusterLocation(name, directory)
+    with location.locked():
+        cluster = LocalCluster.plan(location, has_auto_ports=True, **options)
         try:
             cluster.start()
             yield cluster

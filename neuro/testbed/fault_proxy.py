@@ -22,9 +22,9 @@ from neuro.testbed.errors import LocalClusterError, NotReady
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from neuro.testbed.state import ClusterState, Place
+    from neuro.testbed.state import ClusterLocation, ClusterState
 
-_ORDER_NAME: Final = "partition.json"
+_PARTITION_NAME: Final = "partition.json"
 _DONE_NAME: Final = "partition.done"
 _POLL_S: Final = 0.05
 _DONE_DEADLINE_S: Final = 10.0
@@ -37,15 +37,15 @@ _HOST: Final = "127.0.0.1"
 UNKNOWN_SENDER: Final = 0
 
 
-async def run_relays(place: Place) -> None:
+async def run_relays(location: ClusterLocation) -> None:
     """Relays in front of every member, until it is cancelled.
 
     Raises:
         OSError: a port is taken.
     """
-    state = place.load()
+    state = location.load()
     is_udp = state.transport == "quic"
-    senders = _Senders(place, is_udp=is_udp)
+    senders = _Senders(location, is_udp=is_udp)
     relays = {}
     for node in state.nodes:
         target = ("127.0.0.1", node.raft)
@@ -55,10 +55,10 @@ async def run_relays(place: Place) -> None:
     done = -1
     try:
         while True:
-            sequence, pairs = read_order(place)
+            sequence, pairs = read_partition(location)
             if sequence != done:
-                _carry_out(relays, pairs)
-                (place.directory / _DONE_NAME).write_text(str(sequence), encoding="ascii")
+                _apply_partition(relays, pairs)
+                (location.directory / _DONE_NAME).write_text(str(sequence), encoding="ascii")
                 done = sequence
             await asyncio.sleep(_POLL_S)
     finally:
@@ -66,25 +66,25 @@ async def run_relays(place: Place) -> None:
             await relay.close()
 
 
-def _carry_out(relays: dict[int, Relay], pairs: set[Pair]) -> None:
+def _apply_partition(relays: dict[int, Relay], pairs: set[Pair]) -> None:
     for node, relay in relays.items():
-        blocked = {sender for sender, hearer in pairs if hearer == node}
+        blocked = {sender for sender, receiver in pairs if receiver == node}
         if blocked:
             relay.block(blocked)
         else:
-            relay.mend()
+            relay.heal()
 
 
-def read_order(place: Place) -> tuple[int, set[Pair]]:
+def read_partition(location: ClusterLocation) -> tuple[int, set[Pair]]:
     """Number and content of the order in force."""
     try:
-        document = json.loads((place.directory / _ORDER_NAME).read_text(encoding="utf-8"))
+        document = json.loads((location.directory / _PARTITION_NAME).read_text(encoding="utf-8"))
         return int(document["sequence"]), {(int(a), int(b)) for a, b in document["blocked"]}
     except (OSError, ValueError, KeyError, TypeError):
         return 0, set()
 
 
-def give_order(place: Place, state: ClusterState, pairs: Iterable[Pair]) -> None:
+def set_partition(location: ClusterLocation, state: ClusterState, pairs: Iterable[Pair]) -> None:
     """Holds up what these pairs say, and nothing else; returns when that is in force.
 
     Raises:
@@ -96,15 +96,15 @@ def give_order(place: Place, state: ClusterState, pairs: Iterable[Pair]) -> None
             f"cannot partition the network: cluster `{state.name}` has fault injection disabled",
             hint="start it with `neurocache test start --faults`",
         )
-    sequence = read_order(place)[0] + 1
+    sequence = read_partition(location)[0] + 1
     document = {"sequence": sequence, "blocked": sorted(pairs)}
-    draft = place.directory / f"{_ORDER_NAME}.new"
-    draft.write_text(json.dumps(document), encoding="utf-8")
-    draft.replace(place.directory / _ORDER_NAME)
+    temporary = location.directory / f"{_PARTITION_NAME}.new"
+    temporary.write_text(json.dumps(document), encoding="utf-8")
+    temporary.replace(location.directory / _PARTITION_NAME)
     until_s = time.monotonic() + _DONE_DEADLINE_S
     while time.monotonic() < until_s:
         with contextlib.suppress(OSError, ValueError):
-            if int((place.directory / _DONE_NAME).read_text(encoding="ascii")) == sequence:
+            if int((location.directory / _DONE_NAME).read_text(encoding="ascii")) == sequence:
                 return
         time.sleep(_POLL_S / 2)
     raise NotReady("the fault injection relays did not respond", hint="neurocache test logs relays")
@@ -119,8 +119,8 @@ def isolate(state: ClusterState, node: int) -> set[Pair]:
 class _Senders:
     """Which node owns a local port, as /proc shows it to their own user."""
 
-    def __init__(self, place: Place, *, is_udp: bool) -> None:
-        self._place = place
+    def __init__(self, location: ClusterLocation, *, is_udp: bool) -> None:
+        self._location = location
         self._tables = _TABLES[is_udp]
 
     def find(self, port: int) -> int:
@@ -129,7 +129,7 @@ class _Senders:
         if not inodes:
             return UNKNOWN_SENDER
         try:
-            nodes = self._place.load().nodes
+            nodes = self._location.load().nodes
         except LocalClusterError:
             return UNKNOWN_SENDER
         for node in nodes:
@@ -169,7 +169,7 @@ def _holds_one_of(pid: int, sockets: set[str]) -> bool:
 # address. It needs no privilege, unlike packet filters.
 
 
-def _know_nobody(_port: int) -> int:
+def _unknown_sender(_port: int) -> int:
     return UNKNOWN_SENDER
 
 
@@ -190,7 +190,7 @@ class Relay:
         *,
         is_udp: bool,
         port: int = 0,
-        find_sender: Callable[[int], int] = _know_nobody,
+        find_sender: Callable[[int], int] = _unknown_sender,
     ) -> None:
         """Binds nothing yet.
 
@@ -242,13 +242,13 @@ class Relay:
         self._blocked = frozenset(senders)
         self._wake()
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """Everything passes."""
         self._is_cut = False
         self._blocked = frozenset()
         self._wake()
 
-    def holds_up(self, source: _Source) -> bool:
+    def is_blocked(self, source: _Source) -> bool:
         """Whether what comes from there does not pass now."""
         if not self._blocked or self._is_cut:
             return self._is_cut
@@ -285,19 +285,19 @@ class Relay:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
         self._writers.add(writer)
-        far: asyncio.StreamWriter | None = None
+        upstream: asyncio.StreamWriter | None = None
         try:
             port = writer.get_extra_info("peername")[1]
             source = _Source(port, self.find_sender(port))
-            far_reader, far = await asyncio.open_connection(*self._target)
-            self._writers.add(far)
+            upstream_reader, upstream = await asyncio.open_connection(*self._target)
+            self._writers.add(upstream)
             await asyncio.gather(
-                self._pump(reader, far, source), self._pump(far_reader, writer, source)
+                self._pump(reader, upstream, source), self._pump(upstream_reader, writer, source)
             )
         except (OSError, asyncio.CancelledError):
             pass
         finally:
-            for end in (writer, far):
+            for end in (writer, upstream):
                 if end is not None:
                     self._writers.discard(end)
                     end.transport.abort()
@@ -306,9 +306,9 @@ class Relay:
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, source: _Source
     ) -> None:
         while data := await reader.read(_READ_BYTES):
-            if self.holds_up(source):
+            if self.is_blocked(source):
                 async with self._changed:
-                    await self._changed.wait_for(lambda: not self.holds_up(source))
+                    await self._changed.wait_for(lambda: not self.is_blocked(source))
             self.passed_bytes += len(data)
             writer.write(data)
             await writer.drain()
@@ -336,15 +336,15 @@ class _UdpFront(asyncio.DatagramProtocol):
         if back is None:
             source = _Source(addr[1], self._relay.find_sender(addr[1]))
             back = self._backs[addr] = _UdpBack(self, addr, source, self._target)
-        if self._relay.holds_up(back.source):
+        if self._relay.is_blocked(back.source):
             return
         self._relay.passed_bytes += len(data)
         with contextlib.suppress(OSError):
             back.send(data)
 
-    def answer(self, data: bytes, addr: Any, source: _Source) -> None:
+    def send_reply(self, data: bytes, addr: Any, source: _Source) -> None:
         """A datagram of the target goes back, unless it is held up."""
-        if not self._relay.holds_up(source):
+        if not self._relay.is_blocked(source):
             self._transport.sendto(data, addr)
 
 
@@ -369,4 +369,4 @@ class _UdpBack:
     def _read(self) -> None:
         with contextlib.suppress(OSError):
             while True:
-                self._front.answer(self._socket.recv(_READ_BYTES), self._addr, self.source)
+                self._front.send_reply(self._socket.recv(_READ_BYTES), self._addr, self.source)

@@ -30,7 +30,7 @@ _RANGE_FILE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 _held: dict[int, int] = {}  # port: descriptor, which only the end of the process closes
 
 
-def find_gap(first: int, last: int) -> range:
+def choose_port_range(first: int, last: int) -> range:
     """The widest run of ports outside `first`..`last`, which the kernel gives away itself.
 
     Where there is none worth the name, all of them: the reservation still holds among tests.
@@ -53,11 +53,11 @@ def reserve_port(following: int = 0) -> int:
         first, last = map(int, _RANGE_FILE.read_text(encoding="ascii").split())
     except OSError:
         first, last = 32_768, 60_999
-    ports = find_gap(first, last)
+    ports = choose_port_range(first, last)
     # Not `random`: a test that seeds it would make two processes walk the same way.
-    chance = random.SystemRandom()
+    rng = random.SystemRandom()
     for _ in range(ATTEMPT_COUNT_MAX):
-        port = chance.choice(ports)
+        port = rng.choice(ports)
         row = range(port, port + following + 1)
         if all(each in ports and each not in _held and _try_reserve(each) for each in row):
             return port

@@ -10,7 +10,7 @@ import json
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.testbed.origin import FIGURES_PATH
+from neuro.testbed.origin import STATS_PATH
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -22,7 +22,7 @@ HIT_TRIES: Final = 3
 
 
 @dataclass(frozen=True)
-class Answer:
+class Response:
     """One response; names of fields are in lower case."""
 
     status: int
@@ -43,15 +43,15 @@ class Answer:
         return json.loads(self.body)
 
 
-def ask(
+def fetch(
     port: int,
     path: str,
     *,
     method: str = "GET",
     body: bytes | None = None,
-    fields: Mapping[str, str] | None = None,
+    headers: Mapping[str, str] | None = None,
     timeout_s: float = TIMEOUT_S,
-) -> Answer:
+) -> Response:
     """One request.
 
     Raises:
@@ -59,15 +59,15 @@ def ask(
     """
     connection = http.client.HTTPConnection(HOST, port, timeout=timeout_s)
     try:
-        connection.request(method, path, body, dict(fields or {}))
+        connection.request(method, path, body, dict(headers or {}))
         response = connection.getresponse()
         names = {name.lower(): value for name, value in response.getheaders()}
-        return Answer(response.status, names, response.read())
+        return Response(response.status, names, response.read())
     finally:
         connection.close()
 
 
-def ask_for_hit(port: int, path: str, *, fields: Mapping[str, str] | None = None) -> Answer:
+def fetch_until_hit(port: int, path: str, *, headers: Mapping[str, str] | None = None) -> Response:
     """The first answer that the node has itself, or the last one that it has not.
 
     Where nodes share, a key's owner keeps what it gets, the others do from a second request on.
@@ -75,34 +75,34 @@ def ask_for_hit(port: int, path: str, *, fields: Mapping[str, str] | None = None
     Raises:
         OSError, http.client.HTTPException: no connection, or no whole answer.
     """
-    answer = ask(port, path, fields=fields)
+    response = fetch(port, path, headers=headers)
     for _ in range(HIT_TRIES - 1):
-        if answer.is_hit:
+        if response.is_hit:
             break
-        answer = ask(port, path, fields=fields)
-    return answer
+        response = fetch(port, path, headers=headers)
+    return response
 
 
-def ask_origin(port: int) -> dict[str, int]:
+def fetch_origin_stats(port: int) -> dict[str, int]:
     """What the demo origin has counted: `requests` and `body_bytes`.
 
     Raises:
         OSError, http.client.HTTPException: it does not answer.
     """
-    figures: dict[str, int] = ask(port, FIGURES_PATH).json()
-    return figures
+    stats: dict[str, int] = fetch(port, STATS_PATH).json()
+    return stats
 
 
-def ask_document(port: int, path: str, *, timeout_s: float = 2.0) -> dict[str, Any] | None:
+def fetch_json(port: int, path: str, *, timeout_s: float = 2.0) -> dict[str, Any] | None:
     """A JSON object of the admin port, whatever its status; None when there is no such answer."""
     try:
-        document = ask(port, path, timeout_s=timeout_s).json()
+        document = fetch(port, path, timeout_s=timeout_s).json()
     except (OSError, http.client.HTTPException, ValueError):
         return None
     return document if isinstance(document, dict) else None
 
 
-def knows_all(status: dict[str, Any] | None, count: int) -> bool:
+def has_discovered_all(status: dict[str, Any] | None, count: int) -> bool:
     """Whether the node with this status document shares with all `count` of its cluster."""
     if status is None:
         return False

@@ -28,7 +28,7 @@ class Operation:
     expected: str = ""
     result: str = ""
 
-    def take_effect(self, state: str) -> str | None:
+    def apply(self, state: str) -> str | None:
         """The state afterwards; None when the result does not fit that state."""
         if self.kind == "read":
             return state if self.result == state else None
@@ -80,7 +80,7 @@ def is_linearizable(history: list[Operation]) -> bool:
             operation = operations[i]
             if operation.start > horizon:
                 continue
-            after = operation.take_effect(state)
+            after = operation.apply(state)
             if after is None:
                 continue
             step = (done | 1 << i, after)

@@ -27,7 +27,7 @@ from functools import lru_cache
 from typing import Final, cast
 from urllib.parse import parse_qs, urlsplit
 
-FIGURES_PATH: Final = "/_figures"
+STATS_PATH: Final = "/_figures"
 _TTL_S: Final = 3_600
 _BYTES_MAX: Final = 256 << 20
 _DELAY_MS_MAX: Final = 60_000
@@ -35,7 +35,7 @@ _HEAD_BYTES_MAX: Final = 64 << 10
 _SIZE_STEP: Final = 256
 _IF_NONE_MATCH: Final = re.compile(rb"\r\nif-none-match: *([^\r]+)", re.IGNORECASE)
 _ACCEPTS_GZIP: Final = re.compile(rb"\r\naccept-encoding:[^\r]*gzip", re.IGNORECASE)
-_CACHED_ANSWERS: Final = 4_096
+_CACHED_RESPONSES: Final = 4_096
 
 
 def make_body(path: str, size_bytes: int) -> bytes:
@@ -44,18 +44,18 @@ def make_body(path: str, size_bytes: int) -> bytes:
     return (seed * (size_bytes // len(seed) + 1))[:size_bytes]
 
 
-def find_size(path: str) -> int:
+def default_body_size(path: str) -> int:
     """The size of a body when the query does not say: 256 bytes to 32 KiB, rather small."""
     number = zlib.crc32(path.encode())
     return _SIZE_STEP << (number % 8) if number % 3 else _SIZE_STEP << (number % 4)
 
 
-@lru_cache(maxsize=_CACHED_ANSWERS)
-def make_answer(target: str, accepts_gzip: bool = False) -> tuple[bytes, bytes, int]:
+@lru_cache(maxsize=_CACHED_RESPONSES)
+def make_response(target: str, accepts_gzip: bool = False) -> tuple[bytes, bytes, int]:
     """Head, body and delay in milliseconds of a target."""
     parts = urlsplit(target)
     query = {name: values[-1] for name, values in parse_qs(parts.query).items()}
-    size = min(_read_number(query.get("bytes"), find_size(parts.path)), _BYTES_MAX)
+    size = min(_read_number(query.get("bytes"), default_body_size(parts.path)), _BYTES_MAX)
     ttl_s = _read_number(query.get("ttl"), _TTL_S)
     tags = [parts.path.strip("/").partition("/")[0] or "root"]
     if "tag" in query:
@@ -78,7 +78,7 @@ def make_answer(target: str, accepts_gzip: bool = False) -> tuple[bytes, bytes, 
     return head, body, min(_read_number(query.get("delay"), 0), _DELAY_MS_MAX)
 
 
-def _confirm(head: bytes) -> bytes:
+def _make_not_modified(head: bytes) -> bytes:
     """The head of a 304: that of the 200 without what describes a body."""
     _, *lines = head.split(b"\r\n")
     kept = [line for line in lines if not line.startswith(b"Content-")]
@@ -107,9 +107,9 @@ class _Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._data += data
-        self._go_on()
+        self._process_requests()
 
-    def _go_on(self) -> None:
+    def _process_requests(self) -> None:
         while self._transport is not None and not self._is_waiting:
             head, found, rest = self._data.partition(b"\r\n\r\n")
             if not found:
@@ -117,42 +117,42 @@ class _Connection(asyncio.Protocol):
                     self._transport.close()
                 return
             self._data = rest
-            words = head.split(b"\r\n", 1)[0].split(b" ")
-            if len(words) != 3 or words[0] not in (b"GET", b"HEAD"):
+            tokens = head.split(b"\r\n", 1)[0].split(b" ")
+            if len(tokens) != 3 or tokens[0] not in (b"GET", b"HEAD"):
                 self._transport.write(
                     b"HTTP/1.1 405 Method Not Allowed\r\nContent-Length: 0\r\n\r\n"
                 )
                 continue
-            known = _IF_NONE_MATCH.search(head)
-            self._answer(
-                words[1].decode("latin-1"),
-                is_head=words[0] == b"HEAD",
-                known=b"" if known is None else known[1],
+            etag = _IF_NONE_MATCH.search(head)
+            self._respond(
+                tokens[1].decode("latin-1"),
+                is_head=tokens[0] == b"HEAD",
+                etag=b"" if etag is None else etag[1],
                 accepts_gzip=_ACCEPTS_GZIP.search(head) is not None,
             )
 
-    def _answer(self, target: str, *, is_head: bool, known: bytes, accepts_gzip: bool) -> None:
-        if target == FIGURES_PATH:
-            text = json.dumps(self._origin.figures()).encode()
+    def _respond(self, target: str, *, is_head: bool, etag: bytes, accepts_gzip: bool) -> None:
+        if target == STATS_PATH:
+            text = json.dumps(self._origin.stats()).encode()
             head = b"HTTP/1.1 200 OK\r\nCache-Control: no-store\r\nContent-Length: %d\r\n\r\n"
             self._send(head % len(text) + text)
             return
         self._origin.request_count += 1
-        head, body, delay_ms = make_answer(target, accepts_gzip)
-        if known and b"\r\nETag: " + known + b"\r\n" in head:
-            head, is_head = _confirm(head), True
+        head, body, delay_ms = make_response(target, accepts_gzip)
+        if etag and b"\r\nETag: " + etag + b"\r\n" in head:
+            head, is_head = _make_not_modified(head), True
         self._origin.body_bytes += 0 if is_head else len(body)
         data = head if is_head else head + body
         if not delay_ms:
             self._send(data)
             return
         self._is_waiting = True
-        asyncio.get_running_loop().call_later(delay_ms / 1_000, self._answer_late, data)
+        asyncio.get_running_loop().call_later(delay_ms / 1_000, self._respond_delayed, data)
 
-    def _answer_late(self, data: bytes) -> None:
+    def _respond_delayed(self, data: bytes) -> None:
         self._is_waiting = False
         self._send(data)
-        self._go_on()
+        self._process_requests()
 
     def _send(self, data: bytes) -> None:
         if self._transport is not None:
@@ -166,7 +166,7 @@ class Origin:
         self.request_count = 0
         self.body_bytes = 0
 
-    def figures(self) -> dict[str, int]:
+    def stats(self) -> dict[str, int]:
         """What came and what left since the start."""
         return {"requests": self.request_count, "body_bytes": self.body_bytes}
 

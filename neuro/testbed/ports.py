@@ -59,7 +59,7 @@ def check_free(nodes: list[NodeState], *, origin_port: int, has_relays: bool) ->
     for node in nodes:
         names = ["edge", "client", "raft", "admin", "content", *(["relay"] if has_relays else [])]
         wanted += [(getattr(node, name), f"{name} of node {node.id}") for name in names]
-    taken = [_describe(port, what) for port, what in wanted if not _is_free(port)]
+    taken = [_describe(port, purpose) for port, purpose in wanted if not _is_free(port)]
     if taken:
         raise PortsTaken(
             "ports already in use: " + "; ".join(taken),
@@ -78,6 +78,6 @@ def _is_free(port: int) -> bool:
     return True
 
 
-def _describe(port: int, what: str) -> str:
+def _describe(port: int, purpose: str) -> str:
     owner = find_port_owner(port)
-    return f"{port} ({what}){f' by {owner}' if owner else ''}"
+    return f"{port} ({purpose}){f' by {owner}' if owner else ''}"

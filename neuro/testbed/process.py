@@ -83,7 +83,7 @@ NO_PROCESS: Final = ProcessId()
 
 
 def spawn(
-    words: Sequence[str], *, directory: Path, log: Path, environment: Mapping[str, str]
+    args: Sequence[str], *, directory: Path, log: Path, environment: Mapping[str, str]
 ) -> ProcessId:
     """Starts a process in a session of its own, with its output added to a log.
 
@@ -93,7 +93,7 @@ def spawn(
     with log.open("ab") as output:
         try:
             process = subprocess.Popen(
-                list(words),
+                list(args),
                 cwd=directory,
                 env=dict(environment),
                 stdin=subprocess.DEVNULL,
@@ -102,12 +102,12 @@ def spawn(
                 start_new_session=True,
             )
         except OSError as error:
-            raise LocalClusterError(f"cannot start `{words[0]}`: {error}") from error
+            raise LocalClusterError(f"cannot start `{args[0]}`: {error}") from error
     _children.append(process)
     return ProcessId(process.pid, _find_started_ticks(process.pid) or 0)
 
 
-def program_words() -> list[str]:
+def program_command() -> list[str]:
     """The words that start this very program again, frozen or not."""
     if getattr(sys, "frozen", False):
         # The one file, where that was started: it knows that its unpacked parts are in use.
@@ -117,11 +117,11 @@ def program_words() -> list[str]:
 
 def program_environment() -> dict[str, str]:
     """The environment for it: without settings of a node, and without the frozen parent's paths."""
-    kept = ("NEUROCACHE_CACHE_DIR",)  # where the one file is unpacked, no setting of a node
+    preserved = ("NEUROCACHE_CACHE_DIR",)  # where the one file is unpacked, no setting of a node
     found = {
         name: text
         for name, text in os.environ.items()
-        if name in kept or not name.startswith("NEUROCACHE_")
+        if name in preserved or not name.startswith("NEUROCACHE_")
     }
     if getattr(sys, "frozen", False):
         # A frozen program finds its parts by these; a process of its own must find its own.
@@ -133,7 +133,7 @@ def program_environment() -> dict[str, str]:
     return found
 
 
-def find_strays(directory: Path, mark: str) -> Iterator[ProcessId]:
+def find_orphans(directory: Path, mark: str) -> Iterator[ProcessId]:
     """Our processes that work in a directory, whoever started them; `mark` is one of their words.
 
     This is how a process is found that was started just before its parent died.
@@ -142,11 +142,11 @@ def find_strays(directory: Path, mark: str) -> Iterator[ProcessId]:
         if not entry.name.isdigit():
             continue
         try:
-            place = (entry / "cwd").readlink()
-            words = (entry / "cmdline").read_bytes().split(b"\0")
+            cwd = (entry / "cwd").readlink()
+            args = (entry / "cmdline").read_bytes().split(b"\0")
         except OSError:
             continue
-        if place.is_relative_to(directory) and mark.encode() in words:
+        if cwd.is_relative_to(directory) and mark.encode() in args:
             ticks = _find_started_ticks(int(entry.name))
             if ticks is not None:
                 yield ProcessId(int(entry.name), ticks)

@@ -19,8 +19,8 @@ from urllib.parse import quote
 from neuro.prefetch.predictors.log_parser import AccessLogReader
 from neuro.testbed.cluster import running_cluster
 from neuro.testbed.errors import LocalClusterError
-from neuro.testbed.http_client import ask_document
-from neuro.testbed.origin import FIGURES_PATH
+from neuro.testbed.http_client import fetch_json
+from neuro.testbed.origin import STATS_PATH
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,7 +35,7 @@ LATE_S_MAX: Final = 1.0
 """Beyond, requests came so late that lifetimes mean something else: the machine is too busy."""
 CLIENTS_MAX: Final = 250 * 250 * 250
 REQUESTS_MAX: Final = 1_000_000
-_ANSWERED: Final = frozenset((200, 206, 304))
+_SUCCESS_STATUSES: Final = frozenset((200, 206, 304))
 _TIMEOUT_S: Final = 60.0
 _OPEN_MAX: Final = 400
 _BROWSERS: Final = (
@@ -65,7 +65,7 @@ class ReplayOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class Planned:
+class ScheduledRequest:
     """One request of the log."""
 
     at_s: float
@@ -75,7 +75,7 @@ class Planned:
 
 
 @dataclass
-class Side:
+class ReplayResult:
     """What the clients of one node saw, and what its origin and itself say."""
 
     prediction: str
@@ -111,7 +111,7 @@ class Side:
         }
 
 
-def plan_replay(file: Path, options: ReplayOptions) -> list[Planned]:
+def plan_replay(file: Path, options: ReplayOptions) -> list[ScheduledRequest]:
     """The requests of a log in order of time, the first at 0.
 
     Raises:
@@ -123,7 +123,7 @@ def plan_replay(file: Path, options: ReplayOptions) -> list[Planned]:
                 record
                 for record in AccessLogReader(stream)
                 if record.method == "GET"
-                and record.status in _ANSWERED
+                and record.status in _SUCCESS_STATUSES
                 and record.url.startswith("/")
             ]
     except OSError as error:
@@ -146,22 +146,22 @@ def plan_replay(file: Path, options: ReplayOptions) -> list[Planned]:
     for record in found:
         client = clients.setdefault(record.client, _address(len(clients)))
         # Logs know whole seconds; what one second has is spread over it.
-        place = begun.get(record.time_s, 0)
-        begun[record.time_s] = place + 1
-        at_s = record.time_s - found[0].time_s + place / seconds[record.time_s]
+        position = begun.get(record.time_s, 0)
+        begun[record.time_s] = position + 1
+        at_s = record.time_s - found[0].time_s + position / seconds[record.time_s]
         target = quote(record.url, safe="/?&=%:+,;@!$'()*~.-_", encoding="latin-1")
         target += "&" if "?" in target else "?"
         target += f"bytes={sizes[record.url]}&ttl={ttl_s}&delay={options.latency_ms}&gzip=1"
-        planned.append(Planned(at_s / options.pace, client, target, sizes[record.url]))
+        planned.append(ScheduledRequest(at_s / options.pace, client, target, sizes[record.url]))
     return planned
 
 
 def replay(
-    planned: list[Planned],
+    planned: list[ScheduledRequest],
     options: ReplayOptions,
     directory: Path,
     on_progress: Callable[[int, int], None] = lambda *_: None,
-) -> tuple[list[Side], float]:
+) -> tuple[list[ReplayResult], float]:
     """Plays the log to both nodes at once: without prediction, and with it.
 
     Gives also by how many seconds requests came late, 99 of 100 by less: where that is more than
@@ -170,20 +170,20 @@ def replay(
     Raises:
         LocalClusterError: a node or an origin cannot be started.
     """
-    pace = ["--prediction-time-scale", f"{options.pace:.0f}"]
-    wanted = {"count": 1, "memory": options.memory}
+    speed_args = ["--prediction-time-scale", f"{options.pace:.0f}"]
+    cluster_options = {"count": 1, "memory": options.memory}
     with (
-        running_cluster(directory, "off", extra=["--no-prediction"], **wanted) as off,
-        running_cluster(directory, "on", extra=pace, **wanted) as on,
+        running_cluster(directory, "off", extra=["--no-prediction"], **cluster_options) as off,
+        running_cluster(directory, "on", extra=speed_args, **cluster_options) as on,
     ):
-        runs = [_Run(off, Side("off")), _Run(on, Side("on"))]
-        late_s = asyncio.run(_play(planned, options, runs, on_progress))
+        runs = [_Run(off, ReplayResult("off")), _Run(on, ReplayResult("on"))]
+        late_s = asyncio.run(_send_all(planned, options, runs, on_progress))
         for run in runs:
             run.finish()
-        return [run.side for run in runs], late_s
+        return [run.result for run in runs], late_s
 
 
-def write_visitor(client: str) -> str:
+def make_client_headers(client: str) -> str:
     """The field lines of a client's browser, the same each time."""
     number = zlib.crc32(client.encode("ascii"))
     agent, codings = _BROWSERS[number % len(_BROWSERS)]
@@ -201,8 +201,8 @@ def _address(number: int) -> str:
 class _Run:
     """One node, its origin and what was seen of both."""
 
-    def __init__(self, cluster: LocalCluster, side: Side) -> None:
-        self.side = side
+    def __init__(self, cluster: LocalCluster, result: ReplayResult) -> None:
+        self.result = result
         self._node = cluster.state.nodes[0]
         self._origin_port = cluster.state.origin_port
         self._before: tuple[dict[str, int], dict[str, int]] = ({}, {})
@@ -214,47 +214,52 @@ class _Run:
     def finish(self) -> None:
         """What came since."""
         (origin, outcomes), (old_origin, old_outcomes) = self._read(), self._before
-        self.side.origin = {name: origin[name] - old_origin.get(name, 0) for name in origin}
-        self.side.outcomes = {name: outcomes[name] - old_outcomes.get(name, 0) for name in outcomes}
+        self.result.origin = {name: origin[name] - old_origin.get(name, 0) for name in origin}
+        self.result.outcomes = {
+            name: outcomes[name] - old_outcomes.get(name, 0) for name in outcomes
+        }
 
     def _read(self) -> tuple[dict[str, int], dict[str, int]]:
-        origin = ask_document(self._origin_port, FIGURES_PATH) or {}
-        state = ask_document(self._node.admin, "/api/v1/prediction") or {}
+        origin = fetch_json(self._origin_port, STATS_PATH) or {}
+        state = fetch_json(self._node.admin, "/api/v1/prediction") or {}
         kinds = [state[name] for name in ("refresh", "next") if name in state]
         names = ("fetched", "used", "wasted", "wasted_bytes")
         return origin, {name: sum(kind[name] for kind in kinds) for name in names}
 
-    async def ask(self, request: Planned, *, counts: bool) -> None:
+    async def send(self, request: ScheduledRequest, *, is_measured: bool) -> None:
         """One client, one connection, one request."""
-        side, writer = self.side, None
+        result, writer = self.result, None
         begun_s = time.perf_counter()
         try:
             async with asyncio.timeout(_TIMEOUT_S):
                 reader, writer = await asyncio.open_connection(
                     "127.0.0.1", self._node.edge, local_addr=(request.client, 0)
                 )
-                lines = f"Host: replay.test\r\n{write_visitor(request.client)}Connection: close\r\n"
+                lines = (
+                    f"Host: replay.test\r\n{make_client_headers(request.client)}Connection: "
+                    "close\r\n"
+                )
                 writer.write(f"GET {request.target} HTTP/1.1\r\n{lines}\r\n".encode("latin-1"))
                 head = (await reader.readuntil(b"\r\n\r\n")).lower()
                 while await reader.read(1 << 18):
                     pass
         except (OSError, TimeoutError, asyncio.IncompleteReadError):
-            side.errors += counts
+            result.errors += is_measured
             return
         finally:
             if writer is not None:
                 writer.close()
-        if counts:
+        if is_measured:
             is_hit = b"neurocache; hit" in head
-            side.requests += 1
-            side.hits += is_hit
-            side.bytes += request.size_bytes
-            side.hit_bytes += request.size_bytes if is_hit else 0
-            side.latencies_ms.append(1_000 * (time.perf_counter() - begun_s))
+            result.requests += 1
+            result.hits += is_hit
+            result.bytes += request.size_bytes
+            result.hit_bytes += request.size_bytes if is_hit else 0
+            result.latencies_ms.append(1_000 * (time.perf_counter() - begun_s))
 
 
-async def _play(
-    planned: list[Planned],
+async def _send_all(
+    planned: list[ScheduledRequest],
     options: ReplayOptions,
     runs: list[_Run],
     on_progress: Callable[[int, int], None],
@@ -264,21 +269,21 @@ async def _play(
     open_requests = asyncio.Semaphore(_OPEN_MAX)
     tasks: set[asyncio.Task[None]] = set()
 
-    async def ask(run: _Run, request: Planned, *, counts: bool) -> None:
+    async def send(run: _Run, request: ScheduledRequest, *, is_measured: bool) -> None:
         async with open_requests:
-            await run.ask(request, counts=counts)
+            await run.send(request, is_measured=is_measured)
 
     for index, request in enumerate(planned):
         wait_s = begun_s + request.at_s - time.monotonic()
         if wait_s > 0:
-            on_progress(index, runs[0].side.errors)
+            on_progress(index, runs[0].result.errors)
             await asyncio.sleep(wait_s)
         late_s.append(time.monotonic() - begun_s - request.at_s)
         if index == warm:
             for run in runs:
                 await asyncio.to_thread(run.begin)
         for run in runs:
-            task = asyncio.create_task(ask(run, request, counts=index >= warm))
+            task = asyncio.create_task(send(run, request, is_measured=index >= warm))
             tasks.add(task)
             task.add_done_callback(tasks.discard)
     with contextlib.suppress(asyncio.CancelledError):
@@ -286,14 +291,16 @@ async def _play(
     return sorted(late_s)[len(late_s) * 99 // 100]
 
 
-def to_document(sides: list[Side], options: ReplayOptions, late_s: float) -> dict[str, Any]:
+def to_document(
+    results: list[ReplayResult], options: ReplayOptions, late_s: float
+) -> dict[str, Any]:
     """Everything, for machines."""
-    off, on = sides
+    off, on = results
     extra = on.origin.get("requests", 0) - off.origin.get("requests", 0)
     return {
         "schema_version": 1,
         "options": {**asdict(options), "speed": options.pace},
         "extra_requests_ratio": extra / max(1, on.requests),
         "late_s": round(late_s, 2),
-        "sides": [side.to_document() for side in sides],
+        "sides": [result.to_document() for result in results],
     }

@@ -129,7 +129,7 @@ def clusters_root() -> Path:
     return Path(base).absolute() / "neurocache" / "clusters"
 
 
-class Place:
+class ClusterLocation:
     """The directory of one cluster."""
 
     def __init__(self, name: str, root: Path | None = None) -> None:
@@ -195,41 +195,41 @@ class Place:
 
     def save(self, state: ClusterState) -> None:
         """Writes it, whole or not at all."""
-        draft = self.directory / f"{_FILE_NAME}.new"
-        draft.write_text(state.to_json(), encoding="utf-8")
-        draft.replace(self.directory / _FILE_NAME)
+        temporary = self.directory / f"{_FILE_NAME}.new"
+        temporary.write_text(state.to_json(), encoding="utf-8")
+        temporary.replace(self.directory / _FILE_NAME)
 
     def remove(self) -> None:
         """Deletes everything that belongs to the cluster."""
         shutil.rmtree(self.directory, ignore_errors=True)
 
-    def log_of(self, part: str) -> Path:
+    def log_path(self, component: str) -> Path:
         """The file into which a part writes: `node-1`, `origin`, `relays`."""
-        return self.directory / f"{part}.log"
+        return self.directory / f"{component}.log"
 
 
-def find_places(root: Path | None = None) -> list[Place]:
+def list_clusters(root: Path | None = None) -> list[ClusterLocation]:
     """All clusters of this user, by name."""
     base = root or clusters_root()
     if not base.is_dir():
         return []
     names = sorted(item.name for item in base.iterdir() if _NAME.fullmatch(item.name))
-    return [place for name in names if (place := Place(name, base)).exists()]
+    return [location for name in names if (location := ClusterLocation(name, base)).exists()]
 
 
-def choose_place(name: str | None) -> Place:
+def select_cluster(name: str | None) -> ClusterLocation:
     """The cluster that is meant: the named one, `default`, or the only one there is.
 
     Raises:
         NoSuchCluster: there is none, or it is not clear which.
     """
     if name is not None:
-        return Place(name)
-    default = Place(DEFAULT_NAME)
-    found = find_places()
+        return ClusterLocation(name)
+    default = ClusterLocation(DEFAULT_NAME)
+    found = list_clusters()
     if default.exists() or not found:
         return default
     if len(found) == 1:
         return found[0]
-    names = ", ".join(f"`{place.name}`" for place in found)
+    names = ", ".join(f"`{location.name}`" for location in found)
     raise NoSuchCluster(f"several clusters exist: {names}", hint="select one with `--name NAME`")

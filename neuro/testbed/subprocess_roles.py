@@ -15,40 +15,40 @@ import uvloop
 
 from neuro.testbed.fault_proxy import run_relays
 from neuro.testbed.origin import Origin
-from neuro.testbed.state import Place
+from neuro.testbed.state import ClusterLocation
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
 
 
-def run_role(words: Sequence[str]) -> int:
+def run_role(args: Sequence[str]) -> int:
     """Runs one until it is told to stop; the exit code.
 
     Raises:
         OSError: a port is taken.
     """
-    name, *rest = words
+    name, *rest = args
     if name == "origin":
         return _run_until_stopped(Origin().serve(int(rest[0])))
     if name == "relays":
         directory = Path(rest[0])
-        return _run_until_stopped(run_relays(Place(directory.name, directory.parent)))
+        return _run_until_stopped(run_relays(ClusterLocation(directory.name, directory.parent)))
     if name == "monitor":
         from neuro.testbed.monitoring.monitor import run_monitor  # noqa: PLC0415 (imports most of the rest)
-        from neuro.testbed.monitoring.prometheus_grafana import OutsidePorts  # noqa: PLC0415
+        from neuro.testbed.monitoring.prometheus_grafana import ToolPorts  # noqa: PLC0415
 
         directory = Path(rest[0])
-        place = Place(directory.name, directory.parent)
-        outside = OutsidePorts(int(rest[3]), int(rest[4]))
-        return _run_until_stopped(run_monitor(place, float(rest[1]), int(rest[2]), outside))
+        location = ClusterLocation(directory.name, directory.parent)
+        tool_ports = ToolPorts(int(rest[3]), int(rest[4]))
+        return _run_until_stopped(run_monitor(location, float(rest[1]), int(rest[2]), tool_ports))
     if name == "load":
         from neuro.testbed.load.worker import run_load  # noqa: PLC0415 (native, for this one only)
 
         return run_load(sys.stdin.buffer, sys.stdout)
     if name == "blank":
-        from neuro.testbed.load.worker import run_blank  # noqa: PLC0415
+        from neuro.testbed.load.worker import run_stub_server  # noqa: PLC0415
 
-        return run_blank(sys.stdin.buffer, sys.stdout)
+        return run_stub_server(sys.stdin.buffer, sys.stdout)
     raise ValueError(name)
 
 

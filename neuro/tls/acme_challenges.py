@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final
 from neuro.engine.settings import Certificate
 
 if TYPE_CHECKING:
-    from neuro.cluster.secrets.local_store import Vault
+    from neuro.cluster.secrets.local_store import SecretStore
     from neuro.dns.service import DnsService
     from neuro.engine.settings import TlsEngine
-    from neuro.tls.acme_client import Proof
+    from neuro.tls.acme_client import ChallengeResponse
 
 PREFIX: Final = "proof/"
 _HTTP: Final = "proof/http/"
@@ -24,56 +24,58 @@ _TOKEN = re.compile(rb"[A-Za-z0-9_-]{1,128}")  # RFC 8555 section 8.3
 _KEY_MARK: Final = b"-----BEGIN PRIVATE KEY-----"
 
 
-class Proofs:
+class ChallengeResponses:
     """The ACME challenge responses that this node currently serves. Event loop only."""
 
-    def __init__(self, vault: Vault, engine: TlsEngine, dns: DnsService | None = None) -> None:
+    def __init__(
+        self, secret_store: SecretStore, engine: TlsEngine, dns: DnsService | None = None
+    ) -> None:
         self._dns = dns
-        self._vault = vault
+        self._secret_store = secret_store
         self._engine = engine
-        self._shown: dict[str, bytes] = {}
-        self.close = vault.watch(self._note)
-        self._note()
+        self._published: dict[str, bytes] = {}
+        self.close = secret_store.watch(self._on_store_change)
+        self._on_store_change()
 
-    async def show(self, proof: Proof) -> None:
+    async def show(self, challenge: ChallengeResponse) -> None:
         """Publish a challenge response, and return once every caught-up node serves it.
 
         Raises:
             OSError: The response cannot be stored.
         """
-        if proof.is_in_dns and self._dns is not None:
-            await self._dns.show(proof.text)
+        if challenge.is_in_dns and self._dns is not None:
+            await self._dns.show(challenge.text)
             return
-        if proof.certificate is None:
-            name, value = _HTTP + proof.token, proof.text
+        if challenge.certificate is None:
+            name, value = _HTTP + challenge.token, challenge.text
         else:
-            name = _TLS + proof.name
-            value = proof.certificate.chain_pem + proof.certificate.key_pem
-        await self._vault.put(name, value)
+            name = _TLS + challenge.name
+            value = challenge.certificate.chain_pem + challenge.certificate.key_pem
+        await self._secret_store.put(name, value)
         # Followers have the entry now, but learn of its commit only with the next one. Write again,
         # because the ACME server may contact one of them first.
-        await self._vault.put(name, value)
+        await self._secret_store.put(name, value)
 
     async def clear(self) -> None:
         """Remove all published challenge responses."""
         if self._dns is not None:
             await self._dns.clear()
-        for name in self._vault.items(PREFIX):
-            await self._vault.put(name, None)
+        for name in self._secret_store.items(PREFIX):
+            await self._secret_store.put(name, None)
 
     def find(self, token: bytes) -> bytes | None:
         """Return the HTTP-01 key authorization for a token, or None if the token is unknown."""
         if _TOKEN.fullmatch(token) is None:
             return None
         name = _HTTP + token.decode("ascii")
-        return self._vault.items(name).get(name)
+        return self._secret_store.items(name).get(name)
 
-    def _note(self) -> None:
-        shown = self._vault.items(_TLS)
-        if shown != self._shown:
-            self._shown = shown
+    def _on_store_change(self) -> None:
+        published = self._secret_store.items(_TLS)
+        if published != self._published:
+            self._published = published
             self._engine.set_challenges(
-                {name.removeprefix(_TLS): _split(name, both) for name, both in shown.items()}
+                {name.removeprefix(_TLS): _split(name, both) for name, both in published.items()}
             )
 
 

@@ -62,7 +62,7 @@ class AcmeFailed(NeuroCacheError):
 
 
 @dataclass(frozen=True, slots=True)
-class Proof:
+class ChallengeResponse:
     """ACME challenge response: `text` for HTTP-01 and DNS-01, or a TLS-ALPN-01 certificate."""
 
     name: str
@@ -101,7 +101,7 @@ class _Network(client.ClientNetwork):
         return super().post(*args, **kwargs)
 
 
-class AcmeServer:
+class AcmeClient:
     """Client for one ACME server, logged in to one account. Not thread-safe.
 
     Raises:
@@ -123,18 +123,18 @@ class AcmeServer:
         network = _Network(
             self._key,
             alg=jwa.ES256,
-            verify_ssl=_find_authorities(ca_file),  # type: ignore[arg-type]  # a path will do
+            verify_ssl=_get_ca_bundle(ca_file),  # type: ignore[arg-type]  # a path will do
             user_agent=f"NeuroCache/{neuro.__version__}",
             timeout=TIMEOUT_S,
         )
         self.terms = ""
-        with _Translated(url):
+        with _ErrorTranslator(url):
             directory = client.ClientV2.get_directory(url, network)
             self._client = client.ClientV2(directory, network)
             meta = getattr(directory, "meta", None)
             self.terms = getattr(meta, "terms_of_service", None) or ""
             binding = None if binding_file is None else self._bind(binding_file)
-            self._enter(email, binding)
+            self._register_account(email, binding)
 
     def _bind(self, file: Path) -> dict[str, Any]:
         """Build the external account binding from its file (RFC 8555 section 7.3.4)."""
@@ -142,7 +142,7 @@ class AcmeServer:
         public, directory = self._key.public_key(), self._client.directory
         return messages.ExternalAccountBinding.from_data(public, key_id, hmac_key, directory)
 
-    def _enter(self, email: str, binding: dict[str, Any] | None) -> None:
+    def _register_account(self, email: str, binding: dict[str, Any] | None) -> None:
         """Look up or create the key's account. Configuring ACME implies accepting the terms."""
         wanted = messages.NewRegistration.from_data(
             email=email or None, external_account_binding=binding, terms_of_service_agreed=True
@@ -154,7 +154,9 @@ class AcmeServer:
                 body=messages.Registration(), uri=known.location
             )
 
-    def obtain(self, name: str, method: str, show: Callable[[Proof], None]) -> tuple[bytes, bytes]:
+    def obtain(
+        self, name: str, method: str, show: Callable[[ChallengeResponse], None]
+    ) -> tuple[bytes, bytes]:
         """Order a certificate for `name`, and return its chain and new private key, both in PEM.
 
         Args:
@@ -172,23 +174,25 @@ class AcmeServer:
         pem = serialization.Encoding.PEM
         # The library uses naive local time.
         deadline = datetime.now() + timedelta(seconds=ORDER_S)  # noqa: DTZ005
-        with _Translated(name):
+        with _ErrorTranslator(name):
             order = self._client.new_order(csr.public_bytes(pem))
             for authorization in order.authorizations:
                 if authorization.body.status != messages.STATUS_VALID:
-                    self._prove(name, authorization.body.challenges, method, show)
+                    self._complete_challenge(name, authorization.body.challenges, method, show)
             order = self._client.poll_and_finalize(order, deadline)
         plain = serialization.NoEncryption()
         return order.fullchain_pem.encode(), key.private_bytes(
             pem, serialization.PrivateFormat.PKCS8, plain
         )
 
-    def find_renewal(self, chain_pem: bytes) -> datetime | None:
+    def fetch_renewal_time(self, chain_pem: bytes) -> datetime | None:
         """Return the renewal time that the server suggests for a certificate (ARI), if any."""
-        with _Translated("renewal information"):
+        with _ErrorTranslator("renewal information"):
             return self._client.renewal_time(chain_pem)[0]
 
-    def _prove(self, name: str, offered: Any, method: str, show: Callable[[Proof], None]) -> None:
+    def _complete_challenge(
+        self, name: str, offered: Any, method: str, show: Callable[[ChallengeResponse], None]
+    ) -> None:
         by_type = {each.chall.typ: each for each in offered}
         chosen = next((by_type[each] for each in (method, *METHODS) if each in by_type), None)
         if chosen is None:
@@ -199,17 +203,25 @@ class AcmeServer:
         response, validation = chosen.chall.response_and_validation(self._key)
         token = chosen.chall.encode("token")
         if chosen.chall.typ != TLS_ALPN_01:
-            show(Proof(name, token, validation.encode(), is_in_dns=chosen.chall.typ == DNS_01))
+            show(
+                ChallengeResponse(
+                    name, token, validation.encode(), is_in_dns=chosen.chall.typ == DNS_01
+                )
+            )
         else:
-            show(Proof(name, token, certificate=make_proof_certificate(name, validation)))
+            show(
+                ChallengeResponse(
+                    name, token, certificate=make_challenge_certificate(name, validation)
+                )
+            )
         self._client.answer_challenge(chosen, response)
 
 
 def _read_binding(file: Path) -> tuple[str, str]:
     """Read the external account binding file: a key ID and a base64url HMAC key."""
     try:
-        words = file.read_text(encoding="ascii").split()
-        key_id, hmac_key = words
+        parts = file.read_text(encoding="ascii").split()
+        key_id, hmac_key = parts
         if not decode_b64jose(hmac_key):
             raise ValueError
     except OSError as error:
@@ -222,12 +234,12 @@ def _read_binding(file: Path) -> tuple[str, str]:
     return key_id, hmac_key
 
 
-def _find_authorities(ca_file: Path | None) -> str | bool:
+def _get_ca_bundle(ca_file: Path | None) -> str | bool:
     """Return the CA bundle: `ca_file`, else the system's, else the HTTP client's (True)."""
     return str(ca_file) if ca_file else ssl.get_default_verify_paths().cafile or True
 
 
-def make_proof_certificate(name: str, key_authorization: bytes) -> Certificate:
+def make_challenge_certificate(name: str, key_authorization: bytes) -> Certificate:
     """Create the self-signed TLS-ALPN-01 certificate served to `acme-tls/1` clients.
 
     Source: RFC 8737 section 3.
@@ -259,7 +271,7 @@ def make_proof_certificate(name: str, key_authorization: bytes) -> Certificate:
     )
 
 
-class _Translated:
+class _ErrorTranslator:
     """Context manager that converts library and HTTP errors to a readable `AcmeFailed`."""
 
     def __init__(self, subject: str) -> None:

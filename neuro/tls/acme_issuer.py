@@ -28,29 +28,29 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from neuro.config.sections.dns import is_in_zone
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
-from neuro.tls.acme_client import DNS_01, METHODS, AcmeFailed, AcmeServer
-from neuro.tls.pem import make_served
+from neuro.tls.acme_client import DNS_01, METHODS, AcmeClient, AcmeFailed
+from neuro.tls.pem import make_server_certificate
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from random import Random
 
-    from neuro.cluster.secrets.local_store import Vault
+    from neuro.cluster.secrets.local_store import SecretStore
     from neuro.config.sections.https import HttpsConfig
-    from neuro.tls.acme_challenges import Proofs
-    from neuro.tls.acme_client import Proof
+    from neuro.tls.acme_challenges import ChallengeResponses
+    from neuro.tls.acme_client import ChallengeResponse
     from neuro.tls.pem import ServerCertificate
 
-TURN_S: Final = 600
+LOCK_TTL_S: Final = 600
 """TTL of the issuance lock, longer than any order. It is released when the order ends, or when the
 holder's lease expires.
 """
-_TURN_WAIT_S: Final = 5.0
-_LOOK_EVERY: Final = timedelta(hours=6)
+_LOCK_RETRY_S: Final = 5.0
+_RENEWAL_INFO_INTERVAL: Final = timedelta(hours=6)
 """Polling interval for ACME renewal information (RFC 9773 section 4.3.3)."""
-_KEEP_AGAIN_S: Final = 5.0
-_AGREE_AGAIN_S: Final = 1.0
-_SHOW_S: Final = 30.0
+_STORE_RETRY_S: Final = 5.0
+_LEADER_RETRY_S: Final = 1.0
+_PUBLISH_TIMEOUT_S: Final = 30.0
 _REASON_LENGTH_MAX: Final = 1_000
 _log = logging.getLogger("neuro.server")
 T = TypeVar("T")
@@ -70,7 +70,7 @@ _LIMITED_WAIT: Final = timedelta(hours=3)
 
 
 @dataclass(slots=True)
-class _Name:
+class _NameState:
     """Certificate and retry state of one host name. Times are UTC."""
 
     served: ServerCertificate | None = None
@@ -79,18 +79,18 @@ class _Name:
     failure_count: int = 0
     not_before: datetime | None = None  # Earliest retry after a failure.
     reason: str = ""
-    told: bytes = b""  # Latest failure record shared through the cluster.
+    failure_record: bytes = b""  # Latest failure record shared through the cluster.
 
 
-class AcmeKeeper:
+class AcmeIssuer:
     """Background service that obtains and renews one ACME certificate per host name."""
 
     def __init__(
         self,
         config: HttpsConfig,
         names: Sequence[str],
-        vault: Vault,
-        proofs: Proofs,
+        secret_store: SecretStore,
+        challenges: ChallengeResponses,
         deliver: Callable[[Sequence[ServerCertificate]], None],
         former: asyncio.Task[None] | None = None,
         zone: str | None = None,
@@ -104,28 +104,28 @@ class AcmeKeeper:
         """
         self._zone = zone
         self._config = config
-        self._vault = vault
-        self._proofs = proofs
+        self._secret_store = secret_store
+        self._challenges = challenges
         self._deliver = deliver
         # Each server has accounts and certificates of its own.
-        self._place = re.sub(r"[^A-Za-z0-9.-]", "-", urlsplit(config.acme_directory).netloc)
-        self._names = {name: _Name() for name in names}
-        self._server: AcmeServer | None = None
-        self._looked_at = datetime.min.replace(tzinfo=UTC)
+        self._server_key = re.sub(r"[^A-Za-z0-9.-]", "-", urlsplit(config.acme_directory).netloc)
+        self._names = {name: _NameState() for name in names}
+        self._server: AcmeClient | None = None
+        self._renewal_info_at = datetime.min.replace(tzinfo=UTC)
         self._random = random.Random()
-        self._news = asyncio.Event()
-        self._leave: Callable[[], None] | None = None
+        self._changed_event = asyncio.Event()
+        self._unsubscribe: Callable[[], None] | None = None
         self._task: asyncio.Task[None] | None = None
         self._order = former
         self._is_new = True
         self._is_undelivered = False
 
-    async def read_ahead(self) -> None:
+    async def preload(self) -> None:
         """Parse the stored certificates in a thread, so that `start` does not block the loop.
 
         Thousands of certificates take seconds.
         """
-        await asyncio.to_thread(self._take_certificates, self._find_certificates())
+        await asyncio.to_thread(self._load_certificates, self._find_certificates())
 
     def start(self) -> None:
         """Deliver the stored certificates, and start ordering missing ones.
@@ -135,9 +135,9 @@ class AcmeKeeper:
         """
         failures = self._find_failures()
         for name, state in self._names.items():
-            state.told = failures.get(_name_file(name), b"")
-        self._leave = self._vault.watch(self._note)
-        self._note()
+            state.failure_record = failures.get(_name_file(name), b"")
+        self._unsubscribe = self._secret_store.watch(self._on_store_change)
+        self._on_store_change()
         self._task = keep_running(self._run, "ACME issuer")
 
     async def retire(self) -> asyncio.Task[None] | None:
@@ -146,8 +146,8 @@ class AcmeKeeper:
 
         Issuance is rate limited, so a running order is allowed to finish and store its certificate.
         """
-        if self._leave is not None:
-            self._leave()
+        if self._unsubscribe is not None:
+            self._unsubscribe()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -175,22 +175,24 @@ class AcmeKeeper:
 
     # ------------------------------------------------------------------ stored state
 
-    def _note(self) -> None:
+    def _on_store_change(self) -> None:
         """Load certificates and failures from the secret store, including those of other nodes."""
         failures = self._find_failures()
         for name, state in self._names.items():
-            self._take_failure(failures.get(_name_file(name), b""), state)
-        self._take_certificates(self._find_certificates())
+            self._adopt_failure(failures.get(_name_file(name), b""), state)
+        self._load_certificates(self._find_certificates())
         if self._is_undelivered:
             self._is_undelivered = False
             self._deliver([each.served for each in self._names.values() if each.served])
-            self._news.set()
+            self._changed_event.set()
 
     def _find_certificates(self) -> dict[str, bytes]:
-        prefix = f"certificate/{self._place}/"
-        return {name.removeprefix(prefix): pem for name, pem in self._vault.items(prefix).items()}
+        prefix = f"certificate/{self._server_key}/"
+        return {
+            name.removeprefix(prefix): pem for name, pem in self._secret_store.items(prefix).items()
+        }
 
-    def _take_certificates(self, found: Mapping[str, bytes]) -> None:
+    def _load_certificates(self, found: Mapping[str, bytes]) -> None:
         for name, state in self._names.items():
             pem = found.get(_name_file(name))
             if pem is None or pem == state.pem:
@@ -210,27 +212,32 @@ class AcmeKeeper:
                 )
 
     def _find_failures(self) -> dict[str, bytes]:
-        prefix = f"failure/{self._place}/"
-        return {name.removeprefix(prefix): told for name, told in self._vault.items(prefix).items()}
+        prefix = f"failure/{self._server_key}/"
+        return {
+            name.removeprefix(prefix): failure_record
+            for name, failure_record in self._secret_store.items(prefix).items()
+        }
 
-    def _take_failure(self, told: bytes, state: _Name) -> None:
+    def _adopt_failure(self, failure_record: bytes, state: _NameState) -> None:
         """Adopt another node's backoff: the order would fail here too, and count toward limits."""
-        if told in (b"", state.told):
+        if failure_record in (b"", state.failure_record):
             return
-        state.told = told
-        count, until_s, reason = told.split(b" ", 2)
+        state.failure_record = failure_record
+        count, until_s, reason = failure_record.split(b" ", 2)
         if int(count) > state.failure_count:
             state.failure_count, state.reason = int(count), reason.decode()
             state.not_before = datetime.fromtimestamp(int(until_s), UTC)
 
-    async def _tell_failure(self, name: str, state: _Name) -> None:
+    async def _publish_failure(self, name: str, state: _NameState) -> None:
         until_s = 0 if state.not_before is None else int(state.not_before.timestamp())
         reason = state.reason[:_REASON_LENGTH_MAX]
-        state.told = f"{state.failure_count} {until_s} {reason}".encode()
+        state.failure_record = f"{state.failure_count} {until_s} {reason}".encode()
         with contextlib.suppress(OSError, NeuroCacheError):  # Sharing is best effort.
-            await self._vault.put(f"failure/{self._place}/{_name_file(name)}", state.told)
+            await self._secret_store.put(
+                f"failure/{self._server_key}/{_name_file(name)}", state.failure_record
+            )
 
-    def _due_at(self, state: _Name) -> datetime:
+    def _due_at(self, state: _NameState) -> datetime:
         due = datetime.min.replace(tzinfo=UTC) if state.renew_at is None else state.renew_at
         return due if state.not_before is None else max(due, state.not_before)
 
@@ -242,90 +249,92 @@ class AcmeKeeper:
         if self._is_new:
             # A joining node learns of earlier failures only now, and may have caused them by being
             # in DNS before it served. Reset the backoff.
-            await self._vault.wait_current()
+            await self._secret_store.wait_current()
             self._is_new = False
             for state in self._names.values():
                 state.failure_count, state.not_before, state.reason = 0, None, ""
         while True:
-            self._news.clear()
+            self._changed_event.clear()
             name, state = min(self._names.items(), key=lambda item: self._due_at(item[1]))
             now = datetime.now(UTC)
             wait = self._due_at(state) - now
             if wait > timedelta(0):
-                await self._sleep(min(wait, _LOOK_EVERY).total_seconds())
-                await self._look_for_wishes()
-            elif await self._take_turn():
+                await self._sleep(min(wait, _RENEWAL_INFO_INTERVAL).total_seconds())
+                await self._poll_renewal_info()
+            elif await self._acquire_lock():
                 # Writes made before the lock are visible now, and another node may have ordered.
-                self._note()
+                self._on_store_change()
                 if self._due_at(state) <= now:
-                    self._order = asyncio.create_task(self._ask(name, state))
+                    self._order = asyncio.create_task(self._order_certificate(name, state))
                     await asyncio.shield(self._order)
                 else:
-                    await self._end_turn()
+                    await self._release_lock()
             else:
-                await self._sleep(_TURN_WAIT_S)
+                await self._sleep(_LOCK_RETRY_S)
 
-    async def _take_turn(self) -> bool:
+    async def _acquire_lock(self) -> bool:
         """Try to take the issuance lock; False if it is held. Retries while there is no leader."""
         while True:
             try:
-                return await self._vault.take_turn(TURN_S)
+                return await self._secret_store.try_lock(LOCK_TTL_S)
             except (OSError, NeuroCacheError) as error:
                 _log.debug("acme lock unavailable", extra={"reason": str(error)})
-                await asyncio.sleep(_AGREE_AGAIN_S)
+                await asyncio.sleep(_LEADER_RETRY_S)
 
-    async def _end_turn(self) -> None:
+    async def _release_lock(self) -> None:
         with contextlib.suppress(OSError, NeuroCacheError):  # The lock expires anyway.
-            await self._vault.end_turn()
+            await self._secret_store.unlock()
 
     async def _sleep(self, seconds: float) -> None:
         """Sleep for `seconds`, or until a new certificate arrives."""
         try:
             async with asyncio.timeout(seconds):
-                await self._news.wait()
+                await self._changed_event.wait()
         except TimeoutError:
             pass
 
-    async def _ask(self, name: str, state: _Name) -> None:
+    async def _order_certificate(self, name: str, state: _NameState) -> None:
         methods = (DNS_01, *METHODS) if is_in_zone(name, self._zone) else METHODS
         method = DNS_01 if name.startswith("*.") else methods[state.failure_count % len(methods)]
         _log.info("certificate requested", extra={"host": name, "method": method})
         try:
-            server = await self._find_server()
+            server = await self._get_client()
             loop = asyncio.get_running_loop()
 
-            def show(proof: Proof) -> None:
-                shown = asyncio.run_coroutine_threadsafe(self._proofs.show(proof), loop)
-                shown.result(_SHOW_S)
+            def show(challenge: ChallengeResponse) -> None:
+                shown = asyncio.run_coroutine_threadsafe(self._challenges.show(challenge), loop)
+                shown.result(_PUBLISH_TIMEOUT_S)
 
-            chain, key = await _run_aside(partial(server.obtain, name, method, show))
-            await self._keep(f"certificate/{self._place}/{_name_file(name)}", key + chain)
+            chain, key = await _run_in_daemon_thread(partial(server.obtain, name, method, show))
+            await self._store_certificate(
+                f"certificate/{self._server_key}/{_name_file(name)}", key + chain
+            )
         except Exception as error:  # noqa: BLE001  (whatever it was, the server is left alone then)
-            self._note_failure(name, state, error)
+            self._record_failure(name, state, error)
             if isinstance(error, AcmeFailed) and error.is_counted:
-                await self._tell_failure(name, state)
+                await self._publish_failure(name, state)
         else:
             _log.info("certificate issued", extra={"host": name})
         finally:
             with contextlib.suppress(OSError, NeuroCacheError):  # The next order also clears.
-                await self._proofs.clear()
-            await self._end_turn()
+                await self._challenges.clear()
+            await self._release_lock()
 
-    async def _keep(self, place: str, value: bytes) -> None:
+    async def _store_certificate(self, store_key: str, value: bytes) -> None:
         """Store a certificate, retrying until it succeeds, because issuance is rate limited."""
         while True:
             try:
-                await self._vault.put(place, value)
+                await self._secret_store.put(store_key, value)
             except (OSError, NeuroCacheError) as error:
                 _log.warning("storing certificate failed, retrying", extra={"reason": str(error)})
-                await asyncio.sleep(_KEEP_AGAIN_S)
+                await asyncio.sleep(_STORE_RETRY_S)
             else:
                 return
 
-    def _note_failure(self, name: str, state: _Name, error: Exception) -> None:
+    def _record_failure(self, name: str, state: _NameState, error: Exception) -> None:
         state.failure_count += 1
         is_limited = isinstance(error, AcmeFailed) and error.is_limited
-        wait = choose_wait(state.failure_count, self._random, is_limited=is_limited)
+        wait = choose_backoff(state.failure_count, self._random, is_limited=is_limited)
         state.not_before = datetime.now(UTC) + wait
         state.reason = str(error)
         is_expected = isinstance(error, NeuroCacheError | OSError)
@@ -335,23 +344,23 @@ class AcmeKeeper:
             exc_info=None if is_expected else error,
         )
 
-    async def _find_server(self) -> AcmeServer:
+    async def _get_client(self) -> AcmeClient:
         """Return the ACME client, creating it and the persistent account key on first use."""
         if self._server is not None:
             return self._server
-        place = f"account/{self._place}"
-        key = self._vault.items(place).get(place)
+        store_key = f"account/{self._server_key}"
+        key = self._secret_store.items(store_key).get(store_key)
         if key is None:
             key = ec.generate_private_key(ec.SECP256R1()).private_bytes(
                 serialization.Encoding.PEM,
                 serialization.PrivateFormat.PKCS8,
                 serialization.NoEncryption(),
             )
-            await self._vault.put(place, key)
+            await self._secret_store.put(store_key, key)
         config = self._config
-        self._server = await _run_aside(
+        self._server = await _run_in_daemon_thread(
             partial(
-                AcmeServer,
+                AcmeClient,
                 config.acme_directory,
                 ca_file=config.acme_ca_file,
                 account_key=key,
@@ -365,25 +374,27 @@ class AcmeKeeper:
         )
         return self._server
 
-    async def _look_for_wishes(self) -> None:
+    async def _poll_renewal_info(self) -> None:
         """Update renewal times from the server's renewal information, as before a revocation."""
         now = datetime.now(UTC)
-        if now - self._looked_at < _LOOK_EVERY:
+        if now - self._renewal_info_at < _RENEWAL_INFO_INTERVAL:
             return
-        self._looked_at = now
+        self._renewal_info_at = now
         for state in self._names.values():
             served = state.served
             if served is None:
                 continue
             try:
-                server = await self._find_server()
-                wish = await _run_aside(partial(server.find_renewal, served.served.chain_pem))
+                server = await self._get_client()
+                suggested = await _run_in_daemon_thread(
+                    partial(server.fetch_renewal_time, served.served.chain_pem)
+                )
             except (AcmeFailed, OSError) as error:
                 _log.info("acme renewal information unavailable", extra={"reason": str(error)})
                 return
-            if wish is not None:
+            if suggested is not None:
                 state.renew_at = choose_renewal(
-                    served.not_before, served.not_after, wish, self._random
+                    served.not_before, served.not_after, suggested, self._random
                 )
 
 
@@ -396,14 +407,14 @@ def _load(pem: bytes, name: str, directory: str) -> ServerCertificate:
     key = serialization.load_pem_private_key(pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     chain = x509.load_pem_x509_certificates(pem)
-    return make_served(chain, key, f"{directory} for {name}")
+    return make_server_certificate(chain, key, f"{directory} for {name}")
 
 
 def _format(time: datetime) -> str | None:
     return None if time.year == 1 else time.isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
-async def _run_aside(work: Callable[[], T]) -> T:
+async def _run_in_daemon_thread(work: Callable[[], T]) -> T:
     """Run a long blocking call in a daemon thread, so that shutdown does not wait for it."""
     loop = asyncio.get_running_loop()
     done: asyncio.Future[T] = loop.create_future()
@@ -436,7 +447,7 @@ async def _run_aside(work: Callable[[], T]) -> T:
 
 
 def choose_renewal(
-    not_before: datetime, not_after: datetime, wished: datetime | None, random: Random
+    not_before: datetime, not_after: datetime, suggested: datetime | None, random: Random
 ) -> datetime:
     """Return when to renew a certificate: at `suggested`, or else at 2/3 of its validity.
 
@@ -444,12 +455,12 @@ def choose_renewal(
     """
     lifetime = not_after - not_before
     latest = not_after - lifetime / 10
-    if wished is not None:
-        return min(wished, latest)
+    if suggested is not None:
+        return min(suggested, latest)
     return not_before + lifetime * (2 / 3 + random.uniform(0, JITTER))
 
 
-def choose_wait(failure_count: int, random: Random, *, is_limited: bool = False) -> timedelta:
+def choose_backoff(failure_count: int, random: Random, *, is_limited: bool = False) -> timedelta:
     """Return the jittered backoff after `failure_count` (1 or more) consecutive failed orders.
 
     `is_limited` means that the last failure was a rate limit error.

@@ -18,14 +18,14 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cluster.pki.ca import CertificateError
-from neuro.cluster.pki.cert_renewal import find_lives
-from neuro.cluster.service.cert_expiry import EndWarning, describe_life
-from neuro.config.sections.https import ACME, OFF, REQUIRED, find_names
-from neuro.engine.settings import ClientCheck
+from neuro.cluster.pki.cert_renewal import read_validity_periods
+from neuro.cluster.service.cert_expiry import ExpiryWarner, describe_expiry
+from neuro.config.sections.https import ACME, OFF, REQUIRED, certificate_names
+from neuro.engine.settings import ClientVerification
 from neuro.errors import ConfigError
 from neuro.tasks import keep_running
 from neuro.tls import internal_ca
-from neuro.tls.ocsp_stapling import Staples
+from neuro.tls.ocsp_stapling import StapleCache
 from neuro.tls.pem import FILE_BYTES_MAX, list_files, read_certificates
 
 if TYPE_CHECKING:
@@ -45,13 +45,13 @@ _Stamp = tuple[tuple[str, int, int, int], ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Prepared:
+class PreparedCertificates:
     """Certificates that have been loaded and validated, ready to be installed."""
 
     config: HttpsConfig | None  # None before the first configuration.
     names: tuple[str, ...]
     certificates: tuple[ServerCertificate, ...]
-    clients: ClientCheck | None = None
+    clients: ClientVerification | None = None
     stamp: _Stamp = ()
 
     @property
@@ -72,19 +72,19 @@ def create_ca_early(config: Config) -> None:
             internal_ca.ensure_local_ca(config.node.data_dir)
 
 
-class CertificateKeeper:
+class CertificateStore:
     """Manager of a node's server certificates. Call `prepare`, `install`, `start`, then `close`."""
 
     def __init__(self, engine: TlsEngine, data_dir: Path, *, poll_s: float = POLL_S) -> None:
         self._engine = engine
         self._data_dir = data_dir
         self._poll_s = poll_s
-        self._current = self._checked = Prepared(None, (), ())
+        self._current = self._checked = PreparedCertificates(None, (), ())
         self._acme: tuple[ServerCertificate, ...] = ()
-        self._fault = ""  # Why the latest files were rejected.
-        self._refused: _Stamp = ()
-        self._warning = EndWarning()
-        self._staples = Staples()
+        self._error = ""  # Why the latest files were rejected.
+        self._rejected_stamp: _Stamp = ()
+        self._warning = ExpiryWarner()
+        self._staples = StapleCache()
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
@@ -99,7 +99,7 @@ class CertificateKeeper:
         now = datetime.now(UTC)
         return bool(self._acme) and all(each.days_left(now) > 0 for each in self._acme)
 
-    async def prepare(self, config: Config) -> Prepared:
+    async def prepare(self, config: Config) -> PreparedCertificates:
         """Load and validate the configured certificates, without serving them yet.
 
         Raises:
@@ -107,7 +107,7 @@ class CertificateKeeper:
         """
         return await asyncio.to_thread(self._prepare, config)
 
-    def install(self, prepared: Prepared) -> None:
+    def install(self, prepared: PreparedCertificates) -> None:
         """Serve the prepared certificates, starting with the next handshake.
 
         Raises:
@@ -122,12 +122,12 @@ class CertificateKeeper:
         except ConfigError:
             self._current = before
             raise
-        self._fault, self._refused = "", ()
+        self._error, self._rejected_stamp = "", ()
         for certificate in prepared.certificates:
             for remark in certificate.remarks:
                 _log.warning("clients may reject certificate", extra={"reason": remark})
 
-    def take_acme(self, certificates: Sequence[ServerCertificate]) -> None:
+    def set_acme_certificates(self, certificates: Sequence[ServerCertificate]) -> None:
         """Replace the ACME certificates, which take precedence over all others."""
         before, self._acme = self._acme, tuple(certificates)
         try:
@@ -140,7 +140,7 @@ class CertificateKeeper:
         """Start the background tasks for certificate reloading and OCSP stapling."""
         self._tasks = [
             keep_running(self._run, "certificate reload"),
-            keep_running(self._ask_authorities, "OCSP stapling"),
+            keep_running(self._refresh_staples, "OCSP stapling"),
         ]
 
     async def close(self) -> None:
@@ -158,13 +158,13 @@ class CertificateKeeper:
             "certificates": [
                 {
                     "names": list(each.served.names),
-                    "from": each.place,
-                    **describe_life(each.not_before, each.not_after, now),
+                    "from": each.location,
+                    **describe_expiry(each.not_before, each.not_after, now),
                     "remarks": list(each.remarks),
                 }
                 for each in self.served
             ],
-            "error": self._fault or None,
+            "error": self._error or None,
         }
 
     def _serve(self) -> None:
@@ -179,9 +179,9 @@ class CertificateKeeper:
         staple = self._staples.find(certificate)
         return replace(certificate, staple=staple) if staple else certificate
 
-    def _prepare(self, config: Config) -> Prepared:
+    def _prepare(self, config: Config) -> PreparedCertificates:
         """Load the certificates, reusing unchanged files because thousands take seconds to read."""
-        https, names = config.https, find_names(config.https.names, config.sites)
+        https, names = config.https, certificate_names(config.https.names, config.sites)
         if isinstance(https.certificates, tuple):
             stamp = _stamp(https)
             for known in (self._current, self._checked):
@@ -190,68 +190,70 @@ class CertificateKeeper:
         self._checked = self._read(https, names)
         return self._checked
 
-    def _read(self, config: HttpsConfig, names: tuple[str, ...]) -> Prepared:
+    def _read(self, config: HttpsConfig, names: tuple[str, ...]) -> PreparedCertificates:
         source = config.certificates
         if source == OFF:
-            return Prepared(config, names, ())
+            return PreparedCertificates(config, names, ())
         stamp = _stamp(config)
         clients = read_client_check(config)
         if isinstance(source, tuple):
-            return Prepared(config, names, tuple(read_certificates(source)), clients, stamp)
+            return PreparedCertificates(
+                config, names, tuple(read_certificates(source)), clients, stamp
+            )
         try:
             # With ACME, this serves until the first issuance, and for local names afterward.
             own = internal_ca.issue_local(self._data_dir, names)
         except CertificateError as error:
             raise ConfigError(error.message, faults=(error.message,)) from error
-        return Prepared(config, names, (own,), clients, stamp)
+        return PreparedCertificates(config, names, (own,), clients, stamp)
 
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(self._poll_s)
-            await self._look()
+            await self._poll()
 
-    async def _ask_authorities(self) -> None:
+    async def _refresh_staples(self) -> None:
         while True:
-            if await self._staples.follow([each.served for each in self.served]):
+            if await self._staples.refresh([each.served for each in self.served]):
                 self._serve()
             await asyncio.sleep(self._poll_s)
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         """Reload changed files or renew the internal certificate, if either is due."""
         current, now = self._current, datetime.now(UTC)
         if current.config is None:
             return
         stamp = await asyncio.to_thread(_stamp, current.config)
-        is_due = stamp not in (current.stamp, self._refused)
+        is_due = stamp not in (current.stamp, self._rejected_stamp)
         if not isinstance(current.source, tuple):
             is_due |= any(each.days_left(now) < LOCAL_DAYS_MIN for each in current.certificates)
         if not is_due:
-            self._warning.give(self._describe_ends)
+            self._warning.check(self._describe_expiry)
             return
         try:
             prepared = await asyncio.to_thread(self._read, current.config, current.names)
-            _refuse_older(current, prepared, now)
+            _reject_expired_replacement(current, prepared, now)
             if self._current is not current:
                 return  # A configuration reload happened meanwhile.
             self.install(prepared)
         except ConfigError as error:
             # This may be transient: key and certificate mismatch until both files are replaced.
-            self._refused = stamp
-            if error.message != self._fault:
+            self._rejected_stamp = stamp
+            if error.message != self._error:
                 _log.warning(
                     "certificate reload failed, keeping current certificates",
                     extra={"reason": error.message},
                 )
-            self._fault = error.message
+            self._error = error.message
             return
         _log.info("certificates reloaded", extra={"names": [each.title for each in self.served]})
 
-    def _describe_ends(self) -> Iterator[Mapping[str, Any]]:
+    def _describe_expiry(self) -> Iterator[Mapping[str, Any]]:
         """Yield the validity of the server certificates and of the client CA certificates."""
         yield from self.describe()["certificates"]
-        authorities = self._current.config and self._current.config.client_ca_file
-        for file, (begin, end) in find_lives([authorities] if authorities else []).items():
-            yield {"from": str(file), **describe_life(begin, end, datetime.now(UTC))}
+        client_cas = self._current.config and self._current.config.client_ca_file
+        for file, (begin, end) in read_validity_periods([client_cas] if client_cas else []).items():
+            yield {"from": str(file), **describe_expiry(begin, end, datetime.now(UTC))}
 
 
 def _without_superseded(certificates: Sequence[ServerCertificate]) -> list[ServerCertificate]:
@@ -270,7 +272,9 @@ def _without_superseded(certificates: Sequence[ServerCertificate]) -> list[Serve
     ]
 
 
-def _refuse_older(old: Prepared, new: Prepared, now: datetime) -> None:
+def _reject_expired_replacement(
+    old: PreparedCertificates, new: PreparedCertificates, now: datetime
+) -> None:
     """Reject replacing a name's valid certificate with an expired one, likely a wrong file.
 
     Raises:
@@ -280,22 +284,23 @@ def _refuse_older(old: Prepared, new: Prepared, now: datetime) -> None:
     for each in new.certificates:
         if lost.intersection(each.served.names):
             text = (
-                f"the certificate in `{each.place}` expired on {each.not_after:%Y-%m-%d}: renew it"
+                f"the certificate in `{each.location}` expired on {each.not_after:%Y-%m-%d}: "
+                "renew it"
             )
             raise ConfigError(text, faults=(text,))
 
 
-def _find_valid_names(prepared: Prepared, now: datetime) -> set[str]:
+def _find_valid_names(prepared: PreparedCertificates, now: datetime) -> set[str]:
     valid = (each for each in prepared.certificates if each.days_left(now) > 0)
     return {name for each in valid for name in each.served.names}
 
 
 def _stamp(config: HttpsConfig) -> _Stamp:
     """Return a fingerprint of the certificate files' metadata, to detect changes."""
-    source, authorities = config.certificates, config.client_ca_file
+    source, client_cas = config.certificates, config.client_ca_file
     files = list_files(source) if isinstance(source, tuple) else []
     stamps = []
-    for file in files if authorities is None else [*files, authorities]:
+    for file in files if client_cas is None else [*files, client_cas]:
         try:
             stat = file.stat()
         except OSError:
@@ -308,7 +313,7 @@ def _stamp(config: HttpsConfig) -> _Stamp:
 # -- Client certificate authentication (mutual TLS).
 
 
-def read_client_check(config: HttpsConfig) -> ClientCheck | None:
+def read_client_check(config: HttpsConfig) -> ClientVerification | None:
     """Load the settings for verifying client certificates, or return None if that is disabled.
 
     Raises:
@@ -316,32 +321,32 @@ def read_client_check(config: HttpsConfig) -> ClientCheck | None:
     """
     if config.client_certificates == OFF or config.client_ca_file is None:
         return None
-    authorities = _read_authorities(config.client_ca_file)
+    client_cas = _read_client_cas(config.client_ca_file)
     # Re-encode the CAs, so that nodes with the same ones accept each other's session tickets.
-    text = b"".join(each.public_bytes(Encoding.PEM) for each in authorities)
-    return ClientCheck(text, is_required=config.client_certificates == REQUIRED)
+    text = b"".join(each.public_bytes(Encoding.PEM) for each in client_cas)
+    return ClientVerification(text, is_required=config.client_certificates == REQUIRED)
 
 
-def _read_authorities(file: Path) -> list[x509.Certificate]:
+def _read_client_cas(file: Path) -> list[x509.Certificate]:
     try:
         with file.open("rb") as stream:
             data = stream.read(FILE_BYTES_MAX)
         found = x509.load_pem_x509_certificates(data)
     except OSError as error:
-        raise _refuse(f"cannot read `{file}`: {error.strerror}") from error
+        raise _make_config_error(f"cannot read `{file}`: {error.strerror}") from error
     except ValueError as error:
-        raise _refuse(
+        raise _make_config_error(
             f"no PEM certificate found in `{file}`: expected the certificate of the CA that signs "
             "your client certificates"
         ) from error
     now = datetime.now(UTC)
     if all(each.not_valid_after_utc < now for each in found):
-        raise _refuse(
+        raise _make_config_error(
             f"every CA certificate in `{file}` has expired, so no client could connect: renew the "
             "CA"
         )
     return found
 
 
-def _refuse(text: str) -> ConfigError:
+def _make_config_error(text: str) -> ConfigError:
     return ConfigError(text, faults=(text,))

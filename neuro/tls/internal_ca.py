@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from neuro.cluster.pki import ca
-from neuro.tls.pem import ServerCertificate, make_served
+from neuro.tls.pem import ServerCertificate, make_server_certificate
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -37,7 +37,7 @@ _HOST_LENGTH_MAX: Final = 24  # A common name is limited to 64 characters.
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
 
-def find_authority(data_dir: Path) -> Path:
+def get_local_ca_path(data_dir: Path) -> Path:
     """Return the path of the local CA's certificate, which clients must trust."""
     return data_dir / DIRECTORY_NAME / CERTIFICATE_NAME
 
@@ -48,14 +48,14 @@ def ensure_local_ca(data_dir: Path) -> Path:
     Raises:
         CertificateError: The CA cannot be written.
     """
-    authority = find_authority(data_dir)
-    if not authority.exists() or not authority.stat().st_size:
+    ca_file = get_local_ca_path(data_dir)
+    if not ca_file.exists() or not ca_file.stat().st_size:
         # Remove leftovers of a start that was interrupted or ran out of disk space.
-        authority.unlink(missing_ok=True)
-        authority.with_suffix(".key").unlink(missing_ok=True)
+        ca_file.unlink(missing_ok=True)
+        ca_file.with_suffix(".key").unlink(missing_ok=True)
         host = socket.gethostname()[:_HOST_LENGTH_MAX]
-        ca.init_authority(authority.parent, name=f"NeuroCache on {host}:")
-    return authority
+        ca.init_ca(ca_file.parent, name=f"NeuroCache on {host}:")
+    return ca_file
 
 
 def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
@@ -64,25 +64,25 @@ def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
     Raises:
         CertificateError: The CA cannot be read or written.
     """
-    authority = ensure_local_ca(data_dir)
-    issuer, issuer_key = ca.read_authority(authority.parent)
-    hosts = tuple(dict.fromkeys((*_LOOPBACK, *_find_machine_names(), *names)))[:NAMES_MAX]
+    ca_file = ensure_local_ca(data_dir)
+    issuer, issuer_key = ca.read_ca(ca_file.parent)
+    hosts = tuple(dict.fromkeys((*_LOOPBACK, *_get_host_names(), *names)))[:NAMES_MAX]
     key = ec.generate_private_key(ec.SECP256R1())
     title = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "NeuroCache edge")])
     builder = (
         ca.start_certificate(title, issuer.subject, key.public_key(), DAYS)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(ca.make_key_usage(is_authority=False), critical=True)
+        .add_extension(ca.make_key_usage(is_ca=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         .add_extension(
             x509.SubjectAlternativeName([ca.make_host(host) for host in hosts]), critical=False
         )
     )
     certificate = ca.add_authority_key_id(builder, issuer).sign(issuer_key, hashes.SHA256())
-    return make_served([certificate], key, f"the local CA in {authority.parent}")
+    return make_server_certificate([certificate], key, f"the local CA in {ca_file.parent}")
 
 
-def _find_machine_names() -> list[str]:
+def _get_host_names() -> list[str]:
     """Return this host's names, without a DNS lookup, which could be slow."""
     host = socket.gethostname().lower().rstrip(".")
     names = [host] if "." in host else [host, f"{host}.local"]

@@ -73,7 +73,7 @@ class CertificateCollector(Collector):
 
 
 def _make_gauges(
-    name: str, whose: str, label: str, rows: Iterable[tuple[str, Mapping[str, Any]]]
+    name: str, subject: str, label: str, rows: Iterable[tuple[str, Mapping[str, Any]]]
 ) -> Iterator[Metric]:
     """Yield the time-to-expiry and expiring-soon gauges. The earliest expiry wins per label."""
     left: dict[str, float] = {}
@@ -84,12 +84,12 @@ def _make_gauges(
         is_soon[owner] = row["expiring_soon"] or is_soon.get(owner, False)
     expiry = GaugeMetricFamily(
         f"neurocache_{name}_expires_in_seconds",
-        f"Time until {whose} expires; negative once it has expired",
+        f"Time until {subject} expires; negative once it has expired",
         labels=[label],
     )
     ending = GaugeMetricFamily(
         f"neurocache_{name}_expiring_soon",
-        f"1 if {whose} is overdue for replacement: it expires within 14 days or 1/6 of "
+        f"1 if {subject} is overdue for replacement: it expires within 14 days or 1/6 of "
         "its validity period, whichever is shorter",
         labels=[label],
     )

@@ -48,7 +48,7 @@ class ServerCertificate:
     """Server certificate with its chain and key, plus metadata for status reports."""
 
     served: Certificate
-    place: str  # File and line, or the issuer.
+    location: str  # File and line, or the issuer.
     not_before: datetime
     not_after: datetime
     remarks: tuple[str, ...] = ()
@@ -66,14 +66,14 @@ class ServerCertificate:
 
 @dataclass(frozen=True, slots=True)
 class _Block:
-    place: str
+    location: str
     label: str
     pem: bytes
     is_public: bool  # Whether its file is world-readable.
 
     @property
     def file(self) -> str:
-        return self.place.rpartition(":")[0]
+        return self.location.rpartition(":")[0]
 
 
 @dataclass(slots=True)
@@ -84,7 +84,7 @@ class _Found:
     seen: dict[bytes, x509.Certificate | None] = field(default_factory=dict)
     """Parsed certificates by PEM text, because each chain repeats its issuers; None for a leaf."""
     keys: list[tuple[_Block, ServerKey]] = field(default_factory=list)
-    faults: list[str] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
 
 
 def read_certificates(paths: Sequence[Path]) -> list[ServerCertificate]:
@@ -95,15 +95,15 @@ def read_certificates(paths: Sequence[Path]) -> list[ServerCertificate]:
     """
     found = _Found()
     for path in paths:
-        for file in _list_files(path, found.faults):
+        for file in _list_files(path, found.errors):
             _read_file(file, found)
-    served = _join(found) if not found.faults else []
-    if not served and not found.faults:
-        found.faults.append(f"no server certificate found in `{', '.join(map(str, paths))}`")
-    if found.faults:
+    served = _join(found) if not found.errors else []
+    if not served and not found.errors:
+        found.errors.append(f"no server certificate found in `{', '.join(map(str, paths))}`")
+    if found.errors:
         raise ConfigError(
-            "cannot load the certificates: " + "; ".join(found.faults),
-            faults=tuple(found.faults),
+            "cannot load the certificates: " + "; ".join(found.errors),
+            faults=tuple(found.errors),
         )
     return served
 
@@ -113,7 +113,9 @@ def list_files(paths: Sequence[Path]) -> list[Path]:
     return [file for path in paths for file in _list_files(path, [])]
 
 
-def make_served(chain: Sequence[x509.Certificate], key: ServerKey, place: str) -> ServerCertificate:
+def make_server_certificate(
+    chain: Sequence[x509.Certificate], key: ServerKey, location: str
+) -> ServerCertificate:
     """Build a servable certificate from a chain (leaf first) and its private key.
 
     `location` says where it came from, for messages.
@@ -127,12 +129,12 @@ def make_served(chain: Sequence[x509.Certificate], key: ServerKey, place: str) -
             names,
             leaf.public_bytes(pem) + issuers_pem,
             key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
-            kind=_find_kind(leaf, key, issuers_pem),
+            kind=_compute_strength_digest(leaf, key, issuers_pem),
         ),
-        place,
+        location,
         leaf.not_valid_before_utc,
         leaf.not_valid_after_utc,
-        tuple(_find_remarks(chain, names, place)),
+        tuple(_find_remarks(chain, names, location)),
     )
 
 
@@ -149,7 +151,7 @@ def find_names(certificate: x509.Certificate) -> tuple[str, ...]:
 # ----------------------------------------------------------------------------- reading
 
 
-def _list_files(path: Path, faults: list[str]) -> list[Path]:
+def _list_files(path: Path, errors: list[str]) -> list[Path]:
     """Return `path` if it is a file, or else the PEM files in it and its direct subdirectories."""
     try:
         if not path.is_dir():
@@ -158,10 +160,10 @@ def _list_files(path: Path, faults: list[str]) -> list[Path]:
         files = [file for file in inside if file.is_file()]
         files += [file for each in inside if each.is_dir() for file in sorted(each.iterdir())]
     except OSError as error:
-        faults.append(f"cannot read `{error.filename or path}`: {error.strerror}")
+        errors.append(f"cannot read `{error.filename or path}`: {error.strerror}")
         return []
     if len(files) > FILE_COUNT_MAX:
-        faults.append(f"`{path}` contains {len(files)} files: the limit is {FILE_COUNT_MAX}")
+        errors.append(f"`{path}` contains {len(files)} files: the limit is {FILE_COUNT_MAX}")
         return []
     return [file for file in files if file.suffix in _ENDINGS and file.is_file()]
 
@@ -173,33 +175,33 @@ def _read_file(file: Path, found: _Found) -> None:
         is_public = bool(file.stat().st_mode & 0o004)
     except OSError as error:
         hint = "; give the node's user read access" if isinstance(error, PermissionError) else ""
-        found.faults.append(f"cannot read `{file}`: {error.strerror}{hint}")
+        found.errors.append(f"cannot read `{file}`: {error.strerror}{hint}")
         return
     if len(data) > FILE_BYTES_MAX:
-        found.faults.append(f"`{file}` is larger than 1 MiB: expected a PEM certificate or key")
+        found.errors.append(f"`{file}` is larger than 1 MiB: expected a PEM certificate or key")
         return
     count = 0
-    for block in _split(file, data, found.faults, is_public=is_public):
+    for block in _split(file, data, found.errors, is_public=is_public):
         count += 1
         _read_block(block, found)
-    if not count and not found.faults:
-        found.faults.append(
+    if not count and not found.errors:
+        found.errors.append(
             f"`{file}` is not in PEM format (no `-----BEGIN` line); convert a DER file with "
             f"`openssl x509 -inform der -in {file} -out NEW.pem`"
         )
 
 
-def _split(file: Path, data: bytes, faults: list[str], *, is_public: bool) -> Iterator[_Block]:
+def _split(file: Path, data: bytes, errors: list[str], *, is_public: bool) -> Iterator[_Block]:
     for match in _BEGIN.finditer(data):
         line = data.count(b"\n", 0, match.start()) + 1
         end = b"-----END %b-----" % match[1]
         stop = data.find(end, match.end())
-        place = f"{file}:{line}"
+        location = f"{file}:{line}"
         if stop < 0:
-            faults.append(f"`{place}`: truncated PEM block: `{end.decode()}` is missing")
+            errors.append(f"`{location}`: truncated PEM block: `{end.decode()}` is missing")
             return
         pem = data[match.start() : stop + len(end)] + b"\n"
-        yield _Block(place, match[1].decode(), pem, is_public)
+        yield _Block(location, match[1].decode(), pem, is_public)
 
 
 def _read_block(block: _Block, found: _Found) -> None:
@@ -208,33 +210,35 @@ def _read_block(block: _Block, found: _Found) -> None:
             _read_certificate(block, found)
         elif "PRIVATE KEY" in block.label:
             if b"ENCRYPTED" in block.pem:
-                found.faults.append(
-                    f"`{block.place}`: encrypted private keys are not supported; remove the "
+                found.errors.append(
+                    f"`{block.location}`: encrypted private keys are not supported; remove the "
                     "passphrase with `openssl pkey -in OLD.key -out NEW.key`"
                 )
                 return
             key = _load_key(block.pem)
             if isinstance(key, rsa.RSAPrivateKey) and key.key_size < RSA_BITS_MIN:
-                found.faults.append(
-                    f"`{block.place}`: an RSA key of {key.key_size} bits is too weak: get a new "
+                found.errors.append(
+                    f"`{block.location}`: an RSA key of {key.key_size} bits is too weak: get a new "
                     f"certificate with a key of at least {RSA_BITS_MIN} bits"
                 )
             elif not isinstance(key, rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey):
-                found.faults.append(
-                    f"`{block.place}`: unsupported key type: browsers accept only RSA and ECDSA "
+                found.errors.append(
+                    f"`{block.location}`: unsupported key type: browsers accept only RSA and ECDSA "
                     "keys"
                 )
             else:
                 found.keys.append((block, key))
     except (ValueError, TypeError) as error:
         reason = str(error).partition("\n")[0][:200]
-        found.faults.append(f"`{block.place}`: cannot parse this {block.label.lower()}: {reason}")
+        found.errors.append(
+            f"`{block.location}`: cannot parse this {block.label.lower()}: {reason}"
+        )
 
 
 def _read_certificate(block: _Block, found: _Found) -> None:
     if block.pem not in found.seen:
         certificate = x509.load_pem_x509_certificate(block.pem)
-        if _is_authority(certificate):
+        if _is_ca(certificate):
             found.seen[block.pem] = certificate
             found.issuers.setdefault(certificate.subject, []).append(certificate)
         else:
@@ -250,12 +254,12 @@ def _load_key(pem: bytes) -> PrivateKeyTypes:
     Corruption is still detected, because it makes the numbers inconsistent.
     """
     key = serialization.load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)
-    if isinstance(key, rsa.RSAPrivateKey) and not _do_numbers_fit(key.private_numbers()):
+    if isinstance(key, rsa.RSAPrivateKey) and not _is_rsa_key_consistent(key.private_numbers()):
         return serialization.load_pem_private_key(pem, None)
     return key
 
 
-def _do_numbers_fit(key: rsa.RSAPrivateNumbers) -> bool:
+def _is_rsa_key_consistent(key: rsa.RSAPrivateNumbers) -> bool:
     """Whether the components of an RSA private key are consistent (RFC 8017 section 3.2)."""
     public = key.public_numbers
     return (
@@ -268,7 +272,7 @@ def _do_numbers_fit(key: rsa.RSAPrivateNumbers) -> bool:
     )
 
 
-def _is_authority(certificate: x509.Certificate) -> bool:
+def _is_ca(certificate: x509.Certificate) -> bool:
     """Whether this is a CA certificate, as opposed to a possibly self-signed server certificate."""
     try:
         basic = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
@@ -285,23 +289,23 @@ def _join(found: _Found) -> list[ServerCertificate]:
     """Match each leaf with its key and chain, keeping only the newest for a key and host."""
     served: dict[bytes, list[ServerCertificate]] = {}
     hosts: dict[bytes, set[str]] = {}
-    keys = {_name_key(key.public_key()): (block, key) for block, key in found.keys}
+    keys = {_encode_public_key(key.public_key()): (block, key) for block, key in found.keys}
     for block, leaf in found.leaves:
-        name = _name_key(leaf.public_key())
+        name = _encode_public_key(leaf.public_key())
         if name not in keys:
-            found.faults.append(_explain_missing_key(block, leaf, found))
+            found.errors.append(_explain_missing_key(block, leaf, found))
             continue
         chain = _find_chain(leaf, found.issuers_by_file.get(block.file, ()), found.issuers)
         key_block, key = keys[name]
-        one = make_served(chain, key, block.place)
+        one = make_server_certificate(chain, key, block.location)
         if key_block.is_public:
             file = key_block.file
             text = f"the private key in `{file}` is world-readable: run `chmod 600 {file}`"
             one = replace(one, remarks=(*one.remarks, text))
         _add_newer(served.setdefault(name, []), hosts.setdefault(name, set()), one)
     for block, key in found.keys:
-        if _name_key(key.public_key()) not in served and not found.faults:
-            found.faults.append(f"`{block.place}`: no certificate matches this private key")
+        if _encode_public_key(key.public_key()) not in served and not found.errors:
+            found.errors.append(f"`{block.location}`: no certificate matches this private key")
     return [each for certificates in served.values() for each in certificates]
 
 
@@ -325,16 +329,16 @@ def _explain_missing_key(block: _Block, leaf: x509.Certificate, found: _Found) -
     title = ", ".join(find_names(leaf)[:3]) or leaf.subject.rfc4514_string()
     if len(found.keys) == 1:
         return (
-            f"the private key in `{found.keys[0][0].place}` does not match the certificate in "
-            f"`{block.place}` ({title}): use the key that the certificate was issued for"
+            f"the private key in `{found.keys[0][0].location}` does not match the certificate in "
+            f"`{block.location}` ({title}): use the key that the certificate was issued for"
         )
     return (
-        f"`{block.place}`: no private key matches this certificate ({title}): add the key file, "
+        f"`{block.location}`: no private key matches this certificate ({title}): add the key file, "
         "as in `--tls CERTIFICATE,KEY`"
     )
 
 
-def _find_kind(leaf: x509.Certificate, key: ServerKey, issuers_pem: bytes) -> bytes:
+def _compute_strength_digest(leaf: x509.Certificate, key: ServerKey, issuers_pem: bytes) -> bytes:
     """Return a digest of everything that OpenSSL's security level check depends on.
 
     Returns empty bytes if OpenSSL must check this certificate individually.
@@ -348,11 +352,11 @@ def _find_kind(leaf: x509.Certificate, key: ServerKey, issuers_pem: bytes) -> by
     except (ValueError, UnsupportedAlgorithm):
         return b""
     size = key.key_size if isinstance(key, rsa.RSAPrivateKey) else key.curve.name
-    facts = (leaf.public_key_algorithm_oid.dotted_string, size, signature.dotted_string)
-    return blake2b(repr((facts, signs_itself)).encode() + issuers_pem, digest_size=16).digest()
+    attributes = (leaf.public_key_algorithm_oid.dotted_string, size, signature.dotted_string)
+    return blake2b(repr((attributes, signs_itself)).encode() + issuers_pem, digest_size=16).digest()
 
 
-def _name_key(key: CertificatePublicKeyTypes) -> bytes:
+def _encode_public_key(key: CertificatePublicKeyTypes) -> bytes:
     return key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
@@ -392,31 +396,35 @@ def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
 
 
 def _find_remarks(
-    chain: Sequence[x509.Certificate], names: Sequence[str], place: str
+    chain: Sequence[x509.Certificate], names: Sequence[str], location: str
 ) -> Iterator[str]:
     """Yield warnings about why browsers may reject a certificate that can still be served."""
     leaf, last, now = chain[0], chain[-1], datetime.now(UTC)
     if leaf.not_valid_after_utc <= now:
         yield (
-            f"the certificate in `{place}` expired on {leaf.not_valid_after_utc:%Y-%m-%d}: renew it"
+            f"the certificate in `{location}` expired on {leaf.not_valid_after_utc:%Y-%m-%d}: "
+            "renew it"
         )
     elif leaf.not_valid_before_utc > now:
         begin = f"{leaf.not_valid_before_utc:%Y-%m-%d %H:%M} UTC"
-        yield f"the certificate in `{place}` is not valid before {begin}: check this host's clock"
+        yield (
+            f"the certificate in `{location}` is not valid before {begin}: check this host's clock"
+        )
     if not names:
         yield (
-            f"the certificate in `{place}` has no host name in subjectAltName, which browsers "
+            f"the certificate in `{location}` has no host name in subjectAltName, which browsers "
             "require"
         )
     # Public CAs issue from intermediates, and link to them in the AIA extension.
-    if len(chain) == 1 and _says_where_issuer_is(last):
+    if len(chain) == 1 and _has_issuer_url(last):
         yield (
-            f"the certificate in `{place}` lacks its intermediate chain, which some clients need: "
+            f"the certificate in `{location}` lacks its intermediate chain, which some clients "
+            "need: "
             "use the file with the full chain, often called `fullchain.pem`"
         )
 
 
-def _says_where_issuer_is(certificate: x509.Certificate) -> bool:
+def _has_issuer_url(certificate: x509.Certificate) -> bool:
     try:
         access = certificate.extensions.get_extension_for_oid(
             ExtensionOID.AUTHORITY_INFORMATION_ACCESS

@@ -10,26 +10,26 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from neuro.cluster.secrets.local_store import FileVault
-from neuro.cluster.secrets.replicated_store import CommonVault
-from neuro.config.sections.https import ACME, find_names
+from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.cluster.secrets.replicated_store import ReplicatedSecretStore
+from neuro.config.sections.https import ACME, certificate_names
 from neuro.errors import StartError
-from neuro.tls.acme_challenges import Proofs
-from neuro.tls.certificate_store import CertificateKeeper, Prepared
+from neuro.tls.acme_challenges import ChallengeResponses
+from neuro.tls.certificate_store import CertificateStore, PreparedCertificates
 from neuro.tls.session_tickets import TicketKeys
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from neuro.cluster.control_plane.control_plane import GroupPlane
-    from neuro.cluster.secrets.local_store import Vault
+    from neuro.cluster.control_plane.control_plane import ClusterControlPlane
+    from neuro.cluster.secrets.local_store import SecretStore
     from neuro.config import Config
     from neuro.dns.service import DnsService
     from neuro.engine.settings import TlsEngine
-    from neuro.overload.admission_registry import Lines
-    from neuro.tls.acme_issuer import AcmeKeeper
+    from neuro.overload.admission_registry import AdmissionRegistry
+    from neuro.tls.acme_issuer import AcmeIssuer
 
-GROUP_WAIT_S: Final = 5.0
+CLUSTER_WAIT_S: Final = 5.0
 """Startup wait for the cluster's certificates. Enough for a joining node; bootstrapping a cluster
 may take longer.
 """
@@ -43,16 +43,16 @@ class TlsEdge(Protocol):
     def tls(self) -> TlsEngine: ...
 
     @property
-    def lines(self) -> Lines: ...
+    def overload(self) -> AdmissionRegistry: ...
 
-    def answer_authorities(self, find_proof: Callable[[bytes], bytes | None]) -> None: ...
+    def serve_acme_challenges(self, find_challenge: Callable[[bytes], bytes | None]) -> None: ...
 
 
 class Control(Protocol):
     """The parts of a control plane needed to share TLS secrets within the cluster."""
 
     @property
-    def plane(self) -> GroupPlane | None: ...
+    def plane(self) -> ClusterControlPlane | None: ...
 
     @property
     def company(self) -> asyncio.Event | None: ...
@@ -68,33 +68,33 @@ class HttpsService:
     def __init__(self, edge: TlsEdge, config: Config) -> None:
         self._edge = edge
         self._config = config
-        self._keeper = CertificateKeeper(edge.tls, config.node.data_dir)
-        self._vault: Vault | None = None
-        self._common: CommonVault | None = None  # The same store, if in a cluster.
+        self._certificates = CertificateStore(edge.tls, config.node.data_dir)
+        self._secret_store: SecretStore | None = None
+        self._shared_store: ReplicatedSecretStore | None = None  # The same store, if in a cluster.
         self._notice: asyncio.Task[None] | None = None
-        self._proofs: Proofs | None = None
-        self._own = _open_own_vault(config)
-        self._tickets = TicketKeys(self._own, edge.tls, edge.lines.visitors.tickets.set_keys)
-        self._tickets.give_first()
-        self._acme: AcmeKeeper | None = None
+        self._challenges: ChallengeResponses | None = None
+        self._own = _open_local_secret_store(config)
+        self._tickets = TicketKeys(self._own, edge.tls, edge.overload.clients.cookies.set_keys)
+        self._tickets.install_initial()
+        self._acme: AcmeIssuer | None = None
         self._order: asyncio.Task[None] | None = None  # Left by an issuer that a reload replaced.
-        self._acme_turn = asyncio.Lock()  # Startup and a revision may race.
+        self._acme_lock = asyncio.Lock()  # Startup and a revision may race.
 
-    async def prepare(self, config: Config) -> Prepared:
+    async def prepare(self, config: Config) -> PreparedCertificates:
         """Load and validate the configured certificates, without serving them yet.
 
         Raises:
             ConfigError: They are unusable. The error lists each problem with its fix.
         """
-        return await self._keeper.prepare(config)
+        return await self._certificates.prepare(config)
 
-    async def install(self, config: Config, prepared: Prepared) -> None:
+    async def install(self, config: Config, prepared: PreparedCertificates) -> None:
         """Serve the prepared certificates, and restart the ACME issuer if its settings changed.
 
         Raises:
             ConfigError: The engine rejected a certificate. The old ones stay in use.
         """
-        self._keeper.install(prepared)
+        self._certificates.install(prepared)
         before, self._config = self._config, config
         is_same = (before.https, before.zone.name) == (config.https, config.zone.name)
         if not is_same or _names_of(before) != prepared.names:
@@ -107,80 +107,80 @@ class HttpsService:
             control: The node's control plane, or None if it is standalone.
             dns: The DNS service that publishes DNS-01 challenge responses.
         """
-        self._vault = self._open_vault(control)
-        self._proofs = Proofs(self._vault, self._edge.tls, dns)
-        self._edge.answer_authorities(self._proofs.find)
-        self._tickets.start(self._vault)
-        self._keeper.start()
+        self._secret_store = self._open_secret_store(control)
+        self._challenges = ChallengeResponses(self._secret_store, self._edge.tls, dns)
+        self._edge.serve_acme_challenges(self._challenges.find)
+        self._tickets.start(self._secret_store)
+        self._certificates.start()
         await self._run_acme()
 
-    async def wait_for_group(self) -> None:
+    async def wait_for_cluster(self) -> None:
         """Wait up to `CLUSTER_WAIT_S` for the cluster's ACME certificates to be replicated here.
 
         Returns immediately if ACME is off, or if this node already has valid ones.
         """
-        is_missing = self._config.https.certificates == ACME and not self._keeper.has_acme
-        if is_missing and self._vault is not None:
+        is_missing = self._config.https.certificates == ACME and not self._certificates.has_acme
+        if is_missing and self._secret_store is not None:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(GROUP_WAIT_S):
-                    await self._vault.wait_current()
+                async with asyncio.timeout(CLUSTER_WAIT_S):
+                    await self._secret_store.wait_current()
 
-    def _open_vault(self, control: Control | None) -> Vault:
+    def _open_secret_store(self, control: Control | None) -> SecretStore:
         if control is None or control.plane is None:
             return self._own
         company = control.company
-        if not is_way_private(self._config):
-            self._notice = asyncio.create_task(_tell_of_clear_ways(company))
+        if not is_cluster_traffic_private(self._config):
+            self._notice = asyncio.create_task(_warn_about_plaintext(company))
             company = asyncio.Event()  # Never set, so each node keeps its secrets locally.
-        self._common = CommonVault(self._own, control.plane.secrets, company)
-        self._common.start()
-        return self._common
+        self._shared_store = ReplicatedSecretStore(self._own, control.plane.secrets, company)
+        self._shared_store.start()
+        return self._shared_store
 
     async def close(self) -> None:
         """Stop all background tasks, and cancel any ACME order in progress."""
-        async with self._acme_turn:
-            for part in (self._acme, self._tickets, self._common, self._keeper):
+        async with self._acme_lock:
+            for part in (self._acme, self._tickets, self._shared_store, self._certificates):
                 if part is not None:
                     await part.close()
         for task in (self._order, self._notice):
             if task is not None:
                 task.cancel()
-        if self._proofs is not None:
-            self._proofs.close()
+        if self._challenges is not None:
+            self._challenges.close()
 
     def describe(self) -> Mapping[str, Any]:
         """Return the `https` section of the status document."""
         return {
-            **self._keeper.describe(),
+            **self._certificates.describe(),
             "acme": None if self._acme is None else self._acme.describe(),
         }
 
     async def _run_acme(self) -> None:
         """Restart or stop the ACME issuer to match the active configuration."""
-        async with self._acme_turn:
+        async with self._acme_lock:
             await self._replace_acme()
 
     async def _replace_acme(self) -> None:
         if self._acme is not None:
             self._order = await self._acme.retire()
             self._acme = None
-        https, vault, proofs = self._config.https, self._vault, self._proofs
-        if https.certificates != ACME or vault is None or proofs is None:
+        https, secret_store, challenges = self._config.https, self._secret_store, self._challenges
+        if https.certificates != ACME or secret_store is None or challenges is None:
             return
         # Imported lazily, because only ACME needs these packages.
-        from neuro.tls.acme_issuer import AcmeKeeper  # noqa: PLC0415
+        from neuro.tls.acme_issuer import AcmeIssuer  # noqa: PLC0415
 
-        names, deliver = _names_of(self._config), self._keeper.take_acme
+        names, deliver = _names_of(self._config), self._certificates.set_acme_certificates
         zone = self._config.zone.name
-        self._acme = AcmeKeeper(https, names, vault, proofs, deliver, self._order, zone)
+        self._acme = AcmeIssuer(https, names, secret_store, challenges, deliver, self._order, zone)
         self._order = None
-        await self._acme.read_ahead()
+        await self._acme.preload()
         self._acme.start()
 
 
-def _open_own_vault(config: Config) -> FileVault:
+def _open_local_secret_store(config: Config) -> LocalSecretStore:
     try:
-        return FileVault(config.node.data_dir)
+        return LocalSecretStore(config.node.data_dir)
     except OSError as error:
         raise StartError(
             f"cannot read the HTTPS secrets in `{error.filename}`: {error.strerror}",
@@ -188,7 +188,7 @@ def _open_own_vault(config: Config) -> FileVault:
         ) from error
 
 
-async def _tell_of_clear_ways(company: asyncio.Event | None) -> None:
+async def _warn_about_plaintext(company: asyncio.Event | None) -> None:
     """Warn that secrets are not shared over plaintext, once the cluster has other nodes."""
     if company is not None:
         await company.wait()
@@ -201,16 +201,16 @@ async def _tell_of_clear_ways(company: asyncio.Event | None) -> None:
     )
 
 
-def is_way_private(config: Config) -> bool:
+def is_cluster_traffic_private(config: Config) -> bool:
     """Whether control plane traffic uses TLS or only loopback, so that it can carry secrets."""
     cluster = config.cluster
     if cluster.control_plane:
-        is_near = all(endpoint.is_loopback for endpoint in cluster.control_plane)
-        return is_near or config.etcd.tls_ca_file is not None
+        is_loopback = all(endpoint.is_loopback for endpoint in cluster.control_plane)
+        return is_loopback or config.etcd.tls_ca_file is not None
     # Without TLS, any client that reaches the KV store can copy its state.
-    is_near = cluster.raft_bind.is_loopback and cluster.client_bind.is_loopback
-    return is_near or cluster.tls_certificate_file is not None
+    is_loopback = cluster.raft_bind.is_loopback and cluster.client_bind.is_loopback
+    return is_loopback or cluster.tls_certificate_file is not None
 
 
 def _names_of(config: Config) -> tuple[str, ...]:
-    return find_names(config.https.names, config.sites)
+    return certificate_names(config.https.names, config.sites)

@@ -22,12 +22,12 @@ from neuro.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.cluster.secrets.local_store import Vault
+    from neuro.cluster.secrets.local_store import SecretStore
     from neuro.engine.settings import TlsEngine
 
 KEY_BYTES: Final = 48
 ROTATE_S: Final = 12 * 3_600
-AGAIN_S: Final = 5.0
+RETRY_INTERVAL_S: Final = 5.0
 KEY_COUNT: Final = 3
 """Keys retained. The newest encrypts and all decrypt, so a ticket is valid for at least a day."""
 _NAME: Final = "tickets"
@@ -42,61 +42,61 @@ class TicketKeys:
 
     def __init__(
         self,
-        vault: Vault,
+        secret_store: SecretStore,
         engine: TlsEngine,
         share: Callable[[Sequence[bytes]], None] = lambda _keys: None,
     ) -> None:
         self._share = share
-        self._vault = vault
+        self._secret_store = secret_store
         self._engine = engine
         self._records: list[tuple[int, bytes]] = []  # As in the secret store.
         self._spare: tuple[int, bytes] | None = None  # Generated but not yet stored.
-        self._given: list[bytes] = []  # As installed in the engine.
-        self._leave: Callable[[], None] | None = None
+        self._installed: list[bytes] = []  # As installed in the engine.
+        self._unsubscribe: Callable[[], None] | None = None
         self._task: asyncio.Task[None] | None = None
 
-    def give_first(self) -> None:
+    def install_initial(self) -> None:
         """Install the stored ticket keys in the engine, or a new one if there are none.
 
         Call this before installing certificates, because a key change makes the engine reload them.
         """
-        self._note()
+        self._on_store_change()
         if not self._records:
             # Until the cluster is reachable, this node can at least resume its own sessions.
-            self._give([self._find_spare(_now_s())[1]])
+            self._install([self._get_spare(_now_s())[1]])
 
-    def start(self, vault: Vault | None = None) -> None:
+    def start(self, secret_store: SecretStore | None = None) -> None:
         """Start following and rotating the stored keys, switching to `secret_store` if given."""
-        self._vault = vault or self._vault
-        self._leave = self._vault.watch(self._note)
-        self._note()
+        self._secret_store = secret_store or self._secret_store
+        self._unsubscribe = self._secret_store.watch(self._on_store_change)
+        self._on_store_change()
         self._task = keep_running(self._run, "rotate ticket keys")
 
     async def close(self) -> None:
         """Stop following and rotating the keys."""
-        if self._leave is not None:
-            self._leave()
+        if self._unsubscribe is not None:
+            self._unsubscribe()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    def _note(self) -> None:
-        stored = self._vault.items(_NAME).get(_NAME, b"")
+    def _on_store_change(self) -> None:
+        stored = self._secret_store.items(_NAME).get(_NAME, b"")
         records = list(_RECORD.iter_unpack(stored)) if len(stored) % _RECORD.size == 0 else []
         if records and records != self._records:
             self._records = records
-            self._give([key for _, key in records])
+            self._install([key for _, key in records])
             self._share([key for _, key in records])
 
-    def _give(self, keys: list[bytes]) -> None:
-        if keys != self._given:
+    def _install(self, keys: list[bytes]) -> None:
+        if keys != self._installed:
             self._engine.set_ticket_keys(keys)
-            self._given = keys
+            self._installed = keys
 
     async def _run(self) -> None:
-        self.give_first()
+        self.install_initial()
         # Catch up first, so that this node does not overwrite the cluster's keys.
-        await self._vault.wait_current()
+        await self._secret_store.wait_current()
         while True:
             now_s = _now_s()
             # After a backward clock step, a key from the future also counts as old.
@@ -104,25 +104,25 @@ class TicketKeys:
             if age_s < ROTATE_S:
                 await asyncio.sleep(ROTATE_S - age_s)
             elif not await self._rotate(now_s):
-                await asyncio.sleep(AGAIN_S)
+                await asyncio.sleep(RETRY_INTERVAL_S)
 
     async def _rotate(self, now_s: int) -> bool:
         """Store a new key, and return whether that succeeded.
 
         If two nodes rotate at once, one key is lost, and its clients need a full handshake.
         """
-        records = [self._find_spare(now_s), *self._records][:KEY_COUNT]
+        records = [self._get_spare(now_s), *self._records][:KEY_COUNT]
         try:
-            await self._vault.put(_NAME, b"".join(_RECORD.pack(*each) for each in records))
+            await self._secret_store.put(_NAME, b"".join(_RECORD.pack(*each) for each in records))
         except (OSError, NeuroCacheError) as error:
             # The cluster has no leader. The nodes converge once it has one.
             _log.debug("ticket keys not stored yet", extra={"reason": str(error)})
             return False
         self._spare = None
-        self._note()
+        self._on_store_change()
         return True
 
-    def _find_spare(self, now_s: int) -> tuple[int, bytes]:
+    def _get_spare(self, now_s: int) -> tuple[int, bytes]:
         if self._spare is None:
             self._spare = (now_s, secrets.token_bytes(KEY_BYTES))
         return self._spare

@@ -15,35 +15,35 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.errors import NeuroCacheError
-from neuro.ml_runtime_loader import open_learning_packages
+from neuro.ml_runtime_loader import enable_ml_packages
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-_TOLD_EVERY_S: Final = 0.25
+_REPORT_INTERVAL_S: Final = 0.25
 
 
-class TooLittle(NeuroCacheError):
+class NotEnoughData(NeuroCacheError):
     """Error raised when the access logs contain too little data for training."""
 
     code = "too_little"
 
 
-class Teller:
+class ProgressReporter:
     """Reporter that sends training progress to the parent process, a few times per second."""
 
     def __init__(self) -> None:
-        self._told_s = 0.0
+        self._reported_s = 0.0
 
-    def step(self, step: str, share: float, note: str = "") -> None:
+    def step(self, step: str, share: float, detail: str = "") -> None:
         """Report the completed fraction (`share`, 0 to 1) of a training step, rate-limited."""
         now_s = time.monotonic()
-        if share >= 1 or now_s - self._told_s >= _TOLD_EVERY_S:
-            self._told_s = now_s
-            tell({"step": step, "share": round(share, 4), "note": note})
+        if share >= 1 or now_s - self._reported_s >= _REPORT_INTERVAL_S:
+            self._reported_s = now_s
+            emit({"step": step, "share": round(share, 4), "note": detail})
 
 
-def tell(document: dict[str, Any]) -> None:
+def emit(document: dict[str, Any]) -> None:
     """Write one JSON line to stdout for the parent process."""
     sys.stdout.write(json.dumps(document) + "\n")
     sys.stdout.flush()
@@ -58,22 +58,22 @@ def run_job(work: Callable[[], dict[str, Any]], packages: Sequence[str]) -> int:
     # Set this before torch loads: with such a small network, threads only wait for each other.
     os.environ["OMP_NUM_THREADS"] = "1"
     try:
-        open_learning_packages()
+        enable_ml_packages()
         for package in packages:
             if importlib.util.find_spec(package) is None:
                 raise ImportError(name=package)
-        tell(work())
+        emit(work())
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:
         os._exit(1)  # The parent has exited.
     except ImportError as error:
-        tell({"error": f"cannot train: the package {error.name} is missing", "code": "missing"})
+        emit({"error": f"cannot train: the package {error.name} is missing", "code": "missing"})
         return 1
     except NeuroCacheError as error:
-        tell({"error": error.message, "code": error.code})
+        emit({"error": error.message, "code": error.code})
         return 1
     except OSError as error:
-        tell({"error": f"`{error.filename}`: {error.strerror}", "code": "file"})
+        emit({"error": f"`{error.filename}`: {error.strerror}", "code": "file"})
         return 1
     return 0

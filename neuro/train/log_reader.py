@@ -7,7 +7,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from neuro.prefetch.predictors.log_parser import AccessLogReader
-from neuro.train.job import Teller, tell
+from neuro.train.job import ProgressReporter, emit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -17,18 +17,18 @@ if TYPE_CHECKING:
 
 STATUSES: Final = frozenset((200, 206, 304))
 """Statuses of the cacheable responses that are used for training."""
-_PART: Final = re.compile(
+_SUBRESOURCE: Final = re.compile(
     r"\.(?:css|m?js|json|xml|ico|svg|gif|jpe?g|png|webp|avif|woff2?|ttf)$", re.IGNORECASE
 )
 
 
 def is_page(url: str) -> bool:
     """Whether a URL looks like a document rather than a subresource, by its file extension."""
-    return _PART.search(url.partition("?")[0]) is None
+    return _SUBRESOURCE.search(url.partition("?")[0]) is None
 
 
 def read_logs(
-    files: Sequence[Path], take: Callable[[list[AccessRecord]], None], teller: Teller
+    files: Sequence[Path], consume: Callable[[list[AccessRecord]], None], progress: ProgressReporter
 ) -> dict[str, int]:
     """Pass the records of all log files to `consume` in batches, and return line counts."""
     line_count = bad_count = 0
@@ -38,11 +38,11 @@ def read_logs(
         with file.open("rb") as stream:
             reader = AccessLogReader(stream)
             records = iter(reader)
-            while part := list(itertools.islice(records, 4_096)):
-                take(part)
-                teller.step("read", (read_bytes + stream.tell()) / size_bytes, file.name)
+            while batch := list(itertools.islice(records, 4_096)):
+                consume(batch)
+                progress.step("read", (read_bytes + stream.tell()) / size_bytes, file.name)
             if reader.damage:
-                tell({"warning": f"`{file}` is truncated or corrupt: {reader.damage}"})
+                emit({"warning": f"`{file}` is truncated or corrupt: {reader.damage}"})
         read_bytes += file.stat().st_size
         line_count += reader.lines
         bad_count += reader.bad_lines

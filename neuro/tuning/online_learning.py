@@ -1,7 +1,8 @@
 """PPO learns on while the node runs: a child process for each update, and a file for the result.
 
 Owns both, and what a failure costs: the steps of that update, and nothing else. Between updates
-there is no process. Never what is tried (neuro.tuning.core.exploration) or learned (neuro.train.online).
+there is no process. Never what is tried (neuro.tuning.core.exploration) or learned
+(neuro.train.online).
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.storage.atomic_files import replace_file
 from neuro.tasks import finish_in_thread
-from neuro.tuning.core.exploration import UPDATE_STEPS, Practice
+from neuro.tuning.core.exploration import UPDATE_STEPS, Exploration
 from neuro.tuning.core.learned_policy import (
     FILE_BYTES_MAX,
     SHIPPED,
-    AdviserInvalid,
+    WeightsInvalid,
     path_of,
-    read_adviser,
-    write_adviser,
+    read_weights,
+    write_weights,
 )
 
 if TYPE_CHECKING:
@@ -48,11 +49,11 @@ COMMAND: Final = (
 _REASON_BYTES_MAX: Final = 300
 
 
-class Learning:
+class OnlineLearning:
     """One node's."""
 
     def __init__(self, data_dir: Path, command: Sequence[str] = COMMAND) -> None:
-        self.practice: Practice | None = None
+        self.practice: Exploration | None = None
         """None: it is off."""
         self.command = command
         self._file = data_dir / f"{NAME}.json"
@@ -64,7 +65,7 @@ class Learning:
         """On, it goes on from what was learned before."""
         self.practice = (self.practice or self._load()) if is_on else None
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Begins an update, if there are steps enough and none is under way."""
         is_free = self._task is None or self._task.done()
         if is_free and self.practice is not None and (steps := self.practice.take_steps()):
@@ -91,49 +92,49 @@ class Learning:
 
     # ------------------------------------------------------------- helpers
 
-    def _load(self) -> Practice | None:
+    def _load(self) -> Exploration | None:
         for path in (self._file, path_of(SHIPPED[0])):
             try:
                 with path.open("rb") as file:
                     data = file.read(FILE_BYTES_MAX + 1)
-                adviser = replace(read_adviser(data), name=NAME)
-                return Practice(adviser, random, int(json.loads(data)["made"].get("updates", 0)))
+                learned = replace(read_weights(data), name=NAME)
+                return Exploration(learned, random, int(json.loads(data)["made"].get("updates", 0)))
             except FileNotFoundError:
                 continue
-            except (AdviserInvalid, OSError, AttributeError, KeyError, TypeError, ValueError) as e:
+            except (WeightsInvalid, OSError, AttributeError, KeyError, TypeError, ValueError) as e:
                 facts = {"file": str(path), "reason": str(e)}
                 _log.warning("policy weights unusable for online learning", extra=facts)
         return None
 
-    async def _update(self, practice: Practice, steps: list[Step]) -> None:
-        old = practice.adviser
-        asked = {
-            "adviser": write_adviser(NAME, old.means, old.deviations, old.layers, {}),
+    async def _update(self, practice: Exploration, steps: list[Step]) -> None:
+        old = practice.learned
+        request = {
+            "adviser": write_weights(NAME, old.means, old.deviations, old.layers, {}),
             "steps": steps,
             "made": {"by": "the node", "updates": practice.updates + 1},
         }
         try:
-            data = await self._ask_child(json.dumps(asked).encode())
-            adviser = read_adviser(data)
+            data = await self._run_child(json.dumps(request).encode())
+            learned = read_weights(data)
             await finish_in_thread(partial(replace_file, self._file, data))
-        except (AdviserInvalid, OSError) as error:
+        except (WeightsInvalid, OSError) as error:
             self._failures, self._is_failing = self._failures + 1, True
             facts = {"reason": str(error)}
             _log.warning("policy update failed", extra=facts)
             return
         self._is_failing = False
-        practice.take_update(adviser)
+        practice.take_update(learned)
         _log.info("policy updated", extra={"updates": practice.updates})
 
-    async def _ask_child(self, asked: bytes) -> bytes:
+    async def _run_child(self, request: bytes) -> bytes:
         """Raises OSError where it has no answer."""
         child = _start(self.command)
-        talk = asyncio.get_running_loop().run_in_executor(None, child.communicate, asked)
+        talk = asyncio.get_running_loop().run_in_executor(None, child.communicate, request)
         try:
             in_time, _ = await asyncio.wait([talk], timeout=UPDATE_S_MAX)
         finally:
             child.kill()
-            answer, complaint = await talk
+            response, complaint = await talk
         if not in_time:
             raise TimeoutError(f"the training process did not finish within {UPDATE_S_MAX:g} s")
         if child.returncode:
@@ -141,7 +142,7 @@ class Learning:
             raise ChildProcessError(
                 f"the training process exited with code {child.returncode}: {said}"
             )
-        return answer
+        return response
 
 
 def _start(command: Sequence[str]) -> subprocess.Popen[bytes]:

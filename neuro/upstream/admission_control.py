@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.engine.request_info import AnyRequest
-    from neuro.errors import TurnedAway
+    from neuro.errors import RequestShed
 
 
 class QueuePriority(Protocol):
@@ -24,32 +24,32 @@ class QueuePriority(Protocol):
         """Position in the order of service; lower ranks are served first."""
 
     @property
-    def patience_s(self) -> float:
+    def timeout_s(self) -> float:
         """How long the request may be queued before it is shed."""
 
     @property
-    def why(self) -> str:
+    def reason(self) -> str:
         """The reason for this priority."""
 
     @property
-    def is_in_front(self) -> bool:
+    def is_prioritized(self) -> bool:
         """Whether the request is prioritized."""
 
     @property
-    def is_dear(self) -> bool:
+    def is_expensive(self) -> bool:
         """Whether the request's client or URL has caused slow responses."""
 
 
-class AdmissionClaim(Protocol):
+class AdmissionState(Protocol):
     """The admission state of one request to an origin."""
 
-    asked_s: float
+    arrived_s: float
     """Monotonic time at which the request reached the admission controller."""
     sent_s: float | None
     """Monotonic time at which it was sent, or None if its latency must not be sampled."""
 
     @property
-    def rating(self) -> QueuePriority | None:
+    def priority(self) -> QueuePriority | None:
         """The request's priority, or None if overload protection does not apply to it."""
 
 
@@ -60,51 +60,51 @@ class OriginLoad(Protocol):
     """Number of fast-path requests in flight to the origin."""
     waiting_count: int
     """Number of queued requests."""
-    is_suffering: bool
+    is_overloaded: bool
     """Whether the origin is overloaded."""
-    is_in_force: bool
+    is_enforced: bool
     """Whether the concurrency limit is being enforced."""
     is_slow_for_all: bool
     """Whether all requests are slow, not only those of particular clients or URLs."""
 
-    def watch(self, listener: Callable[[], None]) -> None:
+    def add_listener(self, listener: Callable[[], None]) -> None:
         """Register a callback for changes of the overload state."""
 
 
-class Admission(Protocol):
+class AdmissionControl(Protocol):
     """The admission controller of one origin. `neuro.overload.admission` documents the methods."""
 
     @property
-    def strain(self) -> OriginLoad: ...
+    def limiter(self) -> OriginLoad: ...
 
     @property
     def is_full(self) -> bool: ...
 
     @property
-    def has_room_in_front(self) -> bool: ...
+    def has_priority_capacity(self) -> bool: ...
 
-    def meet(self, claim: Any) -> None: ...
+    def register(self, admission: Any) -> None: ...
 
-    def has_place_for(self, claim: Any) -> bool: ...
+    def has_slot_for(self, admission: Any) -> bool: ...
 
-    def has_room_beside(self, *, is_dear: bool) -> bool: ...
+    def has_overflow_capacity(self, *, is_expensive: bool) -> bool: ...
 
-    def is_modest(self, networks: Any) -> bool: ...
+    def is_within_share(self, networks: Any) -> bool: ...
 
-    def is_hopeless(self, rating: Any) -> bool: ...
+    def should_shed_now(self, priority: Any) -> bool: ...
 
-    def enter(self, claim: Any, *, is_upload: bool) -> None: ...
+    def acquire(self, admission: Any, *, is_upload: bool) -> None: ...
 
-    def leave(self, claim: Any) -> None: ...
+    def release(self, admission: Any) -> None: ...
 
-    def note_head(self, claim: Any, status: int) -> None: ...
+    def record_response(self, admission: Any, status: int) -> None: ...
 
-    def note_answers(self, facts: AnyRequest, elapsed_s: float, count: int) -> None: ...
+    def record_latency(self, info: AnyRequest, elapsed_s: float, count: int) -> None: ...
 
-    def note_waiting(self, queue: Any, count: int) -> None: ...
+    def record_queue_change(self, queue: Any, count: int) -> None: ...
 
-    def serve(self) -> None: ...
+    def dispatch(self) -> None: ...
 
-    def rate_again(self, claim: Any, *, is_for_others: bool) -> QueuePriority | None: ...
+    def reprioritize(self, admission: Any, *, is_shared: bool) -> QueuePriority | None: ...
 
-    def turn_away(self, claim: Any) -> TurnedAway: ...
+    def make_shed_error(self, admission: Any) -> RequestShed: ...

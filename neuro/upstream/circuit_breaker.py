@@ -26,7 +26,7 @@ class BreakerState(Enum):
     HALF_OPEN = "half-open"
 
 
-class Breaker:
+class CircuitBreaker:
     """Circuit breaker that opens after `failures` consecutive failures; 0 disables it.
 
     After `open_ms`, it allows one trial request. Each failed trial doubles the wait, up to
@@ -49,13 +49,13 @@ class Breaker:
         return BreakerState.OPEN if now_ms < self._until_ms else BreakerState.HALF_OPEN
 
     @property
-    def is_calm(self) -> bool:
+    def is_clear(self) -> bool:
         """Whether the breaker is closed with no counted failures, so a success would change
         nothing.
         """
         return self._until_ms is None and not (self._failures and self._failures_max)
 
-    def may_ask(self, now_ms: int) -> bool:
+    def allows_request(self, now_ms: int) -> bool:
         """Whether the breaker allows a request now: it is closed, or half-open with no trial
         running.
         """
@@ -74,7 +74,7 @@ class Breaker:
         self._is_trying = self._is_trying or is_trial
         return is_trial
 
-    def succeed(self, *, is_trial: bool) -> None:
+    def record_success(self, *, is_trial: bool) -> None:
         """Record a successful response. Only a trial request can close an open breaker."""
         if is_trial:
             self._is_trying = False
@@ -83,7 +83,7 @@ class Breaker:
         if self._until_ms is None:
             self._failures = 0
 
-    def fail(self, now_ms: int, *, is_trial: bool) -> None:
+    def record_failure(self, now_ms: int, *, is_trial: bool) -> None:
         """Record a failed request, opening the breaker at the threshold or after a trial."""
         if is_trial:
             self._is_trying = False
@@ -96,30 +96,30 @@ class Breaker:
                 self._until_ms = now_ms + self._open_ms
                 self.open_count += 1
 
-    def withdraw(self, *, is_trial: bool) -> None:
+    def record_cancellation(self, *, is_trial: bool) -> None:
         """Record that a request ended without a result, so that another trial can start."""
         if is_trial:
             self._is_trying = False
 
 
-class ProbeCount:
+class HealthState:
     """Up or down state of an origin, changed by consecutive health check results. Initially up."""
 
     def __init__(self, failures: int, successes: int) -> None:
         self._failures_max = failures
         self._successes_min = successes
-        self._row = 0  # Consecutive results that contradict the current state.
+        self._streak = 0  # Consecutive results that contradict the current state.
         self.is_up = True
 
-    def note(self, *, is_ok: bool) -> bool:
+    def record(self, *, is_ok: bool) -> bool:
         """Record one health check result, and return whether the origin's state changed."""
         if is_ok is self.is_up:
-            self._row = 0
+            self._streak = 0
             return False
-        self._row += 1
-        if self._row < (self._failures_max if self.is_up else self._successes_min):
+        self._streak += 1
+        if self._streak < (self._failures_max if self.is_up else self._successes_min):
             return False
-        self.is_up, self._row = is_ok, 0
+        self.is_up, self._streak = is_ok, 0
         return True
 
 
@@ -135,11 +135,11 @@ class RetryBudget:
         self._tokens = self._tokens_max
         self._at_ms = now_ms
 
-    def note_request(self, now_ms: int, count: int = 1) -> None:
+    def record_request(self, now_ms: int, count: int = 1) -> None:
         """Record `count` requests, each of which adds a fraction of a retry to the budget."""
-        earned = count * self._share + (now_ms - self._at_ms) / 1_000 * RESERVE_PER_S
+        added = count * self._share + (now_ms - self._at_ms) / 1_000 * RESERVE_PER_S
         self._at_ms = now_ms
-        self._tokens = min(self._tokens_max, self._tokens + earned)
+        self._tokens = min(self._tokens_max, self._tokens + added)
 
     def try_spend(self) -> bool:
         """Deduct one retry from the budget; return False if the budget is exhausted."""

@@ -11,43 +11,43 @@ from typing import TYPE_CHECKING, Final
 from neuro.http.caching.freshness import CLOCKS_APART_S, parse_age_s, single_date_s
 
 if TYPE_CHECKING:
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
 
 _log = logging.getLogger("neuro.edge")
 
-WITNESSES_MIN: Final = 4
+SKEWED_SAMPLES_MIN: Final = 4
 """Consecutive skewed messages needed for a warning. One old Date may come from a file or a cache.
 """
 
 
-class ClockWatch:
+class ClockSkewMonitor:
     """Tracker of the clock offset of one origin or peer. `remote` names it in the log."""
 
-    def __init__(self, whose: str) -> None:
-        self._whose = whose
-        self._witnesses = 0
+    def __init__(self, remote: str) -> None:
+        self._remote = remote
+        self._skewed_samples = 0
         self.behind_s = 0
         """Seconds by which the remote clock is behind this node's, as of its last message."""
 
-    def note_response(self, fields: Fields, now_s: int) -> None:
+    def record_response(self, headers: Headers, now_s: int) -> None:
         """Measure the remote clock's offset from the Date and Age headers of a new response."""
-        date_s = single_date_s(fields, b"date", now_s)
+        date_s = single_date_s(headers, b"date", now_s)
         if date_s is not None:
-            self.note(now_s - date_s - parse_age_s(fields))
+            self.record(now_s - date_s - parse_age_s(headers))
 
-    def note(self, behind_s: int) -> None:
+    def record(self, behind_s: int) -> None:
         """Record that the remote clock is `behind_s` seconds behind (negative: ahead)."""
         self.behind_s = behind_s
         if abs(behind_s) > CLOCKS_APART_S:
-            self._witnesses += 1
-        elif self._witnesses < WITNESSES_MIN:
-            self._witnesses = 0
-        if self._witnesses == WITNESSES_MIN:  # Warn only once.
-            self._witnesses += 1
+            self._skewed_samples += 1
+        elif self._skewed_samples < SKEWED_SAMPLES_MIN:
+            self._skewed_samples = 0
+        if self._skewed_samples == SKEWED_SAMPLES_MIN:  # Warn only once.
+            self._skewed_samples += 1
             _log.warning(
                 "clock skew detected",
                 extra={
-                    "remote": self._whose,
+                    "remote": self._remote,
                     "skew_s": abs(behind_s),
                     "remote_clock": "behind" if behind_s > 0 else "ahead",
                     "fix": "synchronize the clocks of both hosts with NTP",

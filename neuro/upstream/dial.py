@@ -30,7 +30,7 @@ UNSENT_BYTES_MAX: Final = 131_072
 ATTEMPT_DELAY_S: Final = 0.25
 """A head start for each address before the next one is tried; RFC 8305 section 5."""
 ADDRESSES_MAX: Final = 8
-LOOKS_MIN: Final = 10
+TICKS_MIN: Final = 10
 """Minimum event loop iterations before a connect times out; completing one takes several."""
 QUEUE_PAUSE_S: Final = 0.01
 """Retry interval for a Unix socket with a full backlog, for which the kernel has no notification.
@@ -38,7 +38,7 @@ QUEUE_PAUSE_S: Final = 0.01
 
 
 @contextlib.asynccontextmanager
-async def limit_dialing(timeout_s: float) -> AsyncIterator[None]:
+async def connect_timeout(timeout_s: float) -> AsyncIterator[None]:
     """Apply a connect timeout like `asyncio.timeout`, but discount stalls of this event loop.
 
     Under a burst of thousands of requests, one loop iteration can take longer than the timeout.
@@ -46,36 +46,36 @@ async def limit_dialing(timeout_s: float) -> AsyncIterator[None]:
     loop = asyncio.get_running_loop()
     timer: asyncio.TimerHandle
 
-    def look(left: int) -> None:
+    def tick(left: int) -> None:
         nonlocal timer
         if left:
-            timer = loop.call_later(timeout_s / LOOKS_MIN, look, left - 1)
+            timer = loop.call_later(timeout_s / TICKS_MIN, tick, left - 1)
         else:
             timeout.reschedule(loop.time())
 
     async with asyncio.timeout(None) as timeout:
-        timer = loop.call_later(timeout_s / LOOKS_MIN, look, LOOKS_MIN - 1)
+        timer = loop.call_later(timeout_s / TICKS_MIN, tick, TICKS_MIN - 1)
         try:
             yield
         finally:
             timer.cancel()
 
 
-async def dial_socket(path: str, line: asyncio.Lock) -> socket.socket:
+async def dial_socket(path: str, lock: asyncio.Lock) -> socket.socket:
     """Connect to a Unix socket, retrying while its backlog is full. `lock` serializes the attempts.
 
     Raises:
         OSError: The socket does not exist or refuses connections.
     """
-    async with line:
+    async with lock:
         with contextlib.ExitStack() as undo:
-            own = undo.enter_context(socket.socket(socket.AF_UNIX))
-            own.setblocking(False)
+            sock = undo.enter_context(socket.socket(socket.AF_UNIX))
+            sock.setblocking(False)
             while True:
                 with contextlib.suppress(BlockingIOError):
-                    own.connect(path)
+                    sock.connect(path)
                     undo.pop_all()
-                    return own
+                    return sock
                 await asyncio.sleep(QUEUE_PAUSE_S)
 
 
@@ -87,24 +87,24 @@ async def dial_address(address: str, port: int) -> socket.socket:
     """
     with contextlib.ExitStack() as undo:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
-        own = undo.enter_context(socket.socket(family))
-        own.setblocking(False)
-        own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+        sock = undo.enter_context(socket.socket(family))
+        sock.setblocking(False)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
         # getaddrinfo is needed only to parse an IPv6 zone. It makes no DNS query.
         flags, kind = socket.AI_NUMERICHOST, socket.SOCK_STREAM
-        code = own.connect_ex(socket.getaddrinfo(address, port, family, kind, flags=flags)[0][4])
+        code = sock.connect_ex(socket.getaddrinfo(address, port, family, kind, flags=flags)[0][4])
         if code == errno.EINPROGRESS:
-            await _wait_until_ready(own.fileno(), is_reading=False)
-            code = own.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            await _wait_until_ready(sock.fileno(), is_reading=False)
+            code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if code:
             raise OSError(code, os.strerror(code))
         undo.pop_all()
-        return own
+        return sock
 
 
-async def greet(
-    own: socket.socket, origin: Origin, *, is_tls: bool, name: str | None
+async def handshake(
+    sock: socket.socket, origin: Origin, *, is_tls: bool, name: str | None
 ) -> tuple[Connection, bytes]:
     """Hand a connected socket to the engine, and perform the TLS handshake if `is_tls` is set.
 
@@ -117,23 +117,23 @@ async def greet(
     Raises:
         OSError: The handshake failed.
     """
-    with own:
+    with sock:
         wanted = None if name is None else name.encode("idna")
-        connection = native.Connection(origin, own.fileno(), is_tls, wanted)
-        descriptor = own.detach()
+        connection = native.Connection(origin, sock.fileno(), is_tls, wanted)
+        descriptor = sock.detach()
     try:
-        shaken, said = connection.shake()
-        while shaken in (Handshake.WANT_READ, Handshake.WANT_WRITE):
-            await _wait_until_ready(descriptor, is_reading=shaken == Handshake.WANT_READ)
-            shaken, said = connection.shake()
-        if shaken != Handshake.DONE:
+        state, output = connection.handshake()
+        while state in (Handshake.WANT_READ, Handshake.WANT_WRITE):
+            await _wait_until_ready(descriptor, is_reading=state == Handshake.WANT_READ)
+            state, output = connection.handshake()
+        if state != Handshake.DONE:
             raise OSError(
-                _explain(said.decode("ascii"), is_untrusted=shaken == Handshake.UNTRUSTED)
+                _explain(output.decode("ascii"), is_untrusted=state == Handshake.UNTRUSTED)
             )
     except BaseException:
         connection.close()
         raise
-    return connection, said
+    return connection, output
 
 
 def _explain(reason: str, *, is_untrusted: bool) -> str:
@@ -159,7 +159,7 @@ class Dialer:
     def __init__(self, host: str, port: int) -> None:
         self._host = host
         self._port = port
-        self._silent: dict[str, None] = {}  # Addresses that lost the last race.
+        self._unresponsive: dict[str, None] = {}  # Addresses that lost the last race.
         try:
             ipaddress.ip_address(host.partition("%")[0])
             self.is_named = False
@@ -174,12 +174,12 @@ class Dialer:
         """
         if not self.is_named:
             return await connect(self._host)
-        addresses = await self._look_up()
+        addresses = await self._resolve()
         if len(addresses) == 1:
             return await connect(addresses[0])
         return await self._race(addresses, connect)
 
-    async def _look_up(self) -> list[str]:
+    async def _resolve(self) -> list[str]:
         found = await asyncio.get_running_loop().getaddrinfo(
             self._host, self._port, type=socket.SOCK_STREAM
         )
@@ -188,12 +188,12 @@ class Dialer:
             known = families.setdefault(family, [])
             if address[0] not in known:
                 known.append(str(address[0]))
-        turns = [list(group) for group in families.values()]
+        by_family = [list(addresses) for addresses in families.values()]
         mixed: list[str] = []
-        while any(turns):
-            mixed += [group.pop(0) for group in turns if group]
-        self._silent = {address: None for address in self._silent if address in mixed}
-        return sorted(mixed, key=self._silent.__contains__)[:ADDRESSES_MAX]
+        while any(by_family):
+            mixed += [addresses.pop(0) for addresses in by_family if addresses]
+        self._unresponsive = {address: None for address in self._unresponsive if address in mixed}
+        return sorted(mixed, key=self._unresponsive.__contains__)[:ADDRESSES_MAX]
 
     async def _race(
         self, addresses: Sequence[str], connect: Callable[[str], Awaitable[Connection]]
@@ -219,7 +219,7 @@ class Dialer:
                     error = task.exception()
                     if error is None and winner is None:
                         winner = task.result()
-                        self._silent.pop(attempts[task], None)
+                        self._unresponsive.pop(attempts[task], None)
                     elif isinstance(error, OSError):
                         failure = error
                     elif error is not None:
@@ -230,7 +230,7 @@ class Dialer:
         finally:
             for task, address in attempts.items():
                 if not task.done():
-                    self._silent[address] = None
+                    self._unresponsive[address] = None
                     task.cancel()
                 task.add_done_callback(lambda task: _drop(task, winner))
 

@@ -14,7 +14,13 @@ import socket
 from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from neuro.engine.abi_constants import Failure, FetchCommand, FetchEventKind, FetchFlag, Note
+from neuro.engine.abi_constants import (
+    Failure,
+    FetchCommand,
+    FetchEventKind,
+    FetchFlag,
+    PackedReader,
+)
 from neuro.errors import (
     NeuroCacheError,
     UploadBroken,
@@ -23,7 +29,7 @@ from neuro.errors import (
     UpstreamProtocolError,
     UpstreamTimeout,
 )
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.semantics import is_live_stream
 from neuro.proxy.session import BodyWithheld, Signal
 from neuro.upstream.request import METHODS_WITH_CONTENT
@@ -34,7 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from neuro.engine.settings import OriginSettings
-    from neuro.native import Connection, Engine, NewsEvent, Origin, RequestEvent
+    from neuro.native import Connection, Engine, FetchEvent, Origin, RequestEvent
     from neuro.upstream.request import UpstreamRequest
 
 SHORT_BODY_BYTES: Final = 65_536
@@ -72,8 +78,8 @@ class Pool(Protocol):
     dial_failure: UpstreamError
 
     def dial(self, fetch: int, timeout_ms: int | None) -> asyncio.Task[None]: ...
-    def note_freed(self) -> None: ...
-    def note_alone(self, facts: RequestEvent, elapsed_s: float, count: int) -> None: ...
+    def record_freed(self) -> None: ...
+    def record_fast_path(self, info: RequestEvent, elapsed_s: float, count: int) -> None: ...
 
 
 class Begun(NamedTuple):
@@ -104,10 +110,10 @@ class Exchanges:
 
     def adopt(self, event: RequestEvent) -> Begun:
         """The fetch that comes with a request; it waits for `take_begun` or `drop_begun`."""
-        note = Note(event.note)
-        origin, mark, elapsed_ms = note.numbers(3)
+        note = PackedReader(event.payload)
+        origin, mark, elapsed_ms = note.read_integers(3)
         exchange = self._enter(self.pools[origin], event.fetch)
-        begun = Begun(exchange, mark, elapsed_ms, note.text(), note.text())
+        begun = Begun(exchange, mark, elapsed_ms, note.read_bytes(), note.read_bytes())
         self._begun[event.fetch] = begun
         return begun
 
@@ -120,16 +126,16 @@ class Exchanges:
         if (begun := self.take_begun(fetch)) is not None:
             begun.exchange.close()
 
-    def take_news(self, event: NewsEvent) -> None:
+    def handle_event(self, event: FetchEvent) -> None:
         """An event of a fetch or of an origin."""
         exchange = self._going.get(event.fetch)
-        if event.news == FetchEventKind.FAILED and event.fetch in self._dials:
+        if event.kind == FetchEventKind.FAILED and event.fetch in self._dials:
             self._dials[event.fetch].cancel()
-        if event.news == FetchEventKind.SLOT_FREED:
-            self.pools[event.number].note_freed()
+        if event.kind == FetchEventKind.SLOT_FREED:
+            self.pools[event.number].record_freed()
         elif exchange is not None:
-            exchange.take_news(event)
-        elif event.news == FetchEventKind.DIAL and event.fetch >> 48 & 1:  # one of the engine's own
+            exchange.handle_event(event)
+        elif event.kind == FetchEventKind.DIAL and event.fetch >> 48 & 1:  # one of the engine's own
             task = self._dials[event.fetch] = self.pools[event.number].dial(event.fetch, None)
             task.add_done_callback(lambda _: self._dials.pop(event.fetch, None))
         elif event.has_socket and event.length is not None:
@@ -138,7 +144,7 @@ class Exchanges:
     def connect(self, fetch: int, connection: Connection | None) -> None:
         """What has come of dialing for a fetch."""
         verb = FetchCommand.CONNECT_FAILED if connection is None else FetchCommand.CONNECTED
-        self.engine.command(fetch, verb, about=connection)
+        self.engine.command(fetch, verb, subject=connection)
 
     def forget(self, fetch: int) -> bool:
         """No more news of it are wanted; whether any could have come."""
@@ -157,7 +163,7 @@ class Exchange:
         self._fetch = fetch
         self._loop = asyncio.get_running_loop()
         self._request: UpstreamRequest | None = None
-        self._interims: list[tuple[int, Fields]] = []  # that came before anybody listened
+        self._interims: list[tuple[int, Headers]] = []  # that came before anybody listened
         self._head: ResponseHead | None = None
         self._pieces: list[bytes] = []
         self._is_done = False
@@ -179,7 +185,7 @@ class Exchange:
     def begin(self, request: UpstreamRequest, head: bytes) -> None:
         """Sends a request, whose head is given as bytes."""
         has_body = request.body is not None
-        manner = (
+        flags = (
             FetchFlag.HEAD.value * (request.method == b"HEAD")
             | FetchFlag.RETRYABLE.value * request.is_retryable
             | FetchFlag.UPGRADE.value * request.is_upgrade
@@ -188,7 +194,7 @@ class Exchange:
             | (FetchFlag.BODY.value | FetchFlag.STREAMING.value) * has_body
         )
         self._exchanges.engine.command(
-            self._fetch, FetchCommand.BEGIN, manner, head, self.pool.origin
+            self._fetch, FetchCommand.BEGIN, flags, head, self.pool.origin
         )
         if request.body is not None:
             self._tasks.append(self._loop.create_task(self._send_body(request, request.body)))
@@ -286,16 +292,16 @@ class Exchange:
 
     # ---------------------------------------------------------------- news
 
-    def take_news(self, event: NewsEvent) -> None:
+    def handle_event(self, event: FetchEvent) -> None:
         """An event of its fetch."""
-        news = event.news
-        if news in (FetchEventKind.HEAD, FetchEventKind.BODY):
+        kind = event.kind
+        if kind in (FetchEventKind.HEAD, FetchEventKind.BODY):
             self._take_response(event)
-        elif news == FetchEventKind.SENT:
+        elif kind == FetchEventKind.SENT:
             self._departure.release()
-        elif news == FetchEventKind.INTERIM:
-            self._inform(event.number, Fields.from_bytes(event.note))
-        elif news == FetchEventKind.DIAL:
+        elif kind == FetchEventKind.INTERIM:
+            self._inform(event.number, Headers.from_bytes(event.payload))
+        elif kind == FetchEventKind.DIAL:
             connect_ms = self.pool.settings.timeouts.connect_ms
             timeout_ms = self._request.limit_connect_ms(connect_ms) if self._request else None
             self._tasks.append(self.pool.dial(self._fetch, timeout_ms))
@@ -304,21 +310,21 @@ class Exchange:
             self._fail(self._make_error(Failure(event.number), event))
             self.close()
 
-    def _take_response(self, event: NewsEvent) -> None:
-        if event.news == FetchEventKind.HEAD:
+    def _take_response(self, event: FetchEvent) -> None:
+        if event.kind == FetchEventKind.HEAD:
             length = event.length
             if event.has_socket and length is not None:
                 self._socket, length = socket.socket(fileno=length), None
-            fields = Fields.from_bytes(event.note)
+            fields = Headers.from_bytes(event.payload)
             self._head = ResponseHead(event.number, event.minor_version, fields, length)
         if event.data:
             self._pieces.append(event.data)
         if event.is_last:
             self._exchanges.forget(self._fetch)
             self._is_done, self.has_extra_bytes = True, event.has_extra_bytes
-        self._arrival.give()
+        self._arrival.notify()
 
-    def _inform(self, status: int, fields: Fields) -> None:
+    def _inform(self, status: int, fields: Headers) -> None:
         if status == 100:
             self._continue.set()
         elif self._request is None:
@@ -326,13 +332,14 @@ class Exchange:
         elif self._request.on_informational is not None:
             self._request.on_informational(status, list(fields))
 
-    def _make_error(self, failure: Failure, event: NewsEvent) -> UpstreamError:
+    def _make_error(self, failure: Failure, event: FetchEvent) -> UpstreamError:
         origin, timeouts = self.origin, self.pool.settings.timeouts
         if failure is Failure.CONNECT_FAILED:
             return self.pool.dial_failure.with_traceback(None)
         if failure is Failure.PROTOCOL:
             text = (
-                f"origin {origin} sent an invalid HTTP/1.1 response: {event.note.decode('ascii')}"
+                f"origin {origin} sent an invalid HTTP/1.1 response: "
+                f"{event.payload.decode('ascii')}"
             )
             return UpstreamProtocolError(text, origin=origin)
         if failure is Failure.CLOSED:
@@ -426,7 +433,7 @@ class Exchange:
         """The first failure is the one that is told."""
         if self._failure is None and not self._is_done:
             self._failure = error
-        self._arrival.give()
+        self._arrival.notify()
 
     def _end(self) -> None:
         on_end, self.on_end = self.on_end, None

@@ -28,7 +28,7 @@ class FailureLog:
         self._counts: dict[str, int] = {}  # By error code, in the current window.
         self._ends_ms = 0
 
-    def note(self, error: UpstreamError) -> None:
+    def record(self, error: UpstreamError) -> None:
         """Log a failed origin request, or only count it if its error code is over the limit."""
         now_ms = self._clock.monotonic_ms()
         if now_ms >= self._ends_ms:

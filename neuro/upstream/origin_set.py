@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.errors import (
-    TurnedAway,
+    RequestShed,
     UploadBroken,
     UpstreamBusy,
     UpstreamConnectError,
@@ -22,8 +22,8 @@ from neuro.errors import (
 )
 from neuro.http.content.ranges import is_mislabeled_part
 from neuro.proxy.passthrough import discard
-from neuro.upstream.circuit_breaker import Breaker, BreakerState, ProbeCount, RetryBudget
-from neuro.upstream.clock_skew import ClockWatch
+from neuro.upstream.circuit_breaker import BreakerState, CircuitBreaker, HealthState, RetryBudget
+from neuro.upstream.clock_skew import ClockSkewMonitor
 from neuro.upstream.failure_log import FailureLog
 from neuro.upstream.load_balancer import Balancer
 from neuro.upstream.request import UpstreamRequest
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.config.sites.origins import HealthConfig
     from neuro.engine.settings import OriginMember, OriginsSettings
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
     from neuro.upstream.pool import OriginPool
     from neuro.upstream.response import UpstreamResponse
 
@@ -52,24 +52,24 @@ class Member:
         self.settings = settings
         self.pool = pool
         self._host = pool.settings.authority
-        self.clock = ClockWatch(pool.settings.url)
-        self.breaker = Breaker(site.breaker.failures or 0, site.breaker.open_ms)
-        self.probes = ProbeCount(site.probe_failures, site.probe_successes)
+        self.clock = ClockSkewMonitor(pool.settings.url)
+        self.breaker = CircuitBreaker(site.breaker.failures or 0, site.breaker.open_ms)
+        self.probes = HealthState(site.probe_failures, site.probe_successes)
 
     @property
     def busy(self) -> int:
         """Exchanges in flight."""
         return self.pool.busy_count
 
-    def note_change(self, *, is_used: bool = True) -> None:
+    def update_fast_path(self, *, is_used: bool = True) -> None:
         """The engine asks it by itself only while nothing speaks against it."""
-        is_well = self.breaker.is_calm and self.probes.is_up
-        self.pool.note_cloud(self, is_there=is_used and not is_well)
+        is_well = self.breaker.is_clear and self.probes.is_up
+        self.pool.set_fast_path_blocker(self, is_active=is_used and not is_well)
 
     @property
     def is_full(self) -> bool:
         """Whether it suffers, and a request would have to stand in its line."""
-        return self.pool.line is not None and self.pool.line.is_full
+        return self.pool.controller is not None and self.pool.controller.is_full
 
     def adapt(self, request: UpstreamRequest) -> UpstreamRequest:
         """The request with the Host field that this origin expects."""
@@ -92,7 +92,7 @@ class Member:
         return "up" if self.probes.is_up else "down"
 
 
-class Origins:
+class OriginSet:
     """Fetches for one site from whichever of its origins works."""
 
     def __init__(
@@ -135,11 +135,11 @@ class Origins:
         first, *others = (member for member in self.members if member.settings.tier == tier)
         return None if others or first.settings.is_shield else first
 
-    def note_alone(self, fields: Fields, count: int) -> None:
+    def record_fast_path(self, fields: Headers, count: int) -> None:
         """The engine has got so many answers of that one by itself, the last with these fields."""
-        self._budget.note_request(self._clock.monotonic_ms(), count)
+        self._budget.record_request(self._clock.monotonic_ms(), count)
         if (member := self.find_plain()) is not None:
-            member.clock.note_response(fields, self._clock.wall_s())
+            member.clock.record_response(fields, self._clock.wall_s())
 
     async def fetch(self, request: UpstreamRequest) -> UpstreamResponse:
         """An origin's answer, its body still unread.
@@ -152,16 +152,16 @@ class Origins:
             request.body = await gather_upload(request)
         try:
             response = await self._fetch(request)
-        except (UploadBroken, TurnedAway):
+        except (UploadBroken, RequestShed):
             raise  # no failure of the origin
         except UpstreamError as error:
-            self._failures.note(error)
+            self._failures.record(error)
             raise
         _correct_partial_status(request, response)
         return response
 
     async def _fetch(self, request: UpstreamRequest) -> UpstreamResponse:
-        self._budget.note_request(self._clock.monotonic_ms())
+        self._budget.record_request(self._clock.monotonic_ms())
         attempts_left = self.settings.retry.attempts_max
         tried: list[int] = []
         failure: UpstreamError | None = None
@@ -176,7 +176,7 @@ class Origins:
                 member.pool.stats.failovers += index != tried[-1]
             tried.append(index)
             try:
-                response = await self._ask(member, request)
+                response = await self._attempt(member, request)
             except UpstreamError as error:
                 is_silent = isinstance(error, UpstreamTimeout) and error.phase == "connect"
                 if is_silent and self._choose(request, tried) in tried:
@@ -217,7 +217,7 @@ class Origins:
         while self._probing:
             self._probing.pop().cancel()
         for member in self.members:
-            member.note_change(is_used=False)
+            member.update_fast_path(is_used=False)
 
     def states(self) -> list[tuple[str, str, int]]:
         """URL, state and weight of each origin."""
@@ -229,11 +229,13 @@ class Origins:
     def _choose(self, request: UpstreamRequest, tried: Sequence[int]) -> int | None:
         """The best origin not tried yet, or once all were, any that may be asked."""
         now_ms = self._clock.monotonic_ms()
-        if request.fetch and not tried and (asked := self.find_plain()) is not None:
-            return self.members.index(asked)
+        if request.fetch and not tried and (requested := self.find_plain()) is not None:
+            return self.members.index(requested)
         if len(self.members) == 1 and not tried and not self.members[0].settings.is_shield:
-            return 0 if self.members[0].breaker.may_ask(now_ms) else None
-        usable = [i for i, member in enumerate(self.members) if member.breaker.may_ask(now_ms)]
+            return 0 if self.members[0].breaker.allows_request(now_ms) else None
+        usable = [
+            i for i, member in enumerate(self.members) if member.breaker.allows_request(now_ms)
+        ]
         if request.has_passed_nodes and not request.is_retryable:
             # It cannot be sent again when the shield answers that it has seen it.
             usable = [i for i in usable if not self.members[i].settings.is_shield]
@@ -265,7 +267,7 @@ class Origins:
         member.pool.stats.retries += 1
         return True
 
-    async def _ask(self, member: Member, request: UpstreamRequest) -> UpstreamResponse:
+    async def _attempt(self, member: Member, request: UpstreamRequest) -> UpstreamResponse:
         """One attempt; the breaker learns how it went."""
         breaker = member.breaker
         is_trial = breaker.begin(self._clock.monotonic_ms())
@@ -273,25 +275,25 @@ class Origins:
         try:
             response = await member.pool.fetch(member.adapt(request))
             is_told = True
-            member.clock.note_response(response.head.fields, self._clock.wall_s())
+            member.clock.record_response(response.head.fields, self._clock.wall_s())
             if self.settings.is_failure(response.head.status):
-                self._note_failure(member, is_trial=is_trial)
+                self._record_failure(member, is_trial=is_trial)
             else:
-                breaker.succeed(is_trial=is_trial)
+                breaker.record_success(is_trial=is_trial)
             return response
         except UpstreamError as error:
             if not isinstance(error, UpstreamBusy | UploadBroken):
                 is_told = True
-                self._note_failure(member, is_trial=is_trial)
+                self._record_failure(member, is_trial=is_trial)
             raise
         finally:
             if not is_told:
-                breaker.withdraw(is_trial=is_trial)
-            member.note_change()
+                breaker.record_cancellation(is_trial=is_trial)
+            member.update_fast_path()
 
-    def _note_failure(self, member: Member, *, is_trial: bool) -> None:
+    def _record_failure(self, member: Member, *, is_trial: bool) -> None:
         count = member.breaker.open_count
-        member.breaker.fail(self._clock.monotonic_ms(), is_trial=is_trial)
+        member.breaker.record_failure(self._clock.monotonic_ms(), is_trial=is_trial)
         if member.breaker.open_count > count:
             member.pool.stats.breaker_opens += 1
             if not is_trial:
@@ -306,8 +308,8 @@ class Origins:
             if is_ok is not None:
                 member.pool.stats.probes += 1
                 member.pool.stats.probe_failures += not is_ok
-                if member.probes.note(is_ok=is_ok):
-                    member.note_change()
+                if member.probes.record(is_ok=is_ok):
+                    member.update_fast_path()
                     fields = {"origin": member.settings.origin.url}
                     if is_ok:
                         _log.warning("origin health check passed", extra=fields)

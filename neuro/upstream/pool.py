@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 from neuro import native
 from neuro.errors import UpstreamBusy, UpstreamConnectError, UpstreamError, UpstreamTimeout
 from neuro.telemetry.spans import CURRENT
-from neuro.upstream.dial import Dialer, dial_address, dial_socket, greet, limit_dialing
-from neuro.upstream.fair_queue import Party, Shares
+from neuro.upstream.dial import Dialer, connect_timeout, dial_address, dial_socket, handshake
+from neuro.upstream.fair_queue import FairQueue, SlotHolder
 from neuro.upstream.request_buffering import has_long_upload
 from neuro.upstream.stats import UpstreamStats
 from neuro.upstream.tracing import trace_fetch
@@ -23,7 +23,7 @@ from neuro.upstream.tracing import trace_fetch
 if TYPE_CHECKING:
     from neuro.engine.settings import OriginSettings
     from neuro.native import Connection, RequestEvent
-    from neuro.upstream.admission_control import Admission
+    from neuro.upstream.admission_control import AdmissionControl
     from neuro.upstream.exchange import Begun, Exchange, Exchanges
     from neuro.upstream.request import UpstreamRequest
     from neuro.upstream.response import UpstreamResponse
@@ -43,10 +43,10 @@ FRESH_IDLE_S = 1.0
 origin is unlikely to be closing it.
 """
 
-NAMED_S_MAX = 60.0
+DNS_CONNECTION_LIFETIME_S = 60.0
 """Maximum lifetime of a connection to a host name, after which the name is resolved again."""
 
-RELIEF_INTERVAL_S = 0.5
+PREEMPT_INTERVAL_S = 0.5
 """Interval for preempting connections from slow clients while other requests are queued."""
 
 
@@ -54,21 +54,24 @@ class OriginPool:
     """The connection pool of one origin, with fair queuing and optional overload protection."""
 
     def __init__(
-        self, settings: OriginSettings, exchanges: Exchanges, line: Admission | None = None
+        self,
+        settings: OriginSettings,
+        exchanges: Exchanges,
+        controller: AdmissionControl | None = None,
     ) -> None:
-        self.settings, self.line = settings, line
+        self.settings, self.controller = settings, controller
         self.stats = UpstreamStats()
         self.dial_failure = UpstreamError("no connection", origin=settings.url)  # The latest.
         self._exchanges = exchanges
-        self._busy: dict[Exchange, list[Shares]] = {}  # The slots that each holds.
+        self._busy: dict[Exchange, list[FairQueue]] = {}  # The slots that each holds.
         self._dialer = Dialer(settings.host, settings.port)
         self._dialing: set[asyncio.Task[None]] = set()
-        self._socket_line = asyncio.Lock()
-        self._shares = Shares(settings.connections_max, WAITERS_MAX, line)
-        self._bodies = Shares(BODIES_MAX, BODY_WAITERS_MAX)  # Large bodies, which need buffers.
-        self._streams = Shares(settings.connections_max)  # Live streams, which may never end.
-        self._clouds: set[object] = set()
-        self._relief: asyncio.Handle | None = None
+        self._socket_lock = asyncio.Lock()
+        self._queue = FairQueue(settings.connections_max, WAITERS_MAX, controller)
+        self._bodies = FairQueue(BODIES_MAX, BODY_WAITERS_MAX)  # Large bodies, which need buffers.
+        self._streams = FairQueue(settings.connections_max)  # Live streams, which may never end.
+        self._fast_path_blockers: set[object] = set()
+        self._preempt_timer: asyncio.Handle | None = None
         self._is_secured = self._is_closed = False
         timeouts = settings.timeouts
         self.origin = native.Origin(
@@ -77,19 +80,19 @@ class OriginPool:
             idle_max=settings.idle_connections_max,
             retries_max=settings.retries_max,
             head_bytes_max=settings.response_head_bytes_max,
-            field_count_max=settings.response_field_count_max,
+            field_count_max=settings.response_header_count_max,
             first_byte_ms=timeouts.first_byte_ms,
             between_bytes_ms=timeouts.between_bytes_ms,
             idle_ms=timeouts.idle_ms,
             total_ms=timeouts.total_ms,
-            life_ms=max(1, int(NAMED_S_MAX * 1_000)) if self._dialer.is_named else 0,
+            life_ms=max(1, int(DNS_CONNECTION_LIFETIME_S * 1_000)) if self._dialer.is_named else 0,
             fresh_ms=int(FRESH_IDLE_S * 1_000),
             is_lenient=settings.tolerates_loose_framing,
         )
         exchanges.pools[self.origin.number] = self
-        if line is not None:
-            line.strain.watch(self._follow_line)
-            self._follow_line()
+        if controller is not None:
+            controller.limiter.add_listener(self._on_overload_change)
+            self._on_overload_change()
         self._share_with_engine()
 
     async def fetch(self, request: UpstreamRequest) -> UpstreamResponse:
@@ -119,35 +122,35 @@ class OriginPool:
     @property
     def busy_count(self) -> int:
         """The number of requests in flight to the origin, including those on the fast path."""
-        return len(self._busy) + self.alone_count
+        return len(self._busy) + self.fast_path_count
 
     @property
-    def alone_count(self) -> int:
+    def fast_path_count(self) -> int:
         """The number of origin connections that the engine's fast path is using."""
         self._share_with_engine()
-        return self.settings.connections_max - self._shares.limit
+        return self.settings.connections_max - self._queue.limit
 
     def read_stats(self) -> dict[str, Any]:
         """Return the origin's counters from Python and the engine combined, for metrics."""
         return self.stats.add_to(self.origin.stats())
 
-    def note_cloud(self, reason: object, *, is_there: bool) -> None:
+    def set_fast_path_blocker(self, reason: object, *, is_active: bool) -> None:
         """Add or remove a reason to disable the fast path. It stays off while any remains."""
-        if is_there is not (reason in self._clouds):
-            self._clouds ^= {reason}
+        if is_active is not (reason in self._fast_path_blockers):
+            self._fast_path_blockers ^= {reason}
             self._share_with_engine()
 
-    def note_freed(self) -> None:
+    def record_freed(self) -> None:
         """Update the slot counts after the engine has released a fast-path connection."""
         self._share_with_engine()
 
-    def note_alone(self, facts: RequestEvent, elapsed_s: float, count: int) -> None:
+    def record_fast_path(self, info: RequestEvent, elapsed_s: float, count: int) -> None:
         """Report a latency sample that stands for `count` fast-path responses to overload
         protection.
         """
-        if self.line is not None and not self._is_closed:
+        if self.controller is not None and not self._is_closed:
             self._share_with_engine()
-            self.line.note_answers(facts, elapsed_s, count)
+            self.controller.record_latency(info, elapsed_s, count)
 
     def dial(self, fetch: int, timeout_ms: int | None) -> asyncio.Task[None]:
         """Start a task that opens a connection for an engine fetch, or reports failure."""
@@ -170,15 +173,15 @@ class OriginPool:
         self.retire()
         for task in self._dialing:
             task.cancel()
-        for shares in (self._shares, self._bodies):
-            shares.dismiss(UpstreamBusy("shutting down", origin=self.settings.url))
+        for queue in (self._queue, self._bodies):
+            queue.fail_all(UpstreamBusy("shutting down", origin=self.settings.url))
 
     def retire(self) -> None:
         """Retire the pool after a reload removed its origin. Active and queued requests still
         finish.
         """
         self._is_closed, self._is_secured = True, False
-        self.note_cloud(self, is_there=True)
+        self.set_fast_path_blocker(self, is_active=True)
         self.origin.close()
 
     # ----------------------------------------------------------- exchanges
@@ -186,34 +189,36 @@ class OriginPool:
     async def _fetch(self, request: UpstreamRequest) -> UpstreamResponse:
         self.stats.requests += 1
         is_upload = request.body is not None
-        claim = request.claim
-        party = Party(request.client, is_upload, request.in_flight, request.is_left, claim)
+        admission = request.claim
+        holder = SlotHolder(
+            request.client, is_upload, request.in_flight, request.is_left, admission
+        )
         try:
             head = request.write_head()
-            begun = self._take_begun(request, head)
+            begun = self._adopt_fetch(request, head)
             if begun is None:
-                places = await self._take_places(request, party)
+                slots = await self._acquire_slots(request, holder)
                 exchange = self._exchanges.create(self)
                 exchange.begin(request, head)
             else:
-                places = [self._shares] if self._shares.try_take(party) else []
+                slots = [self._queue] if self._queue.try_acquire(holder) else []
                 exchange = begun.exchange
-                if claim is not None and claim.sent_s is not None:
-                    claim.sent_s -= begun.elapsed_ms / 1_000
-            self._busy[exchange] = places
-            exchange.on_end = lambda: self._give_back(self._busy.pop(exchange), party)
+                if admission is not None and admission.sent_s is not None:
+                    admission.sent_s -= begun.elapsed_ms / 1_000
+            self._busy[exchange] = slots
+            exchange.on_end = lambda: self._release(self._busy.pop(exchange), holder)
             self._share_with_engine()
             response = await exchange.wait_for_head(request)
-            self._shares.note_head(claim, response.head.status)
+            self._queue.record_response_headers(admission, response.head.status)
             if exchange.has_long_body:
-                await self._count_body(exchange, party)
+                await self._count_body(exchange, holder)
         except UpstreamError as error:
             self.stats.count_error(error.code)
             raise
         response.begun = begun
         return response
 
-    def _take_begun(self, request: UpstreamRequest, head: bytes) -> Begun | None:
+    def _adopt_fetch(self, request: UpstreamRequest, head: bytes) -> Begun | None:
         """Adopt the fetch that the engine started, if it matches or cannot be resent."""
         begun = self._exchanges.take_begun(request.fetch)
         if begun is None or request.method != b"GET":
@@ -223,32 +228,34 @@ class OriginPool:
         begun.exchange.close()
         return None
 
-    async def _take_places(self, request: UpstreamRequest, party: Party) -> list[Shares]:
+    async def _acquire_slots(self, request: UpstreamRequest, holder: SlotHolder) -> list[FairQueue]:
         """Acquire the slots that the request needs, on behalf of its client."""
-        needed = (self._bodies, self._shares) if has_long_upload(request) else (self._shares,)
-        places: list[Shares] = []
+        needed = (self._bodies, self._queue) if has_long_upload(request) else (self._queue,)
+        slots: list[FairQueue] = []
         try:
-            for shares in needed:
+            for queue in needed:
                 self._share_with_engine()
-                if not shares.try_take(party):
-                    await self._wait_for_room(shares, party)
-                places.append(shares)
+                if not queue.try_acquire(holder):
+                    await self._wait_for_slot(queue, holder)
+                slots.append(queue)
             if request.is_left is not None and request.is_left():
-                raise self._nobody_waits()
+                raise self._abandoned_error()
         except BaseException:
-            self._give_back(places, party)
+            self._release(slots, holder)
             raise
-        return places
+        return slots
 
-    def _give_back(self, places: list[Shares], party: Party) -> None:
-        while places:
-            places.pop().give_back(party)
+    def _release(self, slots: list[FairQueue], holder: SlotHolder) -> None:
+        while slots:
+            slots.pop().release(holder)
         self._share_with_engine()
 
-    def _follow_line(self) -> None:
+    def _on_overload_change(self) -> None:
         """Disable the fast path during overload. Even a dry run must see each request."""
-        if self.line is not None and not self._is_closed:
-            self.note_cloud(self.line, is_there=self.line.strain.is_suffering)
+        if self.controller is not None and not self._is_closed:
+            self.set_fast_path_blocker(
+                self.controller, is_active=self.controller.limiter.is_overloaded
+            )
 
     def _share_with_engine(self) -> None:
         """Give the fast path its connection quota, and subtract its usage from Python's limit.
@@ -256,93 +263,95 @@ class OriginPool:
         The fast path may fetch only while more than half of the connections are free and none is
         awaited.
         """
-        limit, is_scarce = self.settings.connections_max, self._shares.is_scarce
-        allowed = 0 if self._clouds or is_scarce else max(0, limit // 2 - self._shares.count)
+        limit, is_scarce = self.settings.connections_max, self._queue.is_scarce
+        allowed = (
+            0 if self._fast_path_blockers or is_scarce else max(0, limit // 2 - self._queue.count)
+        )
         in_use = self.origin.allow(allowed, is_scarce)
-        if self.line is not None:
-            self.line.strain.engine_in_flight = in_use
-        self._shares.resize(limit - in_use)
+        if self.controller is not None:
+            self.controller.limiter.engine_in_flight = in_use
+        self._queue.resize(limit - in_use)
 
-    async def _count_body(self, exchange: Exchange, party: Party) -> None:
+    async def _count_body(self, exchange: Exchange, holder: SlotHolder) -> None:
         """Acquire a slot for a large response body, and close the exchange if that fails."""
-        places = self._busy.get(exchange)
-        if places is None:
+        slots = self._busy.get(exchange)
+        if slots is None:
             return
         try:
             if exchange.is_live:
-                self._set_apart(places, party)
-            elif self._bodies not in places:
-                if not self._bodies.try_take(party):
-                    await self._wait_for_room(self._bodies, party)
+                self._move_to_streams(slots, holder)
+            elif self._bodies not in slots:
+                if not self._bodies.try_acquire(holder):
+                    await self._wait_for_slot(self._bodies, holder)
                 if exchange in self._busy:
-                    places.append(self._bodies)
+                    slots.append(self._bodies)
                 else:  # The exchange ended during the wait.
-                    self._bodies.give_back(party)
+                    self._bodies.release(holder)
         except BaseException:
             exchange.close()
             raise
 
-    def _set_apart(self, places: list[Shares], party: Party) -> None:
+    def _move_to_streams(self, slots: list[FairQueue], holder: SlotHolder) -> None:
         """Move a live stream to its own limit, so that streams cannot starve ordinary requests."""
-        if not self._streams.try_take(party):
+        if not self._streams.try_acquire(holder):
             raise self._all_in_use(self._streams)
-        self._give_back(places, party)
-        places.append(self._streams)
+        self._release(slots, holder)
+        slots.append(self._streams)
         if self._streams.count > BODIES_MAX:
-            self._begin_relief()
+            self._schedule_preemption()
 
-    async def _wait_for_room(self, shares: Shares, party: Party) -> None:
-        if shares.waiting_count >= shares.waiting_max:
-            raise self._all_in_use(shares)
-        self._begin_relief()
+    async def _wait_for_slot(self, queue: FairQueue, holder: SlotHolder) -> None:
+        if queue.waiting_count >= queue.waiting_max:
+            raise self._all_in_use(queue)
+        self._schedule_preemption()
         timeouts = self.settings.timeouts
         try:
-            await shares.wait(party, (timeouts.queue_ms or timeouts.connect_ms) / 1_000)
+            await queue.wait(holder, (timeouts.queue_ms or timeouts.connect_ms) / 1_000)
         except TimeoutError:
-            raise self._all_in_use(shares) from None
+            raise self._all_in_use(queue) from None
 
-    def _all_in_use(self, shares: Shares) -> UpstreamBusy:
+    def _all_in_use(self, queue: FairQueue) -> UpstreamBusy:
         url = self.settings.url
-        use = {self._bodies: " for large bodies", self._streams: " for live streams"}.get(
-            shares, ""
-        )
-        limit = shares.limit if use else self.settings.connections_max
+        use = {self._bodies: " for large bodies", self._streams: " for live streams"}.get(queue, "")
+        limit = queue.limit if use else self.settings.connections_max
         text = f"all {limit} connections to {url}{use} are in use"
         return UpstreamBusy(text, origin=url, limit=limit)
 
-    def _nobody_waits(self) -> UpstreamBusy:
+    def _abandoned_error(self) -> UpstreamBusy:
         """Build the error for a request whose client disconnected while it was queued."""
         return UpstreamBusy(
             "the client disconnected while waiting for an origin connection",
             origin=self.settings.url,
         )
 
-    def _begin_relief(self) -> None:
-        if self._relief is None:
-            self._relief = asyncio.get_running_loop().call_soon(self._relieve)
+    def _schedule_preemption(self) -> None:
+        if self._preempt_timer is None:
+            self._preempt_timer = asyncio.get_running_loop().call_soon(self._preempt_slow_clients)
 
-    def _relieve(self) -> None:
+    def _preempt_slow_clients(self) -> None:
         """Preempt connections from the slowest clients.
 
         One is preempted per queued request, as are stalled live streams in excess of `BODIES_MAX`.
         """
-        self._relief = None
+        self._preempt_timer = None
         self._share_with_engine()
         is_scarce = self._streams.count > BODIES_MAX
         slow = self._find_slow(self._streams)[:-BODIES_MAX] if is_scarce else []
-        for shares in (self._shares, self._bodies):
-            if count := shares.dismiss_left(self._nobody_waits()):
+        for queue in (self._queue, self._bodies):
+            if count := queue.fail_abandoned(self._abandoned_error()):
                 is_scarce = True
-                slow += self._find_slow(shares)[:count]
+                slow += self._find_slow(queue)[:count]
         for exchange in set(slow):
             self.stats.taken_from_clients += 1
             exchange.take_from_client()
         if is_scarce:
-            self._relief = asyncio.get_running_loop().call_later(RELIEF_INTERVAL_S, self._relieve)
+            self._preempt_timer = asyncio.get_running_loop().call_later(
+                PREEMPT_INTERVAL_S, self._preempt_slow_clients
+            )
 
-    def _find_slow(self, shares: Shares) -> list[Exchange]:
+    def _find_slow(self, queue: FairQueue) -> list[Exchange]:
         """Return the exchanges in `queue` that a slow client is stalling, slowest first."""
-        slow = [each for each, places in self._busy.items() if shares in places and each.held_s()]
+        slow = [each for each, slots in self._busy.items() if queue in slots and each.held_s()]
         return sorted(slow, key=lambda each: each.held_s(), reverse=True)
 
     # ------------------------------------------------------------- dialing
@@ -358,7 +367,7 @@ class OriginPool:
         """Return a new connection, or set `dial_failure` and return None."""
         url, connection = self.settings.url, None
         try:
-            async with limit_dialing(timeout_ms / 1_000):
+            async with connect_timeout(timeout_ms / 1_000):
                 connection = await self._open()
         except TimeoutError:
             text = f"connecting to {url} timed out after {timeout_ms} ms"
@@ -375,16 +384,18 @@ class OriginPool:
         path = self.settings.socket_path
         if path is None:
             return await self._dialer.dial(self._connect_to)
-        own = await dial_socket(path, self._socket_line)
-        return (await greet(own, self.origin, is_tls=False, name=None))[0]
+        sock = await dial_socket(path, self._socket_lock)
+        return (await handshake(sock, self.origin, is_tls=False, name=None))[0]
 
     async def _connect_to(self, address: str) -> Connection:
         settings = self.settings
-        own = await dial_address(address, settings.port)
+        sock = await dial_address(address, settings.port)
         if settings.is_tls and not self._is_secured:
             authorities = os.fsencode(settings.tls_ca_file) if settings.tls_ca_file else None
             self._is_secured = self.origin.secure(authorities, None, None)
             if not self._is_secured:
-                own.close()
+                sock.close()
                 raise OSError(f"`{settings.tls_ca_file}` contains no PEM certificates")
-        return (await greet(own, self.origin, is_tls=settings.is_tls, name=settings.server_name))[0]
+        return (
+            await handshake(sock, self.origin, is_tls=settings.is_tls, name=settings.server_name)
+        )[0]

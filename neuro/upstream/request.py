@@ -9,13 +9,13 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from neuro.errors import InvalidFieldError, UpstreamProtocolError
-from neuro.http.headers import Fields
+from neuro.errors import InvalidHeaderError, UpstreamProtocolError
+from neuro.http.headers import Headers
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
-    from neuro.overload.admission import Claim
+    from neuro.overload.admission import Admission
     from neuro.rules.rate_limit import InFlight
 
 FieldLines = list[tuple[bytes, bytes]]  # names as received or sent, values trimmed
@@ -51,7 +51,7 @@ class UpstreamRequest:
     in_flight: InFlight | None = None  # the client's request, which counts until this is over
     waited_ms: int = 0  # for other nodes, before
     fetch: int = 0  # by which the engine has sent it already; 0: it has not
-    claim: Claim | None = None  # to a place in the line of an origin that suffers
+    claim: Admission | None = None  # to a place in the line of an origin that suffers
 
     def with_fields(self, fields: FieldLines) -> UpstreamRequest:
         """The same request under other field lines."""
@@ -85,8 +85,8 @@ class UpstreamRequest:
         if _REQUEST_LINE.fullmatch(line) is None:
             raise UpstreamProtocolError("cannot build the origin request: invalid method or target")
         try:
-            return line + Fields.checked(self.fields).to_bytes() + b"\r\n"
-        except InvalidFieldError as error:
+            return line + Headers.checked(self.fields).to_bytes() + b"\r\n"
+        except InvalidHeaderError as error:
             raise UpstreamProtocolError(f"cannot build the origin request: {error}") from error
 
     @property

@@ -14,7 +14,7 @@ from neuro.record_decorator import record
 if TYPE_CHECKING:
     import socket
 
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
     from neuro.upstream.exchange import Begun, Exchange
 
 SWITCHING_PROTOCOLS: Final = 101
@@ -26,7 +26,7 @@ class ResponseHead:
 
     status: int
     minor_version: int
-    fields: Fields
+    fields: Headers
     content_length: int | None
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from neuro.errors import TurnedAway
+from neuro.errors import RequestShed
 
 
 @dataclass(slots=True)
@@ -26,19 +26,19 @@ class UpstreamStats:
 
     def count_error(self, code: str) -> None:
         """Count a failed origin request by error code. Shed requests are counted separately."""
-        if code == TurnedAway.code:
+        if code == RequestShed.code:
             self.turned_away += 1
         else:
             self.errors[code] = self.errors.get(code, 0) + 1
 
-    def add_to(self, counted: dict[str, Any]) -> dict[str, Any]:
+    def add_to(self, engine_stats: dict[str, Any]) -> dict[str, Any]:
         """Merge these counters with the engine's `nc_origin_stats`, and return the result for
         metrics.
         """
-        figures = counted | asdict(self)
-        del figures["told_requests"], figures["turned_away"]
+        stats = engine_stats | asdict(self)
+        del stats["told_requests"], stats["turned_away"]
         self.told_requests = max(self.told_requests, self.requests - self.turned_away)
-        figures["requests"] = self.told_requests + counted["alone"]
+        stats["requests"] = self.told_requests + engine_stats["alone"]
         for name in ("retries", "taken_from_clients"):
-            figures[name] += counted[name]
-        return figures
+            stats[name] += engine_stats[name]
+        return stats

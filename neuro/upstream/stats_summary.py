@@ -7,29 +7,29 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from neuro.upstream.origin_set import Origins
+    from neuro.upstream.origin_set import OriginSet
     from neuro.upstream.pool import OriginPool
 
 STATES: Final = ("up", "half-open", "open", "down")
 """Origin states from best to worst. If sites disagree, the worst is reported."""
 
 
-def collect_figures(
-    pools: Iterable[OriginPool], sites: Iterable[Origins]
+def collect_origin_stats(
+    pools: Iterable[OriginPool], sites: Iterable[OriginSet]
 ) -> dict[str, dict[str, Any]]:
     """Return each origin's summed counters, health `state` and `weight`, by origin URL."""
-    figures: dict[str, dict[str, Any]] = {}
+    by_url: dict[str, dict[str, Any]] = {}
     for pool in pools:
         stats = pool.read_stats()
-        known = figures.get(pool.settings.url)
-        figures[pool.settings.url] = stats if known is None else _add(known, stats)
+        known = by_url.get(pool.settings.url)
+        by_url[pool.settings.url] = stats if known is None else _add(known, stats)
     for site in sites:
         for url, state, weight in site.states():
-            row = figures[url]
+            row = by_url[url]
             known_state = row.get("state", "up")
             row["state"] = max(state, known_state, key=STATES.index)
             row["weight"] = max(weight, row.get("weight", 0))
-    return figures
+    return by_url
 
 
 def _add(first: Any, second: Any) -> Any:

@@ -26,13 +26,13 @@ async def trace_fetch(
     span.is_client = True
     failure, facts = "cancelled", {"url.path": request.target.decode("latin-1").partition("?")[0]}
     try:
-        response = await fetch(request.with_fields(span.mark(request.fields)))
+        response = await fetch(request.with_fields(span.inject(request.fields)))
     except UpstreamError as error:
         failure = error.code
         raise
     else:
         failure = ""
-        span.facts["http.response.status_code"] = response.head.status
+        span.attributes["http.response.status_code"] = response.head.status
         return response
     finally:
         span.end(facts, failure)

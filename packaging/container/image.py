@@ -59,12 +59,12 @@ def build(base: Path, folder: Path, file: Path) -> None:
 
 
 def _add_program(layer: tarfile.TarFile, folder: Path) -> None:
-    def own(facts: tarfile.TarInfo) -> tarfile.TarInfo:
-        facts.uid = facts.gid = facts.mtime = 0
-        facts.uname = facts.gname = ""
-        return facts
+    def set_owner(info: tarfile.TarInfo) -> tarfile.TarInfo:
+        info.uid = info.gid = info.mtime = 0
+        info.uname = info.gname = ""
+        return info
 
-    layer.add(folder, "usr/lib/neurocache", filter=own)  # sorted by name
+    layer.add(folder, "usr/lib/neurocache", filter=set_owner)  # sorted by name
     link = tarfile.TarInfo("usr/bin/neurocache")
     link.type, link.linkname = tarfile.SYMTYPE, "../lib/neurocache/neurocache"
     data = tarfile.TarInfo(DATA)
@@ -88,19 +88,19 @@ def _write_archive(out: BinaryIO, layers: list[Path]) -> None:
         }
     ).encode()
     name = f"{hashlib.sha256(config).hexdigest()}.json"
-    places = [f"{digest}/layer.tar" for digest in digests]
+    paths = [f"{digest}/layer.tar" for digest in digests]
     tags = [f"neurocache:{neuro.__version__}", "neurocache:latest"]
-    manifest = json.dumps([{"Config": name, "RepoTags": tags, "Layers": places}]).encode()
+    manifest = json.dumps([{"Config": name, "RepoTags": tags, "Layers": paths}]).encode()
     with tarfile.open(fileobj=out, mode="w|", format=tarfile.GNU_FORMAT) as archive:
-        for place, layer in zip(places, layers, strict=True):
-            facts = tarfile.TarInfo(place)
-            facts.size = layer.stat().st_size
+        for place, layer in zip(paths, layers, strict=True):
+            info = tarfile.TarInfo(place)
+            info.size = layer.stat().st_size
             with layer.open("rb") as content:
-                archive.addfile(facts, content)
+                archive.addfile(info, content)
         for document, text in ((name, config), ("manifest.json", manifest)):
-            facts = tarfile.TarInfo(document)
-            facts.size = len(text)
-            archive.addfile(facts, io.BytesIO(text))
+            info = tarfile.TarInfo(document)
+            info.size = len(text)
+            archive.addfile(info, io.BytesIO(text))
 
 
 def main() -> None:

@@ -75,19 +75,19 @@ class Handler(BaseHTTPRequestHandler):
         number = self.server.count_request()
         path = unquote(urlsplit(self.path).path)
         if path == "/api/time":
-            self._answer_json({"time": formatdate(usegmt=True), "request": number}, "no-store")
+            self._respond_json({"time": formatdate(usegmt=True), "request": number}, "no-store")
         elif path == "/api/count":
-            self._answer_json({"requests_at_origin": number}, "no-store")
+            self._respond_json({"requests_at_origin": number}, "no-store")
         elif path == "/api/slow":
             time.sleep(SLOW_PAGE_DELAY_S)
             body = {"made_in_seconds": SLOW_PAGE_DELAY_S, "request": number}
-            self._answer_json(body, "public, max-age=10")
+            self._respond_json(body, "public, max-age=10")
         elif path == "/api/greeting":
             language = (self.headers.get("Accept-Language") or "en").lower()
             text = "Guten Tag" if language.startswith("de") else "Good day"
-            self._answer_json({"greeting": text}, "public, max-age=30", vary="Accept-Language")
+            self._respond_json({"greeting": text}, "public, max-age=30", vary="Accept-Language")
         else:
-            self._answer_file(path)
+            self._respond_file(path)
 
     do_HEAD = do_GET  # noqa: N815  (the name http.server looks for)
 
@@ -95,24 +95,24 @@ class Handler(BaseHTTPRequestHandler):
         """One line a request on stderr: what a cache lets through."""
         sys.stderr.write(f"origin: {format % args}\n")
 
-    def _answer_json(self, value: object, cache_control: str, vary: str = "") -> None:
+    def _respond_json(self, value: object, cache_control: str, vary: str = "") -> None:
         body = json.dumps(value).encode() + b"\n"
-        fields = {"Content-Type": "application/json", "Cache-Control": cache_control}
+        headers = {"Content-Type": "application/json", "Cache-Control": cache_control}
         if vary:
-            fields["Vary"] = vary
-        self._answer(HTTPStatus.OK, fields, body)
+            headers["Vary"] = vary
+        self._respond(HTTPStatus.OK, headers, body)
 
-    def _answer_file(self, path: str) -> None:
+    def _respond_file(self, path: str) -> None:
         file = self._find_file(path)
         if file is None:
             text = f"<!doctype html><title>404</title><p>Not found: {html.escape(path)}\n"
-            fields = {"Content-Type": "text/html; charset=utf-8", "Cache-Control": "max-age=5"}
-            self._answer(HTTPStatus.NOT_FOUND, fields, text.encode())
+            headers = {"Content-Type": "text/html; charset=utf-8", "Cache-Control": "max-age=5"}
+            self._respond(HTTPStatus.NOT_FOUND, headers, text.encode())
             return
         body = file.read_bytes()
         modified_s = int(file.stat().st_mtime)
         entity_tag = f'"{hashlib.sha256(body).hexdigest()[:16]}"'
-        fields = {
+        headers = {
             "Content-Type": mimetypes.guess_type(file.name)[0] or "application/octet-stream",
             "Cache-Control": CACHE_CONTROL.get(file.suffix, "public, max-age=60"),
             "ETag": entity_tag,
@@ -120,9 +120,9 @@ class Handler(BaseHTTPRequestHandler):
             "Accept-Ranges": "bytes",
         }
         if self._is_unchanged(entity_tag, modified_s):
-            self._answer(HTTPStatus.NOT_MODIFIED, fields, b"")
+            self._respond(HTTPStatus.NOT_MODIFIED, headers, b"")
             return
-        self._answer_range(fields, body)
+        self._respond_range(headers, body)
 
     def _find_file(self, path: str) -> Path | None:
         file = (self.server.directory / path.lstrip("/")).resolve()
@@ -145,23 +145,23 @@ class Handler(BaseHTTPRequestHandler):
         except ValueError:
             return False
 
-    def _answer_range(self, fields: dict[str, str], body: bytes) -> None:
+    def _respond_range(self, headers: dict[str, str], body: bytes) -> None:
         match = RANGE.fullmatch(self.headers.get("Range", ""))
         if match is None or match[1] == match[2] == "" or "If-Range" in self.headers:
-            self._answer(HTTPStatus.OK, fields, body)
+            self._respond(HTTPStatus.OK, headers, body)
             return
         first = int(match[1]) if match[1] else max(0, len(body) - int(match[2]))
         last = min(int(match[2]), len(body) - 1) if match[1] and match[2] else len(body) - 1
         if first > last:
-            fields["Content-Range"] = f"bytes */{len(body)}"
-            self._answer(HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE, fields, b"")
+            headers["Content-Range"] = f"bytes */{len(body)}"
+            self._respond(HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE, headers, b"")
             return
-        fields["Content-Range"] = f"bytes {first}-{last}/{len(body)}"
-        self._answer(HTTPStatus.PARTIAL_CONTENT, fields, body[first : last + 1])
+        headers["Content-Range"] = f"bytes {first}-{last}/{len(body)}"
+        self._respond(HTTPStatus.PARTIAL_CONTENT, headers, body[first : last + 1])
 
-    def _answer(self, status: HTTPStatus, fields: dict[str, str], body: bytes) -> None:
+    def _respond(self, status: HTTPStatus, headers: dict[str, str], body: bytes) -> None:
         self.send_response(status)
-        for name, value in fields.items():
+        for name, value in headers.items():
             self.send_header(name, value)
         if status is not HTTPStatus.NOT_MODIFIED:
             self.send_header("Content-Length", str(len(body)))

@@ -83,7 +83,7 @@ def building_dashboard() -> Iterator[None]:
         process.wait()
 
 
-def wait_until_answers(process: subprocess.Popen[bytes], port: int, path: str) -> None:
+def wait_until_responding(process: subprocess.Popen[bytes], port: int, path: str) -> None:
     """Returns when `path` on the port answers 200.
 
     Raises:
@@ -100,16 +100,16 @@ def wait_until_answers(process: subprocess.Popen[bytes], port: int, path: str) -
     raise DemoError(f"the node did not return 200 for {path} within {READY_DEADLINE_S:.0f} s")
 
 
-class Fetched:
+class Response:
     """One answer: status, fields and the whole body."""
 
     def __init__(self, response: http.client.HTTPResponse) -> None:
         self.status = response.status
-        self.fields = response.headers
+        self.headers = response.headers
         self.body = response.read()
 
 
-def fetch(port: int, path: str, *, timeout_s: float = 10.0) -> Fetched:
+def fetch(port: int, path: str, *, timeout_s: float = 10.0) -> Response:
     """GETs a path of a server on loopback.
 
     Raises:
@@ -118,7 +118,7 @@ def fetch(port: int, path: str, *, timeout_s: float = 10.0) -> Fetched:
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)
     try:
         connection.request("GET", path)
-        return Fetched(connection.getresponse())
+        return Response(connection.getresponse())
     finally:
         connection.close()
 

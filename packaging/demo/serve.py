@@ -62,8 +62,8 @@ def run_demo(arguments: list[str]) -> int:
         processes.running_origin(_free_or_any(ORIGIN_PORT)) as origin_port,
         processes.running_node([program], origin_port, ["--local-writes", *arguments]) as node,
     ):
-        pass_on_signals(node)
-        processes.wait_until_answers(node, edge, "/")
+        forward_signals(node)
+        processes.wait_until_responding(node, edge, "/")
         print(TRY.format(edge=edge, admin=admin, origin=origin_port), flush=True)
         with processes.building_dashboard():
             status = node.wait()
@@ -77,15 +77,15 @@ def run_demo(arguments: list[str]) -> int:
     return status
 
 
-def pass_on_signals(node: subprocess.Popen[bytes]) -> None:
+def forward_signals(node: subprocess.Popen[bytes]) -> None:
     """Signals reach the node only from here, once each: it counts them."""
 
-    def pass_on(number: int, _frame: object) -> None:
+    def forward(number: int, _frame: object) -> None:
         if node.poll() is None:
             os.kill(node.pid, number)
 
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, pass_on)
+        signal.signal(number, forward)
 
 
 def _free_or_any(port: int) -> int:

@@ -107,11 +107,11 @@ def make_dashboard() -> dict[str, Any]:
     panels: list[dict[str, Any]] = []
     top = 0
     for title, row in ROWS.items():
-        panels.append({"type": "row", "title": title, "gridPos": _place(0, top, 24, 1)})
+        panels.append({"type": "row", "title": title, "gridPos": _position(0, top, 24, 1)})
         top += 1
         for index, panel in enumerate(row):
             left, down = index % COLUMNS * WIDTH, index // COLUMNS * HEIGHT
-            panels.append(_make_panel(panel, _place(left, top + down, WIDTH, HEIGHT)))
+            panels.append(_make_panel(panel, _position(left, top + down, WIDTH, HEIGHT)))
         top += -(-len(row) // COLUMNS) * HEIGHT
     return {
         "title": "NeuroCache",
@@ -143,16 +143,16 @@ _NODE_CHOICE: Final = {
 }
 
 
-def _place(x: int, y: int, width: int, height: int) -> dict[str, int]:
+def _position(x: int, y: int, width: int, height: int) -> dict[str, int]:
     return {"x": x, "y": y, "w": width, "h": height}
 
 
-def _make_panel(panel: Panel, place: dict[str, int]) -> dict[str, Any]:
+def _make_panel(panel: Panel, position: dict[str, int]) -> dict[str, Any]:
     return {
         "type": "timeseries",
         "title": panel.title,
         "datasource": _SOURCE,
-        "gridPos": place,
+        "gridPos": position,
         "fieldConfig": {"defaults": {"unit": panel.unit, "min": 0}, "overrides": []},
         "targets": [
             {"refId": chr(65 + index), "legendFormat": legend, "expr": expression}

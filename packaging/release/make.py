@@ -44,7 +44,7 @@ def read_notes(changelog: str, version: str) -> str:
     return found[1].strip() + "\n"
 
 
-def tell_installing(releases: str, version: str) -> str:
+def format_install_command(releases: str, version: str) -> str:
     """The line to paste, with which a release's page begins; nothing without an address."""
     line = f"curl -fsSL {releases}/download/v{version}/install.sh | sh -s -- --version {version}"
     return f"```sh\n{line}\n```\n\n" if releases else ""
@@ -66,7 +66,7 @@ def collect(folder: Path) -> None:
     folder.mkdir(parents=True)
     notes = read_notes((ROOT / "CHANGELOG.md").read_text(), neuro.__version__)
     releases = os.environ.get("NEUROCACHE_RELEASES", "")
-    (folder / "NOTES.md").write_text(tell_installing(releases, neuro.__version__) + notes)
+    (folder / "NOTES.md").write_text(format_install_command(releases, neuro.__version__) + notes)
     name = f"neurocache-linux-{platform.machine()}"
     shutil.copy2(DIST / "neurocache", folder / name)
     contents = json.dumps(describe(folder / name, FROZEN), indent=1)

@@ -45,7 +45,7 @@ def describe(program: Path, frozen: Path) -> dict[str, Any]:
     with program.open("rb") as content:
         digest = hashlib.file_digest(content, "sha256").hexdigest()
     parts = [*_packages("neurocache"), *_linked(), *_system(frozen), *_pages()]
-    parts.append(_part("cpython", platform.python_version(), "generic", "PSF-2.0"))
+    parts.append(_component("cpython", platform.python_version(), "generic", "PSF-2.0"))
     return {
         "bomFormat": "CycloneDX",
         "specVersion": "1.6",
@@ -63,10 +63,12 @@ def describe(program: Path, frozen: Path) -> dict[str, Any]:
     }
 
 
-def _part(name: str, version: str, kind: str, licence: str | None = None) -> dict[str, Any]:
+def _component(
+    name: str, version: str, kind: str, license_name: str | None = None
+) -> dict[str, Any]:
     part: dict[str, Any] = {"type": "library", "name": name, "version": version}
-    if licence:
-        part["licenses"] = [{"license": {"name": licence}}]
+    if license_name:
+        part["licenses"] = [{"license": {"name": license_name}}]
     return part | {"purl": f"pkg:{kind}/{name}@{version}"}
 
 
@@ -87,7 +89,7 @@ def _packages(root: str) -> Iterator[dict[str, Any]]:
                 for line in facts.get_all("Classifier") or []
                 if line.startswith("License ::")
             ]
-            yield _part(name, facts["Version"], "pypi", next(iter(licences), None))
+            yield _component(name, facts["Version"], "pypi", next(iter(licences), None))
 
 
 def _linked() -> Iterator[dict[str, Any]]:
@@ -95,7 +97,7 @@ def _linked() -> Iterator[dict[str, Any]]:
     for name, (header, macro) in VERSIONS.items():
         found = re.search(rf'{macro} "([^"]+)"', (include / header).read_text())
         assert found is not None, f"{header} does not name its version"
-        yield _part(name, found[1], "generic", "MIT")
+        yield _component(name, found[1], "generic", "MIT")
 
 
 def _system(frozen: Path) -> Iterator[dict[str, Any]]:
@@ -112,11 +114,11 @@ def _system(frozen: Path) -> Iterator[dict[str, Any]]:
         show = ["dpkg-query", "--show", "--showformat=${db:Status-Status} ${Version}\n", owner]
         said = subprocess.run(show, capture_output=True, text=True, check=True).stdout.split()
         if said[0] == "installed":
-            yield _part(f"debian/{owner}", said[1], "deb") | {"name": owner}
+            yield _component(f"debian/{owner}", said[1], "deb") | {"name": owner}
 
 
 def _pages() -> Iterator[dict[str, Any]]:
     locked = json.loads((ROOT / "web" / "package-lock.json").read_text())["packages"]
     for name in PAGES:
         facts = locked[f"node_modules/{name}"]
-        yield _part(name, facts["version"], "npm", facts.get("license"))
+        yield _component(name, facts["version"], "npm", facts.get("license"))

@@ -9,11 +9,11 @@ import pytest
 import pytest_asyncio
 
 from neuro.admin.server import AdminServer
-from neuro.errors import GroupRefused
+from neuro.errors import ClusterChangeRejected
 from neuro.http.bearer import Tokens
-from neuro.proxy.explain_request import parse_question
+from neuro.proxy.explain_request import parse_explain_query
 from neuro.tuning.core.knobs import Knobs
-from neuro.tuning.core.learned_policy import AdviserConfigured, AdviserInvalid
+from neuro.tuning.core.learned_policy import WeightsConfigured, WeightsInvalid
 from neuro.units import Address
 
 if TYPE_CHECKING:
@@ -38,16 +38,16 @@ class FakeView:
         self.knobs = Knobs(0)
         self.adviser = b"shipped"
 
-    def find_unready_reasons(self) -> list[str]:
+    def get_unready_reasons(self) -> list[str]:
         return self.reasons
 
-    def describe_lines(self) -> dict[str, Any]:
+    def describe_overload(self) -> dict[str, Any]:
         return {"returning": 0, "origins": []}
 
-    def find_warnings(self) -> list[str]:
+    def get_warnings(self) -> list[str]:
         return self.warnings
 
-    def find_store_reasons(self) -> list[str] | None:
+    def get_store_unready_reasons(self) -> list[str] | None:
         return self.store_reasons
 
     def describe(self) -> dict[str, Any]:
@@ -69,7 +69,7 @@ class FakeView:
         return None
 
     def explain(self, document: Any) -> dict[str, Any]:
-        return {"asked": parse_question(document).target.decode()}
+        return {"asked": parse_explain_query(document).target.decode()}
 
     def describe_policy(self) -> dict[str, Any]:
         return self.knobs.describe()
@@ -78,22 +78,22 @@ class FakeView:
         self.knobs.change(document["set"], [], 0)
         return {"by": by, **self.knobs.describe()}
 
-    def show_adviser(self) -> dict[str, Any]:
+    def export_weights(self) -> dict[str, Any]:
         if self.adviser == b"the operator's":
-            raise AdviserConfigured("it is the operator's")
+            raise WeightsConfigured("it is the operator's")
         return {"made": self.adviser.decode()}
 
-    async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
+    async def import_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
         if not data:
-            raise AdviserInvalid("it is empty")
+            raise WeightsInvalid("it is empty")
         self.adviser = data
         return {"by": by}
 
     def describe_prediction(self) -> dict[str, Any]:
         return {"enabled": False}
 
-    async def foresee(self, document: Any) -> dict[str, Any] | None:
-        return {"url": parse_question(document).target.decode(), "successors": []}
+    async def predict_next(self, document: Any) -> dict[str, Any] | None:
+        return {"url": parse_explain_query(document).target.decode(), "successors": []}
 
     async def forget_client(self, address: str) -> dict[str, Any] | None:
         return {"client": address}
@@ -119,7 +119,7 @@ class FakeView:
     def is_host_of(self, site: str, authority: str) -> bool:
         return False
 
-    async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
+    async def describe_analytics(self, span: str, site: str, node: int) -> dict[str, Any]:
         return {"span": span}
 
     def describe_settings(self) -> dict[str, Any]:
@@ -133,8 +133,10 @@ class FakeView:
 
     async def remove_member(self, node: int, *, by: str) -> dict[str, Any]:
         if node == LAST_NODE:
-            raise GroupRefused("the cluster would stop", reason="invalid_change")
-        raise GroupRefused("not applied in time", reason="outcome_unknown", is_certain=False)
+            raise ClusterChangeRejected("the cluster would stop", reason="invalid_change")
+        raise ClusterChangeRejected(
+            "not applied in time", reason="outcome_unknown", is_certain=False
+        )
 
     async def drain(self, *, is_drained: bool, by: str) -> dict[str, Any]:
         self.reasons = ["drained"] if is_drained else []

@@ -15,7 +15,7 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
-from neuro.admin.api.operation import EVENTS
+from neuro.admin.api.operation import EVENT_STREAM_TYPE
 from tests.nodes.node_process import running_origin, served
 
 if TYPE_CHECKING:
@@ -33,27 +33,27 @@ MODES: Final = (schemathesis.GenerationMode.POSITIVE, schemathesis.GenerationMod
 
 
 @pytest.mark.slow
-def test_a_node_answers_as_it_says(tmp_path: Path) -> None:
+def test_responses_conform_to_the_openapi_schema(tmp_path: Path) -> None:
     with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
         node.get("/fresh")
         token = (tmp_path / "data" / "token").read_text().strip()
-        fields = {"Authorization": f"Bearer {token}", "X-NeuroCache-Action": "1"}
+        headers = {"Authorization": f"Bearer {token}", "X-NeuroCache-Action": "1"}
         schema = schemathesis.openapi.from_url(f"http://{node.admin}/api/v1/openapi.json")
         results: Any = schema.get_all_operations()
         operations = [found.ok() for found in results]
         assert len(operations) > 20
         for operation in operations:
             if not is_stream(operation):
-                ask(operation, fields)
+                fuzz_operation(operation, headers)
 
 
 def is_stream(operation: Any) -> bool:
     """Whether the operation returns an endless event stream."""
-    answers = operation.definition.raw["responses"].values()
-    return any(EVENTS in answer.get("content", {}) for answer in answers)
+    responses = operation.definition.raw["responses"].values()
+    return any(EVENT_STREAM_TYPE in response.get("content", {}) for response in responses)
 
 
-def ask(operation: Any, fields: dict[str, str]) -> None:
+def fuzz_operation(operation: Any, headers: dict[str, str]) -> None:
     """Send valid and invalid requests. A failure prints the request as a curl command."""
     takes_something = bool(operation.query) or bool(operation.body)
     for mode in MODES if takes_something else MODES[:1]:
@@ -68,6 +68,6 @@ def ask(operation: Any, fields: dict[str, str]) -> None:
         )
         @given(case=operation.as_strategy(mode, feedback=NO_FEEDBACK))
         def check(case: Any) -> None:
-            case.call_and_validate(checks=CHECKS, headers=fields)
+            case.call_and_validate(checks=CHECKS, headers=headers)
 
         check()

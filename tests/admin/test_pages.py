@@ -22,7 +22,7 @@ SCRIPT_BYTES_MAX = 250_000
 HINT = "run: python build/admin_api.py"
 
 
-async def test_the_page_needs_nothing_from_elsewhere(admin: Admin) -> None:
+async def test_dashboard_loads_no_external_resources(admin: Admin) -> None:
     page = await admin.get("/")
     assert "<title>NeuroCache</title>" in page.text
     assert not re.search(r"https?://|<style| style=|<script>", page.text)
@@ -33,16 +33,16 @@ async def test_the_page_needs_nothing_from_elsewhere(admin: Admin) -> None:
     files = re.findall(r'(?:src|href)="\./(assets/[^"]+)"', page.text)
     assert len(files) >= 2
     for file in files:
-        answer = await admin.get(f"/{file}")
-        assert answer.status_code == 200
-        assert "immutable" in answer.headers["cache-control"]
+        response = await admin.get(f"/{file}")
+        assert response.status_code == 200
+        assert "immutable" in response.headers["cache-control"]
 
 
 async def test_a_dashboard_that_is_built_after_the_start_appears(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(static_files, "_LAST_BUILT", "not-written-yet")
-    transport = httpx.ASGITransport(Starlette(routes=static_files.make_pages()))
+    monkeypatch.setattr(static_files, "_BUILD_COMPLETE_MARKER", "not-written-yet")
+    transport = httpx.ASGITransport(Starlette(routes=static_files.make_static_routes()))
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
         page = await client.get("/")
         assert ("not built yet" in page.text, page.headers["cache-control"]) == (True, "no-store")
@@ -51,7 +51,7 @@ async def test_a_dashboard_that_is_built_after_the_start_appears(
         assert (await client.get("/assets/none.js")).status_code == 404
 
 
-async def test_scripts_come_compressed_to_whoever_takes_that(admin: Admin) -> None:
+async def test_scripts_are_compressed_if_the_client_accepts_it(admin: Admin) -> None:
     page = await admin.get("/")
     sizes = []
     for file in re.findall(r'src="\./(assets/[^"]+\.js)"', page.text):
@@ -59,10 +59,10 @@ async def test_scripts_come_compressed_to_whoever_takes_that(admin: Admin) -> No
             httpx.AsyncClient(trust_env=False) as client,
             client.stream(
                 "GET", f"{admin.url}/{file}", headers={"accept-encoding": "gzip"}
-            ) as answer,
+            ) as response,
         ):
-            assert answer.headers["content-encoding"] == "gzip"
-            packed = b"".join([block async for block in answer.aiter_raw()])
+            assert response.headers["content-encoding"] == "gzip"
+            packed = b"".join([block async for block in response.aiter_raw()])
         plain = await admin.get(f"/{file}", **{"accept-encoding": "identity"})
         assert gzip.decompress(packed) == plain.content
         sizes.append(len(packed))
@@ -95,7 +95,7 @@ async def test_a_node_describes_every_path_that_it_serves(admin: Admin) -> None:
     assert set(document["paths"]) == {each.path for each in admin_api.list_all_operations()}
 
 
-def test_forms_become_schemas() -> None:
+def test_typed_dicts_become_schemas() -> None:
     known: dict[str, Schema] = {}
     assert make_schema(list[Leaf], known)["items"] == {"$ref": "#/components/schemas/Leaf"}
     assert known["Leaf"]["description"] == "A leaf."

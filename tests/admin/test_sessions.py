@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import httpx
 import pytest
 
-from neuro.admin.session_store import CODE_LIFE_S, CODES_MAX, SESSION_LIFE_S, Sessions
+from neuro.admin.session_store import CODE_TTL_S, CODES_MAX, SESSION_TTL_S, SessionStore
 from neuro.http.bearer import Tokens
 from tests.admin.conftest import LAST_NODE, TOKEN
 
@@ -31,11 +31,11 @@ async def browser(admin: Admin) -> AsyncIterator[httpx.AsyncClient]:
         yield client
 
 
-async def make_code(browser: httpx.AsyncClient, **asked: Any) -> str:
-    fields = ACTION | {"Authorization": f"Bearer {TOKEN}"}
-    answer = await browser.post("/api/v1/session/code", json=asked, headers=fields)
-    assert answer.status_code == 200
-    code: str = answer.json()["code"]
+async def make_code(browser: httpx.AsyncClient, **options: Any) -> str:
+    headers = ACTION | {"Authorization": f"Bearer {TOKEN}"}
+    response = await browser.post("/api/v1/session/code", json=options, headers=headers)
+    assert response.status_code == 200
+    code: str = response.json()["code"]
     return code
 
 
@@ -55,9 +55,9 @@ async def test_a_link_opens_one_session_that_may_purge(browser: httpx.AsyncClien
     assert (again.status_code, again.json()["code"]) == (403, "code_invalid")
 
 
-async def open_session(browser: httpx.AsyncClient, **asked: Any) -> dict[str, str]:
+async def open_session(browser: httpx.AsyncClient, **options: Any) -> dict[str, str]:
     """Log in and return the header that the dashboard sends with the cookie."""
-    code = await make_code(browser, **asked)
+    code = await make_code(browser, **options)
     opened = await browser.post("/api/v1/session", json={"code": code}, headers=ACTION)
     return {"X-NeuroCache-Action": opened.json()["proof"]}
 
@@ -68,112 +68,110 @@ async def test_the_cookie_alone_changes_nothing(browser: httpx.AsyncClient) -> N
     An application on another port of this host receives the cookie and can forge any header.
     """
     proof = await open_session(browser)
-    for fields in ({}, ACTION, proof | {"Origin": "http://evil.example"}):
-        assert (await browser.post("/api/v1/purge", json=PURGE, headers=fields)).status_code == 403
+    for headers in ({}, ACTION, proof | {"Origin": "http://evil.example"}):
+        assert (await browser.post("/api/v1/purge", json=PURGE, headers=headers)).status_code == 403
     assert not (await browser.get("/api/v1/session", headers=ACTION)).json()["can_purge"]
     browser.cookies.clear()
     assert (await browser.post("/api/v1/purge", json=PURGE, headers=proof)).status_code == 403
 
 
-async def test_a_read_only_session_looks_and_changes_nothing(browser: httpx.AsyncClient) -> None:
+async def test_read_only_session_cannot_change_anything(browser: httpx.AsyncClient) -> None:
     proof = await open_session(browser, read_only=True)
     known = (await browser.get("/api/v1/session", headers=proof)).json()
     assert (known["can_read"], known["can_purge"]) == (True, False)
     assert (await browser.post("/api/v1/purge", json=PURGE, headers=proof)).status_code == 403
     forget = {"url_prefix": "http://site.test/"}
-    answer = await browser.post("/api/v1/prediction/forget", json=forget, headers=proof)
-    assert answer.status_code == 403
-    fields = ACTION | {"Authorization": f"Bearer {TOKEN}"}
-    answer = await browser.post("/api/v1/prediction/forget", json=forget, headers=fields)
-    assert answer.json()["code"] == "prediction_off"
+    response = await browser.post("/api/v1/prediction/forget", json=forget, headers=proof)
+    assert response.status_code == 403
+    headers = ACTION | {"Authorization": f"Bearer {TOKEN}"}
+    response = await browser.post("/api/v1/prediction/forget", json=forget, headers=headers)
+    assert response.json()["code"] == "prediction_off"
 
 
 @pytest.mark.parametrize("body", [b"[]", b"{", b"9" * 2_000])
-async def test_bodies_that_are_no_object_are_refused(
-    browser: httpx.AsyncClient, body: bytes
-) -> None:
-    fields = ACTION | {"Authorization": f"Bearer {TOKEN}"}
-    answer = await browser.post("/api/v1/session/code", content=body, headers=fields)
-    assert answer.status_code in (400, 413)
-    answer = await browser.post("/api/v1/session", content=body, headers=ACTION)
-    assert answer.status_code in (400, 413)
+async def test_non_object_bodies_are_rejected(browser: httpx.AsyncClient, body: bytes) -> None:
+    headers = ACTION | {"Authorization": f"Bearer {TOKEN}"}
+    response = await browser.post("/api/v1/session/code", content=body, headers=headers)
+    assert response.status_code in (400, 413)
+    response = await browser.post("/api/v1/session", content=body, headers=ACTION)
+    assert response.status_code in (400, 413)
 
 
 def test_codes_and_sessions_end_and_are_bounded() -> None:
-    sessions = Sessions()
-    late = sessions.invite(0.0, may_change=True)
-    assert sessions.open(late, CODE_LIFE_S + 1) is None
-    first, *others = [sessions.invite(0.0, may_change=True) for _ in range(CODES_MAX + 1)]
+    sessions = SessionStore()
+    late = sessions.create_code(0.0, may_purge=True)
+    assert sessions.open(late, CODE_TTL_S + 1) is None
+    first, *others = [sessions.create_code(0.0, may_purge=True) for _ in range(CODES_MAX + 1)]
     assert sessions.open(first, 1.0) is None
     halves = sessions.open(others[0], 1.0)
     assert halves is not None
-    assert sessions.find(*halves, SESSION_LIFE_S) is not None
-    assert sessions.find("".join(halves), "", SESSION_LIFE_S) is None
-    assert sessions.find(*halves, SESSION_LIFE_S + 2) is None
+    assert sessions.find(*halves, SESSION_TTL_S) is not None
+    assert sessions.find("".join(halves), "", SESSION_TTL_S) is None
+    assert sessions.find(*halves, SESSION_TTL_S + 2) is None
     assert sessions.find("", "", 0.0) is None
 
 
 # -- Authorization and errors of cluster changes.
 
 
-async def ask(admin: Admin, path: str, body: Any, token: str = TOKEN) -> httpx.Response:
-    fields = {"Authorization": f"Bearer {token}"}
+async def post(admin: Admin, path: str, body: Any, token: str = TOKEN) -> httpx.Response:
+    headers = {"Authorization": f"Bearer {token}"}
     async with httpx.AsyncClient(trust_env=False, base_url=admin.url) as client:
-        return await client.post(f"/api/v1/{path}", json=body, headers=fields)
+        return await client.post(f"/api/v1/{path}", json=body, headers=headers)
 
 
 @with_purge_token
-async def test_a_token_for_purges_changes_no_group(admin: Admin) -> None:
+async def test_purge_token_cannot_change_the_cluster(admin: Admin) -> None:
     order = {"node": 2}
-    assert (await ask(admin, "purge", {"all": True}, PURGE_TOKEN)).status_code == 200
+    assert (await post(admin, "purge", {"all": True}, PURGE_TOKEN)).status_code == 200
     for path in ("members/transfer", "members/remove", "drain"):
-        assert (await ask(admin, path, order, PURGE_TOKEN)).status_code == 401
-    assert (await ask(admin, "members/transfer", order)).json() == {"leader": 2}
+        assert (await post(admin, path, order, PURGE_TOKEN)).status_code == 401
+    assert (await post(admin, "members/transfer", order)).json() == {"leader": 2}
 
 
 @with_purge_token
-async def test_a_token_for_purges_neither_steers_nor_teaches(admin: Admin) -> None:
+async def test_purge_token_cannot_change_policy_or_models(admin: Admin) -> None:
     for path in (*("policy", "models", "models/activate", "models/rollback", "prediction/forget"),):
-        assert (await ask(admin, path, {}, PURGE_TOKEN)).status_code == 401, path
-        assert (await ask(admin, path, {})).status_code != 401, path
+        assert (await post(admin, path, {}, PURGE_TOKEN)).status_code == 401, path
+        assert (await post(admin, path, {})).status_code != 401, path
 
 
 @with_purge_token
-async def test_a_session_made_with_a_token_for_purges_changes_no_group(admin: Admin) -> None:
+async def test_purge_token_session_cannot_change_the_cluster(admin: Admin) -> None:
     for token, status in ((PURGE_TOKEN, 401), (TOKEN, 200)):
-        code = (await ask(admin, "session/code", {}, token)).json()["code"]
-        fields = {"X-NeuroCache-Action": "1"}
+        code = (await post(admin, "session/code", {}, token)).json()["code"]
+        headers = {"X-NeuroCache-Action": "1"}
         async with httpx.AsyncClient(
-            trust_env=False, base_url=admin.url, headers=fields
+            trust_env=False, base_url=admin.url, headers=headers
         ) as browser:
             opened = await browser.post("/api/v1/session", json={"code": code})
             browser.headers["X-NeuroCache-Action"] = opened.json()["proof"]
             assert (await browser.get("/api/v1/session")).json()["can_purge"]
-            answer = await browser.post("/api/v1/members/transfer", json={"node": 2})
-            assert answer.status_code == status
+            response = await browser.post("/api/v1/members/transfer", json={"node": 2})
+            assert response.status_code == status
 
 
-async def test_a_refusal_of_the_group_is_told_from_an_open_end(admin: Admin) -> None:
-    refused = await ask(admin, "members/remove", {"node": LAST_NODE})
+async def test_rejected_cluster_change_differs_from_unknown_outcome(admin: Admin) -> None:
+    refused = await post(admin, "members/remove", {"node": LAST_NODE})
     assert (refused.status_code, refused.json()["code"]) == (409, "invalid_change")
-    unknown = await ask(admin, "members/remove", {"node": 3})
+    unknown = await post(admin, "members/remove", {"node": 3})
     assert (unknown.status_code, unknown.json()["code"]) == (503, "outcome_unknown")
     for wrong in ({}, {"node": "2"}, {"node": 0}, {"node": True}):
-        assert (await ask(admin, "members/remove", wrong)).status_code == 400
+        assert (await post(admin, "members/remove", wrong)).status_code == 400
 
 
-async def test_a_drained_node_asks_for_no_traffic(admin: Admin) -> None:
-    assert (await ask(admin, "drain", {"drained": True})).json()["reasons"] == ["drained"]
+async def test_drained_node_reports_not_ready(admin: Admin) -> None:
+    assert (await post(admin, "drain", {"drained": True})).json()["reasons"] == ["drained"]
     assert (await admin.get("/readyz")).status_code == 503
-    assert (await ask(admin, "drain", {"drained": False})).json()["ready"]
+    assert (await post(admin, "drain", {"drained": False})).json()["ready"]
     assert (await admin.get("/readyz")).status_code == 200
-    assert (await ask(admin, "drain", {})).status_code == 400
+    assert (await post(admin, "drain", {})).status_code == 400
 
 
 # -- Any client that reaches the port may read the policy. Changes require the token.
 
 
-async def test_a_knob_is_set_with_the_token_alone(admin: Admin) -> None:
+async def test_setting_a_knob_requires_the_token(admin: Admin) -> None:
     async with httpx.AsyncClient(base_url=admin.url, trust_env=False) as client:
         document = {"set": {"eviction_goal": 30}}
         assert (await client.post(PATH, json=document)).status_code == 403
@@ -187,7 +185,7 @@ async def test_a_knob_is_set_with_the_token_alone(admin: Admin) -> None:
     assert found.json()["knobs"][0]["value"] == 30
 
 
-async def test_a_trained_adviser_is_taken_with_the_token_alone(admin: Admin) -> None:
+async def test_uploading_policy_weights_requires_the_token(admin: Admin) -> None:
     path = f"{PATH}/weights"
     async with httpx.AsyncClient(base_url=admin.url, trust_env=False) as client:
         # Rejected before the training, not after it.

@@ -99,8 +99,8 @@ class Site:
 
     def purge_by_hand(self) -> None:
         """Run the last command of the recipe, which purges."""
-        _, *words = shlex.split(self.paste("sh")[-1])
-        self.run(*SOURCES, *words, "--admin", str(self.node.admin))
+        _, *args = shlex.split(self.paste("sh")[-1])
+        self.run(*SOURCES, *args, "--admin", str(self.node.admin))
 
     def write(self, name: str, text: str) -> Path:
         """Write a file in the site's directory."""
@@ -167,36 +167,36 @@ class Site:
         command = (DEBIAN / "usr/sbin/apache2", "-DFOREGROUND", "-d", self.folder, "-f", file)
         return self.start(*command, PHPRC=str(self.folder), PHP_INI_SCAN_DIR="")
 
-    def ask(self, path: str, method: str = "GET", **fields: str) -> httpx.Response:
+    def fetch(self, path: str, method: str = "GET", **extra_headers: str) -> httpx.Response:
         """Send a request as a new client with unique analytics cookies."""
         self._visitor_count += 1
         cookie = f"_ga=GA1.1.{self._visitor_count}; _fbp=fb.1.{self._visitor_count}"
         headers = {"cookie": cookie, "accept": "*/*", "accept-encoding": ENCODINGS[0]}
-        headers |= {name.replace("_", "-"): value for name, value in fields.items()}
+        headers |= {name.replace("_", "-"): value for name, value in extra_headers.items()}
         timeouts = {"timeout": httpx.Timeout(DEADLINE_S).as_dict()}
         request = httpx.Request(method, self.url + path, headers=headers, extensions=timeouts)
-        answer = self._client.handle_request(request)
-        answer.read()
-        return answer
+        response = self._client.handle_request(request)
+        response.read()
+        return response
 
-    def visit(self, path: str, **fields: str) -> list[httpx.Response]:
+    def visit(self, path: str, **headers: str) -> list[httpx.Response]:
         """Send one request for each `Accept-Encoding` value that browsers use."""
-        return [self.ask(path, accept_encoding=value, **fields) for value in ENCODINGS]
+        return [self.fetch(path, accept_encoding=value, **headers) for value in ENCODINGS]
 
-    def shared(self, path: str, **fields: str) -> str:
+    def shared(self, path: str, **headers: str) -> str:
         """Return the body that all clients get, and check that repeated requests are hits."""
-        self.visit(path, **fields)
-        answers = self.visit(path, **fields)
-        for answer in answers:
-            assert (answer.status_code, is_hit(answer)) == (200, True), answer.headers
-        (text,) = {answer.text for answer in answers}
+        self.visit(path, **headers)
+        responses = self.visit(path, **headers)
+        for response in responses:
+            assert (response.status_code, is_hit(response)) == (200, True), response.headers
+        (text,) = {response.text for response in responses}
         return text
 
-    def unshared(self, path: str, **fields: str) -> str:
+    def unshared(self, path: str, **headers: str) -> str:
         """Return the bodies that clients get, and check that each came from the origin."""
-        answers = self.visit(path, **fields) + self.visit(path, **fields)
-        assert not [answer.headers for answer in answers if is_hit(answer)]
-        return "".join(answer.text for answer in answers)
+        responses = self.visit(path, **headers) + self.visit(path, **headers)
+        assert not [response.headers for response in responses if is_hit(response)]
+        return "".join(response.text for response in responses)
 
     async def open(self, browser: Browser, path: str) -> Page:
         """Open `path` in a new browser context that has analytics cookies."""
@@ -208,14 +208,14 @@ class Site:
         return page
 
 
-def is_hit(answer: httpx.Response) -> bool:
+def is_hit(response: httpx.Response) -> bool:
     """Whether the response came from the cache."""
-    return "; hit" in answer.headers["cache-status"]
+    return "; hit" in response.headers["cache-status"]
 
 
-def is_confirmed(answer: httpx.Response) -> bool:
+def is_revalidated(response: httpx.Response) -> bool:
     """Whether the response was revalidated without a body transfer."""
-    return "fwd-status=304" in answer.headers["cache-status"]
+    return "fwd-status=304" in response.headers["cache-status"]
 
 
 async def read(page: Page, path: str) -> str:
@@ -240,10 +240,10 @@ def open_site(name: str) -> Iterator[Site]:
         folder = home / "application"
         (folder / "www").mkdir(parents=True)
         port, admin = reserve_ports(2)
-        words = ("--admin", f"127.0.0.1:{admin}", "--cache-size", "128MiB")
+        args = ("--admin", f"127.0.0.1:{admin}", "--cache-size", "128MiB")
         origin = f"http://127.0.0.1:{port}"
-        _run(folder, *SOURCES, "config", "init", "--for", name, "--origin", origin, *words)
-        node = stack.enter_context(served(home, "--config", f"{folder}/neurocache.toml", *words))
+        _run(folder, *SOURCES, "config", "init", "--for", name, "--origin", origin, *args)
+        node = stack.enter_context(served(home, "--config", f"{folder}/neurocache.toml", *args))
         yield Site(name, folder, node, port, stack)
         assert not [line for line in node.log() if line["level"] == "error"]
 

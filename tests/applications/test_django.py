@@ -27,7 +27,7 @@ async def log_in(site: Site, browser: Browser, name: str) -> Page:
 
 
 @pytest.mark.needs("chromium")
-async def test_editors_see_their_own_pages_and_visitors_share_what_was_saved(
+async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
     site: Site, browser: Browser
 ) -> None:
     settings, purge = site.paste("python")
@@ -39,7 +39,7 @@ async def test_editors_see_their_own_pages_and_visitors_share_what_was_saved(
         assert "hello alice" in await read(alice, path)
         assert "anonymous: first words" in site.shared(path)
         assert "hello bob" in await read(bob, path)
-    assert is_hit(site.ask("/news/?utm_source=mail", cookie="csrftoken=" + "a" * 32))
+    assert is_hit(site.fetch("/news/?utm_source=mail", cookie="csrftoken=" + "a" * 32))
     assert "Ja, hello" in site.shared("/news/", cookie="django_language=de")
     assert "Oui, hello" in site.shared("/news/", accept_language="fr")
     assert "csrfmiddlewaretoken" in site.unshared("/form/", cookie="csrftoken=" + "a" * 32)
@@ -57,6 +57,6 @@ async def test_editors_see_their_own_pages_and_visitors_share_what_was_saved(
     assert "bob: second words" in await read(bob, "/news/")
 
     site.shared(STYLE)
-    assert is_hit(site.ask(STYLE, cookie="who=unknown1"))
+    assert is_hit(site.fetch(STYLE, cookie="who=unknown1"))
     site.purge_by_hand()
-    assert not is_hit(site.ask(STYLE))
+    assert not is_hit(site.fetch(STYLE))

@@ -61,8 +61,8 @@ def fetch(site: Site, machine: str) -> list[str]:
         f'Dir::Etc "{home}/etc"; Dir::State "{home}"; Dir::State::status "/dev/null"; '
         f'Dir::Cache "{home}"; APT::Sandbox::User "root"; Acquire::Retries "0";',
     )
-    for words in (("update", "--error-on=any"), ("download", "g++")):
-        site.run("apt-get", *words, APT_CONFIG=str(settings))
+    for args in (("update", "--error-on=any"), ("download", "g++")):
+        site.run("apt-get", *args, APT_CONFIG=str(settings))
     pip = (sys.executable, "-m", "pip", "--isolated", "--disable-pip-version-check", "download")
     index = f"http://{site.host}/simple/"
     site.run(*pip, "--no-cache-dir", "-i", index, "tool", PIP_CONFIG_FILE=os.devnull)
@@ -89,6 +89,6 @@ def test_a_package_leaves_the_mirror_once_and_a_new_version_is_seen_at_once(site
     stop(mirror)
     assert fetch(site, "third") == newest
     package = "/debian/pool/main/g%2b%2b_2%7erc1_all.deb"
-    assert site.ask(package).content == CONTENT
+    assert site.fetch(package).content == CONTENT
     site.purge_by_hand()
-    assert site.ask(package).status_code == 502
+    assert site.fetch(package).status_code == 502

@@ -55,7 +55,7 @@ FILES = {
 async def send(page: Page, field: str, value: str) -> None:
     await page.goto("/account")
     await page.fill(f"[name={field}]", value)
-    async with page.expect_response(lambda answer: answer.request.method == "POST") as sent:
+    async with page.expect_response(lambda response: response.request.method == "POST") as sent:
         await page.keyboard.press("Enter")
     assert (await sent.value).ok
 
@@ -68,7 +68,7 @@ async def follow_link(site: Site, browser: Browser, text: str) -> list[bool]:
     def note(url: str, status: str) -> None:
         hits.extend(["; hit" in status] * ("/news?_rsc=" in url))
 
-    page.on("response", lambda answer: note(answer.url, answer.headers["cache-status"]))
+    page.on("response", lambda response: note(response.url, response.headers["cache-status"]))
     async with page.expect_response("**/news?_rsc=*"):  # The router has started.
         await page.goto("/")
     await page.click("text=news")
@@ -78,7 +78,7 @@ async def follow_link(site: Site, browser: Browser, text: str) -> list[bool]:
     return hits
 
 
-async def test_members_see_their_own_pages_and_visitors_share_what_was_saved(
+async def test_members_get_private_pages_and_anonymous_clients_share_the_cache(
     site: Site, browser: Browser
 ) -> None:
     for name, text in {**FILES, "pasted.js": site.paste("js")[0]}.items():
@@ -96,7 +96,7 @@ async def test_members_see_their_own_pages_and_visitors_share_what_was_saved(
         assert "for members only" in await read(page, "/members")
         assert "for members only" not in site.unshared("/members")
         assert name not in site.unshared("/account")
-    assert site.ask("/members").headers["location"] in ("/account", f"{site.url}/account")
+    assert site.fetch("/members").headers["location"] in ("/account", f"{site.url}/account")
 
     # The router's requests depend on its progress before the click, but there are few variants.
     hits = [False]
@@ -106,7 +106,7 @@ async def test_members_see_their_own_pages_and_visitors_share_what_was_saved(
     assert set(hits) == {True}
     assert site.shared("/news").startswith("<!DOCTYPE html>")
     await send(people["alice"], "text", "second words")
-    wait_until(lambda: "second words" in site.ask("/news").text, "the purge after the response")
+    wait_until(lambda: "second words" in site.fetch("/news").text, "the purge after the response")
     assert "second words" in site.shared("/news")
     await follow_link(site, browser, "second words")
 
@@ -117,6 +117,6 @@ async def test_members_see_their_own_pages_and_visitors_share_what_was_saved(
 
     script = await people["bob"].get_attribute("script[src^='/_next/static/']", "src") or ""
     site.shared(script)
-    assert is_hit(site.ask(script, cookie="who=bob"))
+    assert is_hit(site.fetch(script, cookie="who=bob"))
     site.purge_by_hand()
-    assert not is_hit(site.ask(script))
+    assert not is_hit(site.fetch(script))

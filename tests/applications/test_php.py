@@ -35,7 +35,7 @@ async def send(page: Page, field: str, value: str) -> None:
         await page.keyboard.press("Enter")
 
 
-async def test_sessions_stay_apart_and_visitors_share_what_was_saved(
+async def test_sessions_are_isolated_and_anonymous_clients_share_the_cache(
     site: Site, browser: Browser
 ) -> None:
     site.write("text", "first words")
@@ -58,13 +58,13 @@ async def test_sessions_stay_apart_and_visitors_share_what_was_saved(
     assert "anonymous: second words" in site.shared("/?page=1")
 
     await send(people["alice"], "leave", "now")
-    answer = await people["alice"].goto("/?page=1")
-    assert answer is not None and "; hit" in answer.headers["cache-status"]
-    assert "anonymous: second words" in await answer.text()
+    response = await people["alice"].goto("/?page=1")
+    assert response is not None and "; hit" in response.headers["cache-status"]
+    assert "anonymous: second words" in await response.text()
     assert "bob: second words" in await read(people["bob"], "/?page=1")
 
     site.shared("/assets/site.css")
-    assert is_hit(site.ask("/assets/site.css", cookie="PHPSESSID=unknown1"))
+    assert is_hit(site.fetch("/assets/site.css", cookie="PHPSESSID=unknown1"))
     site.write("www/assets/site.css", "p { margin: 1em }")
     site.purge_by_hand()
     assert site.shared("/assets/site.css") == "p { margin: 1em }"

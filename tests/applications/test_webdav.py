@@ -7,7 +7,7 @@ import hashlib
 import random
 import subprocess
 
-from tests.applications.harness import DEBIAN, PASSWORD, Site, is_confirmed, stop
+from tests.applications.harness import DEBIAN, PASSWORD, Site, is_revalidated, stop
 from tests.nodes.node_process import wait_until
 
 MODULES = "dav dav_fs auth_basic authn_core authn_file authz_user headers"
@@ -37,12 +37,12 @@ def start(site: Site) -> subprocess.Popen[bytes]:
     return site.start_apache(SERVER.format(folder=site.folder) + site.paste("apache")[0], MODULES)
 
 
-def rclone(site: Site, *words: str) -> str:
+def rclone(site: Site, *args: str) -> str:
     """Run rclone as the user alice."""
     program = DEBIAN / "usr/bin/rclone"
     return site.run(
         program,
-        *("--config=", "--no-check-certificate", "--retries=1", *words),
+        *("--config=", "--no-check-certificate", "--retries=1", *args),
         RCLONE_WEBDAV_URL=site.url,
         RCLONE_WEBDAV_USER="alice",
         RCLONE_WEBDAV_PASS=site.run(program, "--config=", "obscure", PASSWORD).strip(),
@@ -56,10 +56,10 @@ def test_private_files_stay_private_and_public_ones_are_never_old(site: Site) ->
     rclone(site, "copy", "mine", ":webdav:alice")
     rclone(site, "check", "--download", "mine", ":webdav:alice")
     bob = "Basic " + base64.b64encode(f"bob:{PASSWORD}".encode()).decode()
-    for fields in ({}, {"authorization": bob}):
-        assert {answer.status_code for answer in site.visit("/alice/diary ü.txt", **fields)} == {
-            401
-        }
+    for headers in ({}, {"authorization": bob}):
+        assert {
+            response.status_code for response in site.visit("/alice/diary ü.txt", **headers)
+        } == {401}
 
     # Editors save by moving a new file over the old one. Then a directory is moved.
     for source, target in (("new/a.txt", "public/notes/a.txt"), ("new", "public/notes")) * 2:
@@ -67,21 +67,21 @@ def test_private_files_stay_private_and_public_ones_are_never_old(site: Site) ->
         site.write("draft/a.txt", text)
         rclone(site, "copy", "draft", ":webdav:new")
         rclone(site, "moveto", "--ignore-times", f":webdav:{source}", f":webdav:{target}")
-        assert {answer.text for answer in site.visit("/public/notes/a.txt")} == {text}
+        assert {response.text for response in site.visit("/public/notes/a.txt")} == {text}
     # Apache gives a file a different ETag during its first second.
-    wait_until(lambda: all(map(is_confirmed, site.visit("/public/notes/a.txt"))), "304 for all")
+    wait_until(lambda: all(map(is_revalidated, site.visit("/public/notes/a.txt"))), "304 for all")
     rclone(site, "purge", ":webdav:public/notes")
-    assert {answer.status_code for answer in site.visit("/public/notes/a.txt")} == {404}
+    assert {response.status_code for response in site.visit("/public/notes/a.txt")} == {404}
 
     rclone(site, "copy", "draft", ":webdav:public")
     site.visit("/public/a.txt")
     stop(server)
-    assert site.ask("/public/a.txt").status_code == 200
+    assert site.fetch("/public/a.txt").status_code == 200
     site.purge_by_hand()
-    assert site.ask("/public/a.txt").status_code == 502
+    assert site.fetch("/public/a.txt").status_code == 502
 
 
-def test_litmus_finds_nothing_that_it_does_not_find_without_the_node(site: Site) -> None:
+def test_litmus_results_are_the_same_with_and_without_the_node(site: Site) -> None:
     start(site)
 
     def examine(url: str) -> list[str]:

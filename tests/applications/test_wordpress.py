@@ -76,7 +76,7 @@ def install(site: Site) -> subprocess.Popen[bytes]:
     options += [f"--user={getpass.getuser()}", f"--basedir={DEBIAN}/usr", "--socket=socket"]
     options += [f"--datadir={site.folder}/database", "--innodb-flush-log-at-trx-commit=0"]
     database = site.start(DEBIAN / "usr/sbin/mariadbd", *options, port=port)
-    assert site.ask("/install.php", "POST").text == "installed"
+    assert site.fetch("/install.php", "POST").text == "installed"
     return database
 
 
@@ -91,7 +91,7 @@ async def log_in(site: Site, browser: Browser, name: str) -> Page:
     return page
 
 
-async def test_editors_see_their_own_pages_and_visitors_share_what_was_saved(
+async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
     site: Site, browser: Browser
 ) -> None:
     database = install(site)
@@ -106,7 +106,7 @@ async def test_editors_see_their_own_pages_and_visitors_share_what_was_saved(
     await friend.fill("[name=post_password]", PASSWORD)
     await friend.keyboard.press("Enter")
     await friend.wait_for_selector("text=for friends")
-    assert "for friends" not in "".join(answer.text for answer in site.visit("/locked/"))
+    assert "for friends" not in "".join(response.text for response in site.visit("/locked/"))
 
     alice, pages = people["alice"], (POST, "/", "/feed/")
     assert all("Hello world!" in site.shared(path) for path in pages)
@@ -124,14 +124,14 @@ async def test_editors_see_their_own_pages_and_visitors_share_what_was_saved(
     assert all("Second name" in site.shared(path) for path in others)
 
     await alice.goto(await alice.get_attribute("#wp-admin-bar-logout a", "href") or "")
-    answer = await alice.goto(POST)
-    assert answer is not None and "; hit" in answer.headers["cache-status"]
+    response = await alice.goto(POST)
+    assert response is not None and "; hit" in response.headers["cache-status"]
     assert "Howdy, bob" in await read(people["bob"], POST)
 
     site.purge_by_hand()
-    assert not is_hit(site.ask(POST))
+    assert not is_hit(site.fetch(POST))
     site.shared(POST)
     stop(database)
-    assert site.ask(POST, "PURGE", neurocache_purge_soft="1").status_code == 200
-    assert site.ask("/never-seen/").status_code == 500
-    assert "Second title" in site.ask(POST).text
+    assert site.fetch(POST, "PURGE", neurocache_purge_soft="1").status_code == 200
+    assert site.fetch("/never-seen/").status_code == 500
+    assert "Second title" in site.fetch(POST).text

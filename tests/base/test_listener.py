@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 import neuro.listener
-from neuro.listener import Door, bind_listener
+from neuro.listener import Listener, bind_listener
 from tests.certificates import make_certificate
 
 if TYPE_CHECKING:
@@ -31,13 +31,13 @@ class Echo(asyncio.Protocol):
 
 
 @contextlib.asynccontextmanager
-async def opened(tls: ssl.SSLContext | None = None) -> AsyncIterator[Door]:
-    door = Door(bind_listener("127.0.0.1", 0), Echo, backlog=64, tls=tls)
-    door.open()
+async def opened(tls: ssl.SSLContext | None = None) -> AsyncIterator[Listener]:
+    listener = Listener(bind_listener("127.0.0.1", 0), Echo, backlog=64, tls=tls)
+    listener.open()
     try:
-        yield door
+        yield listener
     finally:
-        door.close()
+        listener.close()
 
 
 async def echo(address: tuple[str, int], tls: ssl.SSLContext | None = None) -> bytes:
@@ -48,20 +48,20 @@ async def echo(address: tuple[str, int], tls: ssl.SSLContext | None = None) -> b
     return data
 
 
-async def test_it_lets_clients_in_until_it_is_closed() -> None:
-    async with opened() as door:
-        address = door.address
+async def test_listener_accepts_clients_until_closed() -> None:
+    async with opened() as listener:
+        address = listener.address
         assert await asyncio.gather(*(echo(address) for _ in range(40))) == [b"hello"] * 40
     with pytest.raises(ConnectionRefusedError):
         await echo(address)
-    door.close()
+    listener.close()
 
 
-async def test_who_never_says_hello_makes_room_for_others(
+async def test_stalled_handshakes_are_evicted_for_new_clients(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(neuro.listener, "ENTERING_MAX", 4)
-    monkeypatch.setattr(neuro.listener, "PATIENCE_S", 0.05)
+    monkeypatch.setattr(neuro.listener, "HANDSHAKES_MAX", 4)
+    monkeypatch.setattr(neuro.listener, "HANDSHAKE_GRACE_S", 0.05)
     file = tmp_path / "own.pem"
     own = make_certificate("own.test")
     file.write_bytes(own.chain_pem + own.key_pem)
@@ -69,10 +69,10 @@ async def test_who_never_says_hello_makes_room_for_others(
     server.load_cert_chain(file)
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
-    async with opened(server) as door:
-        silent = [socket.create_connection(door.address) for _ in range(20)]
-        async with asyncio.timeout(neuro.listener.HANDSHAKE_S / 2):
-            assert await echo(door.address, client) == b"hello"
+    async with opened(server) as listener:
+        silent = [socket.create_connection(listener.address) for _ in range(20)]
+        async with asyncio.timeout(neuro.listener.HANDSHAKE_TIMEOUT_S / 2):
+            assert await echo(listener.address, client) == b"hello"
         for one in silent:
             one.close()
 
@@ -80,7 +80,7 @@ async def test_who_never_says_hello_makes_room_for_others(
 # -- File descriptor budget of each connection type.
 
 
-def ask(soft: int, hard: int, expression: str) -> list[int]:
+def evaluate(soft: int, hard: int, expression: str) -> list[int]:
     """Evaluate `expression` in a process with these open file limits."""
     program = (
         "import resource as r\n"
@@ -93,14 +93,14 @@ def ask(soft: int, hard: int, expression: str) -> list[int]:
     return [int(word) for word in result.stdout.split()]
 
 
-def test_the_limit_rises_to_what_is_wanted_and_no_higher_than_it_may() -> None:
-    found = ask(256, 1000, "(raise_limit(612), raise_limit(9000), raise_limit(100))")
+def test_soft_limit_is_raised_up_to_the_hard_limit() -> None:
+    found = evaluate(256, 1000, "(raise_limit(612), raise_limit(9000), raise_limit(100))")
     assert found == [612, 1000, 1000]
 
 
 @pytest.mark.parametrize("limit", [256, 1024, 4096, 16_384])
-def test_all_kinds_together_leave_files_for_the_node_itself(limit: int) -> None:
-    kinds = ask(
+def test_budgets_leave_descriptors_for_the_node_itself(limit: int) -> None:
+    kinds = evaluate(
         limit,
         limit,
         "(share_clients(16384, share_tunnels(4096)), share_tunnels(4096), share_files(256, 8), "

@@ -25,7 +25,7 @@ TYPES = [
 ]
 
 
-def test_importing_the_door_loads_nothing_native() -> None:
+def test_importing_the_loader_loads_no_extension() -> None:
     program = (
         "import sys; import neuro.native; print(*[m for m in sys.modules if 'neuro._core' in m])"
     )
@@ -35,7 +35,7 @@ def test_importing_the_door_loads_nothing_native() -> None:
     assert result.stdout.strip() == ""
 
 
-def test_every_name_behind_the_door_exists_and_types_agree() -> None:
+def test_every_exported_name_exists_and_types_agree() -> None:
     tree = ast.parse(Path(native.__file__).read_text(encoding="utf-8"))
     declared = {
         alias.name
@@ -60,7 +60,7 @@ def test_a_missing_extension_says_how_to_build_it() -> None:
     assert caught.value.module == "neuro._core.nowhere"
 
 
-def test_another_version_of_the_library_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_another_version_of_the_library_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     native.check_abi_version()
     other = native.ABI_VERSION + 1
     monkeypatch.setattr(native, "_import", lambda _: SimpleNamespace(ABI_VERSION=other))
@@ -77,7 +77,7 @@ def test_every_code_is_unique() -> None:
     assert len(set(codes)) == len(codes)
 
 
-def test_the_drawing_names_every_type_with_its_code_and_facts() -> None:
+def test_diagram_lists_every_error_with_its_code_and_attributes() -> None:
     drawn = {
         match[1]: (match[2], match[3].strip())
         for match in re.finditer(r"[├└]── (\w+) +(\w+)(.*)", errors.__doc__ or "")
@@ -90,7 +90,7 @@ def test_the_drawing_names_every_type_with_its_code_and_facts() -> None:
     assert drawn == defined
 
 
-def test_facts_become_attributes_and_unknown_ones_are_refused() -> None:
+def test_keywords_become_attributes_and_unknown_ones_are_rejected() -> None:
     error = errors.ObjectTooLarge("too much", requested_bytes=5, bytes_max=4)
     assert (error.requested_bytes, error.bytes_max, str(error)) == (5, 4, "too much")
     assert errors.ObjectTooLarge().requested_bytes == 0
@@ -98,14 +98,14 @@ def test_facts_become_attributes_and_unknown_ones_are_refused() -> None:
         errors.ObjectTooLarge("x", colour="red")
 
 
-def test_a_check_raises_what_nobody_expects() -> None:
+def test_failed_check_raises_an_internal_error() -> None:
     check(True, "fine")
     with pytest.raises(InvariantError, match="broken"):
         check(False, "broken")
     assert not issubclass(InvariantError, errors.NeuroCacheError)
 
 
-def test_a_manual_clock_moves_only_when_told() -> None:
+def test_manual_clock_moves_only_when_advanced() -> None:
     clock = ManualClock(wall_ms=5_999)
     clock.advance_ms(1)
     assert (clock.monotonic_ms(), clock.wall_s(), clock.wall_ms()) == (1, 6, 6_000)

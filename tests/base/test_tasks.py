@@ -10,7 +10,7 @@ import pytest
 from neuro.tasks import finish_in_thread, keep_running
 
 
-async def test_a_loop_that_fails_is_logged_and_begins_again(
+async def test_failed_loop_is_logged_and_restarted(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     runs = 0
@@ -21,7 +21,7 @@ async def test_a_loop_that_fails_is_logged_and_begins_again(
         if runs < 3:
             raise ValueError("a fault")
 
-    await asyncio.wait_for(keep_running(work, "work", again_s=0), 30)
+    await asyncio.wait_for(keep_running(work, "work", restart_delay_s=0), 30)
     assert (runs, len(caplog.records)) == (3, 2)
 
 

@@ -34,7 +34,7 @@ def test_sizes_are_read(text: str, size_bytes: int) -> None:
 @pytest.mark.parametrize(
     "text", ["", "MiB", "256mb", "1.5GiB", "-1", "1 MiB", "1e3", "007", "\u0661"]
 )
-def test_other_sizes_are_refused(text: str) -> None:
+def test_other_sizes_are_rejected(text: str) -> None:
     with pytest.raises(UnitError) as caught:
         units.parse_size_bytes(text)
     assert caught.value.text == text
@@ -49,7 +49,7 @@ def test_durations_are_read(text: str, duration_ms: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "5", "s", "1m1h", "1s1s", "1.5s", "-1s", "1s ", "1S"])
-def test_other_durations_are_refused(text: str) -> None:
+def test_other_durations_are_rejected(text: str) -> None:
     with pytest.raises(UnitError):
         units.parse_duration_ms(text)
 
@@ -82,7 +82,7 @@ def test_addresses_are_read_and_written(text: str, address: Address) -> None:
     "text",
     ["", "80", ":80", "::1:80", "[127.0.0.1]:80", "h:65536", "h:-1", "1.2.3:4", "a b:1", "h:"],
 )
-def test_other_addresses_are_refused(text: str) -> None:
+def test_other_addresses_are_rejected(text: str) -> None:
     with pytest.raises(UnitError):
         units.parse_address(text)
 
@@ -93,7 +93,7 @@ def test_an_address_may_be_shortened_where_that_is_allowed(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", ":", "host", "https://h:1", "http://h:1/path", ":99999"])
-def test_what_is_no_address_is_quoted_as_it_was_written(text: str) -> None:
+def test_invalid_address_is_quoted_verbatim_in_the_error(text: str) -> None:
     with pytest.raises(UnitError) as caught:
         units.complete_address(text)
     assert caught.value.text == text

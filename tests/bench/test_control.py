@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from bench.kv_store.measure import Run
-from bench.kv_store.run import count_quiet, judge, keep_quiet, summarize, to_markdown, write
+from bench.kv_store.run import check_targets, count_quiet, keep_quiet, summarize, to_markdown, write
 from bench.kv_store.stores import VALUE, make_call, make_frame
 from neuro.framing import FrameDecoder
 from tests.lint.repository import ROOT
@@ -41,21 +41,21 @@ def make_run(store: str, op: str, rate: float, *, connections: int = 64, errors:
 def test_target_is_to_be_ahead_of_etcd() -> None:
     runs = [make_run("etcd", "put", 1_000), make_run("neurocache", "put", 1_001)]
     runs += [make_run("etcd", "get", 1_000), make_run("neurocache", "get", 1_000)]
-    assert [verdict.passed for verdict in judge(summarize(runs))] == [True, False]
+    assert [result.passed for result in check_targets(summarize(runs))] == [True, False]
 
 
-def test_one_client_is_judged_by_latency_over_the_disk() -> None:
+def test_single_client_is_rated_by_latency_above_the_disk() -> None:
     runs = [make_run(store, "put", 900, connections=1) for store in ("etcd", "neurocache")]
-    assert [verdict.passed for verdict in judge(summarize(runs))] == [True]
+    assert [result.passed for result in check_targets(summarize(runs))] == [True]
     slow = [make_run(store, "put", 900, connections=1) for store in ("etcd", "neurocache")]
     late = [Run(**{**vars(run), "p50_us": 1_101.0}) for run in slow]
-    assert [verdict.passed for verdict in judge(summarize(late))] == [False]
+    assert [result.passed for result in check_targets(summarize(late))] == [False]
 
 
-def test_a_wrong_answer_spoils_the_figure() -> None:
-    figures = summarize([make_run("etcd", "put", 1_000, errors=1)])
-    assert [verdict.passed for verdict in judge(figures)] == [False]
-    assert "| put | 64 | etcd | 1,000 |" in to_markdown(figures, judge(figures))
+def test_wrong_response_invalidates_the_result() -> None:
+    stats = summarize([make_run("etcd", "put", 1_000, errors=1)])
+    assert [result.passed for result in check_targets(stats)] == [False]
+    assert "| put | 64 | etcd | 1,000 |" in to_markdown(stats, check_targets(stats))
 
 
 def test_parts_measured_one_after_another_are_stored_together(tmp_path: Path) -> None:
@@ -78,7 +78,7 @@ def test_parts_measured_one_after_another_are_stored_together(tmp_path: Path) ->
     assert "2026-01-02; load average before a run 0.5 to 0.5, CPU steal time" in table
 
 
-def test_rounds_that_a_host_disturbed_are_left_out_but_never_a_wrong_answer() -> None:
+def test_noisy_rounds_are_excluded_unless_they_have_errors() -> None:
     quiet, busy, worse = (
         [replace(make_run(store, "put", 1_000), stolen_share=share) for store in ("etcd", "other")]
         for share in (0.05, 0.06, 0.3)
@@ -97,7 +97,7 @@ def test_frames_are_requests_of_the_client_api() -> None:
 
 
 @pytest.mark.parametrize("op", ["put", "get"])
-def test_calls_are_whole_http2_frames(op: str) -> None:
+def test_calls_are_complete_http2_frames(op: str) -> None:
     request = make_call(op, 2379)
     opening = request.parts[0].removeprefix(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
     kinds = []
@@ -112,7 +112,9 @@ def test_calls_are_whole_http2_frames(op: str) -> None:
 
 
 @pytest.mark.needs("etcd", "etcdctl")
-def test_tiny_comparison_gets_only_right_answers_and_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_tiny_comparison_gets_only_right_responses_and_leaves_nothing_behind(
+    tmp_path: Path,
+) -> None:
     stores = ["etcd", "neurocache"]
     done = subprocess.run(
         [

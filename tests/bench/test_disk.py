@@ -10,14 +10,14 @@ import pytest
 
 from bench import disk
 from bench.hits.servers import Nginx
-from tests.disk.cgroup import why_no_groups
+from tests.disk.cgroup import cgroup_skip_reason
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
 
 
 def make_run(server: str, mib_per_s: float, wait_ms: float, hit_share: float = 1) -> disk.DiskRun:
-    waits = disk.Waits(wait_ms, wait_ms)
+    waits = disk.ProbeLatency(wait_ms, wait_ms)
     return disk.DiskRun(server, mib_per_s, 0, waits, waits, hit_share, 0, None)
 
 
@@ -30,8 +30,10 @@ def make_run(server: str, mib_per_s: float, wait_ms: float, hit_share: float = 1
         (make_run("neurocache", 2_000, 1, hit_share=0.9), [False]),
     ],
 )
-def test_bar_is_nginx_in_bytes_and_in_waiting(ours: disk.DiskRun, passed: list[bool]) -> None:
-    assert [one.passed for one in disk.judge([ours, make_run("nginx", 1_300, 10)])] == passed
+def test_target_is_nginx_throughput_and_latency(ours: disk.DiskRun, passed: list[bool]) -> None:
+    assert [
+        one.passed for one in disk.check_targets([ours, make_run("nginx", 1_300, 10)])
+    ] == passed
 
 
 class Forgetful(Nginx):
@@ -58,7 +60,7 @@ def test_a_server_that_misses_does_not_count(tmp_path: Path) -> None:
 
 @pytest.mark.needs("wrk", "taskset", "nginx", "varnishd", "traffic_server")
 def test_tiny_comparison_serves_only_hits() -> None:
-    if why := why_no_groups():
+    if why := cgroup_skip_reason():
         pytest.skip(why)
     done = subprocess.run(
         [sys.executable, "-m", "bench.disk", "--tiny", "--require-all"],

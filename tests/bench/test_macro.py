@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.hits.load import HEAD_BYTES_MAX, Load, count_wrong
+from bench.hits.load import HEAD_BYTES_MAX, Load, count_errors
 from bench.hits.measure import Disturbance, Run, cpu_time_us
-from bench.hits.run import judge, judge_disturbance, summarize, to_markdown
+from bench.hits.run import check_disturbance, check_targets, summarize, to_markdown
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
@@ -32,7 +32,7 @@ def make_run(server: str, cpu_us: float, size: int = 1024, *, errors: int = 0) -
     )
 
 
-def test_figure_is_the_median_and_its_ratio_to_the_ceiling() -> None:
+def test_result_is_the_median_and_its_ratio_to_the_epoll_baseline() -> None:
     runs = [make_run("epoll", us) for us in (9, 10, 30)]
     runs += [make_run("neurocache", us) for us in (12, 11, 50)]
     ceiling, ours = summarize(runs)
@@ -42,27 +42,27 @@ def test_figure_is_the_median_and_its_ratio_to_the_ceiling() -> None:
 
 
 @pytest.mark.parametrize(("cpu_us", "passed"), [(12.5, True), (12.6, False)])
-def test_bar_is_a_quarter_above_the_ceiling(cpu_us: float, passed: bool) -> None:
-    (verdict,) = judge(summarize([make_run("epoll", 10), make_run("neurocache", cpu_us)]))
-    assert verdict.passed is passed
+def test_target_is_a_quarter_above_the_epoll_baseline(cpu_us: float, passed: bool) -> None:
+    (result,) = check_targets(summarize([make_run("epoll", 10), make_run("neurocache", cpu_us)]))
+    assert result.passed is passed
 
 
 @pytest.mark.parametrize(("peer_us", "passed"), [(12.1, True), (12.0, False), (11.0, False)])
-def test_bar_is_ahead_of_every_peer(peer_us: float, passed: bool) -> None:
+def test_target_is_to_beat_every_other_server(peer_us: float, passed: bool) -> None:
     runs = [make_run("neurocache", 12, 16384), make_run("nginx", peer_us, 16384)]
-    (verdict,) = judge(summarize(runs))
-    assert verdict.passed is passed
-    assert ("PASS" if passed else "FAIL") in to_markdown(summarize(runs), [verdict])
+    (result,) = check_targets(summarize(runs))
+    assert result.passed is passed
+    assert ("PASS" if passed else "FAIL") in to_markdown(summarize(runs), [result])
 
 
-def test_a_run_with_errors_fails_whatever_its_figure() -> None:
-    assert [v.passed for v in judge(summarize([make_run("nginx", 1, errors=1)]))] == [False]
+def test_run_with_errors_always_fails() -> None:
+    assert [v.passed for v in check_targets(summarize([make_run("nginx", 1, errors=1)]))] == [False]
 
 
 @pytest.mark.parametrize(("disturbed_us", "passed"), [([200, 190], True), ([201, 230], False)])
 def test_misses_may_double_the_tail_of_hits_at_most(disturbed_us: list[int], passed: bool) -> None:
     result = Disturbance("neurocache", [100, 100], disturbed_us, 100.0, 0)
-    assert judge_disturbance(result).passed is passed
+    assert check_disturbance(result).passed is passed
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ def test_misses_may_double_the_tail_of_hits_at_most(disturbed_us: list[int], pas
 )
 def test_bodies_of_another_size_are_noticed(received: int, wrong: int) -> None:
     load = Load(100, 1_000_000, received, 0, 1, 1)
-    assert count_wrong(load, 1024, 8) == wrong
+    assert count_errors(load, 1024, 8) == wrong
 
 
 def test_cpu_time_counts_children() -> None:

@@ -16,7 +16,7 @@ import pytest
 from bench.hits.load import Load
 from bench.misses import miss_types
 from bench.misses.faulty_origin import Label
-from bench.misses.soak import Asked, WrongAnswerError
+from bench.misses.soak import SentRequest, WrongResponseError
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 needs_load = pytest.mark.needs("wrk", "h2load", "taskset", "nginx")
 LOAD = Load(1_000, 1_000_000, 1_200_000, 0, 1, 1)
 RIGHT = miss_types.Run("neurocache", "304", LOAD, 30_000, 1_010, 32, 0, 0)
-ASKED = Asked("r1", page=7, language="de", purges=2)
+REQUEST = SentRequest("r1", page=7, language="de", purges=2)
 LABEL = Label(page=7, purges=2, status=200, only_for="r1", language="de", filler_bytes=100)
 SCENARIOS = {
     "kinds": "--require-all --servers neurocache nginx",
@@ -33,18 +33,18 @@ SCENARIOS = {
     "waiting": "--scenario waiting",
     "soak": "--scenario soak --seed 5",
 }
-Told = Callable[[str], str]
+OutputReader = Callable[[str], str]
 
 
 @pytest.fixture(scope="module")
-def told() -> Iterator[Told]:
+def outputs() -> Iterator[OutputReader]:
     """Yield a reader of each scenario's output. The scenarios mostly wait, so they run
     concurrently.
     """
     with contextlib.ExitStack() as stack:
         benches = {}
-        for name, words in SCENARIOS.items():
-            command = [sys.executable, "-m", "bench.misses.run", "--tiny", *words.split()]
+        for name, args in SCENARIOS.items():
+            command = [sys.executable, "-m", "bench.misses.run", "--tiny", *args.split()]
             bench = subprocess.Popen(
                 command,
                 cwd=ROOT,
@@ -65,33 +65,33 @@ def told() -> Iterator[Told]:
 
 
 @needs_load
-def test_every_kind_of_miss_is_what_it_says(told: Told) -> None:
+def test_every_miss_scenario_produces_its_kind_of_miss(outputs: OutputReader) -> None:
     for server in ("neurocache", "nginx"):
-        assert re.search(rf"^\| {server} \|( [\d.]+ \|){{7}}$", told("kinds"), re.MULTILINE)
+        assert re.search(rf"^\| {server} \|( [\d.]+ \|){{7}}$", outputs("kinds"), re.MULTILINE)
 
 
 @needs_load
 @pytest.mark.needs("haproxy", "varnishd", "traffic_server")
-def test_the_other_servers_take_their_configurations(told: Told) -> None:
+def test_the_other_servers_take_their_configurations(outputs: OutputReader) -> None:
     for server in ("haproxy", "varnish", "trafficserver"):
-        assert f"| {server} |" in told("peers")
+        assert f"| {server} |" in outputs("peers")
 
 
 @needs_load
-def test_hits_are_measured_beside_a_flood(told: Told) -> None:
-    assert "of `page`: p99 " in told("flood")
+def test_hits_are_measured_alongside_a_flood(outputs: OutputReader) -> None:
+    assert "of `page`: p99 " in outputs("flood")
 
 
 @needs_load
-def test_all_who_wait_or_listen_are_answered(told: Told) -> None:
-    printed = told("waiting")
+def test_all_long_polls_and_streams_are_served(outputs: OutputReader) -> None:
+    printed = outputs("waiting")
     assert "20 of 20 clients served" in printed
     assert "20 of 20 event streams continued" in printed
 
 
 @needs_load
-def test_a_short_soak_before_the_liar_finds_nothing(told: Told) -> None:
-    assert "fast_path_mismatches_total 0" in told("soak")
+def test_short_faulty_origin_soak_passes(outputs: OutputReader) -> None:
+    assert "fast_path_mismatches_total 0" in outputs("soak")
 
 
 @pytest.mark.parametrize(
@@ -107,10 +107,10 @@ def test_a_short_soak_before_the_liar_finds_nothing(told: Told) -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_the_soak_finds_a_wrong_answer(body: bytes, fault: str) -> None:
-    assert ASKED.judge(200, LABEL.to_body()) == "whole"
-    with pytest.raises(WrongAnswerError, match=fault):
-        ASKED.judge(200, body)
+def test_the_soak_finds_a_wrong_response(body: bytes, fault: str) -> None:
+    assert REQUEST.verify(200, LABEL.to_body()) == "whole"
+    with pytest.raises(WrongResponseError, match=fault):
+        REQUEST.verify(200, body)
 
 
 @pytest.mark.parametrize(
@@ -131,6 +131,6 @@ def test_a_run_that_is_not_what_its_column_says_is_marked(change: dict[str, Any]
 
 
 @pytest.mark.parametrize(("nginx_us", "is_missed"), [(30_001, False), (30_000, True)])
-def test_the_bar_is_less_than_nginx(nginx_us: int, is_missed: bool) -> None:
+def test_target_is_less_than_nginx(nginx_us: int, is_missed: bool) -> None:
     runs = [RIGHT, replace(RIGHT, server="nginx", cpu_us=nginx_us)]
-    assert bool(miss_types.find_dearer(runs)) is is_missed
+    assert bool(miss_types.list_missed_targets(runs)) is is_missed

@@ -33,7 +33,7 @@ def test_nothing_wrong_is_served_after_machine_crashes(tmp_path: Path) -> None:
     assert run_crashes(tmp_path, 12, SEED).images == 12
 
 
-def test_damaged_files_are_refused_or_give_whole_objects(tmp_path: Path) -> None:
+def test_corrupt_files_are_rejected_or_give_complete_objects(tmp_path: Path) -> None:
     assert run_crashes(tmp_path, 12, SEED, is_damaged=True).images == 12
 
 
@@ -43,7 +43,7 @@ def test_the_speed_of_a_restart_is_measured(tmp_path: Path) -> None:
     assert speed.first_hit_s > 0
 
 
-def test_a_part_that_is_run_alone_leaves_the_others_on_the_page() -> None:
+def test_partial_run_keeps_the_other_results_in_the_report() -> None:
     page = to_page({KILLS: ["| kills | 9 |"], SPEED: ["| a | 1 |", "| b | 2 |"]})
     assert list(read_tables(page)) == [SPEED, KILLS]
     later = to_page(read_tables(page) | {SPEED: ["| a | 3 |"], CRASHES: ["| images | 4 |"]})
@@ -54,7 +54,7 @@ def test_a_part_that_is_run_alone_leaves_the_others_on_the_page() -> None:
 
 
 def test_the_command_says_how_many_it_tried(tmp_path: Path) -> None:
-    words = [
+    args = [
         "--kills",
         "1",
         "--crashes",
@@ -66,4 +66,4 @@ def test_the_command_says_how_many_it_tried(tmp_path: Path) -> None:
         "--rounds",
         "1",
     ]
-    assert main([*words, "--directory", str(tmp_path), "--seed", str(SEED)]) == 0
+    assert main([*args, "--directory", str(tmp_path), "--seed", str(SEED)]) == 0

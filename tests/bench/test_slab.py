@@ -9,7 +9,7 @@ import pytest
 
 from bench.policy import traces
 from bench.slab import hits
-from bench.slab.run import judge, metadata_bytes, summarize
+from bench.slab.run import check_targets, metadata_bytes, summarize
 from bench.slab.sizes import bucket_of, load_mix
 from tests.lint.repository import ROOT
 
@@ -33,17 +33,17 @@ def results(slab_ns: float, lookup_ns: float, index_bytes: float) -> dict[str, o
     }
 
 
-def test_bar_is_held_by_the_median_of_the_slab() -> None:
+def test_target_applies_to_the_slab_median() -> None:
     good = results(10, 99, 15)
     assert summarize(good) == {(1024, 1): {"slab": 20.0, "glibc": 30.0}}
-    assert judge(good, summarize(good)) == []
+    assert check_targets(good, summarize(good)) == []
 
 
-@pytest.mark.parametrize("figures", [(15, 99, 15), (10, 100, 15), (10, 99, 19.5)])
-def test_each_miss_of_the_bar_is_named(figures: tuple[float, float, float]) -> None:
-    bad = results(*figures)
-    assert len(judge(bad, summarize(bad))) == 1
-    assert metadata_bytes(bad["lookups"][0]) == 81 + figures[2]  # type: ignore[index]
+@pytest.mark.parametrize("measurements", [(15, 99, 15), (10, 100, 15), (10, 99, 19.5)])
+def test_each_missed_target_is_reported(measurements: tuple[float, float, float]) -> None:
+    bad = results(*measurements)
+    assert len(check_targets(bad, summarize(bad))) == 1
+    assert metadata_bytes(bad["lookups"][0]) == 81 + measurements[2]  # type: ignore[index]
 
 
 def test_mix_is_a_distribution_over_buckets() -> None:
@@ -59,7 +59,12 @@ def test_tiny_run_prints_every_table() -> None:
         command, cwd=ROOT, capture_output=True, text=True, timeout=250, check=False
     )
     assert done.returncode == 0, done.stderr
-    for heading in ("allocate/free pair", "Lookups in a cache of 20,000", "Metadata", "Small cache fills"):
+    for heading in (
+        "allocate/free pair",
+        "Lookups in a cache of 20,000",
+        "Metadata",
+        "Small cache fills",
+    ):
         assert heading in done.stdout
 
 

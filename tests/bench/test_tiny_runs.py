@@ -16,7 +16,7 @@ from bench.offload import Trace, compare, render
 from bench.policy import misprediction_cost
 from bench.policy.report import render_harm
 from bench.prediction import report, run, traces
-from bench.stampede import run_crowd
+from bench.stampede import run_stampede
 from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.lint.repository import ROOT
@@ -24,7 +24,7 @@ from tests.lint.repository import ROOT
 pytestmark = pytest.mark.slow
 
 
-def test_the_bench_of_the_metadata_runs_tiny_and_stays_within_its_memory() -> None:
+def test_the_benchmark_of_the_metadata_runs_tiny_and_stays_within_its_memory() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "bench.metadata.run", "--tiny"],
         cwd=ROOT,
@@ -32,14 +32,14 @@ def test_the_bench_of_the_metadata_runs_tiny_and_stays_within_its_memory() -> No
         text=True,
         check=True,
     )
-    figures = json.loads(done.stdout)
+    stats = json.loads(done.stdout)
     # 300 MB per million entries, including the index and the shards' spare capacity.
-    assert figures["table_bytes"] / figures["entries"] < 300
-    fleet = figures["fleet"]
+    assert stats["table_bytes"] / stats["entries"] < 300
+    fleet = stats["fleet"]
     assert (fleet["nodes"], fleet["entries"]) == (3, 20_000 // 3 * 3)
 
 
-def test_the_bench_of_offload_runs(tmp_path: Path) -> None:
+def test_the_benchmark_of_offload_runs(tmp_path: Path) -> None:
     # The URL count is coprime to the node and connection counts, so each URL reaches every node.
     (tmp_path / "keys").write_text(" ".join(str(n % 59) for n in range(400)))
     row = compare(Trace("tiny", "keys", 400), tmp_path)
@@ -50,15 +50,15 @@ def test_the_bench_of_offload_runs(tmp_path: Path) -> None:
     assert f"| tiny | 400 | 59 | {row.sharing.origin_requests} |" in render([row])
 
 
-def test_the_bench_of_growth_runs_and_misses_leave_nothing_in_the_log() -> None:
+def test_the_benchmark_of_growth_runs_and_misses_leave_nothing_in_the_log() -> None:
     real = cluster_scaling.measure(3, 0.2)
     assert real.entries == 0
     large = cluster_scaling.simulate(10, 1_000_000, real.command_us, popular=500)
-    assert 0 < large.entries <= 1_000_000 * cluster_scaling.find_large_share() + 10 * 500
+    assert 0 < large.entries <= 1_000_000 * cluster_scaling.large_object_share() + 10 * 500
     assert "| 10 nodes, simulated |" in cluster_scaling.render(real, large)
 
 
-def test_the_bench_of_peers_runs() -> None:
+def test_the_benchmark_of_peers_runs() -> None:
     rows = peer_fetch.measure(((1_024, 12), (65_536, 12)))
     assert [row.hits for row in rows] == [12, 12]
     assert [row.peers for row in rows] == [24, 24]
@@ -66,7 +66,7 @@ def test_the_bench_of_peers_runs() -> None:
     assert "| 64 KiB |" in peer_fetch.render(rows)
 
 
-def test_a_terrible_adviser_costs_nothing_at_first_and_a_lying_predictor_little() -> None:
+def test_bad_policy_costs_nothing_at_first_and_bad_predictor_little() -> None:
     found = misprediction_cost.measure_harm(traces.generated(visits=120))
     costs = found["costs"]
     assert costs["saboteur"] == costs["rule"] < costs["off"]
@@ -98,7 +98,7 @@ def test_prediction_pays_within_its_budget(tmp_path: Path) -> None:
     assert rows[300, 0.1, "ours", 0.1]["hit_ratio"] > rows[300, 0.1, "none", None]["hit_ratio"]
 
 
-def test_page_keeps_what_was_not_measured_again() -> None:
+def test_report_keeps_results_that_were_not_measured_again() -> None:
     known = [{"name": "a", "next": 1, "cache": 1}, {"name": "b", "next": 1}]
     measured = [{"name": "a", "next": 2}, {"name": "c", "cache": 2}]
     assert report.merge(known, measured) == [
@@ -109,7 +109,7 @@ def test_page_keeps_what_was_not_measured_again() -> None:
 
 
 @pytest.mark.needs("h2load", "taskset", "nginx")
-def test_every_protocol_over_tcp_is_measured_beside_nginx(
+def test_every_protocol_over_tcp_is_measured_alongside_nginx(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert protocols.main(["--tiny"]) == 0
@@ -120,7 +120,7 @@ def test_every_protocol_over_tcp_is_measured_beside_nginx(
 
 
 @pytest.mark.needs("cc")
-def test_http3_client_gets_every_answer_whole(tmp_path: Path) -> None:
+def test_http3_client_gets_every_response_whole(tmp_path: Path) -> None:
     program = protocols.build_http3_load(tmp_path)
     with EngineDriver(arena_bytes=64 << 20) as driver:
         driver.engine.set_certificates([make_certificate(HOST)])
@@ -135,10 +135,10 @@ def test_http3_client_gets_every_answer_whole(tmp_path: Path) -> None:
     assert done.stdout == "OK 200 20000000\n", done.stderr
 
 
-def test_a_crowd_on_a_cold_url_is_one_request_and_an_uncacheable_one_never_queues() -> None:
-    cached = asyncio.run(run_crowd(50, 100_000, b"max-age=600", 0.3))
+def test_cold_burst_collapses_and_uncacheable_burst_never_queues() -> None:
+    cached = asyncio.run(run_stampede(50, 100_000, b"max-age=600", 0.3))
     assert (cached.whole, cached.origin_requests) == (50, 1)
-    private = asyncio.run(run_crowd(50, 1_000, b"no-store", 0.3))
+    private = asyncio.run(run_stampede(50, 1_000, b"no-store", 0.3))
     assert (private.whole, private.origin_requests) == (50, 50)
     assert private.elapsed_s < 50 * 0.3 / 2  # Serialized requests would take 15 s.
 

@@ -38,4 +38,4 @@ def test_every_origin_error_is_documented() -> None:
         if isinstance(kind, type) and issubclass(kind, errors.UpstreamError)
     }
     # A shed request gets the response of overload protection, which has its own details.
-    assert codes - {errors.TurnedAway.code} == set(ORIGIN_ERRORS)
+    assert codes - {errors.RequestShed.code} == set(ORIGIN_ERRORS)

@@ -6,7 +6,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from neuro.cache import CollapseTable, Role, Verdict, Wake
+from neuro.cache import CollapseTable, Role, Wake, WakeAction
 from neuro.cache.collapse import COLD_STEP_MS, COLD_WAIT_MS
 
 KEYS = st.sampled_from([b"a", b"b", b"c"])
@@ -23,7 +23,7 @@ def test_the_first_leads_and_the_others_wait_until_it_shares() -> None:
         Role.FOLLOWER,
     ]
     assert (len(table._flights), table._waiter_count) == (1, 2)
-    assert table.share(b"k", 1) == [Wake(2, Verdict.USE), Wake(3, Verdict.USE)]
+    assert table.share(b"k", 1) == [Wake(2, WakeAction.USE), Wake(3, WakeAction.USE)]
     assert (len(table._flights), table._waiter_count) == (0, 0)
     assert table.join(b"k", 4, 0) is Role.LEADER
 
@@ -32,7 +32,7 @@ def test_a_response_that_is_of_no_use_to_others_releases_all_at_once() -> None:
     table = CollapseTable()
     for number in (1, 2, 3):
         table.join(b"k", number, 0)
-    assert table.release(b"k", 1) == [Wake(2, Verdict.FETCH), Wake(3, Verdict.FETCH)]
+    assert table.release(b"k", 1) == [Wake(2, WakeAction.FETCH), Wake(3, WakeAction.FETCH)]
     assert table.join(b"k", 4, 0) is Role.LEADER
 
 
@@ -43,7 +43,7 @@ def test_a_waiter_whose_client_left_is_not_woken() -> None:
     assert table.leave(b"k", 2)
     assert not table.leave(b"k", 2)
     assert not table.leave(b"other", 3)
-    assert table.share(b"k", 1) == [Wake(3, Verdict.USE)]
+    assert table.share(b"k", 1) == [Wake(3, WakeAction.USE)]
 
 
 def test_waiting_is_bounded_in_time() -> None:
@@ -53,9 +53,9 @@ def test_waiting_is_bounded_in_time() -> None:
     table.join(b"k", 3, 20)
     assert table.next_deadline_ms() == 60
     assert table.expire(59) == []
-    assert table.expire(60) == [Wake(2, Verdict.FETCH)]
+    assert table.expire(60) == [Wake(2, WakeAction.FETCH)]
     assert table.next_deadline_ms() == 70
-    assert table.share(b"k", 1) == [Wake(3, Verdict.USE)]
+    assert table.share(b"k", 1) == [Wake(3, WakeAction.USE)]
     assert table.next_deadline_ms() is None
 
 
@@ -72,18 +72,18 @@ def test_waiting_is_bounded_in_number() -> None:
     ]
 
 
-def test_some_who_wait_for_a_cold_answer_begin_to_ask_too() -> None:
+def test_some_waiters_on_a_cold_key_fetch_for_themselves() -> None:
     """A key that was never stored may turn out to be uncacheable."""
     table = CollapseTable()
     assert table.join(b"k", 0, 0, is_cold=True) is Role.LEADER
     for number in range(1, 20):
         table.join(b"k", number, 0)
     assert table.expire(COLD_WAIT_MS - 1) == []
-    assert table.expire(COLD_WAIT_MS) == [Wake(number, Verdict.LEAD) for number in (1, 2, 3, 4)]
+    assert table.expire(COLD_WAIT_MS) == [Wake(number, WakeAction.LEAD) for number in (1, 2, 3, 4)]
     # The first shareable response serves all waiters, regardless of the original leader.
     later = COLD_WAIT_MS + COLD_STEP_MS
     assert [wake.waiter for wake in table.expire(later)] == list(range(5, 13))
-    assert table.share(b"k", 3) == [Wake(number, Verdict.USE) for number in range(13, 20)]
+    assert table.share(b"k", 3) == [Wake(number, WakeAction.USE) for number in range(13, 20)]
     assert table.share(b"k", 0) == []
 
 
@@ -109,8 +109,8 @@ class CollapseMachine(RuleBasedStateMachine):
     def _leader(self, key: bytes) -> int | None:
         return next((leader for known, leader in self.leaders if known == key), None)
 
-    def _finish(self, wakes: list[Wake], expected: list[int], verdict: Verdict) -> None:
-        assert wakes == [Wake(waiter, verdict) for waiter in expected]
+    def _finish(self, wakes: list[Wake], expected: list[int], result: WakeAction) -> None:
+        assert wakes == [Wake(waiter, result) for waiter in expected]
         for waiter in expected:
             assert waiter not in self.finished
         self.finished.update(expected)
@@ -142,14 +142,14 @@ class CollapseMachine(RuleBasedStateMachine):
     def share(self, key: bytes) -> None:
         leader = self._leader(key)
         wakes = self.table.share(key, -1 if leader is None else leader)
-        self._finish(wakes, self._land(key) if leader is not None else [], Verdict.USE)
+        self._finish(wakes, self._land(key) if leader is not None else [], WakeAction.USE)
 
     @rule(key=KEYS)
     def release(self, key: bytes) -> None:
         leader = self._leader(key)
         number = -1 if leader is None else leader
         wakes = self.table.release(key, number)
-        self._finish(wakes, self._land(key) if leader is not None else [], Verdict.FETCH)
+        self._finish(wakes, self._land(key) if leader is not None else [], WakeAction.FETCH)
 
     @rule(key=KEYS, request=st.integers(0, 30))
     def leave(self, key: bytes, request: int) -> None:
@@ -165,7 +165,7 @@ class CollapseMachine(RuleBasedStateMachine):
         self.waiters = [entry for entry in self.waiters if entry[2] > self.now_ms]
         wakes = self.table.expire(self.now_ms)
         assert sorted(wake.waiter for wake in wakes) == sorted(late)
-        assert all(wake.verdict is Verdict.FETCH for wake in wakes)
+        assert all(wake.action is WakeAction.FETCH for wake in wakes)
 
     @invariant()
     def counts_agree_and_stay_bounded(self) -> None:

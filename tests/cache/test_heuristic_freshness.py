@@ -8,7 +8,7 @@ from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.messages import CacheRequest
 from neuro.cache.response_meta import measure_freshness
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 NOW_S = 1_700_000_000
 
@@ -16,11 +16,11 @@ NOW_S = 1_700_000_000
 def guess(
     *lines: tuple[bytes, bytes], unchanged_s: int, rate: float, cookie: bool = False
 ) -> tuple[int, str]:
-    asked = Fields([(b"Cookie", b"a=1")] if cookie else [])
-    fields = Fields([(b"Last-Modified", format_date(NOW_S - unchanged_s)), *lines])
+    requested = Headers([(b"Cookie", b"a=1")] if cookie else [])
+    headers = Headers([(b"Last-Modified", format_date(NOW_S - unchanged_s)), *lines])
     policy = SharedCachePolicy(find_rate={b"http://site/": rate}.__getitem__)
-    request = CacheRequest(b"GET", b"http://site/", asked, has_own_cookie=cookie)
-    found = measure_freshness(request, 200, fields, (NOW_S, NOW_S), policy)
+    request = CacheRequest(b"GET", b"http://site/", requested, has_own_cookie=cookie)
+    found = measure_freshness(request, 200, headers, (NOW_S, NOW_S), policy)
     return found.lifetime_s, found.source
 
 
@@ -36,18 +36,18 @@ def guess(
         (5, 1_000, (0, "heuristic by requests")),  # The 10% rule gives 0 too.
     ],
 )
-def test_the_guess_weighs_validations_against_old_answers(
+def test_heuristic_weighs_revalidations_against_outdated_responses(
     unchanged_s: int, rate: float, expected: tuple[int, str]
 ) -> None:
     assert guess(unchanged_s=unchanged_s, rate=rate) == expected
 
 
-def test_what_an_origin_says_is_never_guessed() -> None:
+def test_explicit_freshness_disables_the_heuristic() -> None:
     for value, expected_s in ((b"max-age=7", 7), (b"no-cache", 0)):
         lifetime_s, source = guess((b"Cache-Control", value), unchanged_s=10_000, rate=0.001)
         assert lifetime_s == expected_s
         assert "heuristic" not in source
 
 
-def test_nothing_is_guessed_for_a_request_with_a_cookie() -> None:
+def test_request_with_a_cookie_disables_the_heuristic() -> None:
     assert guess(unchanged_s=10_000, rate=1, cookie=True)[0] == 0

@@ -30,8 +30,8 @@ from neuro.cache import (
 )
 from neuro.cache.key import KEY_BYTES_MAX, variant_suffix
 from neuro.cache.messages import PREFETCHED, TIME_MAX_S
-from neuro.cache.variants import Place, place_variant
-from neuro.http.headers import Fields
+from neuro.cache.variants import VariantPlacement, place_variant
+from neuro.http.headers import Headers
 from tests.cache.test_rfc9111_reuse import NOW_S, POLICY, get, store
 
 KEY = b"http://h/x"
@@ -39,7 +39,7 @@ CHANGED = replace(POLICY, rules_digest=b"changed")
 
 
 def request(value: bytes, name: bytes = b"A") -> CacheRequest:
-    return CacheRequest(b"GET", KEY, Fields(((name, value),)))
+    return CacheRequest(b"GET", KEY, Headers(((name, value),)))
 
 
 def place(
@@ -49,18 +49,18 @@ def place(
     names: tuple[bytes, ...] = (b"a",),
     nonce: int = 1,
     policy: SharedCachePolicy | None = None,
-) -> Place | str:
+) -> VariantPlacement | str:
     meta = EntryMeta(vary_names=names)
     policy = policy or SharedCachePolicy()
-    return place_variant(request(value), meta, marker, nonce, 5, policy, Fields())
+    return place_variant(request(value), meta, marker, nonce, 5, policy, Headers())
 
 
-def as_stored(placed: Place | str) -> StoredResponse:
-    assert isinstance(placed, Place)
+def as_stored(placed: VariantPlacement | str) -> StoredResponse:
+    assert isinstance(placed, VariantPlacement)
     assert placed.marker is not None
     plan = placed.marker
     return StoredResponse(
-        KEY, 200, Fields(), 0, plan.born_s, 2**32 - 1, 0, 0, plan.flags, plan.meta
+        KEY, 200, Headers(), 0, plan.born_s, 2**32 - 1, 0, 0, plan.flags, plan.meta
     )
 
 
@@ -68,7 +68,7 @@ def test_keys_have_the_forms_that_the_engine_makes() -> None:
     assert site_key(b"h:81", b"/x?q") == b"http://h:81/x?q"
     assert object_key(b"/cache/a?b") == b"cache:/cache/a"
     assert site_key(b"h", b"/x", scheme=b"https") == b"https://h/x"
-    assert site_key(b"h", b"/x", is_otherwise=True) == b"http://h/x#"
+    assert site_key(b"h", b"/x", has_implicit_vary=True) == b"http://h/x#"
     both = (b"http://h/x", b"https://h/x")
     assert target_uri_keys(b"https://h/x") == (*both, *(key + b"#" for key in both))
     assert target_uri_keys(b"cache:/cache/a") == target_uri_keys(b"ftp://h/x") == ()
@@ -103,7 +103,7 @@ def test_variants_beyond_the_cap_push_out_the_oldest_but_the_first_half(
     keys: list[bytes] = []
     for number in range(10):
         placed = place(b"%d" % number, marker, policy=policy)
-        assert isinstance(placed, Place)
+        assert isinstance(placed, VariantPlacement)
         keys.append(placed.key)
         marker = as_stored(placed)
         assert len(marker.meta.variants) == min(number + 1, variants_max)
@@ -121,13 +121,11 @@ def test_ten_thousand_values_leave_a_bounded_marker() -> None:
 
 
 @pytest.mark.parametrize(("value_bytes", "count"), [(8, 1_024), (1_500, 32)])
-def test_a_marker_holds_what_its_meta_has_room_for_and_the_rest_is_deleted(
-    value_bytes: int, count: int
-) -> None:
+def test_marker_keeps_the_variants_that_fit_its_metadata(value_bytes: int, count: int) -> None:
     marker, keys, first = None, set(), b""
     for number in range(count + 50):
         placed = place(b"%0*d" % (value_bytes, number), marker)
-        assert isinstance(placed, Place)
+        assert isinstance(placed, VariantPlacement)
         first = first or placed.key
         keys.add(placed.key)
         keys.difference_update(placed.delete)
@@ -140,7 +138,7 @@ def test_a_marker_holds_what_its_meta_has_room_for_and_the_rest_is_deleted(
 def test_a_known_variant_keeps_the_marker() -> None:
     marker = as_stored(place(b"1", None))
     again = place(b"1", marker, nonce=2)
-    assert isinstance(again, Place)
+    assert isinstance(again, VariantPlacement)
     assert again.marker is None
     assert again.meta.nonce == 1
 
@@ -148,7 +146,7 @@ def test_a_known_variant_keeps_the_marker() -> None:
 def test_a_new_name_starts_a_new_marker_over_all_names() -> None:
     marker = as_stored(place(b"1", None))
     placed = place(b"1", marker, names=(b"b",), nonce=2)
-    assert isinstance(placed, Place)
+    assert isinstance(placed, VariantPlacement)
     assert placed.marker is not None
     assert (placed.marker.meta.vary_names, placed.marker.meta.nonce) == ((b"a", b"b"), 2)
     assert len(placed.marker.meta.variants) == 1
@@ -156,8 +154,8 @@ def test_a_new_name_starts_a_new_marker_over_all_names() -> None:
 
 def test_a_new_marker_forgets_the_variants_of_a_deleted_one() -> None:
     before, after = place(b"1", None, nonce=1), place(b"1", None, nonce=2)
-    assert isinstance(before, Place)
-    assert isinstance(after, Place)
+    assert isinstance(before, VariantPlacement)
+    assert isinstance(after, VariantPlacement)
     assert before.key != after.key
 
 
@@ -195,7 +193,7 @@ def test_meta_survives_a_round_trip() -> None:
         msgpack.packb([1, 0, 0, "x", True, False, False, False, 0, [], [b"v"], [], b""]),
     ],
 )  # fmt: skip
-def test_damaged_meta_is_refused(data: bytes) -> None:
+def test_corrupt_meta_is_rejected(data: bytes) -> None:
     with pytest.raises(EntryMalformed):
         EntryMeta.from_bytes(data)
 
@@ -208,7 +206,7 @@ def test_meta_has_a_bound() -> None:
 # -- Stored responses after a change of the site rules.
 
 
-def test_it_is_served_as_long_as_it_is_fresh_and_then_fetched_anew() -> None:
+def test_stored_response_is_served_until_stale_and_then_refetched() -> None:
     stored = store(("Cache-Control", "max-age=5"), ("ETag", '"a"'))
     assert isinstance(plan_request(get(), stored, NOW_S + 1, CHANGED), Serve)
     assert isinstance(plan_request(get(), stored, NOW_S + 9, POLICY), Revalidate)

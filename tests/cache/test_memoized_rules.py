@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from neuro.cache.shareability import RULE_FIELD
 from neuro.http.caching import cache_control, freshness, storability
 from neuro.http.caching.cache_control import DEFAULT_TARGETS, spoken_fields
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 VALUES = {
     b"Cache-Control": (
@@ -33,18 +33,18 @@ VALUES = {
     b"Content-Type": (b"text/css",),
 }
 LINES = [(name, value) for name, values in VALUES.items() for value in values]
-RESPONSES = st.lists(st.sampled_from(LINES), max_size=6).map(Fields)
+RESPONSES = st.lists(st.sampled_from(LINES), max_size=6).map(Headers)
 TARGETS = st.sampled_from([DEFAULT_TARGETS, (RULE_FIELD, *DEFAULT_TARGETS), ()])
 
 
-def past_memory(function: Any) -> Any:
+def unmemoized(function: Any) -> Any:
     """Return the function that an `lru_cache` wraps."""
     return function.__wrapped__
 
 
 @given(RESPONSES, TARGETS, st.booleans())
-def test_directives_and_what_follows_from_them(
-    response: Fields, targets: tuple[bytes, ...], forbids_stale: bool
+def test_memoized_directives_match_unmemoized(
+    response: Headers, targets: tuple[bytes, ...], forbids_stale: bool
 ) -> None:
     spoken = spoken_fields(response, targets)
     for rule, *more in (
@@ -53,7 +53,7 @@ def test_directives_and_what_follows_from_them(
         (storability._listed_names,),
         (storability._is_for_authorized,),
     ):
-        assert rule(spoken, targets, *more) == past_memory(rule)(response, targets, *more)
+        assert rule(spoken, targets, *more) == unmemoized(rule)(response, targets, *more)
 
 
 @given(
@@ -62,13 +62,13 @@ def test_directives_and_what_follows_from_them(
     st.sampled_from([200, 206, 302, 304, 400, 404, 429, 500, 599]),
     st.tuples(*[st.booleans()] * 5),
 )
-def test_storability(
-    response: Fields, targets: tuple[bytes, ...], status: int, choices: tuple[bool, ...]
+def test_memoized_storability_matches_unmemoized(
+    response: Headers, targets: tuple[bytes, ...], status: int, choices: tuple[bool, ...]
 ) -> None:
     is_authorized, *allowed = choices
-    request = Fields([(b"Authorization", b"x")] if is_authorized else [])
+    request = Headers([(b"Authorization", b"x")] if is_authorized else [])
     names = ("allow_set_cookie", "request_no_store", "allow_bad_request", "allow_part")
-    verdict = storability.judge_storability(
+    result = storability.evaluate_storability(
         b"GET",
         request,
         status,
@@ -77,7 +77,7 @@ def test_storability(
         **dict(zip(names, allowed, strict=True)),
     )
     marks = response.names()
-    expected = past_memory(storability._judge)(
+    expected = unmemoized(storability._evaluate)(
         b"GET", is_authorized, status, response, marks, targets, *allowed
     )
-    assert verdict == expected
+    assert result == expected

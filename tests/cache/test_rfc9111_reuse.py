@@ -15,7 +15,7 @@ from neuro.cache import (
     OriginResponse,
     Outcome,
     PassThrough,
-    Refuse,
+    Reject,
     Revalidate,
     Serve,
     SharedCachePolicy,
@@ -30,20 +30,20 @@ from neuro.cache import (
 from neuro.cache.key import all_keys
 from neuro.cache.messages import ANY_COOKIE
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 NOW_S = 1_700_000_000
 KEY = b"http://h/x"
 POLICY = SharedCachePolicy()
 
 
-def make(*lines: tuple[str, str]) -> Fields:
-    return Fields((name.encode(), value.encode()) for name, value in lines)
+def make(*lines: tuple[str, str]) -> Headers:
+    return Headers((name.encode(), value.encode()) for name, value in lines)
 
 
 def get(*lines: tuple[str, str], method: bytes = b"GET", has_body: bool = False) -> CacheRequest:
-    fields = make(*lines)
-    return CacheRequest(method, KEY, fields, has_body, has_own_cookie=b"cookie" in fields)
+    headers = make(*lines)
+    return CacheRequest(method, KEY, headers, has_body, has_own_cookie=b"cookie" in headers)
 
 
 def respond(*lines: tuple[str, str], status: int = 200, length: int = 10) -> OriginResponse:
@@ -104,7 +104,7 @@ def test_4_a_stale_response_is_validated_before_reuse() -> None:
     assert (plan.forward, plan.may_collapse) == (b"stale", True)
 
 
-def test_4_a_stale_response_without_validator_is_fetched_anew() -> None:
+def test_4_a_stale_response_without_validator_is_fetched_again() -> None:
     plan = plan_request(get(), store(("Cache-Control", "max-age=2")), NOW_S + 2, POLICY)
     assert isinstance(plan, Fetch)
     assert plan.forward == b"stale"
@@ -128,9 +128,9 @@ def test_4_other_methods_are_written_through(method: bytes) -> None:
 def test_a_get_with_a_body_neither_uses_nor_fills_the_cache() -> None:
     plan = plan_request(get(has_body=True), store(("Cache-Control", "max-age=9")), NOW_S, POLICY)
     assert isinstance(plan, PassThrough)
-    answer = respond(("Cache-Control", "max-age=9"))
+    response = respond(("Cache-Control", "max-age=9"))
     assert isinstance(
-        plan_response(get(has_body=True), answer, plan, NOW_S, NOW_S, POLICY), StreamOnly
+        plan_response(get(has_body=True), response, plan, NOW_S, NOW_S, POLICY), StreamOnly
     )
 
 
@@ -138,12 +138,12 @@ def test_4_4_a_successful_post_drops_the_target_and_its_locations() -> None:
     request = get(method=b"POST")
     plan = plan_request(request, None, NOW_S, POLICY)
     assert isinstance(plan, PassThrough)
-    answer = respond(("Location", "/y?z"), ("Content-Location", "w"), status=201)
-    result = plan_response(request, answer, plan, NOW_S, NOW_S, POLICY)
+    response = respond(("Location", "/y?z"), ("Content-Location", "w"), status=201)
+    result = plan_response(request, response, plan, NOW_S, NOW_S, POLICY)
     assert isinstance(result, StreamOnly)
     # The HTTPS key and the implicit Vary keys refer to the same resource.
-    spoiled = {key for uri in (KEY, b"http://h/y?z", b"http://h/w") for key in all_keys(uri)}
-    assert {*result.delete} == spoiled
+    invalidated = {key for uri in (KEY, b"http://h/y?z", b"http://h/w") for key in all_keys(uri)}
+    assert {*result.delete} == invalidated
     failed = plan_response(request, respond(status=500), plan, NOW_S, NOW_S, POLICY)
     assert isinstance(failed, StreamOnly)
     assert failed.delete == ()
@@ -162,7 +162,7 @@ def test_3_5_a_response_without_permission_is_not_reused_for_authorized_requests
     assert isinstance(plan_request(get(), public, NOW_S, POLICY), Serve)
 
 
-def test_3_5_an_authorized_answer_does_not_evict_what_others_use() -> None:
+def test_3_5_an_authorized_response_does_not_evict_what_others_use() -> None:
     authorized = get(("Authorization", "Basic eA=="))
     stored = store(("Cache-Control", "max-age=60"))
     plan = plan_request(authorized, stored, NOW_S, POLICY)
@@ -211,7 +211,7 @@ def test_5861_3_the_background_refresh_of_a_head_is_a_get() -> None:
         ("max-age=2, proxy-revalidate", 3, None),
     ],
 )
-def test_4_2_4_stale_answers_need_permission(
+def test_4_2_4_stale_responses_need_permission(
     value: str, offset_s: int, expected: str | None
 ) -> None:
     stored = store(("Cache-Control", value), ("ETag", '"a"'))
@@ -227,13 +227,13 @@ def test_4_2_4_a_disconnected_cache_may_serve_stale_where_the_operator_allows_it
     assert isinstance(result, Serve)
     assert (result.outcome, result.reason) == (Outcome.STALE, "disconnected")
     strict = store(("Cache-Control", "max-age=2, must-revalidate"), ("ETag", '"a"'))
-    assert on_origin_failure(get(), strict, NOW_S + 5, policy) == Refuse(504, "must-revalidate")
+    assert on_origin_failure(get(), strict, NOW_S + 5, policy) == Reject(504, "must-revalidate")
 
 
 def test_9110_15_6_failures_without_anything_stored_are_502_and_504() -> None:
-    assert on_origin_failure(get(), None, NOW_S, POLICY) == Refuse(502, "origin-failed")
+    assert on_origin_failure(get(), None, NOW_S, POLICY) == Reject(502, "origin-failed")
     timeout = on_origin_failure(get(), None, NOW_S, POLICY, is_timeout=True)
-    assert timeout == Refuse(504, "origin-timeout")
+    assert timeout == Reject(504, "origin-timeout")
 
 
 def test_9110_13_2_1_preconditions_do_not_apply_to_stored_errors() -> None:
@@ -263,26 +263,26 @@ def test_9110_14_4_a_stray_content_range_does_not_survive_in_a_206() -> None:
     assert plan.reply.fields.get_all(b"content-range") == [b"bytes 2-4/10"]
 
 
-def test_a_range_on_a_miss_is_forwarded_alone_and_its_part_stored_as_a_part() -> None:
+def test_range_miss_is_forwarded_uncollapsed_and_stored_as_partial() -> None:
     request = get(("Range", "bytes=0-1"))
     plan = plan_request(request, None, NOW_S, POLICY)
     assert isinstance(plan, Fetch)
     assert (plan.may_collapse, plan.fields.get(b"range")) == (False, b"bytes=0-1")
-    answer = respond(("Cache-Control", "max-age=9"), ("Content-Range", "bytes 0-1/9"), status=206)
-    result = plan_response(request, replace(answer, body_length=2), plan, NOW_S, NOW_S, POLICY)
+    response = respond(("Cache-Control", "max-age=9"), ("Content-Range", "bytes 0-1/9"), status=206)
+    result = plan_response(request, replace(response, body_length=2), plan, NOW_S, NOW_S, POLICY)
     assert isinstance(result, StorePlan)
     assert (result.status, result.flags) == (206, NEEDS_PYTHON | ANY_COOKIE)
     assert (result.meta.part_offset, result.meta.complete_length, result.body_length) == (0, 9, 2)
 
 
-def test_a_collapsible_miss_asks_for_the_whole_without_the_clients_conditions() -> None:
+def test_collapsible_miss_fetches_in_full_without_client_conditions() -> None:
     request = get(("If-None-Match", '"a"'), ("If-Modified-Since", "x"), ("A", "1"))
     plan = plan_request(request, None, NOW_S, POLICY)
     assert isinstance(plan, Fetch)
     assert (plan.fields, plan.may_collapse) == (make(("A", "1")), True)
 
 
-def test_a_key_known_as_uncacheable_keeps_the_clients_conditions_and_waits_for_nobody() -> None:
+def test_hit_for_miss_keeps_client_conditions_and_does_not_wait() -> None:
     request = get(("If-None-Match", '"a"'))
     plan = plan_request(request, None, NOW_S, POLICY, is_uncacheable=True)
     assert isinstance(plan, Fetch)
@@ -291,7 +291,7 @@ def test_a_key_known_as_uncacheable_keeps_the_clients_conditions_and_waits_for_n
     assert result == StreamOnly("client-precondition")
 
 
-def test_9110_9_3_2_head_is_answered_from_a_stored_get() -> None:
+def test_9110_9_3_2_head_is_served_from_a_stored_get() -> None:
     stored = store(("Cache-Control", "max-age=60"))
     plan = plan_request(get(method=b"HEAD"), stored, NOW_S, POLICY)
     assert isinstance(plan, Serve)
@@ -315,8 +315,8 @@ def test_only_a_response_fresh_on_arrival_may_be_shared_with_those_who_wait() ->
     fetch = plan_request(get(), None, NOW_S, POLICY)
     assert isinstance(fetch, Fetch)
     for value, expected in (("max-age=60", True), ("no-cache", False), ("max-age=0", False)):
-        answer = respond(("Cache-Control", value), ("ETag", '"a"'))
-        result = plan_response(get(), answer, fetch, NOW_S, NOW_S, POLICY)
+        response = respond(("Cache-Control", value), ("ETag", '"a"'))
+        result = plan_response(get(), response, fetch, NOW_S, NOW_S, POLICY)
         assert isinstance(result, StorePlan)
         assert result.may_share is expected
 
@@ -332,8 +332,8 @@ def test_framing_age_and_cache_status_are_never_stored() -> None:
 def test_a_body_beyond_the_bound_is_not_stored() -> None:
     fetch = plan_request(get(), None, NOW_S, POLICY)
     assert isinstance(fetch, Fetch)
-    answer = respond(("Cache-Control", "max-age=60"), length=POLICY.object_bytes_max + 1)
-    result = plan_response(get(), answer, fetch, NOW_S, NOW_S, POLICY)
+    response = respond(("Cache-Control", "max-age=60"), length=POLICY.object_bytes_max + 1)
+    result = plan_response(get(), response, fetch, NOW_S, NOW_S, POLICY)
     assert result == StreamOnly("too-large", is_uncacheable=True)
 
 
@@ -350,22 +350,24 @@ def test_times_stay_within_the_slab() -> None:
 
 
 def test_4_1_variants_live_under_a_marker_and_are_found_again() -> None:
-    def ask(value: str) -> CacheRequest:
+    def send_request(value: str) -> CacheRequest:
         return get(("Foo", value))
 
-    fetch = plan_request(ask("1"), None, NOW_S, POLICY)
+    fetch = plan_request(send_request("1"), None, NOW_S, POLICY)
     assert isinstance(fetch, Fetch)
-    answer = respond(("Cache-Control", "max-age=60"), ("Vary", "foo"))
-    one = plan_response(ask("1"), answer, fetch, NOW_S, NOW_S, POLICY, nonce=7)
+    response = respond(("Cache-Control", "max-age=60"), ("Vary", "foo"))
+    one = plan_response(send_request("1"), response, fetch, NOW_S, NOW_S, POLICY, nonce=7)
     assert isinstance(one, StorePlan)
     assert one.marker is not None
     assert (one.marker.key, one.marker.flags) == (KEY, NEEDS_PYTHON | VARIANTS)
     marker = replace(one.as_stored(), key=KEY, meta=one.marker.meta, flags=one.marker.flags)
-    assert variant_keys_for(ask("1"), marker) == [one.key]
-    assert one.key not in variant_keys_for(ask("2"), marker)
-    miss = plan_request(ask("2"), marker, NOW_S, POLICY)
+    assert variant_keys_for(send_request("1"), marker) == [one.key]
+    assert one.key not in variant_keys_for(send_request("2"), marker)
+    miss = plan_request(send_request("2"), marker, NOW_S, POLICY)
     assert isinstance(miss, Fetch)
     assert miss.forward == b"vary-miss"
-    again = plan_response(ask("1"), answer, fetch, NOW_S, NOW_S, POLICY, marker=marker, nonce=8)
+    again = plan_response(
+        send_request("1"), response, fetch, NOW_S, NOW_S, POLICY, marker=marker, nonce=8
+    )
     assert isinstance(again, StorePlan)
     assert (again.key, again.marker) == (one.key, None)

@@ -7,7 +7,7 @@ import pytest
 from neuro.cache import (
     Fetch,
     Freshen,
-    Refuse,
+    Reject,
     Revalidate,
     Serve,
     SharedCachePolicy,
@@ -23,7 +23,7 @@ from tests.cache.test_rfc9111_reuse import KEY, NOW_S, POLICY, get, respond, sto
 LISTENING = SharedCachePolicy(respects_request_directives=True)
 
 
-def test_4_3_1_the_selecting_fields_of_the_request_travel_with_the_validation() -> None:
+def test_4_3_1_the_selecting_headers_of_the_request_travel_with_the_validation() -> None:
     request = get(("Abc", "123"))
     stored = store(("Expires", "0"), ("ETag", '"a"'), ("Vary", "Abc"), request=request)
     plan = plan_request(request, stored, NOW_S + 2, POLICY)
@@ -31,12 +31,12 @@ def test_4_3_1_the_selecting_fields_of_the_request_travel_with_the_validation() 
     assert plan.fields.get(b"abc") == b"123"
 
 
-def test_4_3_3_a_304_freshens_and_replaces_fields() -> None:
+def test_4_3_3_a_304_freshens_and_replaces_headers() -> None:
     stored = store(("Cache-Control", "max-age=2"), ("ETag", '"a"'), ("A", "1"), ("B", "1"))
     plan = plan_request(get(), stored, NOW_S + 5, POLICY)
     assert isinstance(plan, Revalidate)
-    answer = respond(("Cache-Control", "max-age=60"), ("ETag", '"a"'), ("A", "2"), status=304)
-    result = plan_response(get(), answer, plan, NOW_S + 5, NOW_S + 6, POLICY)
+    response = respond(("Cache-Control", "max-age=60"), ("ETag", '"a"'), ("A", "2"), status=304)
+    result = plan_response(get(), response, plan, NOW_S + 5, NOW_S + 6, POLICY)
     assert isinstance(result, Freshen)
     assert (result.write, result.may_share) == (Write.FIELDS, True)
     assert result.stored.fields.get_all(b"a") == [b"2"]
@@ -46,7 +46,7 @@ def test_4_3_3_a_304_freshens_and_replaces_fields() -> None:
     assert (result.stored.born_s, result.stored.expires_s) == (NOW_S + 5, NOW_S + 65)
 
 
-def test_4_3_4_a_304_with_the_same_fields_renews_only_the_times() -> None:
+def test_4_3_4_a_304_with_the_same_headers_updates_only_timestamps() -> None:
     lines = (("Cache-Control", "max-age=2"), ("ETag", '"a"'), ("Date", format_date(NOW_S).decode()))
     stored = store(*lines)
     plan = plan_request(get(), stored, NOW_S + 2, POLICY)
@@ -60,8 +60,8 @@ def test_4_3_4_a_304_about_another_strong_validator_updates_nothing() -> None:
     stored = store(("Cache-Control", "max-age=2"), ("ETag", '"a"'))
     plan = plan_request(get(), stored, NOW_S + 2, POLICY)
     assert isinstance(plan, Revalidate)
-    answer = respond(("Cache-Control", "max-age=60"), ("ETag", '"b"'), status=304)
-    result = plan_response(get(), answer, plan, NOW_S + 2, NOW_S + 2, POLICY)
+    response = respond(("Cache-Control", "max-age=60"), ("ETag", '"b"'), status=304)
+    result = plan_response(get(), response, plan, NOW_S + 2, NOW_S + 2, POLICY)
     assert result == Freshen(stored, Write.NOTHING, "etag-mismatch", False)
 
 
@@ -81,8 +81,8 @@ def test_4_3_3_a_full_response_to_a_validation_replaces_the_stored_one() -> None
     stored = store(("Cache-Control", "max-age=2"), ("ETag", '"a"'))
     plan = plan_request(get(), stored, NOW_S + 2, POLICY)
     assert isinstance(plan, Revalidate)
-    answer = respond(("Cache-Control", "max-age=9"), ("ETag", '"b"'))
-    result = plan_response(get(), answer, plan, NOW_S + 2, NOW_S + 2, POLICY)
+    response = respond(("Cache-Control", "max-age=9"), ("ETag", '"b"'))
+    result = plan_response(get(), response, plan, NOW_S + 2, NOW_S + 2, POLICY)
     assert isinstance(result, StorePlan)
     assert (result.key, result.fields.get(b"etag")) == (KEY, b'"b"')
     denied = plan_response(
@@ -103,7 +103,7 @@ def test_4_3_3_a_server_error_on_validation_is_forwarded_or_hidden_by_stale_if_e
             assert result.delete == ()
 
 
-def test_4_3_2_client_preconditions_are_answered_from_the_stored_response() -> None:
+def test_4_3_2_client_preconditions_are_served_from_the_stored_response() -> None:
     stored = store(("Cache-Control", "max-age=60"), ("ETag", '"a"'), ("Content-Type", "text/css"))
     plan = plan_request(get(("If-None-Match", 'W/"a"')), stored, NOW_S + 1, POLICY)
     assert isinstance(plan, Serve)
@@ -119,8 +119,8 @@ def test_4_3_5_a_head_response_freshens_or_drops_the_stored_get() -> None:
     plan = plan_request(request, stored, NOW_S + 3, POLICY, is_uncacheable=True)
     assert isinstance(plan, Fetch)
     assert (plan.method, plan.may_collapse) == (b"HEAD", False)
-    answer = respond(("Cache-Control", "max-age=60"), ("A", "2"))
-    result = plan_response(request, answer, plan, NOW_S + 3, NOW_S + 3, POLICY)
+    response = respond(("Cache-Control", "max-age=60"), ("A", "2"))
+    result = plan_response(request, response, plan, NOW_S + 3, NOW_S + 3, POLICY)
     assert isinstance(result, Freshen)
     assert result.stored.is_fresh(NOW_S + 60)
     assert result.stored.fields.get(b"a") == b"2"
@@ -149,7 +149,7 @@ def test_4_3_5_a_head_response_freshens_or_drops_the_stored_get() -> None:
         ("max-age=5, max-stale=99", 70, Revalidate),
     ],
 )
-def test_5_2_1_request_directives_are_obeyed_where_the_policy_listens(
+def test_5_2_1_request_directives_are_obeyed_if_enabled(
     value: str, offset_s: int, expected: type
 ) -> None:
     stored = store(("Cache-Control", "max-age=60"), ("ETag", '"a"'))
@@ -163,9 +163,9 @@ def test_5_2_1_request_directives_are_ignored_by_default() -> None:
     assert isinstance(plan_request(request, stored, NOW_S, POLICY), Serve)
 
 
-def test_5_2_1_7_only_if_cached_is_answered_with_504_when_nothing_fits() -> None:
+def test_5_2_1_7_only_if_cached_is_served_with_504_when_nothing_fits() -> None:
     request = get(("Cache-Control", "only-if-cached"))
-    assert plan_request(request, None, NOW_S, LISTENING) == Refuse(504, "only-if-cached")
+    assert plan_request(request, None, NOW_S, LISTENING) == Reject(504, "only-if-cached")
 
 
 def test_5_4_pragma_counts_only_without_cache_control() -> None:

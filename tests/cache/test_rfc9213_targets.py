@@ -6,15 +6,15 @@ import pytest
 
 from neuro.http.caching.cache_control import parse_targeted, response_directives
 from neuro.http.caching.freshness import Freshness, apply_terms, describe_terms, read_moments
-from neuro.http.caching.storability import judge_storability
+from neuro.http.caching.storability import evaluate_storability
 from neuro.http.caching.surrogate import capability_line, parse_surrogate_control
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 NOW_S = 1_700_000_000
 
 
-def make(*lines: tuple[str, str]) -> Fields:
-    return Fields((name.encode(), value.encode()) for name, value in lines)
+def make(*lines: tuple[str, str]) -> Headers:
+    return Headers((name.encode(), value.encode()) for name, value in lines)
 
 
 def fresh(*lines: tuple[str, str]) -> Freshness:
@@ -24,7 +24,7 @@ def fresh(*lines: tuple[str, str]) -> Freshness:
 
 
 def is_storable(*lines: tuple[str, str]) -> bool:
-    return judge_storability(b"GET", Fields(), 200, make(*lines)).storable
+    return evaluate_storability(b"GET", Headers(), 200, make(*lines)).storable
 
 
 def test_2_1_the_value_is_a_dictionary_structured_field() -> None:
@@ -38,7 +38,7 @@ def test_2_1_the_value_is_a_dictionary_structured_field() -> None:
 @pytest.mark.parametrize(
     "value", ["max-age=60,", "max-age =60", "max-age=60, &&&", "max-age=60 no-store", ""]
 )
-def test_2_1_a_field_that_does_not_parse_is_ignored(value: str) -> None:
+def test_2_1_a_header_that_does_not_parse_is_ignored(value: str) -> None:
     found = fresh(("CDN-Cache-Control", value), ("Cache-Control", "max-age=5"))
     assert (found.lifetime_s, found.source) == (5, "max-age")
 
@@ -59,7 +59,7 @@ def test_2_1_a_repeated_directive_keeps_its_last_value() -> None:
     assert fresh(("CDN-Cache-Control", "max-age=60, max-age=7")).lifetime_s == 7
 
 
-def test_2_1_an_empty_field_is_no_field() -> None:
+def test_2_1_an_empty_header_is_no_header() -> None:
     assert fresh(("CDN-Cache-Control", " "), ("Cache-Control", "max-age=5")).lifetime_s == 5
 
 

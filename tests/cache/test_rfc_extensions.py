@@ -28,7 +28,7 @@ from neuro.errors import (
     UpstreamTimeout,
 )
 from neuro.http.content.digest import stated_digest
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding import Hop, is_loop, origin_request_fields
 from neuro.http.proxying.proxy_status import proxy_status
 from neuro.http.structured_fields import Item, Token, parse_list
@@ -38,17 +38,17 @@ NOW_S = 1_700_000_000
 HOP = Hop(b"neurocache-1", b"192.0.2.1", b"http", b"site.test")
 
 
-def make(*lines: tuple[str, str]) -> Fields:
-    return Fields((name.encode(), value.encode()) for name, value in lines)
+def make(*lines: tuple[str, str]) -> Headers:
+    return Headers((name.encode(), value.encode()) for name, value in lines)
 
 
 def test_8586_2_a_cdn_adds_its_identifier_to_each_request() -> None:
-    assert origin_request_fields(Fields(), HOP).get(b"cdn-loop") == b"neurocache-1"
+    assert origin_request_fields(Headers(), HOP).get(b"cdn-loop") == b"neurocache-1"
 
 
 def test_8586_2_identifiers_of_others_are_kept_and_ours_comes_after_them() -> None:
-    asked = make(("CDN-Loop", "foo; trace=1"), ("CDN-Loop", "bar"))
-    assert origin_request_fields(asked, HOP).get_all(b"cdn-loop") == [
+    requested = make(("CDN-Loop", "foo; trace=1"), ("CDN-Loop", "bar"))
+    assert origin_request_fields(requested, HOP).get_all(b"cdn-loop") == [
         b"foo; trace=1, bar, neurocache-1"
     ]
 
@@ -63,29 +63,29 @@ def test_8586_2_identifiers_of_others_are_kept_and_ours_comes_after_them() -> No
         ("", False),
     ],
 )
-def test_8586_3_a_request_with_our_identifier_has_been_here(value: str, expected: bool) -> None:
+def test_8586_3_request_with_our_identifier_is_a_loop(value: str, expected: bool) -> None:
     assert is_loop(make(("CDN-Loop", value)), b"neurocache-1") is expected
 
 
 @pytest.mark.parametrize(("told", "passed"), [("5", b"4"), ("1", b"0"), ("x", b"x"), ("", b"")])
 def test_9110_7_6_2_max_forwards_is_one_less_on_the_way(told: str, passed: bytes) -> None:
-    asked = make(("Max-Forwards", told))
-    assert origin_request_fields(asked, HOP).get(b"max-forwards") == passed
+    requested = make(("Max-Forwards", told))
+    assert origin_request_fields(requested, HOP).get(b"max-forwards") == passed
 
 
-def test_8586_3_no_client_can_take_the_field_away_with_connection() -> None:
-    asked = make(("Connection", "CDN-Loop"), ("CDN-Loop", "foo"))
-    assert origin_request_fields(asked, HOP).get(b"cdn-loop") == b"foo, neurocache-1"
+def test_8586_3_no_client_can_take_the_header_away_with_connection() -> None:
+    requested = make(("Connection", "CDN-Loop"), ("CDN-Loop", "foo"))
+    assert origin_request_fields(requested, HOP).get(b"cdn-loop") == b"foo, neurocache-1"
 
 
 def test_8246_2_immutable_does_not_prolong_freshness_and_stays_in_the_response() -> None:
-    request = CacheRequest(b"GET", b"http://h/x", Fields())
+    request = CacheRequest(b"GET", b"http://h/x", Headers())
     fetch = plan_request(request, None, NOW_S, SharedCachePolicy())
     assert isinstance(fetch, Fetch)
-    answer = OriginResponse(
+    response = OriginResponse(
         200, make(("Cache-Control", "max-age=9, immutable"), ("ETag", '"a"')), 1
     )
-    plan = plan_response(request, answer, fetch, NOW_S, NOW_S, SharedCachePolicy())
+    plan = plan_response(request, response, fetch, NOW_S, NOW_S, SharedCachePolicy())
     assert isinstance(plan, StorePlan)
     stored = plan.as_stored()
     fresh = plan_request(request, stored, NOW_S + 8, SharedCachePolicy())
@@ -130,7 +130,7 @@ def test_9209_2_3_a_connection_that_was_not_made_says_why(cause: OSError, expect
     assert error_type_of(error) == expected
 
 
-def test_9209_2_the_field_is_a_list_whose_members_name_the_proxy() -> None:
+def test_9209_2_the_header_is_a_list_whose_members_name_the_proxy() -> None:
     (member,) = parse_list(proxy_status(b"connection_timeout", 'took "too" long'))
     assert isinstance(member, Item)
     assert member.value == Token("NeuroCache")
@@ -151,13 +151,13 @@ def holds(status: int, body: bytes, *lines: tuple[str, str]) -> bool | None:
     return check.holds
 
 
-def test_9530_2_content_digest_speaks_of_the_content_of_this_message() -> None:
+def test_9530_2_content_digest_covers_the_message_content() -> None:
     assert holds(200, b"body", ("Content-Digest", digest(b"body"))) is True
     assert holds(206, b"body", ("Content-Digest", digest(b"body"))) is True
     assert holds(200, b"bodY", ("Content-Digest", digest(b"body"))) is False
 
 
-def test_9530_3_repr_digest_speaks_of_the_whole_representation() -> None:
+def test_9530_3_repr_digest_covers_the_whole_representation() -> None:
     assert holds(200, b"body", ("Repr-Digest", digest(b"body"))) is True
     assert holds(206, b"body", ("Repr-Digest", digest(b"the whole body"))) is None
 
@@ -169,5 +169,5 @@ def test_9530_5_the_strongest_known_algorithm_is_checked_and_others_are_ignored(
 
 
 @pytest.mark.parametrize("value", ["", "sha-256", "sha-256=abc", 'sha-256="abc"', "sha-256=:*:"])
-def test_9530_a_field_that_is_no_dictionary_of_bytes_states_nothing(value: str) -> None:
+def test_9530_a_header_that_is_no_dictionary_of_bytes_states_nothing(value: str) -> None:
     assert holds(200, b"body", ("Content-Digest", value)) is None

@@ -18,18 +18,18 @@ from neuro.cache import (
 )
 from neuro.cache.messages import ANY_COOKIE
 from neuro.cache.shareability import FOR_ALL, RULE_FIELD
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 NOW_S = 1_700_000_000
 KEY = b"http://h/x"
 POLICY = SharedCachePolicy(default_ttl_s=60, targets=(RULE_FIELD, *SharedCachePolicy().targets))
-BOB = CacheRequest(b"GET", KEY, Fields([(b"Cookie", b"session=1")]), has_own_cookie=True)
-ALL = CacheRequest(b"GET", KEY, Fields())
+BOB = CacheRequest(b"GET", KEY, Headers([(b"Cookie", b"session=1")]), has_own_cookie=True)
+ALL = CacheRequest(b"GET", KEY, Headers())
 
 
 def store(*lines: tuple[bytes, bytes], request: CacheRequest = ALL) -> StoredResponse:
     plan = plan_request(request, None, NOW_S, POLICY)
-    response = OriginResponse(200, Fields(lines), 10)
+    response = OriginResponse(200, Headers(lines), 10)
     stored = plan_response(request, response, plan, NOW_S, NOW_S, POLICY)  # type: ignore[arg-type]
     assert isinstance(stored, StorePlan)
     return stored.as_stored()
@@ -56,19 +56,21 @@ def store(*lines: tuple[bytes, bytes], request: CacheRequest = ALL) -> StoredRes
         (((b"Content-Type", b"text/css;charset=utf-8"),), True),
     ],
 )
-def test_who_may_have_what_was_stored_for_a_stranger(
+def test_shareability_of_a_response_stored_for_an_anonymous_request(
     lines: tuple[tuple[bytes, bytes], ...], is_for_all: bool
 ) -> None:
     assert bool(store(*lines).flags & ANY_COOKIE) is is_for_all
 
 
 @pytest.mark.parametrize("request_", [BOB, ALL], ids=["bob", "all"])
-def test_what_a_head_says_to_one_person_ends_no_page_of_others(request_: CacheRequest) -> None:
+def test_private_head_response_does_not_invalidate_the_shared_response(
+    request_: CacheRequest,
+) -> None:
     stored = store((b"Cache-Control", b"max-age=5"))
     head = replace(request_, method=b"HEAD")
     later_s = NOW_S + 10
     plan = plan_request(head, stored, later_s, POLICY, is_uncacheable=True)
-    answer = OriginResponse(200, Fields([(b"Content-Length", b"99")]), 99)
-    result = plan_response(head, answer, plan, later_s, later_s, POLICY)  # type: ignore[arg-type]
+    response = OriginResponse(200, Headers([(b"Content-Length", b"99")]), 99)
+    result = plan_response(head, response, plan, later_s, later_s, POLICY)  # type: ignore[arg-type]
     assert isinstance(result, StreamOnly)
     assert result.delete == (() if request_ is BOB else (KEY,))

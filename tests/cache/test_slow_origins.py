@@ -13,7 +13,7 @@ from neuro.cache import (
     plan_response,
 )
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 NOW_S = 1_800_000_000
 
@@ -30,7 +30,7 @@ NOW_S = 1_800_000_000
         (2, 5, 0, 6, 1),  # An upstream cache held it and sent no `Age`.
     ],
 )
-def test_what_would_lose_half_of_its_life_in_the_making_is_born_at_its_arrival(
+def test_age_starts_at_arrival_if_latency_would_take_half_of_the_ttl(
     taken_s: int, date_lag_s: int, age_s: int, lifetime_s: int, left_s: int
 ) -> None:
     lines = [
@@ -39,9 +39,9 @@ def test_what_would_lose_half_of_its_life_in_the_making_is_born_at_its_arrival(
         (b"Cache-Control", b"max-age=%d" % lifetime_s),
     ]
     plan = plan_response(
-        CacheRequest(b"GET", b"http://site.test/", Fields()),
-        OriginResponse(200, Fields(lines), 0),
-        Fetch(b"GET", Fields(), b"uri-miss", "uri-miss", True),
+        CacheRequest(b"GET", b"http://site.test/", Headers()),
+        OriginResponse(200, Headers(lines), 0),
+        Fetch(b"GET", Headers(), b"uri-miss", "uri-miss", True),
         NOW_S - taken_s,
         NOW_S,
         SharedCachePolicy(),

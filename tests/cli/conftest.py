@@ -6,12 +6,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cli.store_terminal import Running, Terminal
+from tests.cli.store_terminal import RunningCluster, Terminal
 
 
 @pytest.fixture
-def running(monkeypatch: pytest.MonkeyPatch) -> Iterator[Running]:
-    running = Running(3)
+def running(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningCluster]:
+    running = RunningCluster(3)
     monkeypatch.setenv("NEUROCACHE_ENDPOINTS", running.endpoints)
     yield running
     running.close()
@@ -19,6 +19,8 @@ def running(monkeypatch: pytest.MonkeyPatch) -> Iterator[Running]:
 
 @pytest.fixture
 def ctl(
-    running: Running, capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
+    running: RunningCluster,
+    capsysbinary: pytest.CaptureFixture[bytes],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> Terminal:
     return Terminal(capsysbinary, monkeypatch)

@@ -14,7 +14,7 @@ from neuro.cli.main import main
 from tests.cluster.api.api_harness import Cluster
 
 
-class Running:
+class RunningCluster:
     """A cluster on its own event loop, because `ctl` blocks the test's thread."""
 
     def __init__(self, count: int) -> None:
@@ -62,9 +62,9 @@ class Terminal:
     def document(self) -> Any:
         return json.loads(self.raw)
 
-    def run(self, *words: str, stdin: bytes = b"") -> int:
+    def run(self, *args: str, stdin: bytes = b"") -> int:
         self._patch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin)))
-        code = main(["ctl", *words])
+        code = main(["ctl", *args])
         captured = self._capture.readouterr()
         self.raw, self.error = captured.out, captured.err.decode()
         return code

@@ -13,28 +13,28 @@ from neuro.cli.serve import read_flags
 from neuro.cli.setup.up import _has_same_settings
 from neuro.units import Address
 from tests.cli.parsing import parse, parse_context, unwrap
-from tests.cli.store_terminal import Running, Terminal
+from tests.cli.store_terminal import RunningCluster, Terminal
 
 
 @pytest.mark.slow
-def test_options_may_stand_anywhere(ctl: Terminal, running: Running) -> None:
+def test_options_may_stand_anywhere(ctl: Terminal, running: RunningCluster) -> None:
     endpoints = running.endpoints
-    for words in (
+    for args in (
         ["--endpoints", endpoints, "put", "a", "b"],
         [f"--endpoints={endpoints}", "--timeout", "5s", "put", "a", "b"],
         ["put", "--endpoints", endpoints, "a", "b"],
         ["put", "a", "--endpoints", endpoints, "b"],
         ["--lease", "0", "put", "a", "b"],
     ):
-        assert ctl.run(*words) == exit_codes.OK, words
-    for words in (["-o", "json", "get", "a"], ["get", "-ojson", "a"], ["--json", "get", "a"]):
-        assert ctl.run(*words) == exit_codes.OK
+        assert ctl.run(*args) == exit_codes.OK, args
+    for args in (["-o", "json", "get", "a"], ["get", "-ojson", "a"], ["--json", "get", "a"]):
+        assert ctl.run(*args) == exit_codes.OK
         assert ctl.document["value"] == "b"
     assert ctl.run("members", "-o", "json", "list") == exit_codes.OK
     assert len(ctl.document) == 3
 
 
-def test_get_reads_prefixes_and_past_revisions(ctl: Terminal, running: Running) -> None:
+def test_get_reads_prefixes_and_past_revisions(ctl: Terminal, running: RunningCluster) -> None:
     url = f"http://{running.cluster.endpoints[0]}"
     assert ctl.run("put", "a/1", stdin=b"one") == ctl.run("put", "a/2", "two") == exit_codes.OK
     assert ctl.run("get", "--prefix", "a/") == exit_codes.OK
@@ -45,8 +45,8 @@ def test_get_reads_prefixes_and_past_revisions(ctl: Terminal, running: Running) 
     assert ctl.run("get", "a/1", "--revision=1") == exit_codes.OK
     assert ctl.raw == b"one"
     assert ctl.run("get", "a/", "--revision=1") == exit_codes.NOT_FOUND
-    for words in (["members", "list", "--json"], ["-o", "json", "health"]):
-        assert ctl.run(*words) == exit_codes.OK
+    for args in (["members", "list", "--json"], ["-o", "json", "health"]):
+        assert ctl.run(*args) == exit_codes.OK
         assert len(ctl.document) == 3
     assert ctl.run("status", "--endpoints", url, "--output=json") == exit_codes.OK
     assert len(ctl.document) == 1
@@ -98,7 +98,7 @@ def test_a_value_may_begin_with_a_dash(ctl: Terminal) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "hint"),
+    ("args", "hint"),
     [
         (["statsu"], "neurocache ctl status"),
         (["membres", "list"], "neurocache ctl members"),
@@ -111,10 +111,10 @@ def test_a_value_may_begin_with_a_dash(ctl: Terminal) -> None:
         (["qqq"], "neurocache ctl --help"),
     ],
 )
-def test_an_unknown_word_is_answered_with_the_nearest_one(
-    words: list[str], hint: str, capsys: pytest.CaptureFixture[str]
+def test_unknown_subcommand_suggests_the_nearest_one(
+    args: list[str], hint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["ctl", *words]) == exit_codes.USAGE
+    assert main(["ctl", *args]) == exit_codes.USAGE
     error, *rest = capsys.readouterr().err.splitlines()
     assert len(error) < 80
     assert len(rest) == 1
@@ -122,24 +122,24 @@ def test_an_unknown_word_is_answered_with_the_nearest_one(
 
 
 @pytest.mark.parametrize(
-    "words", [["ctl", "-h"], ["ctl", "help"], ["ctl", "members", "-h"], ["help", "ctl", "get"],
+    "args", [["ctl", "-h"], ["ctl", "help"], ["ctl", "members", "-h"], ["help", "ctl", "get"],
               ["ctl", "help", "lease"], ["serve", "-h"], ["help", "serve"], ["test", "-h"]]
 )  # fmt: skip
-def test_help_is_given_wherever_it_is_asked_for(
-    words: list[str], capsys: pytest.CaptureFixture[str]
+def test_help_option_works_in_any_position(
+    args: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(words) == exit_codes.OK
+    assert main(args) == exit_codes.OK
     assert "usage: neurocache" in capsys.readouterr().out.lower()
 
 
-@pytest.mark.parametrize("words", [["ctl"], ["ctl", "members"], ["ctl", "-o", "json"], ["test"]])
-def test_a_missing_verb_is_answered_with_all_of_them(
-    words: list[str], capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize("args", [["ctl"], ["ctl", "members"], ["ctl", "-o", "json"], ["test"]])
+def test_missing_subcommand_lists_all_subcommands(
+    args: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(words) == exit_codes.USAGE
+    assert main(args) == exit_codes.USAGE
     shown = capsys.readouterr()
     assert shown.out == ""
-    assert unwrap(shown.err).startswith(f"Usage: neurocache {words[0]}")
+    assert unwrap(shown.err).startswith(f"Usage: neurocache {args[0]}")
 
 
 def test_admin_addresses_are_read_as_they_are_copied() -> None:
@@ -162,7 +162,7 @@ def test_serve_accepts_underscores_and_values_for_switches() -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "hint"),
+    ("args", "hint"),
     [
         (["--orign", "x"], "--origin"),
         (["http://localhost:9000"], "neurocache serve --origin http://localhost:9000"),
@@ -171,9 +171,9 @@ def test_serve_accepts_underscores_and_values_for_switches() -> None:
     ],
 )
 def test_serve_names_the_option_that_was_meant(
-    words: list[str], hint: str, capsys: pytest.CaptureFixture[str]
+    args: list[str], hint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["serve", *words]) == exit_codes.USAGE
+    assert main(["serve", *args]) == exit_codes.USAGE
     assert capsys.readouterr().err.splitlines()[1:] == [f"  try: {hint}"]
 
 

@@ -34,7 +34,7 @@ def _clean_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("COLUMNS", "100")
 
 
-class OneAnswer:
+class FixedResponseServer:
     """Server that sends the same bytes to every client."""
 
     def __init__(self, data: bytes) -> None:
@@ -59,19 +59,23 @@ class OneAnswer:
 
 
 @pytest.fixture
-def ready_node() -> Iterator[OneAnswer]:
+def ready_node() -> Iterator[FixedResponseServer]:
     body = b'{"ready": true, "reasons": []}'
-    answer = OneAnswer(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
-    yield answer
-    answer.close()
+    response = FixedResponseServer(
+        b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
+    )
+    yield response
+    response.close()
 
 
 @pytest.fixture
-def draining_node() -> Iterator[OneAnswer]:
+def draining_node() -> Iterator[FixedResponseServer]:
     body = b'{"ready": false, "reasons": ["draining"]}'
-    answer = OneAnswer(b"HTTP/1.1 503 No\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
-    yield answer
-    answer.close()
+    response = FixedResponseServer(
+        b"HTTP/1.1 503 No\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
+    )
+    yield response
+    response.close()
 
 
 def test_help_lists_every_command_and_exit_code(capsys: pytest.CaptureFixture[str]) -> None:
@@ -81,9 +85,9 @@ def test_help_lists_every_command_and_exit_code(capsys: pytest.CaptureFixture[st
     assert all(meaning in unwrap(text) for meaning in exit_codes.MEANINGS.values())
 
 
-@pytest.mark.parametrize("words", [["version"], ["--version"], ["-V"]])
-def test_the_version_has_one_source(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(words) == exit_codes.OK
+@pytest.mark.parametrize("args", [["version"], ["--version"], ["-V"]])
+def test_the_version_has_one_source(args: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(args) == exit_codes.OK
     assert capsys.readouterr().out == f"neurocache {neuro.__version__}\n"
 
 
@@ -100,7 +104,7 @@ def test_every_option_has_its_flag_in_the_help(capsys: pytest.CaptureFixture[str
     assert all(f"{option.flag} " in text for option in OPTIONS)
 
 
-def test_the_short_help_has_the_few_that_people_need(capsys: pytest.CaptureFixture[str]) -> None:
+def test_short_help_lists_only_common_options(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["serve", "--help"]) == exit_codes.OK
     text = capsys.readouterr().out
     shown = {option.path for option in OPTIONS if f"\n│ {option.flag} " in text}
@@ -127,7 +131,7 @@ def test_check_config_shows_values_with_their_sources(
     assert main(["serve", "--check-config", "--id", "2", "--insecure"]) == exit_codes.OK
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "OK"
-    rows = {words[0]: words[1:] for line in lines[2:] if (words := line.split())}
+    rows = {args[0]: args[1:] for line in lines[2:] if (args := line.split())}
     assert rows["node.id"] == ["2", "--id"]
     assert rows["node.memory"] == ["64MiB", "NEUROCACHE_MEMORY"]
     assert rows["edge.threads"] == ["2", "neurocache.toml:2"]
@@ -155,7 +159,7 @@ def test_check_config_never_shows_a_secret(
     assert "very-secret" not in shown.out + shown.err
 
 
-def test_a_faulty_configuration_lists_all_faults(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_configuration_lists_all_errors(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["serve", "--id", "x", "--memory", "1", "--check-config"]) == exit_codes.USAGE
     shown = capsys.readouterr()
     assert shown.out == ""
@@ -167,14 +171,16 @@ def test_a_faulty_configuration_lists_all_faults(capsys: pytest.CaptureFixture[s
 
 
 @pytest.mark.parametrize(
-    "words", [["serve", "--bogus"], ["serve", "extra"], ["ctl", "--bogus"], ["ctl", "nothing"]]
+    "args", [["serve", "--bogus"], ["serve", "extra"], ["ctl", "--bogus"], ["ctl", "nothing"]]
 )
-def test_wrong_usage_exits_with_2(words: list[str]) -> None:
-    assert main(words) == exit_codes.USAGE
+def test_wrong_usage_exits_with_2(args: list[str]) -> None:
+    assert main(args) == exit_codes.USAGE
 
 
-def test_health_speaks_by_its_exit_code(
-    ready_node: OneAnswer, draining_node: OneAnswer, capsys: pytest.CaptureFixture[str]
+def test_health_sets_its_exit_code(
+    ready_node: FixedResponseServer,
+    draining_node: FixedResponseServer,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert main(["ctl", "health", "--admin", str(ready_node.address)]) == exit_codes.OK
     assert capsys.readouterr().out == "ready\n"
@@ -184,10 +190,10 @@ def test_health_speaks_by_its_exit_code(
 
 @pytest.mark.parametrize("output", ["plain", "table", "json"])
 def test_every_output_format_works_for_health(
-    ready_node: OneAnswer, output: str, capsys: pytest.CaptureFixture[str]
+    ready_node: FixedResponseServer, output: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    words = ["ctl", "health", "--admin", str(ready_node.address), "-o", output]
-    assert main(words) == exit_codes.OK
+    args = ["ctl", "health", "--admin", str(ready_node.address), "-o", output]
+    assert main(args) == exit_codes.OK
     text = capsys.readouterr().out
     if output == "json":
         assert json.loads(text) == {"ready": True, "reasons": []}
@@ -195,7 +201,7 @@ def test_every_output_format_works_for_health(
         assert "ready" in text.lower()
 
 
-def test_nobody_listening_is_unreachable(capsys: pytest.CaptureFixture[str]) -> None:
+def test_closed_port_is_unreachable(capsys: pytest.CaptureFixture[str]) -> None:
     address = Address("127.0.0.1", reserve_port())
     assert main(["ctl", "health", "--admin", str(address)]) == exit_codes.UNREACHABLE
     shown = capsys.readouterr()
@@ -220,8 +226,8 @@ def test_a_silent_port_times_out(capsys: pytest.CaptureFixture[str]) -> None:
         b"HTTP/1.1 200 OK\r\n\r\n" + b"x" * (admin_client.RESPONSE_BYTES_MAX + 1),
     ],
 )
-def test_another_kind_of_server_is_told_apart(data: bytes) -> None:
-    server = OneAnswer(data)
+def test_foreign_server_is_detected(data: bytes) -> None:
+    server = FixedResponseServer(data)
     try:
         with pytest.raises(AdminError):
             admin_client.fetch(server.address, "/readyz", timeout_ms=5_000)
@@ -230,7 +236,7 @@ def test_another_kind_of_server_is_told_apart(data: bytes) -> None:
 
 
 def test_a_page_that_is_not_json_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
-    server = OneAnswer(b"HTTP/1.1 200 OK\r\n\r\n<html>")
+    server = FixedResponseServer(b"HTTP/1.1 200 OK\r\n\r\n<html>")
     try:
         assert main(["ctl", "status", "--admin", str(server.address)]) == exit_codes.FAILED
     finally:

@@ -15,8 +15,8 @@ import pytest
 from neuro.cli import exit_codes
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.kv import Op, make_payload
-from neuro.cluster.pki.ca import init_authority, issue_client, issue_node, make_server_context
-from tests.cli.store_terminal import Running, Terminal
+from neuro.cluster.pki.ca import init_ca, issue_client, issue_node, make_server_context
+from tests.cli.store_terminal import RunningCluster, Terminal
 
 
 @pytest.fixture
@@ -27,25 +27,27 @@ def frozen() -> Iterator[str]:
 
 
 @pytest.mark.slow
-def test_a_silent_member_is_passed_over(ctl: Terminal, running: Running, frozen: str) -> None:
-    words = ["--endpoints", f"{frozen},{running.endpoints}", "--timeout", "2s"]
-    assert ctl.run("put", "k", "v", *words) == exit_codes.OK
-    assert ctl.run("get", "k", *words) == exit_codes.OK
+def test_unresponsive_member_is_skipped(
+    ctl: Terminal, running: RunningCluster, frozen: str
+) -> None:
+    args = ["--endpoints", f"{frozen},{running.endpoints}", "--timeout", "2s"]
+    assert ctl.run("put", "k", "v", *args) == exit_codes.OK
+    assert ctl.run("get", "k", *args) == exit_codes.OK
     assert ctl.raw == b"v"
     assert len(running.cluster.group.replicas[0].proposals) == 1
-    assert ctl.run("watch", "k", "--from", "1", "--count", "1", *words) == exit_codes.OK
-    assert ctl.run("snapshot", "save", "-", *words) == exit_codes.OK
+    assert ctl.run("watch", "k", "--from", "1", "--count", "1", *args) == exit_codes.OK
+    assert ctl.run("snapshot", "save", "-", *args) == exit_codes.OK
 
 
 def test_only_silent_members_are_a_timeout_without_effect(ctl: Terminal, frozen: str) -> None:
-    words = ["--endpoints", frozen, "--timeout", "200ms"]
+    args = ["--endpoints", frozen, "--timeout", "200ms"]
     for verb in (["put", "k", "v"], ["get", "k"], ["watch", "k"], ["snapshot", "save", "-"]):
-        assert ctl.run(*verb, *words) == exit_codes.TIMEOUT
+        assert ctl.run(*verb, *args) == exit_codes.TIMEOUT
         assert f"`{frozen}` is unresponsive" in ctl.error
 
 
 def test_a_write_that_was_sent_is_not_sent_to_another_member(
-    ctl: Terminal, running: Running
+    ctl: Terminal, running: RunningCluster
 ) -> None:
     gate = running.cluster.group.replicas[0].gate
     running.loop.call_soon_threadsafe(gate.clear)
@@ -55,7 +57,7 @@ def test_a_write_that_was_sent_is_not_sent_to_another_member(
     assert not running.cluster.group.replicas[1].proposals
 
 
-def test_without_a_leader_each_member_is_named(ctl: Terminal, running: Running) -> None:
+def test_without_a_leader_each_member_is_named(ctl: Terminal, running: RunningCluster) -> None:
     running.cluster.group.leader = 0
     for verb in (["put", "k", "v"], ["get", "k"], ["members", "list"]):
         assert ctl.run(*verb, "--timeout", "200ms") == exit_codes.TIMEOUT
@@ -67,13 +69,13 @@ def test_without_a_leader_each_member_is_named(ctl: Terminal, running: Running) 
 
 
 @pytest.mark.slow
-def test_a_wrong_certificate_is_told_from_none_and_from_a_wrong_port(
-    ctl: Terminal, running: Running, tmp_path: Path
+def test_wrong_certificate_missing_certificate_and_wrong_port_differ(
+    ctl: Terminal, running: RunningCluster, tmp_path: Path
 ) -> None:
     for name in ("ours", "theirs"):
-        init_authority(tmp_path / name)
-    group = running.cluster.group
-    server = ClientApi(group.replicas[0], group.replicas[0].machine)
+        init_ca(tmp_path / name)
+    cluster = running.cluster.group
+    server = ClientApi(cluster.replicas[0], cluster.replicas[0].machine)
     tls = make_server_context(issue_node(tmp_path / "ours", 1))
 
     async def start() -> int:
@@ -90,19 +92,21 @@ def test_a_wrong_certificate_is_told_from_none_and_from_a_wrong_port(
         (running.cluster.endpoints[0], mixed, "does not use TLS", "omit `--tls`"),
     ):
         for verb in (["get", "k"], ["put", "k", "v"], ["watch", "k"]):
-            words = [*verb, "--endpoints", address, "--tls", files]
-            assert ctl.run(*words) == exit_codes.UNREACHABLE
+            args = [*verb, "--endpoints", address, "--tls", files]
+            assert ctl.run(*args) == exit_codes.UNREACHABLE
             assert text in ctl.error
             assert hint in ctl.error
     running.do(server.close())
 
 
-def test_a_watch_outlives_the_restart_of_its_only_member(ctl: Terminal, running: Running) -> None:
+def test_a_watch_outlives_the_restart_of_its_only_member(
+    ctl: Terminal, running: RunningCluster
+) -> None:
     cluster = running.cluster
     ctl.run("put", "k", "1")
 
     async def restart() -> None:
-        while cluster.servers[0].streams._news is None:
+        while cluster.servers[0].streams._changed is None:
             await asyncio.sleep(0.01)
         await cluster.servers[0].close()
         await asyncio.sleep(0.5)
@@ -110,15 +114,15 @@ def test_a_watch_outlives_the_restart_of_its_only_member(ctl: Terminal, running:
         cluster.group.commit(make_payload(Op.PUT, "k", b"2", 0))
 
     restarting = asyncio.run_coroutine_threadsafe(restart(), running.loop)
-    words = ["watch", "k", "--from", "1", "--count", "2", "-o", "jsonl"]
-    assert ctl.run(*words, "--endpoints", cluster.endpoints[0]) == exit_codes.OK
+    args = ["watch", "k", "--from", "1", "--count", "2", "-o", "jsonl"]
+    assert ctl.run(*args, "--endpoints", cluster.endpoints[0]) == exit_codes.OK
     assert [json.loads(line)["value"] for line in ctl.out.splitlines()] == ["1", "2"]
     assert "resumes when a member responds" in ctl.error
     restarting.result(10)
 
 
 def test_what_is_too_large_is_not_sent_and_the_limit_is_named(
-    ctl: Terminal, running: Running
+    ctl: Terminal, running: RunningCluster
 ) -> None:
     for size_bytes in ((1 << 20) + 1, 9 << 20):
         for verb in (["put", "k", "-"], ["cas", "k", "-", "--absent"]):
@@ -151,8 +155,8 @@ def test_get_gives_the_bytes_also_on_a_terminal(
     assert ctl.raw.startswith(b"KEY")
 
 
-def test_health_and_status_ask_the_members_in_the_environment(
-    ctl: Terminal, running: Running
+def test_health_and_status_query_the_members_in_the_environment(
+    ctl: Terminal, running: RunningCluster
 ) -> None:
     assert ctl.run("health") == exit_codes.OK
     assert [line.split("\t")[0] for line in ctl.out.splitlines()] == running.cluster.endpoints
@@ -161,23 +165,21 @@ def test_health_and_status_ask_the_members_in_the_environment(
     assert ctl.run("health", "--admin", "127.0.0.1:1") == exit_codes.UNREACHABLE
 
 
-def test_a_full_disk_under_the_answer_is_a_failure_with_a_sentence(
-    ctl: Terminal, running: Running
+def test_full_disk_for_output_gives_an_error_message(
+    ctl: Terminal, running: RunningCluster
 ) -> None:
     ctl.run("put", "k", "v")
-    for words in (["get", "k"], ["scan"], ["status"]):
+    for args in (["get", "k"], ["scan"], ["status"]):
         with Path("/dev/full").open("wb") as full:
             done = subprocess.run(
-                [sys.executable, "-m", "neuro.cli.main", "ctl", *words],
+                [sys.executable, "-m", "neuro.cli.main", "ctl", *args],
                 stdout=full, stderr=subprocess.PIPE, text=True, check=False,
             )  # fmt: skip
         assert done.returncode == exit_codes.FAILED
         assert done.stderr == "error: cannot write the output: No space left on device\n"
 
 
-def test_a_file_in_the_place_of_a_directory_is_a_failure_with_a_sentence(
-    ctl: Terminal, tmp_path: Path
-) -> None:
+def test_file_instead_of_directory_gives_an_error_message(ctl: Terminal, tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.touch()
     assert ctl.run("ca", "init", str(file)) == exit_codes.FAILED

@@ -39,7 +39,7 @@ async def read_keys(directory: Path) -> list[str]:
     return [key for key, _ in page.items]
 
 
-def test_a_whole_directory_is_verified_and_a_damaged_one_refused(
+def test_a_complete_directory_is_verified_and_a_corrupt_one_rejected(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["ctl", "wal", "verify", str(directory), "-o", "json"]) == exit_codes.OK
@@ -76,14 +76,12 @@ def test_a_dump_escapes_what_is_no_text_once(
     assert any("\\x" in preview for preview in shown)
 
 
-def test_a_rescue_wants_to_be_confirmed(
-    directory: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    words = ["ctl", "cluster", "force-new", str(directory), "--cluster-id", "new"]
-    assert main(words) == exit_codes.USAGE
+def test_rescue_requires_confirmation(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    args = ["ctl", "cluster", "force-new", str(directory), "--cluster-id", "new"]
+    assert main(args) == exit_codes.USAGE
     assert main(["ctl", "wal", "verify", str(directory), "-o", "json"]) == exit_codes.OK
     assert json.loads(capsys.readouterr().out)["cluster_id"] == "test"
-    assert main([*words, "--yes", "-o", "json"]) == exit_codes.OK
+    assert main([*args, "--yes", "-o", "json"]) == exit_codes.OK
     assert json.loads(capsys.readouterr().out) == {"cluster_id": "new", "node": 1}
 
 
@@ -91,14 +89,14 @@ def test_a_saved_snapshot_begins_a_new_cluster(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     backup, fresh = directory.parent / "backup", directory.parent / "fresh"
-    words = ["ctl", "snapshot", "restore", str(backup), str(fresh)]
-    assert main([*words, "--cluster-id", "test", "--node", "1"]) == exit_codes.OK
+    args = ["ctl", "snapshot", "restore", str(backup), str(fresh)]
+    assert main([*args, "--cluster-id", "test", "--node", "1"]) == exit_codes.OK
     assert asyncio.run(read_keys(fresh)) == ["a"]
-    assert main([*words, "--cluster-id", "test", "--node", "1"]) == exit_codes.FAILED
+    assert main([*args, "--cluster-id", "test", "--node", "1"]) == exit_codes.FAILED
 
 
 @pytest.mark.parametrize(
-    "words",
+    "args",
     [
         ["wal", "dump", "nowhere"],
         ["wal", "verify", "nowhere"],
@@ -106,13 +104,13 @@ def test_a_saved_snapshot_begins_a_new_cluster(
         ["snapshot", "restore", "nowhere", "empty", "--cluster-id", "x", "--node", "1"],
     ],
 )
-def test_what_is_not_there_is_a_failure_with_a_sentence(
-    words: list[str],
+def test_missing_path_gives_an_error_message(
+    args: list[str],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    assert main(["ctl", *words]) == exit_codes.FAILED
+    assert main(["ctl", *args]) == exit_codes.FAILED
     assert capsys.readouterr().err.startswith("error: ")
     assert not (tmp_path / "nowhere").exists()

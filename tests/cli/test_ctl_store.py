@@ -11,14 +11,14 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cluster.api.server import ClientApi
-from neuro.cluster.kv import KeyValueMachine, Op, make_payload
+from neuro.cluster.kv import KvStateMachine, Op, make_payload
 from neuro.cluster.pki.ca import issue_node, make_server_context
 from neuro.cluster.replica import Alarm, AlarmKind
 from neuro.cluster.replica import OutcomeUnknown as ReplicaOutcomeUnknown
-from neuro.raft import PeerPosition, ProgressState
+from neuro.raft import PeerStatus, ProgressState
 from neuro.raft.configuration import leave_joint
-from tests.cli.store_terminal import Running, Terminal
-from tests.cluster.member.memory_replica import MemoryGroup
+from tests.cli.store_terminal import RunningCluster, Terminal
+from tests.cluster.member.memory_replica import MemoryCluster
 
 
 def test_put_get_and_del_keep_bytes_as_they_are(ctl: Terminal) -> None:
@@ -49,7 +49,7 @@ def test_a_value_is_shown_in_each_format(ctl: Terminal) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("words", "code"),
+    ("args", "code"),
     [
         (["get", "nothing"], exit_codes.NOT_FOUND),
         (["del", "nothing"], exit_codes.NOT_FOUND),
@@ -72,34 +72,34 @@ def test_a_value_is_shown_in_each_format(ctl: Terminal) -> None:
     ],
 )
 def test_each_failure_has_its_exit_code_and_says_nothing_on_stdout(
-    ctl: Terminal, words: list[str], code: int
+    ctl: Terminal, args: list[str], code: int
 ) -> None:
-    assert ctl.run(*words) == code
+    assert ctl.run(*args) == code
     assert ctl.raw == b""
     assert ctl.error
 
 
 def test_a_write_that_may_have_happened_has_an_exit_code_of_its_own(
-    ctl: Terminal, running: Running
+    ctl: Terminal, running: RunningCluster
 ) -> None:
     running.cluster.group.replicas[0].fail_after = [ReplicaOutcomeUnknown("leadership was lost")]
     assert ctl.run("put", "k", "v") == exit_codes.UNKNOWN
     assert len(running.cluster.group.replicas[0].proposals) == 1
 
 
-def test_no_leader_in_time_is_a_timeout(ctl: Terminal, running: Running) -> None:
+def test_no_leader_in_time_is_a_timeout(ctl: Terminal, running: RunningCluster) -> None:
     running.cluster.group.leader = 0
     assert ctl.run("put", "k", "v", "--timeout", "200ms") == exit_codes.TIMEOUT
 
 
-def test_a_member_that_is_gone_is_passed_over(ctl: Terminal, running: Running) -> None:
+def test_dead_member_is_skipped(ctl: Terminal, running: RunningCluster) -> None:
     running.do(running.cluster.servers[0].close())
     assert ctl.run("put", "k", "v") == exit_codes.OK
     assert ctl.run("get", "k") == exit_codes.OK
     assert ctl.raw == b"v"
 
 
-def test_cas_and_txn_say_which_way_they_went(ctl: Terminal, tmp_path: Path) -> None:
+def test_cas_and_txn_report_the_branch_taken(ctl: Terminal, tmp_path: Path) -> None:
     assert ctl.run("cas", "lock", "me", "--absent") == exit_codes.OK
     assert ctl.run("cas", "lock", "you", "--absent") == exit_codes.COMPARE_FAILED
     assert ctl.run("cas", "lock", "you", "--expect", "me") == exit_codes.OK
@@ -123,9 +123,7 @@ def test_cas_and_txn_say_which_way_they_went(ctl: Terminal, tmp_path: Path) -> N
     assert ctl.run("txn", stdin=b"[]") == exit_codes.USAGE
 
 
-def test_scan_goes_through_all_pages_or_as_far_as_it_is_told(
-    ctl: Terminal, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_scan_paginates_up_to_its_limit(ctl: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("neuro.cli.ctl.kv.PAGE_SIZE", 3)
     for number in range(8):
         ctl.run("put", f"k{number}", "v")
@@ -140,30 +138,30 @@ def test_scan_goes_through_all_pages_or_as_far_as_it_is_told(
     assert ctl.out.split()[0] == "8"
 
 
-def test_watch_prints_each_change_and_goes_on_at_another_member(
-    ctl: Terminal, running: Running
+def test_watch_prints_each_change_and_continues_at_another_member(
+    ctl: Terminal, running: RunningCluster
 ) -> None:
     for number in range(3):
         ctl.run("put", f"k{number}", "v")
     ctl.run("del", "k1")
     assert ctl.run("watch", "k", "--prefix", "--from", "1", "--count", "4") == exit_codes.OK
     assert ctl.out == "1\tput\tk0\tv\n2\tput\tk1\tv\n3\tput\tk2\tv\n4\tdelete\tk1\t\n"
-    server, group = running.cluster.servers[0], running.cluster.group
+    server, cluster = running.cluster.servers[0], running.cluster.group
 
     async def move() -> None:
         while not server.connection_count:
             await asyncio.sleep(0.01)
         await server.close()
-        group.commit(make_payload(Op.PUT, "k9", b"v", 0))
+        cluster.commit(make_payload(Op.PUT, "k9", b"v", 0))
 
     moving = asyncio.run_coroutine_threadsafe(move(), running.loop)
-    words = ["watch", "k", "--prefix", "--from", "4", "--count", "2", "-o", "jsonl"]
-    assert ctl.run(*words) == exit_codes.OK
+    args = ["watch", "k", "--prefix", "--from", "4", "--count", "2", "-o", "jsonl"]
+    assert ctl.run(*args) == exit_codes.OK
     assert [json.loads(line)["revision"] for line in ctl.out.splitlines()] == [4, 5]
     moving.result(10)
 
 
-def test_leases_by_hand(ctl: Terminal) -> None:
+def test_lease_commands_work(ctl: Terminal) -> None:
     ctl.run("lease", "grant", "30s")
     lease = ctl.out.strip()
     assert ctl.run("put", "k", "v", "--lease", lease) == exit_codes.OK
@@ -178,7 +176,7 @@ def test_leases_by_hand(ctl: Terminal) -> None:
 
 
 def test_members_are_listed_added_promoted_replaced_removed(
-    ctl: Terminal, running: Running
+    ctl: Terminal, running: RunningCluster
 ) -> None:
     running.cluster.group.leader = 2
     assert ctl.run("members", "list") == exit_codes.OK
@@ -193,42 +191,42 @@ def test_members_are_listed_added_promoted_replaced_removed(
 
 
 def test_an_old_member_leaves_when_the_new_one_has_everything(
-    ctl: Terminal, running: Running
+    ctl: Terminal, running: RunningCluster
 ) -> None:
-    group = running.cluster.group
-    group.leader = 2
-    words = ["members", "replace", "3", "4", "h:7004", "h:3004"]
-    assert ctl.run(*words, "--wait", "0s") == exit_codes.TIMEOUT
+    cluster = running.cluster.group
+    cluster.leader = 2
+    args = ["members", "replace", "3", "4", "h:7004", "h:3004"]
+    assert ctl.run(*args, "--wait", "0s") == exit_codes.TIMEOUT
     assert "neurocache ctl members remove 4" in ctl.error
-    assert (group.configuration.voters, group.configuration.learners) == ((1, 2, 3), (4,))
-    group.peers = [PeerPosition(4, ProgressState.PROBE, 0, 9_000)]
-    assert ctl.run(*words, "--wait", "100ms") == exit_codes.TIMEOUT
+    assert (cluster.configuration.voters, cluster.configuration.learners) == ((1, 2, 3), (4,))
+    cluster.peers = [PeerStatus(4, ProgressState.PROBE, 0, 9_000)]
+    assert ctl.run(*args, "--wait", "100ms") == exit_codes.TIMEOUT
     assert "it is not responding" in ctl.error
-    assert group.configuration.voters == (1, 2, 3)
-    group.peers = [PeerPosition(4, ProgressState.REPLICATE, group.index, 0)]
-    assert ctl.run(*words) == exit_codes.OK
-    assert group.configuration.voters == (1, 2, 4)
-    assert group.configuration.removed == (3,)
-    group.configuration = leave_joint(group.configuration)
-    assert ctl.run(*words) == exit_codes.FAILED
+    assert cluster.configuration.voters == (1, 2, 3)
+    cluster.peers = [PeerStatus(4, ProgressState.REPLICATE, cluster.index, 0)]
+    assert ctl.run(*args) == exit_codes.OK
+    assert cluster.configuration.voters == (1, 2, 4)
+    assert cluster.configuration.removed == (3,)
+    cluster.configuration = leave_joint(cluster.configuration)
+    assert ctl.run(*args) == exit_codes.FAILED
     assert "node 3 is not a member" in ctl.error
 
 
-def test_status_and_health_speak_of_each_endpoint(ctl: Terminal, running: Running) -> None:
+def test_status_and_health_report_each_endpoint(ctl: Terminal, running: RunningCluster) -> None:
     ctl.run("put", "k", "v")
     assert ctl.run("status", "--endpoints", running.endpoints, "-o", "json") == exit_codes.OK
     assert [row["role"] for row in ctl.document] == ["leader", "follower", "follower"]
     assert len({row["state_hash"] for row in ctl.document}) == 1
     assert ctl.run("health", "--endpoints", running.endpoints) == exit_codes.OK
     running.do(running.cluster.servers[2].close())
-    words = ["--endpoints", running.endpoints, "--timeout", "2s"]
-    assert ctl.run("status", *words) == exit_codes.UNREACHABLE
+    args = ["--endpoints", running.endpoints, "--timeout", "2s"]
+    assert ctl.run("status", *args) == exit_codes.UNREACHABLE
     assert ctl.out.splitlines()[2].split()[1] == "cluster_unreachable"
-    assert ctl.run("health", *words) == exit_codes.UNHEALTHY
+    assert ctl.run("health", *args) == exit_codes.UNHEALTHY
     assert [line.split("\t")[1] for line in ctl.out.splitlines()] == ["yes", "yes", "no"]
 
 
-def test_alarms_are_an_exit_code_too(ctl: Terminal, running: Running) -> None:
+def test_alarms_are_an_exit_code_too(ctl: Terminal, running: RunningCluster) -> None:
     assert ctl.run("alarm") == exit_codes.OK
     running.cluster.group.replicas[0].present_alarms = (Alarm(2, AlarmKind.NO_SPACE),)
     assert ctl.run("alarm") == exit_codes.UNHEALTHY
@@ -240,7 +238,7 @@ def test_a_saved_snapshot_is_the_whole_state(ctl: Terminal, tmp_path: Path) -> N
     file = tmp_path / "state"
     assert ctl.run("snapshot", "save", str(file)) == exit_codes.OK
     assert file.stat().st_mode & 0o777 == 0o600
-    machine = KeyValueMachine()
+    machine = KvStateMachine()
     machine.restore([file.read_bytes()])
     record = machine.get("k")
     assert record is not None
@@ -262,8 +260,8 @@ def test_history_is_compacted_by_hand(ctl: Terminal) -> None:
 
 
 @pytest.mark.slow
-def test_certificates_made_by_ctl_open_a_port_that_asks_for_them(
-    ctl: Terminal, running: Running, tmp_path: Path
+def test_certificates_made_by_ctl_work_for_mutual_tls(
+    ctl: Terminal, running: RunningCluster, tmp_path: Path
 ) -> None:
     directory = str(tmp_path)
     assert ctl.run("ca", "init", directory) == exit_codes.OK
@@ -271,18 +269,18 @@ def test_certificates_made_by_ctl_open_a_port_that_asks_for_them(
     assert ctl.run("ca", "issue", directory, "--node", "1", "-o", "json") == exit_codes.OK
     assert ctl.run("ca", "issue", directory, "--client", "bob", "-o", "json") == exit_codes.OK
     client = ctl.document
-    group = MemoryGroup()
+    cluster = MemoryCluster()
     tls = make_server_context(issue_node(tmp_path, 2))
-    server = ClientApi(group.replicas[0], group.replicas[0].machine)
+    server = ClientApi(cluster.replicas[0], cluster.replicas[0].machine)
 
     async def start() -> int:
         return (await server.start("127.0.0.1", 0, tls=tls))[1]
 
     endpoint = f"127.0.0.1:{running.do(start())}"
     files = ",".join(client[name] for name in ("ca", "certificate", "key"))
-    words = ["--endpoints", endpoint]
-    assert ctl.run("put", "k", "v", *words, "--tls", files) == exit_codes.OK
-    assert ctl.run("get", "k", *words, "--timeout", "1s") != exit_codes.OK
+    args = ["--endpoints", endpoint]
+    assert ctl.run("put", "k", "v", *args, "--tls", files) == exit_codes.OK
+    assert ctl.run("get", "k", *args, "--timeout", "1s") != exit_codes.OK
     running.do(server.close())
     for whose in (["--node", "1"], ["--client", "bob"], ["--certificate", client["certificate"]]):
         assert ctl.run("ca", "revoke", directory, *whose, "-o", "json") == exit_codes.OK
@@ -291,11 +289,11 @@ def test_certificates_made_by_ctl_open_a_port_that_asks_for_them(
     assert len((tmp_path / "revoked").read_text().splitlines()) == 2
 
 
-@pytest.mark.parametrize("words", [["--help"], ["cas", "--help"], ["members", "add", "--help"]])
-def test_help_tells_of_every_verb(ctl: Terminal, words: list[str]) -> None:
-    assert ctl.run(*words) == exit_codes.OK
+@pytest.mark.parametrize("args", [["--help"], ["cas", "--help"], ["members", "add", "--help"]])
+def test_help_lists_every_subcommand(ctl: Terminal, args: list[str]) -> None:
+    assert ctl.run(*args) == exit_codes.OK
     assert "Usage: neurocache ctl" in ctl.out
-    if words == ["--help"]:
+    if args == ["--help"]:
         for verb in (
             "put", "get", "del", "cas", "txn", "scan", "watch", "lease", "status", "health",
             "members", "snapshot", "alarm", "ca", "compact",
@@ -305,16 +303,14 @@ def test_help_tells_of_every_verb(ctl: Terminal, words: list[str]) -> None:
 
 
 @pytest.mark.slow
-def test_a_member_is_replaced_however_long_the_group_has_no_leader(
-    ctl: Terminal, running: Running
-) -> None:
+def test_member_replacement_waits_for_a_leader(ctl: Terminal, running: RunningCluster) -> None:
     """The command retries for the `--wait` duration, although each request times out sooner."""
-    group = running.cluster.group
-    group.leader = 0
-    group.peers = [PeerPosition(4, ProgressState.REPLICATE, group.index, 0)]
-    election = threading.Timer(1.5, setattr, (group, "leader", 2))
+    cluster = running.cluster.group
+    cluster.leader = 0
+    cluster.peers = [PeerStatus(4, ProgressState.REPLICATE, cluster.index, 0)]
+    election = threading.Timer(1.5, setattr, (cluster, "leader", 2))
     election.start()
-    words = ["members", "replace", "3", "4", "h:7004", "h:3004", "--timeout", "300ms"]
-    assert ctl.run(*words, "--wait", "60s") == exit_codes.OK
+    args = ["members", "replace", "3", "4", "h:7004", "h:3004", "--timeout", "300ms"]
+    assert ctl.run(*args, "--wait", "60s") == exit_codes.OK
     assert "trying again" in ctl.error
-    assert group.configuration.voters == (1, 2, 4)
+    assert cluster.configuration.voters == (1, 2, 4)

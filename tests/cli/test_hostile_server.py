@@ -25,7 +25,11 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[st
     secret.write_text("a-secret-that-looks-like-a-token")
     secret.chmod(0o600)
     config = load_config({"--data": str(tmp_path / "chosen")}, {}, directory=tmp_path).describe()
-    refusal = {"code": "no_token", "error": "\x1b]0;title\x07\x9b2J\rx", "token_file": str(secret)}
+    rejection = {
+        "code": "no_token",
+        "error": "\x1b]0;title\x07\x9b2J\rx",
+        "token_file": str(secret),
+    }
     received = list[str]()
 
     class Handler(BaseHTTPRequestHandler):
@@ -35,7 +39,7 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[st
             is_config = self.path == "/api/v1/config"
             self.send_response(200 if is_config else 403)
             self.end_headers()
-            self.wfile.write(json.dumps(config if is_config else refusal).encode())
+            self.wfile.write(json.dumps(config if is_config else rejection).encode())
 
         do_POST = do_GET  # noqa: N815
 

@@ -20,18 +20,18 @@ import pytest
 from neuro.cli.main import main
 from neuro.cli.setup.install_layout import write_file
 from neuro.cli.setup.service import let_group_read
-from neuro.testbed.process import find_strays
+from neuro.testbed.process import find_orphans
 from neuro.units import Address
 from tests.nodes.node_process import request, wait_until
 from tests.nodes.program import SOURCES
-from tests.nodes.recording_origin import RecordingOrigin, whole
+from tests.nodes.recording_origin import RecordingOrigin, build_response
 from tests.ports import reserve_port, reserve_ports
 from tests.server.test_clock_step import DAY_S, clock, step  # noqa: F401  (a fixture)
 
 HOST = "www.example.org"
 
 
-class Machine:
+class Host:
     """A simulated host. Its commands run in this process and its node in a subprocess."""
 
     def __init__(self, place: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -43,9 +43,9 @@ class Machine:
         self.words += ["--edge", str(self.edge), "--admin", str(self.admin)]
         self.words += ["--port", str(self.port), "--cache-size", "16MiB", "--no-prediction"]
 
-    def run(self, *words: str, code: int = 0) -> str:
-        own = ["--config", str(self.file)] if words[0] == "ctl" else self.words
-        found = main([*words, *own])
+    def run(self, *args: str, code: int = 0) -> str:
+        own = ["--config", str(self.file)] if args[0] == "ctl" else self.words
+        found = main([*args, *own])
         said = "".join(self._capsys.readouterr())
         assert found == code, said
         return said
@@ -55,27 +55,27 @@ class Machine:
         return self.run("up", "--site", site, "--address", "127.0.0.1", "--tls", "off", code=code)
 
     def get(self, path: str) -> str:
-        status, fields, _ = request(self.edge, "GET", path, headers={"Host": HOST})
+        status, headers, _ = request(self.edge, "GET", path, headers={"Host": HOST})
         assert status == 200
-        return fields["cache-status"]
+        return headers["cache-status"]
 
-    def ask(self, path: str = "/api/v1/status") -> Any:
+    def get_json(self, path: str = "/api/v1/status") -> Any:
         return json.loads(request(self.admin, "GET", path)[2])
 
     def list_kinds(self) -> dict[int, str]:
-        return {each["node"]: each["kind"] for each in self.ask()["store"]["members"]}
+        return {each["node"]: each["kind"] for each in self.get_json()["store"]["members"]}
 
     def kill(self) -> None:
-        for process in find_strays(self.place, "serve"):
+        for process in find_orphans(self.place, "serve"):
             process.kill()
 
 
 @pytest.fixture
-def rent(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Callable[[], Machine]]:
-    machines: list[Machine] = []
+def new_host(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Callable[[], Host]]:
+    machines: list[Host] = []
 
-    def make() -> Machine:
-        machines.append(Machine(tmp_path / str(len(machines) + 1), capsys))
+    def make() -> Host:
+        machines.append(Host(tmp_path / str(len(machines) + 1), capsys))
         return machines[-1]
 
     yield make
@@ -88,12 +88,14 @@ def find_tokens(said: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
-    rent: Callable[[], Machine],
+def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
+    new_host: Callable[[], Host],
 ) -> None:
-    first, second, witness, spare = (rent() for _ in range(4))
+    first, second, witness, spare = (new_host() for _ in range(4))
     with RecordingOrigin() as origin:
-        origin.default = lambda asked: asked.send(whole(b"page", b"Cache-Control: max-age=600"))
+        origin.default = lambda requested: requested.send(
+            build_response(b"page", b"Cache-Control: max-age=600")
+        )
         for_second, unused = find_tokens(first.up(origin.url))
         first.get("/before")
         # An object that was requested only once is not used for cache warming.
@@ -114,7 +116,7 @@ def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
         assert "node 3 is a witness" in witness.run("join", token)
         assert "witness" in witness.run("ctl", "purge", "--all", code=2)
         first.kill()
-        wait_until(lambda: second.ask()["store"]["leader"] == 2, "another leader")
+        wait_until(lambda: second.get_json()["store"]["leader"] == 2, "another leader")
         second.run("ctl", "purge", f"http://{HOST}/before", "--timeout", "60s")
         second.get("/before")
         assert "; hit" in second.get("/before")
@@ -128,24 +130,24 @@ def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
 
 
 @pytest.mark.slow
-def test_nothing_that_can_be_found_out_spends_an_invitation(
-    rent: Callable[[], Machine],
+def test_detectable_errors_do_not_consume_a_join_token(
+    new_host: Callable[[], Host],
     clock: Path,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    first, second = rent(), rent()
+    first, second = new_host(), new_host()
     with monkeypatch.context() as right:
         right.delenv("LD_PRELOAD")
         token, _ = find_tokens(first.up("http://127.0.0.1:1"))
     step(clock, wall_s=-2 * DAY_S)
-    words = [*SOURCES, "join", "-", *second.words]
+    args = [*SOURCES, "join", "-", *second.words]
     line = f"neurocache join {token}\n"
-    ran = subprocess.run(words, input=line, capture_output=True, text=True, check=False)
+    ran = subprocess.run(args, input=line, capture_output=True, text=True, check=False)
     assert "this host's clock is 2d behind the cluster's" in ran.stderr
     with socket.create_server(("127.0.0.1", second.port + 2)):
         assert "--port" in second.run("join", token, code=1)
     assert "part of the cluster configuration" in second.run("join", token, "--tls", "off", code=2)
-    exposed = rent()
+    exposed = new_host()
     exposed.words[exposed.words.index("--admin") + 1] = f"0.0.0.0:{exposed.admin.port}"
     assert "`--insecure`" in exposed.run("join", token, code=2)
     said = second.run("join", token[:-3], code=1)
@@ -159,16 +161,16 @@ def test_nothing_that_can_be_found_out_spends_an_invitation(
     assert (second.place / "data/tls/node.key").stat().st_mode & 0o777 == 0o600
 
 
-def test_up_writes_nothing_where_it_is_wrong_and_nothing_over_another_node(
-    rent: Callable[[], Machine],
+def test_up_writes_nothing_on_error_and_never_overwrites_a_node(
+    new_host: Callable[[], Host],
 ) -> None:
-    machine = rent()
-    words = ("up", "--address", "127.0.0.1", "--site")
-    assert "the private name" in machine.run(*words, "shop.internal=http://10.0.0.9", code=2)
-    assert "sets it automatically" in machine.run(*words, f"{HOST}=http://a", "--id", "2", code=2)
+    machine = new_host()
+    args = ("up", "--address", "127.0.0.1", "--site")
+    assert "the private name" in machine.run(*args, "shop.internal=http://10.0.0.9", code=2)
+    assert "sets it automatically" in machine.run(*args, f"{HOST}=http://a", "--id", "2", code=2)
     machine.words[machine.words.index("--edge") + 1] = f"0.0.0.0:{machine.edge.port}"
     for source in ("auto", "off"):
-        said = machine.run(*words, f"{HOST}=http://a", "--tls", source, code=2)
+        said = machine.run(*args, f"{HOST}=http://a", "--tls", source, code=2)
         assert "`--tls acme`" in said and "`--insecure`" in said
     assert not machine.place.exists()
     machine.place.mkdir()
@@ -177,10 +179,10 @@ def test_up_writes_nothing_where_it_is_wrong_and_nothing_over_another_node(
     assert machine.file.read_text() == text
 
 
-def test_the_lines_of_a_machine_that_is_insecure_say_so(
-    rent: Callable[[], Machine], monkeypatch: pytest.MonkeyPatch
+def test_join_commands_of_an_insecure_node_are_marked(
+    new_host: Callable[[], Host], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, second = rent(), rent()
+    first, second = new_host(), new_host()
     first.words.append("--insecure")
     line, _ = re.findall(r"^neurocache join .*", first.up("http://127.0.0.1:1"), re.MULTILINE)
     assert line.split()[3:] == ["--insecure"]
@@ -188,9 +190,9 @@ def test_the_lines_of_a_machine_that_is_insecure_say_so(
     assert "node 2 is a voter" in second.run("join", "-")
 
 
-def test_the_group_of_the_service_may_read_a_secret_file_and_not_write_it(tmp_path: Path) -> None:
-    group = 54_321 if os.geteuid() == 0 else os.getegid()
+def test_service_gid_may_read_but_not_write_a_secret_file(tmp_path: Path) -> None:
+    cluster = 54_321 if os.geteuid() == 0 else os.getegid()
     write_file(file := tmp_path / "first.toml", b"", 0o600)
-    let_group_read(file, group)
+    let_group_read(file, cluster)
     found = file.stat()
-    assert (found.st_uid, found.st_gid, found.st_mode & 0o777) == (os.geteuid(), group, 0o640)
+    assert (found.st_uid, found.st_gid, found.st_mode & 0o777) == (os.geteuid(), cluster, 0o640)

@@ -39,29 +39,29 @@ def free_ports() -> list[str]:
     return [word for flag in flags for word in (flag, f"127.0.0.1:{reserve_port()}")]
 
 
-def run(capsys: pytest.CaptureFixture[str], *words: str) -> tuple[int, str]:
-    code = main(words)
+def run(capsys: pytest.CaptureFixture[str], *args: str) -> tuple[int, str]:
+    code = main(args)
     return code, capsys.readouterr().out
 
 
-def test_doctor_names_what_is_wrong_and_what_mends_it(
+def test_doctor_reports_problems_and_fixes(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    words = ["doctor", "--data", str(tmp_path / "data"), *free_ports()]
+    args = ["doctor", "--data", str(tmp_path / "data"), *free_ports()]
     closed = f"http://127.0.0.1:{reserve_port()}"
-    code, text = run(capsys, *words, "--origin", closed, "--json")
+    code, text = run(capsys, *args, "--origin", closed, "--json")
     found = {finding["subject"]: finding for finding in json.loads(text)}
     assert code == exit_codes.FAILED
     assert found["origin"]["level"] == "fail"
     assert closed in found["origin"]["fix"]
     with socket.create_server(("127.0.0.1", 0)) as origin:
         url = f"http://127.0.0.1:{origin.getsockname()[1]}"
-        code, text = run(capsys, *words, "--origin", url)
+        code, text = run(capsys, *args, "--origin", url)
     assert code == exit_codes.OK, text
     assert re.search(r"^ok +origin +", text, re.MULTILINE)
 
 
-def test_doctor_asks_nobody_to_close_a_folder_that_others_share(tmp_path: Path) -> None:
+def test_doctor_does_not_advise_restricting_a_shared_directory(tmp_path: Path) -> None:
     for mode, fix in ((0o1777, f"--data {tmp_path}/neurocache"), (0o755, f"chmod 700 {tmp_path}")):
         tmp_path.chmod(mode)
         config = load_config({"--data": str(tmp_path)}, {}, directory=tmp_path).config
@@ -69,11 +69,13 @@ def test_doctor_asks_nobody_to_close_a_folder_that_others_share(tmp_path: Path) 
         assert fix in found.fix
 
 
-def test_doctor_names_who_has_the_port(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    words = ["doctor", "--json", "--data", str(tmp_path), *free_ports()]
+def test_doctor_names_the_process_that_holds_the_port(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    args = ["doctor", "--json", "--data", str(tmp_path), *free_ports()]
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        code, text = run(capsys, *words, "--edge", f"127.0.0.1:{port}")
+        code, text = run(capsys, *args, "--edge", f"127.0.0.1:{port}")
     (finding,) = (row for row in json.loads(text) if row["subject"] == f"port {port}")
     assert code == exit_codes.FAILED
     assert f"pid {os.getpid()} " in finding["text"]
@@ -85,12 +87,12 @@ def test_doctor_counts_open_files_as_the_node_does(
 ) -> None:
     """A tunnel has a second connection, to the origin."""
     monkeypatch.setattr("resource.getrlimit", lambda _: (23_000, 23_000))
-    words = ["doctor", "--data", str(tmp_path), *free_ports()]
-    assert "LimitNOFILE=26624" in run(capsys, *words, "--edge-tunnels-max", "4096")[1]
-    assert "sufficient for all connections" in run(capsys, *words, "--edge-tunnels-max", "100")[1]
+    args = ["doctor", "--data", str(tmp_path), *free_ports()]
+    assert "LimitNOFILE=26624" in run(capsys, *args, "--edge-tunnels-max", "4096")[1]
+    assert "sufficient for all connections" in run(capsys, *args, "--edge-tunnels-max", "100")[1]
 
 
-def test_doctor_lists_each_fault_of_the_configuration(
+def test_doctor_lists_each_configuration_error(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     (tmp_path / "neurocache.toml").write_text("[node]\nid = 0\nmemroy = '1GiB'\n")
@@ -102,7 +104,7 @@ def test_doctor_lists_each_fault_of_the_configuration(
     ]
 
 
-def test_doctor_looks_at_the_certificates_that_clients_get(tmp_path: Path) -> None:
+def test_doctor_checks_site_certificates(tmp_path: Path) -> None:
     good = issue("a", names=("a.test",))
     late = issue("b", names=("b.test",), days=0.1)
     over = issue("c", names=("c.test",), days=-3)
@@ -114,17 +116,17 @@ def test_doctor_looks_at_the_certificates_that_clients_get(tmp_path: Path) -> No
     assert [finding.level for finding in check_https(config)] == ["fail"]
 
 
-def test_doctor_looks_at_the_certificates_of_members(tmp_path: Path) -> None:
+def test_doctor_checks_member_certificates(tmp_path: Path) -> None:
     write(tmp_path / "ca.pem", issue("ca", is_authority=True).pem)
     own = issue("node-1", days=0.1)
     write(tmp_path / "own.key", own.key_pem())
     write(tmp_path / "own.pem", own.pem)
-    words = {
+    args = {
         "--cluster-tls-ca": "ca.pem",
         "--cluster-tls-cert": "own.pem",
         "--cluster-tls-key": "own.key",
     }
-    config = load_config(words, {}, directory=tmp_path).config
+    config = load_config(args, {}, directory=tmp_path).config
     for text, levels in (
         (own.pem, ["warn", "ok"]),
         (issue("node-1", days=-3).pem, ["fail", "ok"]),
@@ -134,7 +136,7 @@ def test_doctor_looks_at_the_certificates_of_members(tmp_path: Path) -> None:
         assert [finding.level for finding in check_certificates(config)] == levels
 
 
-def test_doctor_tells_what_the_acme_server_said(
+def test_doctor_shows_the_acme_server_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     facts = {"name": "a.test", "has_certificate": False, "failures": 1}
@@ -173,14 +175,14 @@ def test_doctor_names_members_that_are_silent_or_run_an_older_build(
     assert all("node 2" in finding.text for finding in found if finding.level == "warn")
 
 
-def test_a_bug_report_names_nobody(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    words = ["--data", str(tmp_path / "data"), *free_ports(), "--origin", "http://shop.secret.test"]
-    words += ["--trusted-proxies", "203.0.113.7", "--cache-size", "96MiB"]
+def test_bug_report_is_anonymized(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    args = ["--data", str(tmp_path / "data"), *free_ports(), "--origin", "http://shop.secret.test"]
+    args += ["--trusted-proxies", "203.0.113.7", "--cache-size", "96MiB"]
     Path("neurocache.toml").write_text(
         "[[site]]\nhosts = ['edge.secret.test']\norigins = ['http://secretbox:3000']\n"
         "[[site.request_headers]]\nset = { X-Api-Key = 'secret-of-the-origin' }\n"
     )
-    run(capsys, "doctor", "--bundle", "report.tar.gz", *words)
+    run(capsys, "doctor", "--bundle", "report.tar.gz", *args)
     archive = Path("report.tar.gz")
     assert archive.stat().st_mode & 0o077 == 0
     with tarfile.open(archive) as opened:
@@ -220,14 +222,14 @@ def test_names_become_numbers(text: str, expected: str) -> None:
 def test_info_shows_where_everything_is(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     (tmp_path / "neurocache.toml").write_text("[node]\ndata_dir = 'here'\n")
     code, text = run(capsys, "info", "--json")
-    places = json.loads(text)
+    paths = json.loads(text)
     assert code == exit_codes.OK
-    assert places["configuration"] == str(tmp_path / "neurocache.toml")
-    assert places["cached objects"] == str(tmp_path / "here" / "arena")
+    assert paths["configuration"] == str(tmp_path / "neurocache.toml")
+    assert paths["cached objects"] == str(tmp_path / "here" / "arena")
     assert "(missing)" in run(capsys, "info")[1]
 
 
-def test_the_file_of_init_is_valid_with_and_without_its_signs(tmp_path: Path) -> None:
+def test_init_file_is_valid_commented_and_uncommented(tmp_path: Path) -> None:
     text = render_file({}, wants_all=True)
     assert tomllib.loads(text) == {section: {} for section in {o.section for o in OPTIONS}}
     values = {
@@ -253,8 +255,8 @@ def test_the_file_of_init_is_valid_with_and_without_its_signs(tmp_path: Path) ->
 
 def test_config_init_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> None:
     admin = f"127.0.0.1:{reserve_port()}"
-    words = ("--admin", admin, "--origin", "http://127.0.0.1:9", "--threads", "2")
-    assert run(capsys, "config", "init", "mine.toml", *words)[0] == exit_codes.OK
+    args = ("--admin", admin, "--origin", "http://127.0.0.1:9", "--threads", "2")
+    assert run(capsys, "config", "init", "mine.toml", *args)[0] == exit_codes.OK
     sections = tomllib.loads(Path("mine.toml").read_text())
     assert {name: keys for name, keys in sections.items() if keys} == {
         "edge": {"threads": 2},
@@ -281,7 +283,7 @@ def test_a_recipe_s_page_shows_the_lines_that_config_init_writes(
 
 def test_a_recipe_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> None:
     admin = f"127.0.0.1:{reserve_port()}"
-    words = (
+    args = (
         "--admin",
         admin,
         "--origin",
@@ -291,7 +293,7 @@ def test_a_recipe_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> No
         "--purge-from",
         "10.0.0.5",
     )
-    assert run(capsys, "config", "init", "--for", "wordpress", *words)[0] == exit_codes.OK
+    assert run(capsys, "config", "init", "--for", "wordpress", *args)[0] == exit_codes.OK
     tables = tomllib.loads(Path("neurocache.toml").read_text())
     (site,) = tables.pop("site")
     assert (site["origins"], site["origin_host"]) == (["https://10.0.0.5"], "example.org")

@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.slow
 
 
-def start_ctl(node: ServedNode, *words: str) -> subprocess.Popen[str]:
-    command = [sys.executable, "-m", "neuro.cli.main", "ctl", *words, "--admin", str(node.admin)]
+def start_ctl(node: ServedNode, *args: str) -> subprocess.Popen[str]:
+    command = [sys.executable, "-m", "neuro.cli.main", "ctl", *args, "--admin", str(node.admin)]
     return subprocess.Popen(
         command,
         env=clean_environment(),
@@ -43,17 +43,17 @@ def start_ctl(node: ServedNode, *words: str) -> subprocess.Popen[str]:
 
 
 @contextmanager
-def asking(node: ServedNode) -> Iterator[None]:
+def background_traffic(node: ServedNode) -> Iterator[None]:
     """Request an existing and a missing URL continuously until the block ends."""
     stop = threading.Event()
 
-    def ask() -> None:
+    def send_request() -> None:
         while not stop.is_set():
             request(node.edge, "GET", "/fresh?secret=1")
             request(node.edge, "POST", "/other", b"x")
             stop.wait(0.01)
 
-    thread = threading.Thread(target=ask)
+    thread = threading.Thread(target=send_request)
     thread.start()
     try:
         yield
@@ -74,7 +74,7 @@ def test_a_running_node_is_watched(tmp_path: Path) -> None:
         wait_until(functools.partial(is_hit, node), "the fill has completed")
         # The first miss is over, but a busy node may log it late.
         wait_until(lambda: file.exists() and "GET" in file.read_text(), "the first line")
-        with asking(node):
+        with background_traffic(node):
             watchers = {
                 "hits": start_ctl(
                     node, "log", "--cache-status", "HIT", "--limit", "3", "-o", "jsonl"
@@ -105,7 +105,7 @@ def test_a_running_node_is_watched(tmp_path: Path) -> None:
 
 def test_a_node_that_writes_no_access_log_is_followed_all_the_same(tmp_path: Path) -> None:
     with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
-        with asking(node):
+        with background_traffic(node):
             watchers = {
                 "hits": start_ctl(node, "log", "--limit", "2", "-o", "jsonl"),
                 "top": start_ctl(node, "top", "--once", "--interval", "3s", "-o", "json"),
@@ -144,8 +144,8 @@ def test_the_access_log_is_switched_on_and_off_by_a_reload(tmp_path: Path) -> No
 
 
 def reload(node: ServedNode) -> int:
-    fields = {"X-NeuroCache-Action": "1"}
-    return request(node.admin, "POST", "/api/v1/config/reload", headers=fields)[0]
+    headers = {"X-NeuroCache-Action": "1"}
+    return request(node.admin, "POST", "/api/v1/config/reload", headers=headers)[0]
 
 
 def metric(node: ServedNode, name: str) -> float:
@@ -157,13 +157,13 @@ def metric(node: ServedNode, name: str) -> float:
     )
 
 
-def test_every_line_of_the_access_log_has_a_word_and_a_reason(tmp_path: Path) -> None:
+def test_every_access_log_line_has_a_cache_status_and_a_reason(tmp_path: Path) -> None:
     file = tmp_path / "access.log"
     log = ["--access-log", "--access-log-file", str(file), "--access-log-format", "json"]
     log += ["--no-cluster", "--local-writes"]
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *log) as node:
         # Each request with its allowed cache statuses.
-        asked: list[tuple[str, str, dict[str, str], set[str]]] = [
+        cases: list[tuple[str, str, dict[str, str], set[str]]] = [
             ("GET", "/fresh", {}, {"MISS"}),
             ("GET", "/fresh", {}, {"HIT"}),
             ("HEAD", "/fresh", {}, {"HIT"}),
@@ -184,13 +184,13 @@ def test_every_line_of_the_access_log_has_a_word_and_a_reason(tmp_path: Path) ->
             text = file.read_text(encoding="utf-8") if file.exists() else ""
             return [json.loads(line) for line in text.split("\n")[:-1]]
 
-        for count, (method, path, headers, _) in enumerate(asked, 1):
+        for count, (method, path, headers, _) in enumerate(cases, 1):
             request(node.edge, method, path, b"x" if method == "PUT" else None, headers)
             # A client may get its response, and another client the next, before the first request
             # is logged.
             wait_until(lambda count=count: len(lines()) >= count, f"line {count}")  # type: ignore[misc]
         found = lines()
-    for line, (method, path, _, words) in zip(found, asked, strict=True):
+    for line, (method, path, _, args) in zip(found, cases, strict=True):
         said = (method, path[:20], line["cache"], line["reason"])
-        assert line["cache"] in words, said
+        assert line["cache"] in args, said
         assert line["reason"] in REASONS, said

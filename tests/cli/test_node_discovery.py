@@ -9,7 +9,7 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cli.ctl.node_discovery import find_tls_files
-from neuro.cluster.pki.ca import init_authority, issue_client, issue_node
+from neuro.cluster.pki.ca import init_ca, issue_client, issue_node
 from tests.cli.store_terminal import Terminal
 from tests.nodes.node_process import served, wait_until
 from tests.ports import reserve_ports
@@ -29,11 +29,11 @@ def ctl(
 
 
 @pytest.mark.slow
-def test_the_node_of_the_file_is_asked_with_its_certificate_and_shows_its_group(
+def test_ctl_uses_the_node_and_certificate_of_the_config_file(
     ctl: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     admin, raft, client, absent = reserve_ports(4)
-    init_authority(tmp_path / "ca")
+    init_ca(tmp_path / "ca")
     issue_node(tmp_path / "ca", 2)
     me = issue_client(tmp_path / "ca", "me")
     file = tmp_path / "neurocache.toml"
@@ -74,9 +74,7 @@ def test_a_named_file_that_cannot_be_read_does_not_lead_to_another_node(ctl: Ter
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
-def test_a_file_of_another_user_is_believed_only_when_it_is_named(
-    ctl: Terminal, tmp_path: Path
-) -> None:
+def test_file_of_another_user_is_trusted_only_if_named(ctl: Terminal, tmp_path: Path) -> None:
     file = tmp_path / "neurocache.toml"
     file.write_text('[admin]\nbind = "127.0.0.1:1"\n')
     os.chown(file, 12_345, -1)

@@ -32,13 +32,13 @@ LINES, COLUMNS = 24, 80
 class Screen:
     """A pseudo-terminal that captures a program's output."""
 
-    def __init__(self, *words: str, cwd: Path) -> None:
+    def __init__(self, *args: str, cwd: Path) -> None:
         self._master, slave = pty.openpty()
         fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("4H", LINES, COLUMNS, 0, 0))
         environment = clean_environment()
         for name in ("LINES", "COLUMNS"):
             environment.pop(name, None)
-        command = [sys.executable, "-m", "neuro.cli.main", *words]
+        command = [sys.executable, "-m", "neuro.cli.main", *args]
         self.process = subprocess.Popen(
             command, cwd=cwd, env=environment, stdout=slave, stderr=subprocess.DEVNULL
         )
@@ -60,10 +60,10 @@ class Screen:
         os.close(self._master)
 
 
-def test_a_start_says_what_to_try(tmp_path: Path) -> None:
+def test_startup_prints_next_steps(tmp_path: Path) -> None:
     ports = [f"--{name}=127.0.0.1:0" for name in ("edge", "admin")]
-    words = ["serve", "--memory=16M", f"--data={tmp_path}/data", "--no-cluster", *ports]
-    screen = Screen(*words, "--origin=127.0.0.1:9", cwd=tmp_path)
+    args = ["serve", "--memory=16M", f"--data={tmp_path}/data", "--no-cluster", *ports]
+    screen = Screen(*args, "--origin=127.0.0.1:9", cwd=tmp_path)
     try:
         text = screen.read_until("stop with Ctrl-C")
     finally:
@@ -72,9 +72,9 @@ def test_a_start_says_what_to_try(tmp_path: Path) -> None:
     assert "  curl -i http://127.0.0.1:" in text
 
 
-def test_figures_fit_the_screen(tmp_path: Path) -> None:
-    words = ("--access-log-clients", "none", "--no-cluster")
-    with running_origin() as origin, served(tmp_path, "--origin", origin.url, *words) as node:
+def test_stats_fit_the_screen(tmp_path: Path) -> None:
+    args = ("--access-log-clients", "none", "--no-cluster")
+    with running_origin() as origin, served(tmp_path, "--origin", origin.url, *args) as node:
         for at in range(30):
             request(node.edge, "GET", f"/{'long' * 30}/{at}")
         for verb in ("stat", "top"):

@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgpack
 
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.purge_rule import Kind, Purge, Selector
+from neuro.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.cluster.kv import commands as keys
 from neuro.cluster.log import snapshot_format, wal_format
 from neuro.cluster.member.replicated_state import ReplicatedState
@@ -37,7 +37,7 @@ MEMBERS: Final = Configuration(voters=(1, 2, 3), addresses=((1, "a:1 a:2"),), gr
 META: Final = SnapshotMeta(8, 2, MEMBERS)
 MEMBER: Final = frames.Member("cluster", 1, 4)
 PURGE: Final = Purge(
-    1, 1_800_000_000, True, "somebody", (Selector(Kind.URL, b"http://a/"),)
+    1, 1_800_000_000, True, "somebody", (Selector(SelectorKind.URL, b"http://a/"),)
 )  # dialect: ok
 NOW_S: Final = 1_800_000_000
 META_BYTES: Final = EntryMeta(NOW_S, NOW_S, "max-age", True, tags=(b"tag",)).to_bytes()
@@ -47,7 +47,7 @@ def make_commands() -> list[bytes]:
     """Each command once or more, with what it needs before it."""
     key, says = keys.make_payload, metadata.make_command
     op, told = keys.Op, metadata.Op
-    holding = metadata.HOLDING.pack(b"k" * 16, b"c" * 32, 5, 1_900_000_000)
+    holding = metadata.DIRECTORY_ENTRY.pack(b"k" * 16, b"c" * 32, 5, 1_900_000_000)
     return [
         key(op.SESSION_OPEN),
         key(op.LEASE_GRANT, 30_000),
@@ -158,15 +158,17 @@ def make_log() -> list[wal_format.Record]:
 def make_entry() -> Any:
     """A stored response, as the slab shows it."""
     return SimpleNamespace(
-        key=b"http://a/", status=200, fields=b"A: b\r\n", meta=META_BYTES, body_length=3, born=NOW_S,
+        key=b"http://a/", status=200, headers=b"A: b\r\n", meta=META_BYTES, body_length=3, born=NOW_S,
         expires=NOW_S + 60, stale_while_revalidate_s=5, stale_if_error_s=6, flags=0,
     )  # fmt: skip
 
 
-def write_samples(sealer: frames.Sealer) -> dict[str, bytes]:
+def write_samples(sealer: frames.FrameWriter) -> dict[str, bytes]:
     """Return the samples whose bytes are deterministic."""
     offer = SnapshotOffer(kinds.InstallSnapshot(1, 2, 3, META, 9), 100, b"digest")
-    hello = frames.Hello(frames.PROTOCOL_VERSION, MEMBER, 2, frames.Lane.MESSAGES, "a:1", "g")
+    hello = frames.Hello(
+        frames.PROTOCOL_VERSION, MEMBER, 2, frames.ChannelType.MESSAGES, "a:1", "g"
+    )
     return {
         "commands": msgpack.packb(make_commands()),
         "refused": msgpack.packb(run_refused()),
@@ -203,7 +205,7 @@ def read_former() -> dict[str, bytes]:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as made:
-        found = {**write_samples(frames.Sealer(MEMBER)), **write_files(Path(made))}
+        found = {**write_samples(frames.FrameWriter(MEMBER)), **write_files(Path(made))}
     packed = {name: b64encode(zlib.compress(data, 9)).decode() for name, data in found.items()}
     json.dump(
         {name: textwrap.wrap(text, 96) for name, text in packed.items()}, sys.stdout, indent=1

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 from neuro.cluster.log.disk import RealDisk
-from neuro.cluster.log.storage import Founding
+from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.driver import Driver
 from neuro.cluster.member.settings import DriverSettings
 from neuro.raft import Configuration
@@ -21,7 +21,7 @@ from tests.cluster.member.in_memory_cluster import FAST, ListMachine, MemoryTran
 async def main(directory: Path, client_count: int) -> None:
     member = await Driver.start(
         RealDisk(directory),
-        Founding("killed", 1, Configuration(voters=(1,)), ListMachine().snapshot),
+        BootstrapOptions("killed", 1, Configuration(voters=(1,)), ListMachine().snapshot),
         ListMachine(),
         MemoryTransport(Network(), 1),
         options=FAST,

@@ -13,7 +13,7 @@ from neuro.cli.main import main
 from neuro.cluster.pki import ca
 from tests.nodes.etcd_server import EtcdServer
 from tests.nodes.node_process import request, wait_until
-from tests.peers.test_sharing import SharingGroup, purge_everywhere
+from tests.peers.test_sharing import SharingCluster, purge_everywhere
 from tests.purge.test_node import TaggingOrigin, purge
 
 if TYPE_CHECKING:
@@ -40,9 +40,9 @@ def origin() -> Iterator[TaggingOrigin]:
 
 
 @pytest.fixture
-def group(server: EtcdServer, origin: TaggingOrigin, tmp_path: Path) -> Iterator[SharingGroup]:
+def group(server: EtcdServer, origin: TaggingOrigin, tmp_path: Path) -> Iterator[SharingCluster]:
     words = ("--control-plane", server.url, "--client-bind", "127.0.0.1:0")
-    made = SharingGroup(tmp_path, origin, *words)
+    made = SharingCluster(tmp_path, origin, *words)
     try:
         for node in NODES:  # one after the other: on a busy machine each has its own deadline
             running = made.spawn(node)
@@ -57,10 +57,10 @@ def group(server: EtcdServer, origin: TaggingOrigin, tmp_path: Path) -> Iterator
 
 
 def test_nodes_share_and_purge_through_etcd_and_serve_on_without_it(
-    group: SharingGroup, origin: TaggingOrigin, server: EtcdServer
+    group: SharingCluster, origin: TaggingOrigin, server: EtcdServer
 ) -> None:
     assert {group.get(node, path) for node in NODES for path in ("/a", "/c")} == {"/a 1", "/c 1"}
-    assert origin.asked == {"/a": 1, "/c": 1}, "a miss was served by the other node"
+    assert origin.request_counts == {"/a": 1, "/c": 1}, "a miss was served by the other node"
     group.wait_until_listed(2, *((node, path) for node in NODES for path in ("/a", "/c")))
     group.kill(2)
     pending, down = purge_everywhere(group.nodes[1], [1], tags=["page-a"])
@@ -78,8 +78,8 @@ def test_nodes_share_and_purge_through_etcd_and_serve_on_without_it(
     wait_until(lambda: not group.shared(1)["control_plane"]["following"], "etcd is missed")
     assert {node: group.get(node, "/a") for node in NODES} == held
     assert group.get(1, "/new") == "/new 1"
-    status, answer = purge(group.nodes[1], tags=["page-a"])
-    assert (status, answer["code"]) == (503, "purge_no_quorum")
+    status, response = purge(group.nodes[1], tags=["page-a"])
+    assert (status, response["code"]) == (503, "purge_no_quorum")
     assert group.nodes[1].get_json("/readyz")[0] == 200
 
     server.start()
@@ -92,16 +92,16 @@ def number_of(page: str) -> int:
     return int(page.split()[1])
 
 
-def purge_and_look(group: SharingGroup, origin: TaggingOrigin) -> None:
+def purge_and_look(group: SharingCluster, origin: TaggingOrigin) -> None:
     """Purge, and check that no node serves the old response. A slow peer causes an origin fetch."""
-    before = origin.asked["/a"]
+    before = origin.request_counts["/a"]
     assert purge_everywhere(group.nodes[2], [1, 2], tags=["page-a"]) == ([], [])
     assert all(number_of(group.get(node, "/a")) > before for node in NODES)
 
 
 @pytest.mark.slow
 def test_status_and_metrics_tell_of_etcd_and_there_is_no_store(
-    group: SharingGroup, capsys: pytest.CaptureFixture[str]
+    group: SharingCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = group.nodes[1]
     _, document = node.get_json("/api/v1/status")
@@ -116,9 +116,7 @@ def test_status_and_metrics_tell_of_etcd_and_there_is_no_store(
 
 
 @pytest.mark.slow
-def test_a_new_authority_of_etcd_is_believed_without_a_restart(
-    origin: TaggingOrigin, tmp_path: Path
-) -> None:
+def test_new_etcd_ca_is_trusted_without_a_restart(origin: TaggingOrigin, tmp_path: Path) -> None:
     used = tmp_path / "used"
     copy_new_certificates(tmp_path / "first", used)
     server = EtcdServer(
@@ -130,7 +128,7 @@ def test_a_new_authority_of_etcd_is_believed_without_a_restart(
     server.start()
     words = ["--control-plane", server.url, "--client-bind", "127.0.0.1:0"]
     words += ["--etcd-ca", str(used / "ca.pem"), "--etcd-cert", str(used / "client-edge.pem")]
-    group = SharingGroup(tmp_path, origin, *words, "--etcd-key", str(used / "client-edge.key"))
+    group = SharingCluster(tmp_path, origin, *words, "--etcd-key", str(used / "client-edge.key"))
     try:
         node = group.spawn(1)
         node.wait_until_ready()
@@ -150,7 +148,7 @@ def test_a_new_authority_of_etcd_is_believed_without_a_restart(
 
 def copy_new_certificates(authority: Path, to: Path) -> None:
     """Install certificates from a new CA, for etcd and for its client."""
-    ca.init_authority(authority)
+    ca.init_ca(authority)
     ca.issue_node(authority, 1, hosts=["127.0.0.1"])
     ca.issue_client(authority, "edge")
     shutil.copytree(authority, to, dirs_exist_ok=True)

@@ -24,7 +24,7 @@ from tests.nodes.node_process import clean_environment
 from tests.soak import rounds
 from tests.soak.cluster import Cluster, can_mount
 from tests.soak.faults import FAULTS, Fault
-from tests.soak.networks import lay_cables
+from tests.soak.networks import create_network
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +43,7 @@ async def running(
     small_disks: bool = False,
 ) -> AsyncIterator[Cluster]:
     """Three members over TCP that have a leader."""
-    network, _ = await lay_cables(NODES, is_udp=False, kind=kind)
+    network, _ = await create_network(NODES, is_udp=False, kind=kind)
     cluster = Cluster(directory, network, len(NODES), "tcp", small_disks=small_disks)
     try:
         await cluster.start()
@@ -90,7 +90,7 @@ async def cut_in_turn(cluster: Cluster, history: History) -> None:
             if cut != "deaf":
                 cluster.network.block(other, victim)
         await leader_among(cluster, *others)
-        cluster.network.mend()
+        cluster.network.heal()
         await work_on(history)
     if is_exact:
         for node in NODES:
@@ -103,14 +103,14 @@ async def cut_in_turn(cluster: Cluster, history: History) -> None:
     cluster.heal()
 
 
-async def test_the_history_is_linearizable_whoever_is_cut_off(
+async def test_history_is_linearizable_under_any_partition(
     tmp_path: Path, record_property: Callable[[str, object], None]
 ) -> None:
     async with running(tmp_path, kind="auto") as cluster:
         record_property("network", cluster.network.name)
         history = History(seed=3, pause_s_max=0.05)
         clients = [cluster.client(timeout_ms=4_000) for _ in range(4)]
-        workers = [asyncio.create_task(history.work(c, n)) for n, c in enumerate(clients)]
+        workers = [asyncio.create_task(history.run_client(c, n)) for n, c in enumerate(clients)]
         try:
             await cut_in_turn(cluster, history)
         finally:
@@ -118,12 +118,12 @@ async def test_the_history_is_linearizable_whoever_is_cut_off(
             await asyncio.gather(*workers)
             for client in clients:
                 await client.close()
-        statuses = await cluster.wait_until_level()
+        statuses = await cluster.wait_until_caught_up()
         assert len({status["state_hash"] for status in statuses}) == 1
         history.check()
 
 
-async def test_a_full_disk_refuses_puts_only_and_clears_itself(tmp_path: Path) -> None:
+async def test_a_full_disk_rejects_puts_only_and_clears_itself(tmp_path: Path) -> None:
     if why := can_mount(tmp_path):
         pytest.skip(f"no small disk can be mounted here: {why}")
     async with running(tmp_path, small_disks=True) as cluster, cluster.client() as client:
@@ -146,11 +146,11 @@ async def test_a_full_disk_refuses_puts_only_and_clears_itself(tmp_path: Path) -
             cluster.free_disk(node)
         async with asyncio.timeout(DEADLINE_S):
             # Each member looks at its disk by itself: one may begin its alarm when another ends it.
-            while (await client.call("alarms"))["alarms"] or not await has_room(client):
+            while (await client.call("alarms"))["alarms"] or not await has_space(client):
                 await asyncio.sleep(0.05)
 
 
-async def has_room(client: Client) -> bool:
+async def has_space(client: Client) -> bool:
     try:
         await client.put("more", b"1")
     except ClientError as error:
@@ -159,7 +159,7 @@ async def has_room(client: Client) -> bool:
     return True
 
 
-class Haste(random.Random):
+class ShortestDurations(random.Random):
     """A random generator that gives every fault its shortest duration."""
 
     def uniform(self, a: float, b: float) -> float:
@@ -181,7 +181,7 @@ async def test_a_round_of_every_disk_fault_loses_nothing(
                 await fault.run(cluster, chance)
 
         monkeypatch.setattr(rounds, "choose_fault", lambda *_: Fault("every disk", break_disks))
-        report = await rounds.run_round(cluster, 1, Haste(7), fault_s=0.1)
+        report = await rounds.run_round(cluster, 1, ShortestDurations(7), fault_s=0.1)
         assert report.faults == ["every disk"]
         assert await rounds.read_all(cluster, "round-1/") == report.final
 
@@ -209,7 +209,7 @@ def flip_a_byte(directory: Path) -> Path:
     return log
 
 
-async def test_a_damaged_member_refuses_loudly_and_is_brought_back_as_documented(
+async def test_a_corrupt_member_rejects_loudly_and_is_brought_back_as_documented(
     tmp_path: Path,
 ) -> None:
     """docs/guides/cluster/cluster-operations.md, "Repair a damaged member"."""
@@ -217,16 +217,16 @@ async def test_a_damaged_member_refuses_loudly_and_is_brought_back_as_documented
         async with cluster.client() as client:
             for number in range(30):
                 await client.put(f"key/{number}", b"v" * 200)
-        await cluster.wait_until_level()
+        await cluster.wait_until_caught_up()
         leader = await cluster.wait_for_leader()
         victim = next(node for node in NODES if node != leader)
         cluster.kill(victim)
         directory = cluster.raft_directory(victim)
         log = flip_a_byte(directory)
 
-        verdict = await asyncio.to_thread(run_ctl, "wal", "verify", str(directory))
-        assert verdict.returncode == 1
-        assert log.name in verdict.stderr
+        result = await asyncio.to_thread(run_ctl, "wal", "verify", str(directory))
+        assert result.returncode == 1
+        assert log.name in result.stderr
         cluster.spawn(victim)
         await eventually(lambda: not cluster.is_running(victim))
         assert cluster.processes[victim].returncode == 1
@@ -237,7 +237,7 @@ async def test_a_damaged_member_refuses_loudly_and_is_brought_back_as_documented
         cluster.wipe(victim)
         cluster.spawn(victim)
         await cluster.wait_until_voting(victim)
-        statuses = await cluster.wait_until_level()
+        statuses = await cluster.wait_until_caught_up()
         assert len({status["state_hash"] for status in statuses}) == 1
         async with cluster.client(victim) as client:
             assert (await client.get("key/29", local=True))["value"] == b"v" * 200

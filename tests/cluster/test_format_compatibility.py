@@ -34,7 +34,7 @@ from neuro.raft.types import SnapshotMeta
 from tests.cluster import golden_formats as former
 
 FORMER = former.read_former()
-SEALER = frames.Sealer(former.MEMBER, FIRST_VERSION)
+SEALER = frames.FrameWriter(former.MEMBER, FIRST_VERSION)
 NEXT = 2
 META = SnapshotMeta(0, 0, Configuration(voters=(1,)))
 
@@ -52,7 +52,7 @@ def test_every_command_does_what_it_did() -> None:
     assert state.state_hash == restored.state_hash
 
 
-def test_every_refusal_has_the_words_that_it_had() -> None:
+def test_rejection_texts_are_unchanged() -> None:
     """The texts are part of the state, so members with other texts would be marked corrupt."""
     assert former.run_refused() == msgpack.unpackb(FORMER["refused"])
 
@@ -97,7 +97,7 @@ def test_a_member_and_an_object_of_the_last_release_are_understood() -> None:
 # name. The slab's own versions: tests/slab/test_restart.py.
 
 
-def test_a_log_of_another_format_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_log_of_another_format_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     head = SegmentHead("disk", 1, META, HardState(0, 0, 0))
     monkeypatch.setattr(wal_format, "FORMAT_VERSION", NEXT)
     batch = wal_format.frame_batch(7, 0, 1, 0, wal_format.encode_records([head]))
@@ -107,7 +107,7 @@ def test_a_log_of_another_format_is_refused(monkeypatch: pytest.MonkeyPatch) -> 
         wal_format.read_batch(batch, 0, 7)
 
 
-def test_a_snapshot_of_another_form_is_refused_and_not_called_damaged() -> None:
+def test_a_snapshot_of_another_form_is_rejected_and_not_called_corrupt() -> None:
     data = b"".join(snapshot_format.encode_snapshot(META, {}, [b"state"]))
     newer = data[:7] + bytes([NEXT]) + data[8:]
     for content, told in (
@@ -122,15 +122,15 @@ def test_a_snapshot_of_another_form_is_refused_and_not_called_damaged() -> None:
             SnapshotReader("file", read).read_head()
 
 
-def test_a_state_of_another_form_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_codec, "FORM_VERSION", snapshot_codec.FORM_VERSION + 1)
-    chunks = list(snapshot_codec.freeze(State()))
+def test_a_state_of_another_form_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_codec, "FORMAT_VERSION", snapshot_codec.FORMAT_VERSION + 1)
+    chunks = list(snapshot_codec.encode_snapshot(State()))
     monkeypatch.undo()
     with pytest.raises(ValueError, match="unsupported KV snapshot version"):
-        snapshot_codec.thaw(chunks)
+        snapshot_codec.decode_snapshot(chunks)
 
 
-def test_metadata_of_another_version_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_metadata_of_another_version_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     state = ReplicatedState()
     state.apply(1, 1, metadata_commands.make_command(metadata_commands.Op.JOIN, 1, 0, b"a:1"))
     monkeypatch.setattr("neuro.cluster.member.replicated_state.HEAD_VERSION", NEXT)
@@ -141,7 +141,7 @@ def test_metadata_of_another_version_are_refused(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("kind", ["key", "metadata"])
-def test_a_command_of_another_version_is_refused(
+def test_a_command_of_another_version_is_rejected(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     module: Any = key_commands if kind == "key" else metadata_commands
@@ -156,7 +156,7 @@ def test_a_command_of_another_version_is_refused(
         parse(payload)
 
 
-def test_a_member_of_another_protocol_is_refused() -> None:
+def test_a_member_of_another_protocol_is_rejected() -> None:
     later = frames.PROTOCOL_VERSION + 1
     words: Any = {"hello": [later, "cluster", 1, 1, 2, "messages", "", "", "new"]}
     assert frames.decode_hello(words).version == later
@@ -164,9 +164,9 @@ def test_a_member_of_another_protocol_is_refused() -> None:
         frames.decode_welcome({"welcome": [later, "cluster", 1, 1]})
 
 
-def test_an_entry_of_another_version_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_entry_of_another_version_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     view: Any = SimpleNamespace(
-        key=b"k", status=200, fields=b"", meta=b"", body_length=0, born=1, expires=2,
+        key=b"k", status=200, headers=b"", meta=b"", body_length=0, born=1, expires=2,
         stale_while_revalidate_s=0, stale_if_error_s=0, flags=0,
     )  # fmt: skip
     monkeypatch.setattr(peer_wire, "FORM_VERSION", NEXT)

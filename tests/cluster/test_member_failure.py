@@ -13,7 +13,7 @@ from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.cluster.system_state import encode_version
 from neuro.cluster.transport.codec import encode_message
-from neuro.cluster.transport.frames import Member, Sealer
+from neuro.cluster.transport.frames import FrameWriter, Member
 from neuro.raft import messages as m
 from tests.nodes.node_process import DEADLINE_S, ServedNode, wait_until
 from tests.ports import reserve_ports
@@ -69,9 +69,9 @@ class Cluster:
         return main(["ctl", "purge", "--all", "--admin", admin, "--timeout", "60s"])
 
     def fetch_reaches_origin(self, node: int) -> bool:
-        count = self.origin.asked["/fresh"]
+        count = self.origin.requested["/fresh"]
         assert self.nodes[node].get("/fresh")[0] == 200
-        return self.origin.asked["/fresh"] > count
+        return self.origin.requested["/fresh"] > count
 
 
 @pytest.fixture(scope="module")
@@ -108,7 +108,7 @@ def send_false_messages(cluster: Cluster) -> bool:
         m.AppendReply(sender, leader, store["term"], match_index=10**9, round=0),
         m.Propose(sender, leader, store["term"], 1, (encode_version(10**6),)),
     )
-    frame = Sealer(member).messages([encode_message(message) for message in messages])
+    frame = FrameWriter(member).messages([encode_message(message) for message in messages])
     with socket.create_connection(("127.0.0.1", cluster.ports[leader][0]), DEADLINE_S) as peer:
         peer.sendall(len(data).to_bytes(4, "big") + data + frame)
         peer.recv(1_024)

@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 
 from neuro.testbed.cluster import LocalCluster, running_cluster
-from neuro.testbed.http_client import ask
+from neuro.testbed.http_client import fetch
 from neuro.testbed.state import NodeState
-from tests.nodes.balancer import HOST, Balancer, Page, Seen, is_hit
+from tests.nodes.balancer import HOST, Balancer, LoadResults, Page, is_hit
 from tests.nodes.node_process import wait_until
 
 HOT = [Page(f"/hot/{number}", 2_000 + number) for number in range(20)]
@@ -69,7 +69,7 @@ def test_each_node_is_changed_under_load_and_no_request_fails(cluster: LocalClus
     acknowledged: list[int] = []
     with balancer.running(CLIENT_COUNT) as seen:
         for node in nodes:
-            wait_for_answers(seen, 50, *(each.id for each in nodes))
+            wait_for_responses(seen, 50, *(each.id for each in nodes))
             assert cluster.stop_node(node.id), "it ended by itself"
             others = [each for each in nodes if each.id != node.id]
             purged = HOT[node.id]
@@ -81,19 +81,19 @@ def test_each_node_is_changed_under_load_and_no_request_fails(cluster: LocalClus
             cluster.wait_until_ready(node.id)
             kept = [is_hit(node, page) for page in HOT if page != purged]
             assert all(kept[node.id :]), "it has what it had, but for what was purged"
-            wait_for_answers(seen, 5, node.id)
+            wait_for_responses(seen, 5, node.id)
     assert seen.failures == []
-    assert min(seen.answered.values()) > 50
+    assert min(seen.served.values()) > 50
     assert asyncio.run(read(cluster)) == acknowledged == [1, 2, 3]
-    threads = [ask(node.admin, "/api/v1/config").json()["edge.threads"] for node in nodes]
+    threads = [fetch(node.admin, "/api/v1/config").json()["edge.threads"] for node in nodes]
     assert threads == ["2", "2", "2"]
 
 
-def wait_for_answers(seen: Seen, count: int, *nodes: int) -> None:
+def wait_for_responses(seen: LoadResults, count: int, *nodes: int) -> None:
     """Wait until these nodes have served `count` more requests."""
 
     def sum_up() -> int:
-        return sum(seen.answered[node] for node in nodes)
+        return sum(seen.served[node] for node in nodes)
 
     wanted = sum_up() + count
     wait_until(lambda: sum_up() >= wanted, f"{count} responses from {nodes}")
@@ -106,9 +106,9 @@ def purge(cluster: LocalCluster, page: Page, *nodes: NodeState) -> None:
 
     def is_applied() -> bool:
         path = "/api/v1/purge"
-        answer = ask(nodes[0].admin, path, method="POST", body=document, fields=fields)
+        response = fetch(nodes[0].admin, path, method="POST", body=document, headers=fields)
         wanted = [node.id for node in nodes]
-        return answer.status == 200 and sorted(answer.json()["nodes"]["applied"]) == wanted
+        return response.status == 200 and sorted(response.json()["nodes"]["applied"]) == wanted
 
     wait_until(is_applied, f"the purge of {page.path}")
 

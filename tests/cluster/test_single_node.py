@@ -10,7 +10,7 @@ import pytest
 
 from neuro.cluster.client.client import Client
 from neuro.cluster.transport.codec import encode_message
-from neuro.cluster.transport.frames import Hello, Lane, Member, Sealer, encode_hello
+from neuro.cluster.transport.frames import ChannelType, FrameWriter, Hello, Member, encode_hello
 from neuro.raft.messages import Heartbeat
 from tests.nodes.node_process import DEADLINE_S, served
 from tests.ports import reserve_ports
@@ -33,10 +33,10 @@ def words(raft: int, client: int, content: int) -> tuple[str, ...]:
 async def send_frames(to: int, port: int) -> None:
     """A hello as node 9, then a heartbeat of the highest term; returns when the node has both."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    stranger = Member("neurocache", 9, 1)
-    writer.write(encode_hello(Hello(2, stranger, to, Lane.MESSAGES, "127.0.0.1:9", "")))
+    foreign = Member("neurocache", 9, 1)
+    writer.write(encode_hello(Hello(2, foreign, to, ChannelType.MESSAGES, "127.0.0.1:9", "")))
     assert await reader.read(1)
-    writer.write(Sealer(stranger).messages([encode_message(Heartbeat(9, to, HIGHEST, 1, 1))]))
+    writer.write(FrameWriter(foreign).messages([encode_message(Heartbeat(9, to, HIGHEST, 1, 1))]))
     writer.write_eof()
     await reader.read()
     writer.close()
@@ -75,7 +75,7 @@ async def test_a_node_opens_its_ports_to_others_with_the_first_of_them(tmp_path:
                 assert (await client.call("status"))["term"] == term
 
 
-async def test_who_is_joined_in_clear_is_told_that_keys_are_not_shared(tmp_path: Path) -> None:
+async def test_joining_over_plaintext_warns_that_keys_are_not_shared(tmp_path: Path) -> None:
     raft, client = reserve_ports(2)
     words = ("--insecure", "--raft-bind", f"0.0.0.0:{raft}", "--client-bind", f"127.0.0.1:{client}")
     told = "certificates and ticket keys not shared"

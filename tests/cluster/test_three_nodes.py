@@ -14,19 +14,19 @@ from neuro.cluster.pki.cert_renewal import renew
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.replica import format_member_address
 from neuro.testbed.checks.faults import History
-from tests.nodes.cluster_processes import DEADLINE_S, NODES, Group, running_group
+from tests.nodes.cluster_processes import DEADLINE_S, NODES, ProcessCluster, running_cluster
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(params=["tcp", "quic"])
-async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Group]:
+async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[ProcessCluster]:
     """Three members with certificates."""
-    async with running_group(tmp_path, request.param) as group:
+    async with running_cluster(tmp_path, request.param) as group:
         yield group
 
 
-async def test_acknowledged_writes_survive_kill_9_of_the_leader(group: Group) -> None:
+async def test_acknowledged_writes_survive_kill_9_of_the_leader(group: ProcessCluster) -> None:
     leader = await group.wait_for_leader()
     others = [node for node in NODES if node != leader]
     async with group.client() as client:
@@ -49,12 +49,13 @@ async def test_acknowledged_writes_survive_kill_9_of_the_leader(group: Group) ->
         assert (await client.get("after/19"))["value"] == b"19"
 
 
-async def test_the_history_is_linearizable_while_members_fail(group: Group) -> None:
+async def test_the_history_is_linearizable_while_members_fail(group: ProcessCluster) -> None:
     """Kill -9 of the leader, a pause of the next, a one-way cut of the third, all under load."""
     history = History(seed=20_11)
     clients = [group.client(timeout_ms=4_000) for _ in range(4)]
     workers = [
-        asyncio.create_task(history.work(client, number)) for number, client in enumerate(clients)
+        asyncio.create_task(history.run_client(client, number))
+        for number, client in enumerate(clients)
     ]
     try:
         await asyncio.sleep(0.5)
@@ -71,7 +72,7 @@ async def test_the_history_is_linearizable_while_members_fail(group: Group) -> N
         deaf = await group.wait_for_leader()
         group.relays[deaf].cut()
         await group.wait_for_leader(*[node for node in NODES if node != deaf])
-        group.relays[deaf].mend()
+        group.relays[deaf].heal()
         await group.wait_until_caught_up(*NODES)
         async with asyncio.timeout(DEADLINE_S):  # a slow disk lets few through in the meantime
             while sum(op.end < 1 << 62 for op in history.operations) <= 100:
@@ -86,8 +87,8 @@ async def test_the_history_is_linearizable_while_members_fail(group: Group) -> N
 
 
 @pytest.mark.parametrize("group", ["quic"], indirect=True)
-async def test_certificates_are_renewed_one_after_another_while_the_group_runs(
-    group: Group,
+async def test_certificates_can_be_rotated_while_the_cluster_runs(
+    group: ProcessCluster,
 ) -> None:
     async with group.client() as client:
         await client.put("k", b"old")
@@ -105,7 +106,7 @@ async def test_certificates_are_renewed_one_after_another_while_the_group_runs(
 
 
 @pytest.mark.parametrize("group", ["tcp"], indirect=True)
-async def test_a_minority_and_a_stranger_get_nothing(group: Group) -> None:
+async def test_minority_and_untrusted_client_are_not_served(group: ProcessCluster) -> None:
     files, group.client_tls = group.client_tls, None
     async with group.client(timeout_ms=1_500) as client:
         with pytest.raises(ClientError):
@@ -130,7 +131,9 @@ async def test_a_minority_and_a_stranger_get_nothing(group: Group) -> None:
 
 
 @pytest.mark.parametrize("group", ["quic"], indirect=True)
-async def test_a_fourth_member_joins_through_a_follower_and_catches_up(group: Group) -> None:
+async def test_a_fourth_member_joins_through_a_follower_and_catches_up(
+    group: ProcessCluster,
+) -> None:
     """Only the leader takes a change of members: a follower sends the client there."""
     leader = await group.wait_for_leader()
     follower = next(node for node in NODES if node != leader)
@@ -153,10 +156,10 @@ async def test_a_fourth_member_joins_through_a_follower_and_catches_up(group: Gr
 
 @pytest.mark.parametrize("group", ["tcp"], indirect=True)
 async def test_a_node_with_a_store_of_its_own_is_no_member_until_it_is_emptied(
-    group: Group,
+    group: ProcessCluster,
 ) -> None:
     """A node started without `--join` has no peers, so its Raft port is closed."""
-    group.spawn(4, is_alone=True)
+    group.spawn(4, is_standalone=True)
     async with group.client(4) as client:
         for number in range(30):
             await client.put(f"own/{number}", b"1")
@@ -168,10 +171,10 @@ async def test_a_node_with_a_store_of_its_own_is_no_member_until_it_is_emptied(
         for _ in range(20):
             await client.put("theirs", b"2")
             await asyncio.sleep(0.05)
-        async with group.client(4) as stranger:
-            assert (await stranger.get("own/29"))["value"] == b"1"
+        async with group.client(4) as foreign:
+            assert (await foreign.get("own/29"))["value"] == b"1"
             with pytest.raises(ClientError):
-                await stranger.get("theirs")
+                await foreign.get("theirs")
         group.kill(4)
         shutil.rmtree(group.directory / "node-4" / "data" / "raft")
         group.spawn(4, is_joining=True)

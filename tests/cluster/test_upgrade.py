@@ -22,15 +22,15 @@ from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.cluster.feature_versions import FIRST_VERSION, VARIABLE, VERSION
 from neuro.peers.client import LOOKUP_TIMEOUT_MS
 from neuro.testbed.cluster import LocalCluster, running_cluster
-from neuro.testbed.http_client import ask
-from neuro.testbed.process import program_words
+from neuro.testbed.http_client import fetch
+from neuro.testbed.process import program_command
 from neuro.testbed.state import NodeState
 from tests.cluster.test_rolling_restart import purge
 from tests.nodes.balancer import HOST, Balancer, Page, is_hit
 from tests.nodes.node_process import wait_until
 
 OLD_PROGRAM = os.environ.get("NEUROCACHE_OLD_PROGRAM", "")
-OLDER = [OLD_PROGRAM] if OLD_PROGRAM else ["env", f"{VARIABLE}={VERSION - 1}", *program_words()]
+OLDER = [OLD_PROGRAM] if OLD_PROGRAM else ["env", f"{VARIABLE}={VERSION - 1}", *program_command()]
 PAUSE_S = 0.02
 """Pause between writes, which leaves CPU time for starting nodes."""
 WRITES_COMPARED = 1_100
@@ -166,7 +166,7 @@ def upgrade(cluster: LocalCluster, node: NodeState) -> list[str]:
     assert cluster.stop_node(node.id), "it ended by itself"
     wait_until(lambda: all(count_live(cluster, each) == len(others) for each in others), "it left")
     for page, other in zip(rare, itertools.cycle(others)):
-        assert ask(other.edge, page, fields={"Host": HOST}).status == 200
+        assert fetch(other.edge, page, headers={"Host": HOST}).status == 200
     node.program = []
     cluster.spawn_node(node.id)
     cluster.wait_until_ready(node.id)
@@ -181,7 +181,7 @@ def check_inherited(node: NodeState, pages: list[str]) -> None:
     told = []
     for page in pages:
         began_s = time.monotonic()
-        status = ask(node.edge, page, fields={"Host": HOST}).fields["cache-status"]
+        status = fetch(node.edge, page, headers={"Host": HOST}).fields["cache-status"]
         if "detail=peer-" in status or time.monotonic() - began_s < LOOKUP_TIMEOUT_MS / 1_000:
             told.append(status)
     assert len(told) >= RARE_COUNT and all("detail=peer-" in status for status in told), told
@@ -195,8 +195,8 @@ def count_live(cluster: LocalCluster, node: NodeState) -> int:
 
 def check_sharing(nodes: list[NodeState], path: str) -> None:
     """The nodes get a page from each other, whatever their builds."""
-    answers = [ask(node.edge, f"{path}?bytes=900", fields={"Host": HOST}) for node in nodes]
-    told = [answer.fields.get("cache-status", "") for answer in answers]
+    responses = [fetch(node.edge, f"{path}?bytes=900", headers={"Host": HOST}) for node in nodes]
+    told = [response.fields.get("cache-status", "") for response in responses]
     assert sum("detail=peer-" in status for status in told) == len(nodes) - 1, told
 
 

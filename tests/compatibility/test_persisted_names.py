@@ -19,69 +19,69 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from neuro.cluster.etcd.key_layout import Head
-from neuro.cluster.join.join_protocol import write_knock
-from neuro.cluster.join.join_token import name_invitation
-from neuro.cluster.join.token_registry import Invitation, Invitations
+from neuro.cluster.join.join_protocol import encode_request
+from neuro.cluster.join.join_token import derive_token_id
+from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
 from neuro.cluster.log.identity import Identity
 from neuro.config import load_config
 from neuro.peers import protocol
 from neuro.prefetch.model_sync import KnownModel
 from neuro.prefetch.predictors.model_card import ModelCard, write_card
 from neuro.rollout import rollout
-from neuro.rollout.revision_store import Ledger
+from neuro.rollout.revision_store import RevisionStore
 from neuro.rules.config_hash import digest_rules
 from neuro.server.edge_settings import make_edge_settings
 from tests.lint.repository import ROOT
 
 CONSTANTS = {
     # Headers between peers
-    "edge.peer.wire:QUESTION": b"NeuroCache-Question",
-    "edge.peer.wire:ASKER": b"NeuroCache-Asker",  # dialect: ok
-    "edge.peer.wire:CLIENT": b"NeuroCache-Client",
-    "edge.peer.wire:SCHEME": b"NeuroCache-Scheme",
-    "edge.peer.wire:OTHERWISE": b"NeuroCache-Otherwise",
-    "edge.peer.wire:POSITION": b"NeuroCache-Position",
-    "edge.peer.wire:RULES": b"NeuroCache-Rules",
-    "edge.peer.wire:ANSWER": b"NeuroCache-Answer",  # dialect: ok
-    "edge.peer.wire:HASH": b"NeuroCache-Hash",
-    "cache.audience:RULE_FIELD": b"neurocache-control",
-    "cache.audience:GRACE_FIELD": b"neurocache-grace",
+    "peers.protocol:OPERATION_HEADER": b"NeuroCache-Question",
+    "peers.protocol:REQUESTER_HEADER": b"NeuroCache-Asker",  # dialect: ok
+    "peers.protocol:CLIENT": b"NeuroCache-Client",
+    "peers.protocol:SCHEME": b"NeuroCache-Scheme",
+    "peers.protocol:OTHERWISE": b"NeuroCache-Otherwise",
+    "peers.protocol:POSITION": b"NeuroCache-Position",
+    "peers.protocol:RULES": b"NeuroCache-Rules",
+    "peers.protocol:RESPONSE_KIND_HEADER": b"NeuroCache-Answer",  # dialect: ok
+    "peers.protocol:HASH": b"NeuroCache-Hash",
+    "cache.shareability:RULE_FIELD": b"neurocache-control",
+    "cache.shareability:GRACE_FIELD": b"neurocache-grace",
     # Join protocol
-    "cluster.enrolment.knock:_ANSWER": b"neurocache answer\x00",  # dialect: ok
-    "cluster.enrolment.token:PREFIX": "nc1_",  # dialect: ok
+    "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache answer\x00",  # dialect: ok
+    "cluster.join.join_token:PREFIX": "nc1_",  # dialect: ok
     # Keys in the Raft log
-    "cluster.enrolment.doorkeeper:AUTHORITY": "enrolment/authority",  # dialect: ok
-    "cluster.enrolment.doorkeeper:INVITATIONS": "enrolment/invitations",  # dialect: ok
-    "server.https.proofs:PREFIX": "proof/",
-    "server.https.proofs:_HTTP": "proof/http/",
-    "server.https.proofs:_TLS": "proof/tls/",
-    "server.https.tickets:_NAME": "tickets",
-    "server.reports.numbers:PREFIX": "count/",
-    "server.revisions.ledger:_PARTS": "config/part/",
-    "server.models.keeper:_KNOWN": "models/known/",  # dialect: ok
-    "server.models.forgetting:_NAME": "models/forgotten",
+    "cluster.join.join_server:CA_SECRET": "enrolment/authority",  # dialect: ok
+    "cluster.join.join_server:TOKENS_SECRET": "enrolment/invitations",  # dialect: ok
+    "tls.acme_challenges:PREFIX": "proof/",
+    "tls.acme_challenges:_HTTP": "proof/http/",
+    "tls.acme_challenges:_TLS": "proof/tls/",
+    "tls.session_tickets:_NAME": "tickets",
+    "server.reports.site_analytics:PREFIX": "count/",
+    "rollout.revision_store:_PARTS": "config/part/",
+    "prefetch.model_sync:_KNOWN": "models/known/",  # dialect: ok
+    "prefetch.erasure:_NAME": "models/forgotten",
     # Files in the data directory
-    "edge.line.lines:FILE_NAME": "quiet",
-    "server.revisions.tasting:NOTE_NAME": "in-doubt",  # dialect: ok
-    "server.policy:TRAINED_NAME": "adviser.json",  # dialect: ok
-    "server.learning:NAME": "learned",
-    "server.reports.watch:FILE_NAME": "history",
+    "overload.admission_registry:FILE_NAME": "quiet",
+    "rollout.canary:PENDING_PURGE_FILE": "in-doubt",  # dialect: ok
+    "tuning.service:TRAINED_NAME": "adviser.json",  # dialect: ok
+    "tuning.online_learning:NAME": "learned",
+    "server.reports.stats_sampler:FILE_NAME": "history",
     "server.node_token:TOKEN_NAME": "token",
-    "server.cluster.control:DIRECTORY_NAME": "raft",
-    "server.https.local:DIRECTORY_NAME": "https/authority",
-    "server.https.vault:DIRECTORY_NAME": "https/vault",
+    "cluster.service.raft_control_plane:DIRECTORY_NAME": "raft",
+    "tls.internal_ca:DIRECTORY_NAME": "https/authority",
+    "cluster.secrets.local_store:DIRECTORY_NAME": "https/vault",
     "cluster.log.identity:NAME": "identity.json",
     "cluster.log.identity:COPY_NAME": "identity-copy.json",
     "cluster.log.membership_record:FILE_NAME": "members.json",
     "config.revision:DIRECTORY_NAME": "config",
-    "config.revision:KEPT_NAME": "revision",
-    "config.sizes:ARENA_FILE_NAME": "arena",
-    "edge.purge.log:PURGE_LOG_NAME": "purges",
-    "predict.model_folder:DIRECTORY_NAME": "models",
-    "cli.machine.join:_REDEEMED_FILE_NAME": "invitation",  # dialect: ok
+    "config.revision:SAVED_FILE_NAME": "revision",
+    "config.cache_sizing:ARENA_FILE_NAME": "arena",
+    "purge.log:PURGE_LOG_NAME": "purges",
+    "prefetch.predictors.model_store:DIRECTORY_NAME": "models",
+    "cli.setup.join:_REDEEMED_FILE_NAME": "invitation",  # dialect: ok
     # Format names
-    "policy.advisers:FORMAT": "neurocache-adviser-2",  # dialect: ok
-    "predict.model_card:CARD_NAME": "neurocache",
+    "tuning.core.learned_policy:FORMAT": "neurocache-adviser-2",  # dialect: ok
+    "prefetch.predictors.model_card:CARD_NAME": "neurocache",
 }
 JOIN_FIELDS = {
     "cluster/join/join_server.py": (
@@ -140,11 +140,11 @@ async def test_rollout_state_round_trips_with_its_stored_keys() -> None:
     )
     store: Any = MemoryStore()
     store.values["config/state"] = stored
-    version, state = Ledger(store).read()
+    version, state = RevisionStore(store).read()
     store.values.clear()
-    await Ledger(store).swap(version, state)
+    await RevisionStore(store).swap(version, state)
     assert store.values == {"config/state": stored}
-    assert (rollout.CHECK, rollout.TASTE) == ("check", "taste")  # dialect: ok
+    assert (rollout.CHECK, rollout.CANARY) == ("check", "taste")  # dialect: ok
 
 
 async def test_node_report_round_trips_with_its_stored_keys() -> None:
@@ -153,14 +153,14 @@ async def test_node_report_round_trips_with_its_stored_keys() -> None:
     report |= {"tasted_s": 5, "samples": [["site", [3, 2, 1], [6, 5, 4]]]}
     store: Any = MemoryStore()
     store.values["config/node/7"] = stored = msgpack.packb(report)
-    parsed = Ledger(store).read_reports()[7]
+    parsed = RevisionStore(store).read_reports()[7]
     store.values.clear()
-    await Ledger(store).report(7, parsed)
+    await RevisionStore(store).report(7, parsed)
     assert store.values == {"config/node/7": stored}
 
 
 def test_join_token_record_is_unchanged() -> None:
-    record = Invitations({"name": Invitation(1, True, 2, "key", 3, "address")}, 4)
+    record = TokenRegistry({"name": TokenRecord(1, True, 2, "key", 3, "address")}, 4)
     assert record.to_bytes() == (
         b'{"known":{"name":{"ends_s":1,"is_witness":true,"replaces":2,"key":"key","node":3,'
         b'"address":"address"}},"last_node":4}'
@@ -193,18 +193,23 @@ def test_model_record_keys_are_unchanged() -> None:
 
 
 def test_peer_header_values_are_unchanged() -> None:
-    assert {member.value for member in protocol.Answer} >= {b"entry", b"plain", b"pass", b"miss"}
+    assert {member.value for member in protocol.ResponseKind} >= {
+        b"entry",
+        b"plain",
+        b"pass",
+        b"miss",
+    }
 
 
 def test_join_request_is_unchanged() -> None:
     key, secret = ec.derive_private_key(7, ec.SECP256R1()), bytes(range(16))
-    request = write_knock({"op": "look"}, key, secret)
+    request = encode_request({"op": "look"}, key, secret)
     body, signature, _ = map(base64.b64decode, request[1:].split(b"."))
     assert request.startswith(b"K")
     assert list(json.loads(body)) == ["op", "key", "nonce", "invitation"]  # dialect: ok
     prefix = b"neurocache knock\0"  # dialect: ok
     key.public_key().verify(signature, prefix + body, ec.ECDSA(hashes.SHA256()))
-    assert name_invitation(secret) == (
+    assert derive_token_id(secret) == (
         "643537200f89f543ebf2e54cae6db7f0609f5f17e9f1ab6d00129d4774b31aed"
     )
 

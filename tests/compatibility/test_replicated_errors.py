@@ -12,7 +12,7 @@ import ast
 import pytest
 
 from neuro.cluster.kv import command_result
-from neuro.cluster.kv.limits import explain_key
+from neuro.cluster.kv.limits import find_key_error
 from tests.lint.repository import ROOT
 
 REPLICATED_TEXTS = {
@@ -63,7 +63,7 @@ def collect_error_texts(file: str) -> set[str]:
     texts = set()
     for node in ast.walk(ast.parse((ROOT / "neuro/cluster" / file).read_text())):
         if isinstance(node, ast.Call) and ast.unparse(node.func) in (
-            "Refusal",
+            "CommandRejected",
             "ValueError",
             "invalid",
         ):
@@ -94,7 +94,7 @@ def test_rejection_texts_are_unchanged(file: str) -> None:
     ids=["type", "empty", "surrogate", "long", "control"],
 )
 def test_invalid_key_texts_are_unchanged(key: object, text: str) -> None:
-    assert explain_key(key) == text
+    assert find_key_error(key) == text
 
 
 def test_result_codes_are_unchanged() -> None:

@@ -9,8 +9,8 @@ import pytest
 
 from neuro.config import EXTRA_FLAGS, LoadedConfig, aliases, load_config
 from neuro.config.aliases import ALIASES
-from neuro.config.flags import RENAMED_FLAGS, name_variable
-from neuro.config.revision import Revision, find_named_files
+from neuro.config.flags import RENAMED_FLAGS, variable_for_flag
+from neuro.config.revision import Revision, find_referenced_files
 from neuro.errors import ConfigError
 
 # Each `<old|new>` has the deprecated and the current spelling.
@@ -98,11 +98,11 @@ def test_every_old_name_gives_the_same_settings_as_its_new_name() -> None:
 def test_stored_revision_with_old_names_gives_the_same_settings(tmp_path: Path) -> None:
     node, texts = load(), [spell(SHARED_SETTINGS, old=old) for old in (True, False)]
     old, new = (
-        node.with_shared(Revision(text, {"empty": b""}).place(tmp_path, "revision 4"))
+        node.with_shared(Revision(text, {"empty": b""}).to_shared_text(tmp_path, "revision 4"))
         for text in texts
     )
     assert old.config == new.config
-    assert find_named_files(texts[0]) == find_named_files(texts[1]) == {"empty": False}
+    assert find_referenced_files(texts[0]) == find_referenced_files(texts[1]) == {"empty": False}
     assert old.warnings[0].startswith("revision 4:3: ")
 
 
@@ -165,7 +165,7 @@ def test_removed_value_in_a_revision_warns_once_but_a_typo_is_an_error(
 ) -> None:
     monkeypatch.setattr(aliases, "REMOVED_VALUES", {("site.balance.method", "random")})
     text = "".join(SITE.format(name) + "balance.method = 'random'\n" for name in ("x", "y"))
-    loaded = load().with_shared(Revision(text).place(tmp_path, "revision 2"))
+    loaded = load().with_shared(Revision(text).to_shared_text(tmp_path, "revision 2"))
     assert [site.balance.method for site in loaded.config.sites] == ["round-robin"] * 2
     (warning,) = loaded.warnings
     assert warning.startswith("revision 2:4: site.balance.method: the value `random` was removed")
@@ -182,7 +182,7 @@ def test_tls_flags_warn_where_they_used_to_override_the_cluster_certificate(tmp_
 
 
 def test_tls_cert_and_key_alone_set_the_site_certificate(tmp_path: Path) -> None:
-    environ = {name_variable(flag): text for flag, text in SITE_FLAGS.items()}
+    environ = {variable_for_flag(flag): text for flag, text in SITE_FLAGS.items()}
     for loaded in (load("", SITE_FLAGS), load("", {}, environ)):
         assert loaded.config.https.certificates == (tmp_path / "cert", tmp_path / "key")
         assert (loaded.config.cluster.tls_certificate_file, loaded.warnings) == (None, ())

@@ -22,7 +22,7 @@ def load(directory: Path, **flags: str) -> Config:
     return load_config(given, {}, directory=directory).config
 
 
-def faults_of(directory: Path, **flags: str) -> list[str]:
+def errors_of(directory: Path, **flags: str) -> list[str]:
     with pytest.raises(ConfigError) as caught:
         load(directory, **flags)
     return sorted(fault.split(": ")[1] for fault in caught.value.faults)
@@ -46,12 +46,12 @@ def test_peers_are_read_and_written_back() -> None:
         *("1=a:1/0", "1=a:1/x", "1=a:70000", "1=a:1/70000", "1=a:1;2=b:2"),
     ],
 )
-def test_what_is_no_list_of_peers_is_refused(text: str) -> None:
+def test_invalid_peer_list_is_rejected(text: str) -> None:
     with pytest.raises(UnitError):
         PEERS.parse(text)
 
 
-def test_a_node_alone_is_a_group_of_one_on_loopback(tmp_path: Path) -> None:
+def test_standalone_node_is_a_cluster_of_one_on_loopback(tmp_path: Path) -> None:
     cluster = load(tmp_path, id="4").cluster
     assert cluster.enabled
     assert cluster.peers is None
@@ -60,7 +60,7 @@ def test_a_node_alone_is_a_group_of_one_on_loopback(tmp_path: Path) -> None:
     assert cluster.transport == "tcp"
 
 
-def test_a_member_listens_where_the_others_are_told(tmp_path: Path) -> None:
+def test_member_listens_on_its_advertised_address(tmp_path: Path) -> None:
     cluster = load(tmp_path, id="2", peers=THREE, insecure="true").cluster
     assert str(cluster.raft_bind) == "10.0.0.2:7002"
     assert str(cluster.client_bind) == "10.0.0.2:9002"
@@ -68,8 +68,8 @@ def test_a_member_listens_where_the_others_are_told(tmp_path: Path) -> None:
     assert str(own.cluster.raft_bind) == "127.0.0.1:1"
 
 
-def test_members_talk_in_clear_on_loopback_only(tmp_path: Path) -> None:
-    faults = faults_of(tmp_path, id="1", peers=THREE)
+def test_plaintext_is_allowed_on_loopback_only(tmp_path: Path) -> None:
+    faults = errors_of(tmp_path, id="1", peers=THREE)
     assert faults == ["cluster.client_bind", "cluster.raft_bind"]
     for name in ("ca", "cert", "key"):
         (tmp_path / name).touch(mode=0o600)
@@ -78,7 +78,7 @@ def test_members_talk_in_clear_on_loopback_only(tmp_path: Path) -> None:
 
 
 def test_a_member_listens_on_a_numeric_address(tmp_path: Path) -> None:
-    faults = faults_of(tmp_path, id="3", peers=THREE)
+    faults = errors_of(tmp_path, id="3", peers=THREE)
     assert faults == ["cluster.client_bind", "cluster.raft_bind"]
 
 
@@ -87,28 +87,28 @@ def test_certificates_come_in_threes_and_keys_are_private(tmp_path: Path) -> Non
         (tmp_path / name).touch()
         (tmp_path / name).chmod(mode)
     files = {f"tls_{name}": str(tmp_path / name) for name in ("ca", "cert", "key")}
-    assert faults_of(tmp_path, **files) == ["cluster.tls_key_file"]
+    assert errors_of(tmp_path, **files) == ["cluster.tls_key_file"]
     (tmp_path / "key").chmod(0o600)
     load(tmp_path, **files)
-    missing = faults_of(tmp_path, tls_ca=files["tls_ca"])
+    missing = errors_of(tmp_path, tls_ca=files["tls_ca"])
     assert missing == ["cluster.tls_certificate_file", "cluster.tls_key_file"]
 
 
 def test_quic_needs_certificates(tmp_path: Path) -> None:
-    assert faults_of(tmp_path, raft_transport="quic") == ["cluster.transport"]
+    assert errors_of(tmp_path, raft_transport="quic") == ["cluster.transport"]
 
 
-def test_founders_are_named_and_joining_needs_somebody(tmp_path: Path) -> None:
-    assert faults_of(tmp_path, id="2", peers="1=127.0.0.1:1") == ["cluster.peers"]
-    assert faults_of(tmp_path, join="true") == ["cluster.join"]
+def test_initial_members_are_listed_and_joining_needs_a_peer(tmp_path: Path) -> None:
+    assert errors_of(tmp_path, id="2", peers="1=127.0.0.1:1") == ["cluster.peers"]
+    assert errors_of(tmp_path, join="true") == ["cluster.join"]
     assert load(tmp_path, id="2", peers="1=127.0.0.1:1", join="true").cluster.join
 
 
-def test_nothing_of_it_matters_without_the_store(tmp_path: Path) -> None:
+def test_cluster_options_are_ignored_without_the_kv_store(tmp_path: Path) -> None:
     assert not load(tmp_path, cluster="false", raft_transport="quic", join="true").cluster.enabled
 
 
-def test_the_control_plane_is_raft_or_where_etcd_is(tmp_path: Path) -> None:
+def test_control_plane_is_raft_or_an_etcd_url(tmp_path: Path) -> None:
     assert load(tmp_path).cluster.control_plane == ()
     assert load(tmp_path, control_plane="raft").cluster.control_plane == ()
     text = "etcd://127.0.0.1:2379,[::1]:2380"
@@ -125,31 +125,31 @@ def test_the_control_plane_is_raft_or_where_etcd_is(tmp_path: Path) -> None:
         *("etcd://user:word@host:2379", "etcd://host:2379/path", "consul://host:8500"),
     ],
 )
-def test_what_is_no_control_plane_is_refused_with_an_example(text: str) -> None:
+def test_invalid_control_plane_is_rejected_with_an_example(text: str) -> None:
     with pytest.raises(UnitError, match=r"etcd://10\.0\.0\.1:2379"):
         CONTROL_PLANE.parse(text)
 
 
-def test_what_does_not_go_with_etcd_is_named(tmp_path: Path) -> None:
+def test_options_that_conflict_with_etcd_are_reported(tmp_path: Path) -> None:
     etcd = "etcd://127.0.0.1:2379"
-    assert faults_of(tmp_path, control_plane=etcd, peers="1=127.0.0.1:7001", join="true") == [
+    assert errors_of(tmp_path, control_plane=etcd, peers="1=127.0.0.1:7001", join="true") == [
         "cluster.join",
         "cluster.peers",
     ]
-    assert faults_of(tmp_path, control_plane="etcd://10.0.0.1:2379") == ["cluster.control_plane"]
+    assert errors_of(tmp_path, control_plane="etcd://10.0.0.1:2379") == ["cluster.control_plane"]
     load(tmp_path, control_plane="etcd://10.0.0.1:2379", insecure="true")
     secret = tmp_path / "secret"
     secret.write_text("pass")
     secret.chmod(0o600)
     missing = "etcd.password_file"
-    assert faults_of(tmp_path, control_plane=etcd, etcd_user="me") == [missing]
+    assert errors_of(tmp_path, control_plane=etcd, etcd_user="me") == [missing]
     load(tmp_path, control_plane=etcd, etcd_user="me", etcd_password_file=str(secret))
     secret.chmod(0o644)
     given = {"etcd_user": "me", "etcd_password_file": str(secret)}
-    assert faults_of(tmp_path, control_plane=etcd, **given) == [missing]
-    assert faults_of(tmp_path, control_plane=etcd, etcd_cert=str(secret)) == [
+    assert errors_of(tmp_path, control_plane=etcd, **given) == [missing]
+    assert errors_of(tmp_path, control_plane=etcd, etcd_cert=str(secret)) == [
         "etcd.tls_ca_file",
         "etcd.tls_key_file",
     ]
     everywhere = {"content_bind": "0.0.0.0:7501", "insecure": "true"}
-    assert faults_of(tmp_path, control_plane=etcd, **everywhere) == ["sharing.content_bind"]
+    assert errors_of(tmp_path, control_plane=etcd, **everywhere) == ["sharing.content_bind"]

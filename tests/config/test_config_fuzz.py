@@ -56,14 +56,14 @@ def engine() -> Iterator[Engine]:
 @settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
 @given(tables(SiteConfig))
 @example({"key": {"scheme": False}})
-def test_a_site_is_read_or_refused_with_the_place_of_each_fault(
+def test_site_loads_or_is_rejected_with_error_locations(
     engine: Engine, table: dict[str, object]
 ) -> None:
     table = {"hosts": ["a.test"], "origins": ["http://o"], **table}
     reader = TableReader(lambda *path: "f:" + ".".join(path), Path("/nowhere").joinpath)
     site = reader.read(SiteConfig, table, "site", "0")
-    assert (site is None) == bool(reader.faults)
-    assert all(fault.startswith("f:") and ": " in fault for fault in reader.faults)
+    assert (site is None) == bool(reader.errors)
+    assert all(fault.startswith("f:") and ": " in fault for fault in reader.errors)
     if site is not None:
         # This raises if the table is malformed.
         engine.set_sites(encode_sites([SiteRules(site)], text_every=0))
@@ -71,7 +71,7 @@ def test_a_site_is_read_or_refused_with_the_place_of_each_fault(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [range(200), range(200, 400)], ids=str)
-def test_a_damaged_example_is_read_or_refused(seed: range, tmp_path: Path) -> None:
+def test_a_corrupt_example_is_read_or_rejected(seed: range, tmp_path: Path) -> None:
     text = EXAMPLE.read_text()
     file = tmp_path / "sites.toml"
     for number in seed:
@@ -94,7 +94,7 @@ def test_no_change_of_a_signed_url_is_accepted(at: int, noise: bytes) -> None:
     signed = rules_signed.sign(secret, "k", b"a.test", b"/clip/a?q=1", 1 << 33, prefix=b"/clip/")
     at %= len(signed)
     changed = signed[:at] + noise + signed[at + len(noise) :]
-    fault = rules_signed.find_fault({"k": secret}, b"a.test", changed, 0, normal_path)
+    fault = rules_signed.find_signature_error({"k": secret}, b"a.test", changed, 0, normal_path)
     if fault is None:
         # Only the part that the prefix does not cover may differ: the rest of the path, and the
         # query.

@@ -11,7 +11,7 @@ import pytest
 from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.config import OPTIONS, Config, load_config
-from neuro.config.deprecated import FORMER
+from neuro.config.deprecated import REMOVED_KEYS
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import SITES_KEY, list_tables
 from neuro.server.reload import Reloader
@@ -37,7 +37,7 @@ def test_file_variable_and_flag_get_a_warning_each() -> None:
     ]
 
 
-def test_a_key_of_a_site_gets_one_too() -> None:
+def test_removed_site_key_gets_a_warning() -> None:
     site = (
         "[[site]]\nhosts = ['*']\norigins = ['http://127.0.0.1:9']\n[site.health]\nfailures = 9\n"
     )
@@ -48,17 +48,17 @@ def test_a_key_of_a_site_gets_one_too() -> None:
     assert "`site.health.interval`" in loaded.warnings[0], "what still has a say"
 
 
-def test_no_option_is_former_and_in_force() -> None:
+def test_no_option_is_both_removed_and_current() -> None:
     sites = {
         f"{path.strip('[]')}.{key}"
         for path, _, keys in list_tables(SiteConfig, SITES_KEY, is_array=True)
         for key in keys
     }
-    assert not {*sites, *(option.path for option in OPTIONS)}.intersection(FORMER)
+    assert not {*sites, *(option.path for option in OPTIONS)}.intersection(REMOVED_KEYS)
 
 
 @pytest.mark.parametrize(
-    "words",
+    "args",
     [
         ("serve", "--patterns-gap", "5m", "--check-config"),
         ("serve", "--patterns-gap=5m", "--check-config"),
@@ -67,22 +67,22 @@ def test_no_option_is_former_and_in_force() -> None:
         ("ctl", "config", "validate", "neurocache.toml"),
     ],
 )
-def test_a_check_finds_no_fault_and_says_what_to_leave_out(
-    words: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+def test_check_passes_and_names_the_options_to_remove(
+    args: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(words) == exit_codes.OK
+    assert main(args) == exit_codes.OK
     told = capsys.readouterr()
     assert told.out.startswith("OK")
     assert f"warning: neurocache.toml:2: {TOLD}" in told.err
-    assert ("--patterns-gap: patterns.gap" in told.err) == (words[0] == "serve")
+    assert ("--patterns-gap: patterns.gap" in told.err) == (args[0] == "serve")
 
 
-def test_programs_read_the_warning_in_the_document(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_output_contains_the_warning(capsys: pytest.CaptureFixture[str]) -> None:
     main(["ctl", "config", "validate", "neurocache.toml", "-o", "json"])
     assert TOLD in json.loads(capsys.readouterr().out)["warnings"][0]
 
 
-def test_a_reload_says_it_too() -> None:
+def test_reload_repeats_the_warning() -> None:
     async def apply(_: Config) -> None:
         return
 

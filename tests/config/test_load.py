@@ -9,14 +9,14 @@ import pytest
 from neuro.config import OPTIONS, load_config
 from neuro.config.reference_docs import render_reference
 from neuro.config.secret import read_secret
-from neuro.config.sections.node import find_data_home
+from neuro.config.sections.node import default_data_home
 from neuro.errors import ConfigError
 from neuro.units import Address
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "configuration.md"
 
 
-def faults_of(
+def errors_of(
     directory: Path,
     text: str | None = None,
     flags: dict[str, str] | None = None,
@@ -31,31 +31,31 @@ def faults_of(
 
 def test_rules_without_a_site_are_for_the_origin(tmp_path: Path) -> None:
     rules = '[site.key]\nquery_sort = true\n[[site.ttl]]\npath = ["/*"]\nttl = "1m"\n'
-    (fault,) = faults_of(tmp_path, rules)
+    (fault,) = errors_of(tmp_path, rules)
     assert "`--origin URL`" in fault
     flags = {"--origin": "http://10.0.0.5:8000"}
     (site,) = load_config(flags, {}, directory=tmp_path).config.sites
     assert [origin.url for origin in site.origins] == ["http://10.0.0.5:8000"]
     assert (site.is_default, site.key.query_sort, site.ttl[0].ttl_ms) == (True, True, 60_000)
-    (fault,) = faults_of(tmp_path, rules.replace("1m", "soon"), flags)
+    (fault,) = errors_of(tmp_path, rules.replace("1m", "soon"), flags)
     assert fault.startswith("neurocache.toml:5: site.ttl[1].ttl: ")
-    (fault,) = faults_of(tmp_path, '[site]\nhosts = ["example.org"]\n' + rules, flags)
+    (fault,) = errors_of(tmp_path, '[site]\nhosts = ["example.org"]\n' + rules, flags)
     assert "write `[[site]]`" in fault, "rules for one host must not become those of all"
 
 
 @pytest.mark.parametrize("server", ["acme-v02", "acme-staging-v02"])
-def test_lets_encrypt_is_not_asked_for_a_private_name(tmp_path: Path, server: str) -> None:
+def test_lets_encrypt_is_not_used_for_a_private_name(tmp_path: Path, server: str) -> None:
     flags = {"--tls": "acme", "--tls-names": "app.internal"}
     flags["--acme-directory"] = f"https://{server}.api.letsencrypt.org/directory"
-    (fault,) = faults_of(tmp_path, flags=flags)
+    (fault,) = errors_of(tmp_path, flags=flags)
     assert "`--acme-directory URL`" in fault
 
 
 @pytest.mark.parametrize(
     ("scheme", "said"), [("fcgi", "FastCGI is not supported"), ("grpc", "gRPC is not supported")]
 )
-def test_a_protocol_that_is_not_there_is_named(tmp_path: Path, scheme: str, said: str) -> None:
-    (fault,) = faults_of(tmp_path, flags={"--origin": f"{scheme}://127.0.0.1:9000"})
+def test_unknown_protocol_is_reported(tmp_path: Path, scheme: str, said: str) -> None:
+    (fault,) = errors_of(tmp_path, flags={"--origin": f"{scheme}://127.0.0.1:9000"})
     assert said in fault
 
 
@@ -83,13 +83,13 @@ def test_the_node_id_moves_the_default_ports_and_directory(tmp_path: Path) -> No
         ({"XDG_DATA_HOME": "relative", "HOME": "/h"}, "/h/.local/share/neurocache"),
     ],
 )
-def test_the_data_directory_does_not_depend_on_where_one_stands(
+def test_data_directory_is_independent_of_the_working_directory(
     environ: dict[str, str], home: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 1000)
-    assert str(find_data_home(environ)) == home
+    assert str(default_data_home(environ)) == home
     monkeypatch.setattr("os.geteuid", lambda: 0)
-    assert str(find_data_home({"HOME": "/root"})) == "/var/lib/neurocache"
+    assert str(default_data_home({"HOME": "/root"})) == "/var/lib/neurocache"
 
 
 def test_flags_win_over_environment_over_file_over_default(tmp_path: Path) -> None:
@@ -108,8 +108,8 @@ def test_flags_win_over_environment_over_file_over_default(tmp_path: Path) -> No
     assert sources["log.level"] == "default"
 
 
-def test_every_fault_is_reported_at_once_with_its_line(tmp_path: Path) -> None:
-    faults = faults_of(
+def test_all_errors_are_reported_with_their_lines(tmp_path: Path) -> None:
+    faults = errors_of(
         tmp_path,
         "[edge]\n"
         "thread = 2\n"
@@ -139,8 +139,8 @@ def test_every_fault_is_reported_at_once_with_its_line(tmp_path: Path) -> None:
     )
 
 
-def test_a_key_in_the_wrong_section_is_led_home(tmp_path: Path) -> None:
-    assert faults_of(tmp_path, '[cache]\nmemory = "1GiB"\n') == (
+def test_misplaced_key_suggests_the_right_section(tmp_path: Path) -> None:
+    assert errors_of(tmp_path, '[cache]\nmemory = "1GiB"\n') == (
         "neurocache.toml:2: unknown key `cache.memory`; did you mean `node.memory`?",
     )
 
@@ -161,13 +161,13 @@ def test_a_key_in_the_wrong_section_is_led_home(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_a_fault_names_line_and_reason(tmp_path: Path, text: str, fault: str) -> None:
-    assert faults_of(tmp_path, text)[0].startswith(fault)
+def test_error_names_line_and_reason(tmp_path: Path, text: str, fault: str) -> None:
+    assert errors_of(tmp_path, text)[0].startswith(fault)
 
 
 def test_lines_are_right_after_strings_and_arrays_over_lines(tmp_path: Path) -> None:
     text = '[log]\nx = """\n[edge]\nthreads = 9\n"""\ny = [\n "[node]",\n]\n[edge]\nthreads = 0\n'
-    faults = faults_of(tmp_path, text)
+    faults = errors_of(tmp_path, text)
     assert [fault.split(": ")[0] for fault in faults] == [
         "neurocache.toml:2",
         "neurocache.toml:6",
@@ -179,7 +179,7 @@ def test_a_named_file_must_exist(tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as caught:
         load_config({}, {}, config_file=tmp_path / "none.toml", directory=tmp_path)
     assert caught.value.faults[0].startswith("--config: file not found")
-    assert faults_of(tmp_path, environ={"NEUROCACHE_CONFIG": "no.toml"})[0].startswith(
+    assert errors_of(tmp_path, environ={"NEUROCACHE_CONFIG": "no.toml"})[0].startswith(
         "NEUROCACHE_CONFIG: file not found"
     )
 
@@ -217,16 +217,16 @@ def test_variables_of_kubernetes_the_build_and_ctl_are_not_options(tmp_path: Pat
     assert load_config({}, environ, directory=tmp_path).config.node.id == 1
 
 
-def test_listening_beyond_loopback_needs_a_word(tmp_path: Path) -> None:
-    faults = faults_of(tmp_path, flags={"--edge": "0.0.0.0:80", "--admin": "[::]:81"})
+def test_listening_beyond_loopback_requires_opt_in(tmp_path: Path) -> None:
+    faults = errors_of(tmp_path, flags={"--edge": "0.0.0.0:80", "--admin": "[::]:81"})
     assert len(faults) == 2
     assert all("--insecure" in fault for fault in faults)
     flags = {"--edge": "0.0.0.0:80", "--insecure": "true"}
     assert load_config(flags, {}, directory=tmp_path).config.edge.bind.host == "0.0.0.0"
 
 
-def test_rules_over_more_than_one_option(tmp_path: Path) -> None:
-    faults = faults_of(
+def test_cross_option_constraints_are_checked(tmp_path: Path) -> None:
+    faults = errors_of(
         tmp_path,
         flags={
             "--edge": "127.0.0.1:7000",
@@ -247,11 +247,11 @@ def test_rules_over_more_than_one_option(tmp_path: Path) -> None:
     ]
 
 
-def test_a_token_that_everybody_can_read_is_refused(tmp_path: Path) -> None:
+def test_world_readable_token_is_rejected(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("x" * 32, encoding="ascii")
     token.chmod(0o644)
-    faults = faults_of(tmp_path, flags={"--token-file": str(token)})
+    faults = errors_of(tmp_path, flags={"--token-file": str(token)})
     assert faults == (
         (f"--token-file: objects.token_file: `{token}` is world-readable; run `chmod 600 {token}`"),
     )
@@ -275,7 +275,7 @@ def test_a_token_that_everybody_can_read_is_refused(tmp_path: Path) -> None:
     ],
 )
 def test_an_origin_is_scheme_and_host_only(tmp_path: Path, text: str) -> None:
-    assert "invalid origin" in faults_of(tmp_path, flags={"--origin": text})[0]
+    assert "invalid origin" in errors_of(tmp_path, flags={"--origin": text})[0]
 
 
 @pytest.mark.parametrize(
@@ -298,7 +298,7 @@ def test_an_origin_with_a_port_needs_no_scheme(tmp_path: Path, text: str, url: s
     ("text", "host"),
     [(":80", "127.0.0.1"), ("localhost:80", "127.0.0.1"), ("*:80", "0.0.0.0"), ("[::1]:80", "::1")],
 )
-def test_a_listener_without_a_number_has_one(tmp_path: Path, text: str, host: str) -> None:
+def test_listener_without_a_port_gets_the_default(tmp_path: Path, text: str, host: str) -> None:
     flags = {"--edge": text, "--insecure": "yes"}
     assert load_config(flags, {}, directory=tmp_path).config.edge.bind == Address(host, 80)
 
@@ -332,7 +332,7 @@ def test_a_secret_never_shows_in_text(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "data", [b"", b"short", b"x" * 5000, b"two words of it here", b"\xff" * 20]
 )
-def test_a_weak_or_odd_secret_is_refused(tmp_path: Path, data: bytes) -> None:
+def test_a_weak_or_odd_secret_is_rejected(tmp_path: Path, data: bytes) -> None:
     file = tmp_path / "token"
     file.write_bytes(data)
     with pytest.raises(ConfigError):

@@ -6,7 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from neuro.config.cache_sizing import choose_memory_bytes, choose_size_bytes, find_machine_bytes
+from neuro.config.cache_sizing import (
+    choose_memory_bytes,
+    choose_size_bytes,
+    read_memory_limit_bytes,
+)
 
 MIB, GIB = 1 << 20, 1 << 30
 
@@ -24,7 +28,7 @@ MIB, GIB = 1 << 20, 1 << 30
         (16 * MIB, None, 128 * MIB, 16 * MIB),
     ],
 )
-def test_memory_is_what_was_asked_for_as_far_as_it_fits(
+def test_configured_memory_is_used_if_it_fits(
     size: int, memory: int | None, machine: int, expected: int
 ) -> None:
     assert choose_memory_bytes(size, memory, machine) == expected
@@ -50,11 +54,11 @@ def test_a_new_cache_fits_the_machine_and_one_that_is_there_keeps_its_size(tmp_p
         ("3:memory:/docker/outside\n", {"memory/memory.limit_in_bytes": "50000000"}),
     ],
 )
-def test_the_lowest_limit_of_the_control_groups_is_the_machine(
+def test_lowest_cgroup_limit_counts_as_host_memory(
     tmp_path: Path, own: str, files: dict[str, str]
 ) -> None:
     texts = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
     for name, text in {"proc/self/cgroup": own, **texts}.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text + "\n" * (name != "proc/self/cgroup"))
-    assert find_machine_bytes(tmp_path) == 50_000_000
+    assert read_memory_limit_bytes(tmp_path) == 50_000_000

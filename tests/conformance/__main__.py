@@ -38,8 +38,10 @@ def main() -> int:
         with tempfile.TemporaryDirectory() as scratch, ThreadPoolExecutor() as pool:
             for number, protocol in enumerate(protocols):
                 run = partial(run_on_node, protocol=protocol, root=root)
-                places = [Path(scratch, str(number), profile) for profile in profiles]
-                for profile, rows in zip(profiles, pool.map(run, places, profiles), strict=True):
+                directories = [Path(scratch, str(number), profile) for profile in profiles]
+                for profile, rows in zip(
+                    profiles, pool.map(run, directories, profiles), strict=True
+                ):
                     runs[profile, protocol] = rows
     except SuiteUnavailable as error:
         print(f"conformance: {error}", file=sys.stderr)
@@ -53,7 +55,7 @@ def main() -> int:
             known = row.id in MISSES[profile]
             unexplained += not known
             print(
-                f"  {'known' if known else 'NEW  '} {row.kind} {row.id}: {row.verdict}, {row.detail}"
+                f"  {'known' if known else 'NEW  '} {row.kind} {row.id}: {row.result}, {row.detail}"
             )
     if options.write:
         (ROOT / "docs/benchmarks/conformance.md").write_text(to_markdown(runs), encoding="utf-8")

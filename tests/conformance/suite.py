@@ -87,13 +87,13 @@ class Row:
     suite: str
     name: str
     kind: str
-    verdict: str
+    result: str
     detail: str
 
     @property
     def is_passed(self) -> bool:
         """Whether the suite counts it as passed."""
-        return self.verdict in ("pass", "yes")
+        return self.result in ("pass", "yes")
 
 
 class SuiteUnavailable(Exception):
@@ -205,7 +205,7 @@ def run_against(root: Path, base_url: str, ids: Sequence[str] = ()) -> list[Row]
             suite=item["suite"],
             name=item["name"],
             kind=item["kind"],
-            verdict=SIGNS[item["sign"]],
+            result=SIGNS[item["sign"]],
             detail=item["detail"],
         )
         for item in json.loads(done.stdout)
@@ -270,7 +270,7 @@ class _Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         head, data = BytesIO(), BytesIO()
         try:
-            self._ask(body, head, data)
+            self._forward(body, head, data)
         except CurlError:  # A stream reset becomes a closed connection in HTTP/1.1.
             self.close_connection = True
             return
@@ -287,7 +287,7 @@ class _Handler(BaseHTTPRequestHandler):
             self.wfile.write(line)
         self.wfile.write(data.getvalue())
 
-    def _ask(self, body: bytes, head: BytesIO, data: BytesIO) -> None:
+    def _forward(self, body: bytes, head: BytesIO, data: BytesIO) -> None:
         lines = [
             # Only HTTP/1.1 allows spaces around a value (RFC 9113 section 8.2.1).
             f"{name}: {value.strip()}" if value.strip() else f"{name};"

@@ -33,10 +33,10 @@ PREFIX = b"\0\0"
 HEAD = PREFIX + GET + HTTPS + AUTHORITY + ROOT
 
 EMPTY_SETTINGS = encode_frame(SETTINGS, b"")
-ASK = encode_frame(HEADERS, HEAD)
+REQUEST_FRAME = encode_frame(HEADERS, HEAD)
 
 MISTAKES: dict[str, tuple[dict[int, bytes], int]] = {
-    "DATA before a head": ({REQUEST: encode_frame(DATA, b"") + ASK}, FRAME_UNEXPECTED),
+    "DATA before a head": ({REQUEST: encode_frame(DATA, b"") + REQUEST_FRAME}, FRAME_UNEXPECTED),
     "a pseudo-header stands twice": (
         {REQUEST: encode_frame(HEADERS, HEAD + GET)},
         MESSAGE_ERROR,
@@ -68,7 +68,7 @@ MISTAKES: dict[str, tuple[dict[int, bytes], int]] = {
     "settings come twice": ({CONTROL: EMPTY_SETTINGS + EMPTY_SETTINGS}, FRAME_UNEXPECTED),
     "a setting of HTTP/2": ({CONTROL: encode_frame(SETTINGS, b"\2\1")}, SETTINGS_ERROR),
     "CANCEL_PUSH within a request": (
-        {REQUEST: encode_frame(CANCEL_PUSH, b"\0") + ASK},
+        {REQUEST: encode_frame(CANCEL_PUSH, b"\0") + REQUEST_FRAME},
         FRAME_UNEXPECTED,
     ),
     "a field that the static table does not have": (
@@ -95,7 +95,7 @@ def talk(port: int, streams: dict[int, bytes], *ended: int) -> QuicClient:
     """Open a connection and send these streams. All other streams are valid."""
     client = QuicClient(port, http=Mute)
     client.pump(lambda: client.quic._handshake_confirmed)
-    usual = {CONTROL: EMPTY_SETTINGS, ENCODER: b"", DECODER: b"", REQUEST: ASK}
+    usual = {CONTROL: EMPTY_SETTINGS, ENCODER: b"", DECODER: b"", REQUEST: REQUEST_FRAME}
     kinds = {CONTROL: b"\0", ENCODER: b"\2", DECODER: b"\3", REQUEST: b""}
     for stream, data in (usual | streams).items():
         client.quic.send_stream_data(stream, kinds[stream] + data, stream in (REQUEST, *ended))
@@ -123,7 +123,7 @@ def has_ended(client: QuicClient, stream: int) -> bool:
 
 
 @pytest.mark.parametrize("mistake", MISTAKES)
-def test_a_mistake_is_named(port: int, mistake: str) -> None:
+def test_protocol_violation_gets_its_error_code(port: int, mistake: str) -> None:
     streams, code = MISTAKES[mistake]
     with closing(talk(port, streams)) as client:
         assert read_code(client) == code
@@ -134,6 +134,6 @@ def test_the_control_stream_stays_open(port: int) -> None:
         assert read_code(client) == CLOSED_CRITICAL_STREAM
 
 
-def test_without_a_mistake_there_is_an_answer(port: int) -> None:
+def test_valid_request_gets_a_response(port: int) -> None:
     with closing(talk(port, {})) as client:
         client.pump(lambda: has_ended(client, REQUEST))

@@ -37,10 +37,8 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Row]]:
 
 
 @pytest.mark.parametrize("profile", MISSES)
-def test_every_miss_has_a_reason_and_every_reason_a_miss(
-    runs: dict[str, list[Row]], profile: str
-) -> None:
-    found = {row.id: f"{row.verdict}: {row.detail}" for row in missed(runs[profile])}
+def test_failures_match_the_known_failures(runs: dict[str, list[Row]], profile: str) -> None:
+    found = {row.id: f"{row.result}: {row.detail}" for row in missed(runs[profile])}
     reasons = MISSES[profile]
     assert {test: text for test, text in found.items() if test not in reasons} == {}
     assert set(reasons) - set(found) == set(), "these pass by now: take them off the list"
@@ -56,9 +54,7 @@ def test_a_permissive_site_passes_all_that_can_be_passed(runs: dict[str, list[Ro
 
 
 @pytest.mark.parametrize(("profile", "protocol"), GATE.items())
-def test_the_page_says_what_this_run_says(
-    runs: dict[str, list[Row]], profile: str, protocol: str
-) -> None:
+def test_report_matches_this_run(runs: dict[str, list[Row]], profile: str, protocol: str) -> None:
     page = (ROOT / "docs/benchmarks/conformance.md").read_text(encoding="utf-8")
     assert score(profile, protocol, runs[profile]) in page, (
         "run: python -m tests.conformance --write"

@@ -185,7 +185,7 @@ def test_a_path_is_not_challenged_within_the_handshake(port: int) -> None:
         (Epoch.HANDSHAKE, END_OF_EARLY_DATA),
     ],
 )
-def test_some_messages_of_tls_have_no_place_in_quic(
+def test_tls_messages_forbidden_in_quic_are_rejected(
     port: int, epoch: Epoch, message: bytes
 ) -> None:
     """RFC 9001 sections 6 and 8.3; the others are in tests/engine/protocols/test_http3_handshake.py."""
@@ -195,14 +195,14 @@ def test_some_messages_of_tls_have_no_place_in_quic(
         assert client.read_close() == UNEXPECTED_MESSAGE
 
 
-def test_a_protocol_that_nobody_speaks_is_refused(port: int) -> None:
+def test_unknown_alpn_protocol_is_rejected(port: int) -> None:
     with closing(QuicClient(port, alpn_protocols=["dummy"])) as client:
         client.send()
         assert client.read_close() == NO_APPLICATION_PROTOCOL
 
 
 @pytest.mark.parametrize("name", [None, 0xFFA5])
-def test_a_hello_without_transport_parameters_is_refused(port: int, name: int | None) -> None:
+def test_a_hello_without_transport_parameters_is_rejected(port: int, name: int | None) -> None:
     """Parameters under the extension number of the QUIC drafts do not count either."""
 
     def change(hello: ClientHello) -> None:

@@ -20,7 +20,7 @@ _numbers = itertools.count()
 
 
 @dataclass(frozen=True)
-class MemoryGroup:
+class MemoryCgroup:
     folder: Path
 
     @property
@@ -35,7 +35,7 @@ class MemoryGroup:
 
 
 @contextlib.contextmanager
-def limit_memory(limit_bytes: int) -> Iterator[MemoryGroup]:
+def limit_memory(limit_bytes: int) -> Iterator[MemoryCgroup]:
     """Yield a new cgroup. Its processes must exit before the block ends."""
     name = f"neurocache-{os.getpid()}-{next(_numbers)}"
     folder = _ROOT / name if _IS_UNIFIED else _ROOT / "memory" / name
@@ -43,13 +43,13 @@ def limit_memory(limit_bytes: int) -> Iterator[MemoryGroup]:
     try:
         limit = "memory.max" if _IS_UNIFIED else "memory.limit_in_bytes"
         (folder / limit).write_text(str(limit_bytes))
-        yield MemoryGroup(folder)
+        yield MemoryCgroup(folder)
     finally:
         wait_until(lambda: not (folder / "cgroup.procs").read_text(), "the cgroup is empty")
         folder.rmdir()
 
 
-def why_no_groups() -> str:
+def cgroup_skip_reason() -> str:
     """Return why memory cannot be limited here, or an empty string if it can."""
     try:
         with limit_memory(1 << 30):

@@ -15,7 +15,7 @@ MEMORY_BYTES = 16 * MIB
 def open_scarce(path: str, mib: int = 96, memory_bytes: int = MEMORY_BYTES) -> Slab:
     """Open a slab with little memory and wait for its recovery scan."""
     slab = Slab(mib * MIB, path=path, hash_key=(3, 4), memory_bytes=memory_bytes)
-    wait_until(lambda: not slab.attachment()["is_scanning"], "the scan ends")
+    wait_until(lambda: not slab.recovery()["is_scanning"], "the scan ends")
     return slab
 
 

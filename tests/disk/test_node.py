@@ -17,7 +17,7 @@ from neuro.cli.local.config_loading import load_running
 from tests.disk import kernel
 from tests.disk.small_memory_slab import noise
 from tests.nodes.node_process import ServedNode, request, served, wait_until
-from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, whole
+from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
 from tests.slab.arena_file import change_in_memory
 from tests.slab.slab_driver import MIB
 
@@ -31,29 +31,33 @@ def body_at(target: str) -> bytes:
     return noise(target, int(target.split("/")[2]))
 
 
-def answer(asked: RecordedRequest) -> None:
-    kind, body = asked.target.split(b"/")[1], body_at(asked.target.decode())
-    wanted = re.fullmatch(rb"bytes=(\d+)-(\d*)", asked.get(b"range") or b"")
+def respond(requested: RecordedRequest) -> None:
+    kind, body = requested.target.split(b"/")[1], body_at(requested.target.decode())
+    wanted = re.fullmatch(rb"bytes=(\d+)-(\d*)", requested.get(b"range") or b"")
     if kind == b"chunked":
-        asked.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nTransfer-Encoding: chunked\r\n\r\n")
+        requested.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nTransfer-Encoding: chunked\r\n\r\n")
         for at in range(0, len(body), 50_000):
-            asked.send(b"%x\r\n%b\r\n" % (len(piece := body[at : at + 50_000]), piece))
-        asked.send(b"0\r\n\r\n")
+            requested.send(b"%x\r\n%b\r\n" % (len(piece := body[at : at + 50_000]), piece))
+        requested.send(b"0\r\n\r\n")
     elif kind == b"varied":
         packed = gzip.compress(body, 0)
-        asked.send(whole(packed, FRESH, b"Vary: Accept-Encoding", b"Content-Encoding: gzip"))
+        requested.send(
+            build_response(packed, FRESH, b"Vary: Accept-Encoding", b"Content-Encoding: gzip")
+        )
     elif wanted:
         first, last = int(wanted[1]), min(int(wanted[2] or len(body)), len(body) - 1)
         told = b"Content-Range: bytes %d-%d/%d" % (first, last, len(body))
-        asked.send(whole(body[first : last + 1], FRESH, b'ETag: "1"', told, status=b"206 Part"))
+        requested.send(
+            build_response(body[first : last + 1], FRESH, b'ETag: "1"', told, status=b"206 Part")
+        )
     else:
-        asked.send(whole(body, FRESH, b'ETag: "1"'))
+        requested.send(build_response(body, FRESH, b'ETag: "1"'))
 
 
 @pytest.fixture
 def origin() -> Iterator[RecordingOrigin]:
     with RecordingOrigin() as running:
-        running.default = answer
+        running.default = respond
         yield running
 
 
@@ -63,10 +67,10 @@ def serve(folder: Path, origin: RecordingOrigin) -> contextlib.AbstractContextMa
 
 def check(node: ServedNode, target: str) -> None:
     """Fetch and verify every byte. Videos are requested the way players do."""
-    fields = {"Host": "site.test", "Accept-Encoding": "gzip"}
+    headers = {"Host": "site.test", "Accept-Encoding": "gzip"}
     if target.startswith("/clip"):
-        fields["Range"] = "bytes=0-"
-    status, told, body = request(node.edge, "GET", target, headers=fields)
+        headers["Range"] = "bytes=0-"
+    status, told, body = request(node.edge, "GET", target, headers=headers)
     assert status in (200, 206)
     assert (gzip.decompress(body) if "content-encoding" in told else body) == body_at(target)
 
@@ -85,7 +89,7 @@ def count_faults(node: ServedNode) -> int:
 
 
 @pytest.mark.slow
-def test_it_stores_and_serves_without_waiting_and_has_it_all_after_a_kill(
+def test_node_serves_without_blocking_and_survives_a_kill(
     folder: Path, origin: RecordingOrigin
 ) -> None:
     targets, arena = make_targets(), str(folder / "data" / "arena")
@@ -107,18 +111,18 @@ def test_it_stores_and_serves_without_waiting_and_has_it_all_after_a_kill(
     with serve(folder, origin) as node, ThreadPoolExecutor(4) as clients:
         wait_until(lambda: node.find("cache restored"), "the scan ends")
         list(clients.map(lambda target: check(node, target), targets))
-        assert {asked.target.decode() for asked in origin.take()} == {targets[0], damaged}
+        assert {requested.target.decode() for requested in origin.take()} == {targets[0], damaged}
 
 
 @pytest.mark.slow
 def test_a_file_that_is_written_from_a_running_node_keeps_its_size(folder: Path) -> None:
     with served(folder, "--cache-size", "128MiB", "--no-cluster") as node:
-        words = ["--admin", str(node.admin), "--data", str(folder / "data")]
-        config = load_running(words)[0].config
+        args = ["--admin", str(node.admin), "--data", str(folder / "data")]
+        config = load_running(args)[0].config
     assert (config.node.cache_size_bytes, config.node.memory_bytes) == (128 * MIB, 16 * MIB)
 
 
-def test_objects_that_are_put_go_through_the_disk_and_a_full_cache_goes_on(folder: Path) -> None:
+def test_objects_that_are_put_go_through_the_disk_and_a_full_cache_continues(folder: Path) -> None:
     with served(folder, "--cache-size", "128MiB", "--no-cluster") as node:
         bodies = {f"/cache/{number}": noise(str(number), 6 * MIB + number) for number in range(30)}
         for target, body in bodies.items():

@@ -14,7 +14,7 @@ import pytest
 from neuro._core.slab import Slab
 from neuro.errors import InvalidArgument, ObjectCorrupt, SlabFull, WrongState
 from neuro.storage import ObjectStore, async_io
-from neuro.storage.async_io import is_at_hand
+from neuro.storage.async_io import is_resident
 from neuro.storage.head import ObjectHead
 from tests.disk import kernel
 from tests.disk.small_memory_slab import MEMORY_BYTES, count, noise, open_scarce, push_out
@@ -22,7 +22,7 @@ from tests.nodes.node_process import wait_until
 from tests.slab.arena_file import change_in_memory
 from tests.slab.slab_driver import MIB, begin, put
 
-HEAD = ObjectHead(status=200, fields=(), born=1, expires=2)
+HEAD = ObjectHead(status=200, headers=(), born=1, expires=2)
 
 
 def load(slab: Slab, key: bytes, *, touch: bool = True) -> bytes | None:
@@ -41,13 +41,13 @@ def is_in_memory(slab: Slab, key: bytes) -> bool:
     found = slab.acquire(key, touch=False)
     assert found is not None
     try:
-        return is_at_hand(found, 0, found.filled)
+        return is_resident(found, 0, found.filled)
     finally:
         found.release()
 
 
 @pytest.mark.slow
-def test_bodies_of_every_size_come_back_through_a_sixth_of_their_room(path: str) -> None:
+def test_all_body_sizes_round_trip_with_a_sixth_in_memory(path: str) -> None:
     slab, rng = open_scarce(path), random.Random(1)
     lengths = {b"%d" % number: int(10 ** rng.uniform(2, 6.7)) for number in range(400)}
     for key, length in lengths.items():
@@ -73,11 +73,11 @@ def test_little_memory_wastes_no_disk(path: str) -> None:
     slab.close()
 
 
-def test_what_would_wait_says_so_and_can_be_done_again(path: str) -> None:
+def test_blocking_operation_raises_and_can_be_retried(path: str) -> None:
     slab = open_scarce(path)
     with pytest.raises(BlockingIOError):  # No slab page for object heads is resident yet.
         slab.begin_fill(
-            b"a", status=200, fields=b"", fields_304=b"", meta=b"", body_length=1, born=1, expires=2,
+            b"a", status=200, headers=b"", headers_304=b"", meta=b"", body_length=1, born=1, expires=2,
             may_wait=False,
         )  # fmt: skip
     body, fill = noise("a", 300_000), begin(slab, b"a", 300_000)
@@ -91,7 +91,7 @@ def test_what_would_wait_says_so_and_can_be_done_again(path: str) -> None:
     with pytest.raises(BlockingIOError):
         stored.load(200_000, 1, may_wait=False)
     stored.load(200_000, 1)
-    assert (is_at_hand(stored, 200_000, 1), is_at_hand(stored, 0, 1)) == (True, False)
+    assert (is_resident(stored, 200_000, 1), is_resident(stored, 0, 1)) == (True, False)
     assert count(slab, "allocation_failures") == 0
     stored.release()
     slab.close()
@@ -107,7 +107,7 @@ def test_small_bodies_stay_in_memory_whatever_comes_after_them(path: str) -> Non
     slab.close()
 
 
-def test_what_is_asked_for_again_stays_in_memory_beside_a_download_of_everything(path: str) -> None:
+def test_hot_objects_stay_resident_during_a_full_scan(path: str) -> None:
     slab = open_scarce(path)
     popular = [b"popular-%d" % number for number in range(20)]
     others = [b"other-%d" % number for number in range(64)]
@@ -121,11 +121,11 @@ def test_what_is_asked_for_again_stays_in_memory_beside_a_download_of_everything
     slab.close()
 
 
-def test_heads_keep_to_half_of_the_memory_and_new_objects_still_find_room(path: str) -> None:
+def test_heads_use_at_most_half_of_memory_and_new_objects_fit(path: str) -> None:
     slab = open_scarce(path, mib=1024, memory_bytes=8 * MIB)
-    asked = begin(slab, b"asked", 17_000, meta=bytes(3000))
-    asked.write(bytes(17_000))
-    asked.publish().release()
+    requested = begin(slab, b"asked", 17_000, meta=bytes(3000))
+    requested.write(bytes(17_000))
+    requested.publish().release()
     for number in range(3000):
         fill = begin(slab, b"%d" % number, 17_000, meta=bytes(3000))
         fill.write(bytes(17_000))
@@ -163,7 +163,7 @@ def test_bodies_that_leave_memory_in_parts_leave_nothing_behind_in_the_kernel(pa
     slab.close()
 
 
-def test_after_a_write_that_is_refused_no_fill_begins_that_would_be_cut(path: str) -> None:
+def test_no_fill_starts_after_a_failed_disk_write(path: str) -> None:
     slab, limits = open_scarce(path), resource.getrlimit(resource.RLIMIT_FSIZE)
     fill = begin(slab, b"a", MIB)
     resource.setrlimit(resource.RLIMIT_FSIZE, (MIB, limits[1]))
@@ -188,15 +188,18 @@ async def test_a_page_is_stored_while_all_writers_of_downloads_wait(
     )
     for _ in range(async_io.THREADS_MAX):
         store.transfers._writers.submit(disk.wait)
-    film, page = await store.make_room(b"clip", HEAD, MIB), await store.make_room(b"a", HEAD, None)
-    writing = asyncio.create_task(store.transfers.write(film, bytes(MIB)))
+    video, page = (
+        await store.begin_async(b"clip", HEAD, MIB),
+        await store.begin_async(b"a", HEAD, None),
+    )
+    writing = asyncio.create_task(store.transfers.write(video, bytes(MIB)))
     await store.transfers.write(page, bytes(30_000))
     monkeypatch.setattr(async_io, "BEHIND_S", 0)
     was_behind = store.transfers.is_behind
     disk.set()
     await writing
     assert (was_behind, store.transfers.is_behind) == (True, False)
-    for fill in (film, page):
+    for fill in (video, page):
         fill.publish().release()
     store.close()
 
@@ -221,7 +224,7 @@ def test_a_table_of_extents_stays_in_memory(path: str) -> None:
     stored = put(slab, b"long", body, is_length_known=False)
     push_out(slab)
     before = kernel.count_major_faults(os.getpid(), None)
-    assert not is_at_hand(stored, 19 * MIB, 1)  # This has to read the extent table.
+    assert not is_resident(stored, 19 * MIB, 1)  # This has to read the extent table.
     assert kernel.count_major_faults(os.getpid(), None) == before
     stored.release()
     assert load(slab, b"long") == body
@@ -241,7 +244,7 @@ def test_memory_that_the_kernel_takes_away_is_noticed_and_heads_come_back(path: 
     slab.close()
 
 
-def test_after_a_restart_a_body_on_the_disk_is_checked_by_whoever_loads_it(path: str) -> None:
+def test_disk_body_is_verified_on_first_load_after_restart(path: str) -> None:
     slab = open_scarce(path)
     for key in (b"whole", b"damaged"):
         put(slab, key, noise(key, 500_000)).release()
@@ -271,9 +274,7 @@ def test_the_scrubber_reads_the_disk_and_leaves_memory_as_it_was(path: str) -> N
 
 
 @pytest.mark.parametrize("options", [{"memory_bytes": 4 * MIB}, {"path": None}])
-def test_too_little_memory_is_refused_and_so_is_less_than_all_without_a_file(
-    path: str, options: dict[str, int | None]
-) -> None:
+def test_invalid_memory_sizes_are_rejected(path: str, options: dict[str, int | None]) -> None:
     with pytest.raises(InvalidArgument):
         Slab(64 * MIB, **{"path": path, "memory_bytes": MEMORY_BYTES, **options})  # type: ignore[arg-type]
 
@@ -301,21 +302,21 @@ def test_a_fill_may_be_aborted_while_a_thread_writes_it(path: str) -> None:
     slab.close()
 
 
-async def test_who_is_cancelled_while_room_is_made_leaves_no_fill_behind(path: str) -> None:
+async def test_cancellation_during_eviction_leaks_no_fill(path: str) -> None:
     store = ObjectStore.open(96 * MIB, path=path, memory_bytes=MEMORY_BYTES)
-    task = asyncio.create_task(store.make_room(b"a", HEAD, 100))
+    task = asyncio.create_task(store.begin_async(b"a", HEAD, 100))
     await asyncio.sleep(0)
     assert task.cancel()
     await asyncio.wait([task])
     store.close()  # This raises if a fill is still open.
 
 
-async def test_the_keeper_makes_room_ahead_of_those_who_may_not_wait(path: str) -> None:
+async def test_maintenance_thread_frees_space_for_nonblocking_callers(path: str) -> None:
     store = ObjectStore.open(136 * MIB, path=path, memory_bytes=MEMORY_BYTES)
     number = 0
     while not count(store.slab, "evictions"):
         put(store.slab, b"%d" % (number := number + 1), bytes(MIB)).release()
-    fill = await store.make_room(b"a", HEAD, MIB)
+    fill = await store.begin_async(b"a", HEAD, MIB)
     wait_until(lambda: count(store.slab, "evictions") == 4, "twice as much is free again")
     fill.abort()
     store.close()

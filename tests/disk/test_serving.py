@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from neuro._core.engine import OUTCOME_MISS
-from neuro.storage.async_io import is_at_hand
+from neuro.storage.async_io import is_resident
 from tests.certificates import make_certificate
 from tests.disk import kernel
 from tests.disk.small_memory_slab import count, forget, noise, open_scarce, push_out
@@ -53,7 +53,7 @@ def test_many_clients_at_once_get_their_bytes_and_no_thread_waits(driver: Engine
     driver.assert_no_event()
 
 
-def test_pipelined_ranges_come_in_their_order_and_cost_what_they_are_long(
+def test_pipelined_ranges_keep_order_and_read_only_their_length(
     driver: EngineDriver,
 ) -> None:
     body = put_on_disk(driver, 8 * MIB)["/0"]
@@ -68,7 +68,7 @@ def test_pipelined_ranges_come_in_their_order_and_cost_what_they_are_long(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("length", [17_000, 100_000, 700_001, MIB])
-def test_a_short_body_gets_memory_only_when_it_is_asked_for_again(
+def test_short_body_becomes_resident_on_its_second_request(
     driver: EngineDriver, length: int
 ) -> None:
     body, client = put_on_disk(driver, length)["/0"], driver.client()
@@ -77,11 +77,11 @@ def test_a_short_body_gets_memory_only_when_it_is_asked_for_again(
     for is_kept in (False, True):
         client.get("/0")
         assert client.read_response().body == body
-        assert is_at_hand(stored, 0, length) is is_kept
+        assert is_resident(stored, 0, length) is is_kept
     stored.release()
 
 
-def test_who_does_not_read_keeps_nobody_from_the_disk(
+def test_stalled_reader_does_not_block_disk_reads(
     driver: EngineDriver,
 ) -> None:
     bodies = put_on_disk(driver, *[500_000] * 8)
@@ -89,8 +89,8 @@ def test_who_does_not_read_keeps_nobody_from_the_disk(
     stalled = Http2Client(driver.engine.port)
     driver.clients.append(stalled)
     stalled.opens_windows = False
-    streams = [stalled.ask(name) for name in unread]
-    while not all(stalled.answers[stream].heads for stream in streams):
+    streams = [stalled.send_request(name) for name in unread]
+    while not all(stalled.responses[stream].heads for stream in streams):
         stalled.read_frame()
     client = driver.client()
     client.get(other)
@@ -101,7 +101,7 @@ def test_who_does_not_read_keeps_nobody_from_the_disk(
     assert client.read_response().body == bodies[last]
 
 
-def test_a_hit_in_memory_and_a_head_ask_nothing_of_the_disk(driver: EngineDriver) -> None:
+def test_memory_hits_and_head_requests_do_not_read_the_disk(driver: EngineDriver) -> None:
     put_on_disk(driver, MIB)
     body = driver.put("/hot", noise("hot", MIB))
     client, before = driver.client(), count(driver.slab, "disk_reads")
@@ -116,16 +116,16 @@ def test_streams_of_http2_wait_for_the_disk_side_by_side(driver: EngineDriver) -
     bodies = put_on_disk(driver, *LENGTHS)
     client = Http2Client(driver.engine.port)
     driver.clients.append(client)
-    streams = {name: client.ask(name) for name in bodies}
-    assert {name: client.read_answer(one).body for name, one in streams.items()} == bodies
+    streams = {name: client.send_request(name) for name in bodies}
+    assert {name: client.read_stream(one).body for name, one in streams.items()} == bodies
 
 
-def test_streams_of_http3_do_too(driver: EngineDriver) -> None:
+def test_streams_of_http3_wait_for_the_disk_concurrently(driver: EngineDriver) -> None:
     driver.engine.set_certificates([make_certificate(HOST)])
     bodies = put_on_disk(driver, *LENGTHS[:4], scheme="https")
     client = QuicClient(driver.engine.port)
     driver.clients.append(client)  # type: ignore[arg-type]
-    assert [answer.body for answer in client.get_all(bodies)] == list(bodies.values())
+    assert [response.body for response in client.get_all(bodies)] == list(bodies.values())
 
 
 def test_pieces_that_python_names_come_from_the_disk(driver: EngineDriver) -> None:
@@ -134,7 +134,7 @@ def test_pieces_that_python_names_come_from_the_disk(driver: EngineDriver) -> No
     client = driver.client()
     client.get("/pieces")
     request = driver.next_request().request
-    driver.engine.answer(request, 200, b"", length=len(expected), outcome=OUTCOME_MISS)
+    driver.engine.respond(request, 200, b"", length=len(expected), outcome=OUTCOME_MISS)
     for name, body in bodies.items():
         stored = driver.slab.acquire(f"http://{HOST}{name}".encode())
         assert stored is not None
@@ -169,7 +169,7 @@ def test_clients_that_leave_while_the_disk_reads_leave_no_pin(driver: EngineDriv
 
 
 @pytest.mark.parametrize("length", [MIB // 2, 2 * MIB])
-def test_a_disk_that_cannot_read_cuts_one_answer_and_the_object_is_forgotten(
+def test_read_error_aborts_one_response_and_drops_the_object(
     driver: EngineDriver, path: str, length: int
 ) -> None:
     driver.put("/small", b"small")
@@ -189,7 +189,7 @@ def test_a_disk_that_cannot_read_cuts_one_answer_and_the_object_is_forgotten(
     assert client.read_response().body == b"small"
 
 
-def test_no_byte_of_a_body_in_doubt_leaves_before_it_is_checked(path: str) -> None:
+def test_unverified_body_is_not_sent_before_its_check(path: str) -> None:
     with EngineDriver(slab=open_scarce(path)) as driver:
         bodies = put_on_disk(driver, 500_000, 500_000)
     change_in_memory(path, bodies["/1"][-32:])
@@ -199,11 +199,11 @@ def test_no_byte_of_a_body_in_doubt_leaves_before_it_is_checked(path: str) -> No
             client = driver.client()
             client.get(name, "Connection: close")
             # Python is expected to verify it, but this test does not.
-            asked = driver.next_request()
-            stored = driver.slab.acquire(asked.key)
+            requested = driver.next_request()
+            stored = driver.slab.acquire(requested.key)
             assert stored is not None
-            driver.engine.answer(
-                asked.request,
+            driver.engine.respond(
+                requested.request,
                 200,
                 b"",
                 length=500_000,

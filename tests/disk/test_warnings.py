@@ -18,10 +18,10 @@ from neuro.cli.ctl.status import _print_remarks
 from neuro.cli.local.doctor_checks import CheckResult, check_cache
 from neuro.cli.main import main
 from neuro.config import cache_sizing, load_config
-from neuro.server.reports.alerts import find_attention
-from neuro.server.reports.capacity_monitor import STEPS, RoomWatch, judge_counters
-from neuro.server.startup_resources import RestoreReport
-from neuro.storage import Attachment, ObjectStore
+from neuro.server.reports.alerts import evaluate_alerts
+from neuro.server.reports.capacity_monitor import STEPS, CapacityMonitor, check_counters
+from neuro.server.startup_resources import RestoreLogger
+from neuro.storage import ObjectStore, RestoreStatus
 from tests.nodes.node_process import served
 from tests.ports import reserve_port
 from tests.slab.slab_driver import MIB
@@ -49,14 +49,14 @@ def test_doctor_says_what_is_memory_and_what_is_disk(folder: Path) -> None:
 
 
 def test_memory_that_was_lowered_names_the_size_that_keeps_the_cache(folder: Path) -> None:
-    (lowered,) = cache_sizing.judge_sizes(folder, 1_500 * MIB, 1_500 * MIB, 144 * MIB)
-    assert (lowered.word, "144 MiB" in lowered.text) == ("memory_lowered", True)
+    (lowered,) = cache_sizing.check_memory_size(folder, 1_500 * MIB, 1_500 * MIB, 144 * MIB)
+    assert (lowered.code, "144 MiB" in lowered.text) == ("memory_lowered", True)
     assert "--cache-size 1500MiB" in lowered.fix
-    assert not [*cache_sizing.judge_sizes(folder, 1_500 * MIB, None, 144 * MIB)]
-    assert not [*cache_sizing.judge_sizes(folder, 144 * MIB, 1_500 * MIB, 144 * MIB)]
+    assert not [*cache_sizing.check_memory_size(folder, 1_500 * MIB, None, 144 * MIB)]
+    assert not [*cache_sizing.check_memory_size(folder, 144 * MIB, 1_500 * MIB, 144 * MIB)]
 
 
-def test_tmpfs_is_no_disk_wherever_health_is_told(
+def test_tmpfs_is_never_reported_as_disk(
     in_memory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def is_warned(**flags: str) -> bool:
@@ -68,7 +68,7 @@ def test_tmpfs_is_no_disk_wherever_health_is_told(
         assert "24 MiB on disk, up to 16 MiB" in (node.find("ready") or {})["cache"]
         assert "`--data`" in (node.find("cache warning raised") or {})["fix"]
         assert "disk_is_memory" in node.get_json("/readyz")[1]["warnings"]
-        assert "tmpfs" in find_attention(node.get_json("/api/v1/status")[1], [])[0]["text"]
+        assert "tmpfs" in evaluate_alerts(node.get_json("/api/v1/status")[1], [])[0]["text"]
         assert is_warned(admin=str(node.admin), memory="16MiB"), "the node knows better"
         metrics = node.get("/metrics", admin=True)[2]
         assert b"\nneurocache_cache_memory_max_bytes 1.6777216e+07" in metrics
@@ -87,7 +87,7 @@ def small_disk(folder: Path) -> Iterator[Path]:
     subprocess.run(["umount", "--lazy", str(folder)], check=True)
 
 
-async def test_a_full_disk_is_told_once_and_the_warning_ends_with_its_cause(
+async def test_full_disk_warns_once_until_space_is_freed(
     small_disk: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "neuro.server")
@@ -95,25 +95,25 @@ async def test_a_full_disk_is_told_once_and_the_warning_ends_with_its_cause(
     assert [found.level for found in examine(small_disk, memory="32MiB")] == ["ok", "warn"]
     node = load_config({"--data": str(small_disk), "--memory": "8MiB"}, {}).config.node
     with contextlib.closing(ObjectStore.open(8 * MIB, path=str(small_disk / "arena"))) as store:
-        watch = RoomWatch(node, store)
-        await watch.look()
+        watch = CapacityMonitor(node, store)
+        await watch.check()
         assert watch.describe()["warnings"] == []
         with tempfile.TemporaryFile(dir=small_disk) as other:
             os.posix_fallocate(other.fileno(), 0, 16 * MIB)
-            await watch.look()
-            await watch.look()
+            await watch.check()
+            await watch.check()
             assert [one["code"] for one in watch.describe()["warnings"]] == ["disk_full"]
-        await watch.look()
+        await watch.check()
         assert watch.describe()["warnings"] == []
     assert [record.levelname for record in caplog.records] == ["WARNING", "INFO"]
 
 
-def judge(*steps: dict[str, int]) -> list[str]:
+def warning_codes(*steps: dict[str, int]) -> list[str]:
     """Return the warning codes of a cache with 1,000 MiB of memory after these counter increments."""
     samples = [slab_stats(memory_bytes_max=1_000 * MIB)]
     for step in steps:
         samples.append(samples[-1] | {name: samples[-1][name] + by for name, by in step.items()})
-    return [trouble.word for trouble in judge_counters(samples[-STEPS - 1 :])]
+    return [trouble.code for trouble in check_counters(samples[-STEPS - 1 :])]
 
 
 def pressed(taken_mib: int, read_mib: int) -> dict[str, int]:
@@ -135,16 +135,16 @@ def pressed(taken_mib: int, read_mib: int) -> dict[str, int]:
     ],
 )
 def test_counters_warn_for_a_minute(steps: list[dict[str, int]], expected: list[str]) -> None:
-    assert judge(*steps) == expected
-    assert judge(*steps, *[{}] * STEPS) == []
+    assert warning_codes(*steps) == expected
+    assert warning_codes(*steps, *[{}] * STEPS) == []
 
 
 class SlowScan(ObjectStore):
     """A store whose scan progress the test controls. A real scan ends too fast to observe."""
 
-    found = Attachment(7, 3 * MIB, 0, 0, 2_000_000, "killed", is_scanning=True)
+    found = RestoreStatus(7, 3 * MIB, 0, 0, 2_000_000, "killed", is_scanning=True)
 
-    def attachment(self) -> Attachment:
+    def restore_status(self) -> RestoreStatus:
         return self.found
 
 
@@ -153,11 +153,11 @@ async def test_a_long_scan_says_how_much_it_has_found_so_far(
 ) -> None:
     caplog.set_level(logging.INFO, "neuro.server")
     with contextlib.closing(SlowScan.open(8 * MIB)) as store:
-        watch = RoomWatch(load_config({"--data": str(folder)}, {}).config.node, store)
-        await watch.look()
+        watch = CapacityMonitor(load_config({"--data": str(folder)}, {}).config.node, store)
+        await watch.check()
         _print_remarks(watch.describe())
         assert "7 objects, 3 MiB found so far" in capsys.readouterr().out
-        RestoreReport(store).start()
+        RestoreLogger(store).start()
         store.found = dataclasses.replace(store.found, objects=8, duration_us=9_000_000)
         await until(lambda: len(caplog.records) == 2)
         store.found = dataclasses.replace(store.found, objects=9, is_scanning=False)

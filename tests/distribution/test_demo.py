@@ -13,7 +13,7 @@ import smoke
 import processes
 from neuro.cli.local.recipes import RECIPES
 from tests.lint.repository import ROOT
-from tests.nodes.program import find_one_file
+from tests.nodes.program import find_single_binary
 from tests.ports import reserve_ports
 from tests.programs import environment_program
 
@@ -24,13 +24,13 @@ def test_installed_program_passes_the_smoke_test() -> None:
     assert "; hit" in smoke.smoke(environment_program("neurocache"))
 
 
-def test_the_one_file_passes_the_smoke_test() -> None:
-    assert "; hit" in smoke.smoke(str(find_one_file()))
+def test_single_binary_passes_the_smoke_test() -> None:
+    assert "; hit" in smoke.smoke(str(find_single_binary()))
 
 
-def test_the_one_file_has_the_recipes(tmp_path: Path) -> None:
-    words = ("config", "init", "-", "--for", "django", f"--admin=127.0.0.1:{reserve_ports(1)[0]}")
-    said = subprocess.check_output([find_one_file(), *words], cwd=tmp_path, text=True)
+def test_single_binary_contains_the_recipes(tmp_path: Path) -> None:
+    args = ("config", "init", "-", "--for", "django", f"--admin=127.0.0.1:{reserve_ports(1)[0]}")
+    said = subprocess.check_output([find_single_binary(), *args], cwd=tmp_path, text=True)
     assert said.endswith(RECIPES["django"].rules)
 
 

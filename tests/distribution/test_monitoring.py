@@ -41,11 +41,11 @@ def test_every_metric_exists(file: Any) -> None:
     assert names - known_names() == set()
 
 
-def test_the_dashboard_is_what_its_code_makes() -> None:
+def test_dashboard_matches_its_generator() -> None:
     assert (GRAFANA / "neurocache.json").read_text() == load_maker().render()
 
 
-def test_every_command_of_an_alert_can_be_given() -> None:
+def test_every_command_in_an_alert_is_valid() -> None:
     commands = re.findall(r"command: neurocache ctl (.*)", (PROMETHEUS / "rules.yml").read_text())
     assert len(commands) > 5
     for command in commands:
@@ -54,8 +54,8 @@ def test_every_command_of_an_alert_can_be_given() -> None:
 
 @pytest.mark.needs("promtool")
 def test_prometheus_reads_rules_targets_and_metrics() -> None:
-    def check(*words: str, given: bytes = b"") -> None:
-        command = ["promtool", *words]
+    def check(*args: str, given: bytes = b"") -> None:
+        command = ["promtool", *args]
         done = subprocess.run(
             command, input=given, capture_output=True, cwd=PROMETHEUS, check=False
         )

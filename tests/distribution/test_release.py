@@ -62,10 +62,10 @@ def releases(tmp_path: Path, make: ModuleType) -> Iterator[tuple[Path, str]]:
         server.shutdown()
 
 
-def install(home: Path, address: str, *words: str) -> subprocess.CompletedProcess[str]:
+def install(home: Path, address: str, *args: str) -> subprocess.CompletedProcess[str]:
     home.mkdir(exist_ok=True)
     return subprocess.run(
-        ["sh", ROOT / "packaging/release/install.sh", *words],
+        ["sh", ROOT / "packaging/release/install.sh", *args],
         env={"PATH": "/usr/bin:/bin", "HOME": str(home), "NEUROCACHE_RELEASES": address},
         capture_output=True,
         text=True,
@@ -75,7 +75,7 @@ def install(home: Path, address: str, *words: str) -> subprocess.CompletedProces
 
 
 @pytest.mark.needs("curl")
-def test_one_line_installs_the_program(tmp_path: Path, releases: tuple[Path, str]) -> None:
+def test_install_script_installs_the_program(tmp_path: Path, releases: tuple[Path, str]) -> None:
     _, address = releases
     target = tmp_path / "home" / "bin"
     said = install(tmp_path / "home", address, "--to", str(target))
@@ -91,7 +91,7 @@ def test_one_line_installs_the_program(tmp_path: Path, releases: tuple[Path, str
     ("fault", "reason"),
     [("changed", "checksum mismatch"), ("missing", "cannot download"), ("unnamed", "has no entry")],
 )
-def test_what_is_not_as_it_was_released_replaces_nothing(
+def test_corrupt_download_replaces_nothing(
     tmp_path: Path, releases: tuple[Path, str], fault: str, reason: str
 ) -> None:
     folder, address = releases
@@ -113,7 +113,7 @@ def test_what_is_not_as_it_was_released_replaces_nothing(
 
 
 @pytest.mark.needs("curl")
-def test_the_line_of_the_notes_installs_their_version(
+def test_command_in_the_release_notes_installs_that_version(
     tmp_path: Path, releases: tuple[Path, str], make: ModuleType
 ) -> None:
     latest, address = releases
@@ -175,8 +175,8 @@ def test_an_image_is_its_layers_and_how_it_starts(tmp_path: Path) -> None:
 
 
 def test_previous_version_is_built_from_its_commit_or_the_script_fails(tmp_path: Path) -> None:
-    def run(*words: str | Path) -> str:
-        return subprocess.check_output(words, cwd=tmp_path, text=True, timeout=60).strip()
+    def run(*args: str | Path) -> str:
+        return subprocess.check_output(args, cwd=tmp_path, text=True, timeout=60).strip()
 
     def commit(recipe: str) -> str:
         (tmp_path / "Makefile").write_text(f"native:\n\t{recipe}\n")

@@ -46,10 +46,10 @@ def program(folder: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return file
 
 
-def start(program: Path, cache: Path, *words: str, **settings: str) -> subprocess.Popen[str]:
+def start(program: Path, cache: Path, *args: str, **settings: str) -> subprocess.Popen[str]:
     environment = {"PATH": "/usr/bin:/bin", "NEUROCACHE_CACHE_DIR": str(cache), **settings}
     return subprocess.Popen(
-        [program, *words],
+        [program, *args],
         env=environment,
         text=True,
         stdout=subprocess.PIPE,
@@ -57,8 +57,8 @@ def start(program: Path, cache: Path, *words: str, **settings: str) -> subproces
     )
 
 
-def run(program: Path, cache: Path, *words: str, **settings: str) -> tuple[int, str, str]:
-    process = start(program, cache, *words, **settings)
+def run(program: Path, cache: Path, *args: str, **settings: str) -> tuple[int, str, str]:
+    process = start(program, cache, *args, **settings)
     out, error = process.communicate(timeout=120)
     return process.returncode, out, error
 
@@ -67,7 +67,7 @@ def builds(cache: Path) -> list[Path]:
     return [path for path in cache.iterdir() if len(path.name) == 32]
 
 
-def test_it_becomes_the_program_with_all_files_in_place(
+def test_binary_unpacks_all_files_and_executes_the_program(
     program: Path, folder: Path, tmp_path: Path
 ) -> None:
     process = start(program, tmp_path / "new" / "cache", "one", "two words")
@@ -80,7 +80,7 @@ def test_it_becomes_the_program_with_all_files_in_place(
     assert (tmp_path / "new" / "cache").stat().st_mode & 0o077 == 0
 
 
-def test_equal_folders_make_equal_files(program: Path, folder: Path, tmp_path: Path) -> None:
+def test_equal_directories_make_equal_files(program: Path, folder: Path, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     shutil.copytree(folder, copy, symlinks=True, copy_function=shutil.copy)
     single_binary.pack(copy, tmp_path / "neurocache", single_binary.build_launcher())
@@ -95,7 +95,7 @@ def test_twenty_first_starts_at_once_unpack_once(program: Path, tmp_path: Path) 
     assert {path.name for path in tmp_path.iterdir()} == {"lock", build.name}
 
 
-def test_a_start_that_was_killed_is_made_good_by_the_next(program: Path, tmp_path: Path) -> None:
+def test_killed_start_is_repaired_by_the_next(program: Path, tmp_path: Path) -> None:
     for attempt in range(50):
         cache = tmp_path / str(attempt)
         process = start(program, cache)
@@ -137,7 +137,7 @@ def test_builds_live_side_by_side_and_old_ones_go(
 
 
 @pytest.mark.parametrize("where", ["file", "full", "noexec"])
-def test_a_cache_folder_that_does_not_do_is_refused_with_a_remedy(
+def test_unusable_cache_directory_is_rejected_with_a_fix(
     program: Path, tmp_path: Path, where: str
 ) -> None:
     cache = tmp_path / "cache"
@@ -166,7 +166,9 @@ def test_a_cache_folder_that_does_not_do_is_refused_with_a_remedy(
         assert left == ["lock"], "what was unpacked in part is gone"
 
 
-def test_the_folder_is_systemd_s_or_the_user_s_unless_named(program: Path, tmp_path: Path) -> None:
+def test_the_directory_is_systemd_s_or_the_user_s_unless_named(
+    program: Path, tmp_path: Path
+) -> None:
     home = tmp_path / "home"
     home.mkdir()
     for settings, folder in (
@@ -180,7 +182,7 @@ def test_the_folder_is_systemd_s_or_the_user_s_unless_named(program: Path, tmp_p
 
 
 @pytest.mark.parametrize("fault", ["cut", "flipped", "empty end"])
-def test_a_damaged_file_says_so(program: Path, tmp_path: Path, fault: str) -> None:
+def test_a_corrupt_file_says_so(program: Path, tmp_path: Path, fault: str) -> None:
     content = bytearray(program.read_bytes())
     if fault == "cut":
         del content[-1_000:]
@@ -198,7 +200,7 @@ def test_a_damaged_file_says_so(program: Path, tmp_path: Path, fault: str) -> No
     assert not (tmp_path / "cache").exists() or not builds(tmp_path / "cache")
 
 
-STRANGER = 65_534
+OTHER_UID = 65_534
 only_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
 
 
@@ -219,14 +221,12 @@ def trap(program: Path, tmp_path: Path) -> Iterator[Path]:
 
 def give_away(*paths: Path) -> None:
     for path in paths:
-        os.chown(path, STRANGER, STRANGER)
+        os.chown(path, OTHER_UID, OTHER_UID)
 
 
 @only_root
 @pytest.mark.parametrize("place", ["all", "above", "link", "build", "group", "others"])
-def test_nobody_puts_a_program_where_it_is_looked_for(
-    program: Path, trap: Path, place: str
-) -> None:
+def test_other_users_cannot_plant_a_program(program: Path, trap: Path, place: str) -> None:
     """A user who owns or can write a parent directory could replace the unpacked one."""
     named = trap
     if place == "all":
@@ -240,7 +240,7 @@ def test_nobody_puts_a_program_where_it_is_looked_for(
     elif place == "build":
         give_away(*trap.rglob("*"))
     else:
-        os.chown(trap, 0, STRANGER)
+        os.chown(trap, 0, OTHER_UID)
         trap.chmod(0o775 if place == "group" else 0o777)
     status, out, error = run(program, named)
     assert (status, out) == (1, "")
@@ -249,9 +249,7 @@ def test_nobody_puts_a_program_where_it_is_looked_for(
 
 
 @only_root
-def test_where_everybody_keeps_his_own_it_has_a_folder_of_its_own(
-    program: Path, trap: Path
-) -> None:
+def test_sticky_directory_gets_a_private_subdirectory(program: Path, trap: Path) -> None:
     """As in /tmp or in a container's tmpfs."""
     trap.chmod(0o1777)
     assert run(program, trap)[0] == 7
@@ -263,7 +261,7 @@ def test_where_everybody_keeps_his_own_it_has_a_folder_of_its_own(
 
 @only_root
 @pytest.mark.parametrize("name", ["HOME", "XDG_CACHE_HOME"])
-def test_root_with_the_home_of_somebody_else_takes_his_own(
+def test_root_uses_its_own_home_instead_of_another_users(
     program: Path, trap: Path, name: str
 ) -> None:
     """`sudo -E` and plain `su` keep the user's home. Root must not leave files there either."""
@@ -281,7 +279,7 @@ def test_root_with_the_home_of_somebody_else_takes_his_own(
     assert sorted(trap.rglob("*")) == before
 
 
-def test_a_group_of_the_users_own_may_write(program: Path, tmp_path: Path) -> None:
+def test_user_private_gid_may_have_write_access(program: Path, tmp_path: Path) -> None:
     """The umask 002 of Red Hat and Debian makes every directory group-writable."""
     cache = tmp_path / "cache"
     cache.mkdir()
@@ -291,7 +289,7 @@ def test_a_group_of_the_users_own_may_write(program: Path, tmp_path: Path) -> No
     assert run(program, cache)[0] == 7
 
 
-def test_the_part_that_learns_is_unpacked_when_it_is_asked_for(
+def test_training_packages_are_unpacked_on_demand(
     program: Path, folder: Path, tmp_path: Path
 ) -> None:
     packages = tmp_path / "learning"
@@ -317,9 +315,9 @@ def test_dataclasses_take_methods_that_came_compiled_and_compile_the_others(
 ) -> None:
     texts = list[str]()
 
-    def listen(text: str, *rooms: dict[str, object]) -> None:
+    def listen(text: str, *namespaces: dict[str, object]) -> None:
         texts.append(text)
-        exec(text, *rooms)
+        exec(text, *namespaces)
 
     monkeypatch.setitem(vars(dataclasses), "exec", listen)
     dataclasses.make_dataclass("Known", ["known"])

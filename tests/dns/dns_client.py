@@ -23,7 +23,7 @@ def pack_query(
     """Build a query, with EDNS if there is a subnet or `options`. `ttl` holds the EDNS version and
     flags.
     """
-    query = messages.pack_question(7, name, kind, recurses=False)
+    query = messages.pack_query(7, name, kind, recurses=False)
     if subnet:
         network = ipaddress.ip_network(subnet)
         data = struct.pack("!HBB", network.version // 2 - 1, network.prefixlen, 0)
@@ -40,13 +40,13 @@ def pack_query(
     )
 
 
-def read_values(answer: bytes | None) -> list[str]:
+def read_values(response: bytes | None) -> list[str]:
     """Return the addresses and name servers in a response."""
-    assert answer is not None
-    return [record.value for record in messages.read_records(answer) if record.value]
+    assert response is not None
+    return [record.value for record in messages.read_records(response) if record.value]
 
 
-def ask(server: tuple[str, int], query: bytes, timeout_s: float = 1.0) -> bytes | None:
+def send_query(server: tuple[str, int], query: bytes, timeout_s: float = 1.0) -> bytes | None:
     """Send a query over UDP and return the response, or None on timeout."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
         client.settimeout(timeout_s)

@@ -32,19 +32,19 @@ def advise(nodes: dict[int, str], servers: dict[str, list[str]]) -> list[tuple[b
             kind = m.A if address.version == 4 else m.AAAA
             records = referral if name.endswith(ZONE) else table.setdefault((name, kind), [])
             records.append(pack(name, kind, address.packed))
-    answers = {
+    responses = {
         m.pack_name(name) + m.TYPE_AND_CLASS.pack(kind, m.INTERNET): records
         for (name, kind), records in table.items()
     }
 
     class Handler(socketserver.StreamRequestHandler):
         def handle(self) -> None:
-            question = self.rfile.read(int.from_bytes(self.rfile.read(2)))[m.HEAD.size :]
-            found = answers.get(question, [])
-            status = m.SERVFAIL if question.startswith(m.pack_name(BROKEN)) else 0
-            answer = m.HEAD.pack(0, m.RESPONSE | status, 1, len(found), 0, 0)
-            answer += question + b"".join(found)
-            self.wfile.write(len(answer).to_bytes(2) + answer)
+            query = self.rfile.read(int.from_bytes(self.rfile.read(2)))[m.HEADER.size :]
+            found = responses.get(query, [])
+            status = m.SERVFAIL if query.startswith(m.pack_name(BROKEN)) else 0
+            response = m.HEADER.pack(0, m.RESPONSE | status, 1, len(found), 0, 0)
+            response += query + b"".join(found)
+            self.wfile.write(len(response).to_bytes(2) + response)
 
     told = [
         {"name": f"ns{node}.{ZONE}", "addresses": [address], "is_server": True}
@@ -60,7 +60,7 @@ def advise(nodes: dict[int, str], servers: dict[str, list[str]]) -> list[tuple[b
     return [(change.is_danger, change.fix) for change in changes]
 
 
-def test_an_address_that_has_left_the_group_is_a_danger_and_a_missing_one_is_not() -> None:
+def test_removed_node_address_is_an_error_but_a_missing_one_is_not() -> None:
     nodes = {1: ONE, 2: TWO, 4: FOUR}
     assert advise(nodes, {NS1: [ONE], NS2: [TWO], NS4: [FOUR]}) == []
     assert advise(nodes, {NS1: [ONE], NS2: [OTHER], NS3: [THREE], "other": []}) == [
@@ -71,7 +71,7 @@ def test_an_address_that_has_left_the_group_is_a_danger_and_a_missing_one_is_not
     ]
 
 
-def test_a_name_server_outside_the_zone_is_judged_by_where_it_leads() -> None:
+def test_out_of_zone_name_server_is_checked_by_its_address() -> None:
     nodes = {1: ONE, 2: TWO}
     assert advise(nodes, {"a.example": [ONE], "b.example": [TWO]}) == []
     assert advise(nodes, {"a.example": [ONE], "b.example": [TWO, "2a02::9"]}) == [
@@ -85,7 +85,7 @@ def test_a_name_server_outside_the_zone_is_judged_by_where_it_leads() -> None:
 
 
 @pytest.mark.parametrize("name", [NS1, "a.example"])
-def test_the_world_is_not_sent_to_an_address_behind_a_router(name: str) -> None:
+def test_private_address_in_a_public_zone_is_reported(name: str) -> None:
     found = advise({1: "10.0.0.1", 2: "10.0.0.2"}, {name: [ONE]})
     assert found[0][0] and f'set `dns.addresses = "{ONE}"`' in found[0][1]
     assert all("dns.addresses" in fix and "10.0.0." not in fix for _, fix in found)
@@ -98,7 +98,7 @@ def test_a_private_network_may_have_a_zone() -> None:
     )
 
 
-def test_silence_at_the_own_routers_address_does_not_mean_a_closed_port() -> None:
+def test_timeout_at_own_nat_address_is_not_a_closed_port() -> None:
     assert report_unresponsive_server(NS1, ONE, [ONE]).fix.startswith("test from another network")
     assert report_unresponsive_server(NS2, TWO, [ONE]).fix.startswith("open port 53")
     assert report_unresponsive_server(NS1, "127.0.0.1", ["127.0.0.1"]).fix.startswith(

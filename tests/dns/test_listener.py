@@ -12,10 +12,10 @@ import pytest
 from neuro.cli.local.dns_delegation import is_authoritative
 from neuro.cli.setup.install_layout import Home, check
 from neuro.dns.listener import STREAMS_MAX, NameServer
-from neuro.dns.peer_probes import find_public_hosts
+from neuro.dns.peer_probes import detect_public_addresses
 from neuro.errors import ConfigError
 from neuro.units import Address
-from tests.dns.dns_client import ZONE, ask, pack_query, read_values
+from tests.dns.dns_client import ZONE, pack_query, read_values, send_query
 from tests.dns.test_rfc_responses import make_answers
 from tests.nodes.edge import poll_until
 from tests.nodes.node_process import DEADLINE_S
@@ -52,7 +52,7 @@ async def find_busiest_turn(server: NameServer, total: int) -> int:
 
 
 @pytest.mark.parametrize(("query", "most"), [(pack_query(), 140), (COSTLY, 4)], ids=["a", "long"])
-async def test_all_connections_together_get_one_share_of_a_turn(query: bytes, most: int) -> None:
+async def test_connections_share_one_budget_per_loop_iteration(query: bytes, most: int) -> None:
     with listening() as (server, address), contextlib.ExitStack() as stack:
         clients = [stack.enter_context(socket.create_connection(address)) for _ in range(16)]
         await poll_until(lambda: len(server.streams) == len(clients))
@@ -63,18 +63,18 @@ async def test_all_connections_together_get_one_share_of_a_turn(query: bytes, mo
         for client in clients:
             client.settimeout(DEADLINE_S)
             with client.makefile("rb") as stream:
-                answers = await asyncio.to_thread(stream.read)
-            assert len(answers) == 20 * (2 + int.from_bytes(answers[:2]))
+                responses = await asyncio.to_thread(stream.read)
+            assert len(responses) == 20 * (2 + int.from_bytes(responses[:2]))
 
 
-async def test_long_datagrams_get_no_more_of_a_turn_than_short_ones() -> None:
+async def test_long_datagrams_get_no_larger_budget() -> None:
     with listening() as (server, address), socket.socket(type=socket.SOCK_DGRAM) as client:
         for _ in range(20):
             client.sendto(COSTLY, address)
         assert await find_busiest_turn(server, 20) <= 4
 
 
-async def test_who_opens_many_connections_ends_his_own() -> None:
+async def test_client_with_many_connections_evicts_its_own() -> None:
     with listening() as (server, address), contextlib.ExitStack() as stack:
         reader, writer = await asyncio.open_connection(*address, local_addr=("127.0.9.1", 0))
         stack.callback(writer.close)
@@ -88,9 +88,9 @@ async def test_who_opens_many_connections_ends_his_own() -> None:
         assert len(server.streams) <= STREAMS_MAX
 
 
-async def test_an_answer_comes_from_the_address_that_was_asked() -> None:
+async def test_response_comes_from_the_queried_address() -> None:
     with listening("0.0.0.0") as (_, (_, port)):
-        assert await asyncio.to_thread(ask, ("127.0.0.7", port), pack_query(), 20)
+        assert await asyncio.to_thread(send_query, ("127.0.0.7", port), pack_query(), 20)
 
 
 async def test_doctor_knows_a_name_server_of_the_zone_from_others_and_from_none() -> None:
@@ -100,12 +100,12 @@ async def test_doctor_knows_a_name_server_of_the_zone_from_others_and_from_none(
     assert not is_authoritative(address, ZONE)
 
 
-async def test_the_world_is_not_sent_to_what_the_hosts_file_calls_this_machine() -> None:
+async def test_address_from_the_hosts_file_is_not_advertised() -> None:
     settings = {"cluster.peers": "1=localhost:7001/7002", "edge.bind": "192.0.2.7:443"}
-    assert await find_public_hosts(check(settings | AS_JOINED)) == ("192.0.2.7",)
+    assert await detect_public_addresses(check(settings | AS_JOINED)) == ("192.0.2.7",)
 
 
-def test_no_address_is_named_at_which_the_edge_cannot_be() -> None:
+def test_unusable_edge_address_is_not_advertised() -> None:
     both = {"dns.addresses": "192.0.2.7,2001:db8::7"}
     with pytest.raises(ConfigError) as refused:
         check(both)

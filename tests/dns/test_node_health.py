@@ -9,19 +9,19 @@ import zlib
 
 import pytest
 
-from neuro.dns.peer_probes import Neighbours
-from neuro.dns.zone.geo_routing import Geography, Nearness
+from neuro.dns.peer_probes import PeerProber
+from neuro.dns.zone.geo_routing import GeoIpDatabase, GeoRouter
 from neuro.dns.zone.node_health import (
     Host,
     Report,
-    choose_named,
-    choose_watched,
-    judge,
-    judge_alone,
+    choose_probed_peers,
+    choose_rotation,
+    evaluate_health,
+    evaluate_health_locally,
 )
 from tests.ports import reserve_port
 
-PLACES = zlib.decompress(
+GEOIP_DATABASE = zlib.decompress(
     base64.b64decode(
         "eNrt0luT02Qcx/E/SwEBAXE5KkqfAHJSznhA0W1pXbZLYWF3QQQ3pOnDbmCb1CSFFg/IwSMgKiie2QIXzPAOmOGC"
         "G+58B8wg641cMcx462jyZYOjV74A0s5nfsnz/J4nyURklMglkRYcLXJOJEUeg2NxHD6C43ECTsRHcRJOxin4GE7F"
@@ -68,15 +68,15 @@ def make_reports(unreached: dict[int, tuple[int, ...]], *unready: int) -> dict[i
         (make_reports({}), (), [1, 2, 3]),
     ],
 )
-def test_live_nodes_are_named_and_never_nobody(
+def test_rotation_has_the_live_nodes_and_is_never_empty(
     reports: dict[int, Report], leased: tuple[int, ...], named: list[int]
 ) -> None:
-    assert choose_named(judge(reports, leased)) == named
+    assert choose_rotation(evaluate_health(reports, leased)) == named
 
 
-def test_a_node_without_its_group_goes_by_what_it_sees_itself() -> None:
+def test_isolated_node_uses_its_own_probes() -> None:
     reports = make_reports({1: (2,), 2: (1,), 3: (1,)})
-    assert choose_named(judge_alone(reports, 1, {})) == [1, 3]
+    assert choose_rotation(evaluate_health_locally(reports, 1, {})) == [1, 3]
 
 
 @pytest.mark.parametrize(
@@ -85,19 +85,19 @@ def test_a_node_without_its_group_goes_by_what_it_sees_itself() -> None:
 )
 def test_an_election_brings_no_dead_node_back(before: dict[int, str], named: list[int]) -> None:
     reports = make_reports({}) | {1: Report(Host(1, "", ()), 443, is_ready=True)}
-    assert choose_named(judge_alone(reports, 1, before)) == named
+    assert choose_rotation(evaluate_health_locally(reports, 1, before)) == named
 
 
-async def test_a_neighbour_that_never_answered_is_not_reached() -> None:
-    neighbours, dead = Neighbours(), Report(Host(2, "", ("127.0.0.1",)), reserve_port())
+async def test_peer_that_never_responded_is_unreachable() -> None:
+    neighbours, dead = PeerProber(), Report(Host(2, "", ("127.0.0.1",)), reserve_port())
     for found in (((), ()), ((), (2,))):
-        await neighbours.look([dead])
+        await neighbours.probe([dead])
         assert neighbours.list_reached() == found
 
 
 def test_each_node_is_watched_by_as_many_as_it_watches() -> None:
     nodes = (1, 4, 5, 8, 9)
-    assert sorted(n for own in nodes for n in choose_watched(own, nodes)) == sorted(nodes * 3)
+    assert sorted(n for own in nodes for n in choose_probed_peers(own, nodes)) == sorted(nodes * 3)
 
 
 @pytest.mark.parametrize(
@@ -116,22 +116,28 @@ def test_the_table_comes_before_the_country_and_that_before_the_continent(
     address: str, region: str, scope: int
 ) -> None:
     table = [(ipaddress.ip_network("81.1.0.0/16"), "lab")]
-    nearness = Nearness(table, {"TR": "eu"}, {"EU": "eu", "AS": "asia"}, Geography(PLACES))
-    assert nearness.find_region(ipaddress.ip_address(address).packed) == (region, scope)
+    routing = GeoRouter(
+        table, {"TR": "eu"}, {"EU": "eu", "AS": "asia"}, GeoIpDatabase(GEOIP_DATABASE)
+    )
+    assert routing.find_region(ipaddress.ip_address(address).packed) == (region, scope)
 
 
 @pytest.mark.slow
-def test_a_damaged_file_is_refused_or_knows_less() -> None:
-    for at in range(len(PLACES)):
+def test_a_corrupt_file_is_rejected_or_knows_less() -> None:
+    for at in range(len(GEOIP_DATABASE)):
         geography = None
         with contextlib.suppress(ValueError):
-            geography = Geography(PLACES[:at] + bytes((PLACES[at] ^ 0xA5,)) + PLACES[at + 1 :])
+            geography = GeoIpDatabase(
+                GEOIP_DATABASE[:at] + bytes((GEOIP_DATABASE[at] ^ 0xA5,)) + GEOIP_DATABASE[at + 1 :]
+            )
         if geography is not None:
             assert geography.find(bytes((81, 1, 2, 3)))[2] <= 32
     with pytest.raises(ValueError, match="invalid MaxMind DB"):
-        Geography(PLACES[-300:])
+        GeoIpDatabase(GEOIP_DATABASE[-300:])
 
 
-def test_a_file_of_something_else_than_countries_is_refused() -> None:
+def test_a_file_of_something_else_than_countries_is_rejected() -> None:
     with pytest.raises(ValueError, match="no country data"):
-        Geography(PLACES.replace(b"country", b"network").replace(b"continent", b"authority"))
+        GeoIpDatabase(
+            GEOIP_DATABASE.replace(b"country", b"network").replace(b"continent", b"authority")
+        )

@@ -19,14 +19,14 @@ import pytest
 from neuro.cli.main import main
 from neuro.cluster.log.snapshot_format import SnapshotReader
 from neuro.dns.listener import STREAMS_MAX
-from neuro.dns.service import TELL_S
+from neuro.dns.service import LEAVE_TIMEOUT_S
 from neuro.dns.zone import messages
 from tests.certificate_files import write
-from tests.dns.dns_client import WWW, ZONE, ask, pack_query, read_values
+from tests.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
 from tests.nodes.node_process import DEADLINE_S, ServedNode, served, wait_until
 from tests.nodes.pebble import PROGRAMS, running_pebble
 from tests.ports import reserve_port, reserve_ports
-from tests.rollout.cluster_fixture import RevisionGroup, revision_group
+from tests.rollout.cluster_fixture import RevisionCluster, revision_cluster
 from tests.tls.test_node import get
 
 if TYPE_CHECKING:
@@ -38,8 +38,8 @@ READY = "/.well-known/neurocache-ready"
 
 def wait_for_named(port: int, servers: tuple[int, ...], named: tuple[int, ...]) -> None:
     def find() -> list[list[str]]:
-        answers = (ask((f"127.0.0.{node}", port), pack_query()) for node in servers)
-        return [sorted(read_values(answer)) if answer else [] for answer in answers]
+        responses = (send_query((f"127.0.0.{node}", port), pack_query()) for node in servers)
+        return [sorted(read_values(response)) if response else [] for response in responses]
 
     wanted = [[f"127.0.0.{node}" for node in named]] * len(servers)
     wait_until(lambda: find() == wanted, f"that {servers} name {named}")
@@ -48,19 +48,19 @@ def wait_for_named(port: int, servers: tuple[int, ...], named: tuple[int, ...]) 
 def wait_for_one_serial(port: int, servers: tuple[int, ...]) -> None:
     def is_one() -> bool:
         soa = pack_query(ZONE, messages.SOA)
-        answers = {ask((f"127.0.0.{node}", port), soa) for node in servers}
-        return len(answers) == 1 and None not in answers
+        responses = {send_query((f"127.0.0.{node}", port), soa) for node in servers}
+        return len(responses) == 1 and None not in responses
 
     wait_until(is_one, "one serial")
 
 
-def start_two(group: RevisionGroup, port: int) -> tuple[ServedNode, ServedNode]:
+def start_two(cluster: RevisionCluster, port: int) -> tuple[ServedNode, ServedNode]:
     """Start two nodes and wait until each sees the other ready. If neither is, DNS also lists both."""
     for node in (1, 2):
         own = 'initial_config = "../first.toml"\n' if node == 1 else ""
         own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
-        group.spawn(node, own + "responses_per_s = 0", "--edge", f"127.0.0.{node}:0")
-    nodes = group.nodes[1], group.nodes[2]
+        cluster.spawn(node, own + "responses_per_s = 0", "--edge", f"127.0.0.{node}:0")
+    nodes = cluster.nodes[1], cluster.nodes[2]
     for running in nodes:
         running.wait_until_ready()
     wait_until(lambda: [read_states(each) for each in nodes] == [["live"] * 2] * 2, "two that live")
@@ -75,16 +75,16 @@ def read_states(node: ServedNode) -> list[str]:
 
 
 @contextlib.contextmanager
-def asking_all(port: int, proofs: list[bytes]) -> Iterator[str]:
+def fan_out_resolver(port: int, proofs: list[bytes]) -> Iterator[str]:
     """Run a resolver that queries every node and records their ACME challenge responses."""
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
             query, sock = self.request
-            answers = [ask((f"127.0.0.{node}", port), query, 10) for node in (1, 2, 3)]
+            responses = [send_query((f"127.0.0.{node}", port), query, 10) for node in (1, 2, 3)]
             if b"_acme-challenge" in query:
-                proofs.extend(answer for answer in answers if answer)
-            sock.sendto(next(filter(None, answers)), self.client_address)
+                proofs.extend(response for response in responses if response)
+            sock.sendto(next(filter(None, responses)), self.client_address)
 
     with socketserver.UDPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.02,)).start()
@@ -96,22 +96,22 @@ def asking_all(port: int, proofs: list[bytes]) -> Iterator[str]:
 
 @pytest.mark.slow
 @pytest.mark.needs(*PROGRAMS)
-def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path: Path) -> None:
+def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Path) -> None:
     port, nobody = reserve_ports(2)
     proofs: list[bytes] = []
     with (
-        asking_all(port, proofs) as resolver,
+        fan_out_resolver(port, proofs) as resolver,
         running_pebble(tmp_path / "ca", http_port=nobody, tls_port=nobody, resolver=resolver) as ca,
-        revision_group(tmp_path, 3) as group,
+        revision_cluster(tmp_path, 3) as cluster,
     ):
 
         def spawn(node: int, edge: int) -> ServedNode:
             own = 'initial_config = "../first.toml"\n' if node == 1 else ""
             own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
-            return group.spawn(node, own + "responses_per_s = 0", "--edge", f"127.0.0.{edge}:0")
+            return cluster.spawn(node, own + "responses_per_s = 0", "--edge", f"127.0.0.{edge}:0")
 
         text = f'[zone]\nname = "{ZONE}"\naddresses = 3\nttl = "1s"\n'
-        text += group.origin.site(host=f"*.{ZONE}")
+        text += cluster.origin.site(host=f"*.{ZONE}")
         write(tmp_path / "first.toml", text.encode())
         # Node 3 is unreachable at its advertised address.
         nodes = [spawn(1, 1), spawn(2, 2), spawn(3, 9)]
@@ -122,14 +122,14 @@ def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path:
         wait_for_one_serial(port, (1, 2, 3))
 
         text += f'[https]\ncertificates = "acme"\nacme_directory = "{ca.directory_url}"\n'
-        assert group.push(1, text + f'acme_ca_file = "{ca.ca_file}"\n', "--canary", "0s") == 0
+        assert cluster.push(1, text + f'acme_ca_file = "{ca.ca_file}"\n', "--canary", "0s") == 0
         pages = partial(map, lambda node: node.get("/api/v1/status", admin=True)[2], nodes)
         wait_until(lambda: all(b'"has_certificate":true' in page for page in pages()), "acme")
         assert (
             get(nodes[1].edge, f"any.{ZONE}", write(tmp_path / "root", ca.read_root()), "/")[0]
             == 200
         )
-        assert len(proofs) >= 3 and all(answer[7] == 1 for answer in proofs)
+        assert len(proofs) >= 3 and all(response[7] == 1 for response in proofs)
 
         assert nodes[1].get(READY)[0] == 200
         assert (
@@ -148,7 +148,7 @@ def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path:
         assert nodes[1].get(READY)[0] == nodes[1].get(f"{READY}?never=stored")[0] == 503
         wait_for_named(port, (1, 2, 3), (1,))
 
-        group.kill(2)
+        cluster.kill(2)
         spawn(2, 2).wait_until_ready()
         wait_for_named(port, (1, 2, 3), (1, 2))
         nodes[0].signal(signal.SIGTERM)
@@ -156,22 +156,24 @@ def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path:
         assert nodes[0].wait() == 0
         assert nodes[0].find("leaving dns rotation")
 
-        group.kill(3)
+        cluster.kill(3)
         wait_until(
-            lambda: "store_no_leader" in group.nodes[2].get_json("/readyz")[1].get("warnings", ()),
+            lambda: (
+                "store_no_leader" in cluster.nodes[2].get_json("/readyz")[1].get("warnings", ())
+            ),
             "no majority",
         )
         wait_for_named(port, (2,), (2,))
 
 
 @pytest.mark.needs("dig")
-def test_a_node_alone_answers_once_it_has_a_zone_and_its_port(tmp_path: Path) -> None:
+def test_standalone_node_serves_once_it_has_a_zone_and_its_port(tmp_path: Path) -> None:
     server = ("127.0.0.1", reserve_port())
     file = write(tmp_path / "neurocache.toml", b"")
     # One unavailable address does not affect the other.
     binds = f"192.0.2.7:{server[1]},127.0.0.1:{server[1]}"
-    words = ("--no-cluster", "--dns-bind", binds, "--dns-responses-per-s", "1")
-    with served(tmp_path, *words) as node, contextlib.ExitStack() as stack:
+    args = ("--no-cluster", "--dns-bind", binds, "--dns-responses-per-s", "1")
+    with served(tmp_path, *args) as node, contextlib.ExitStack() as stack:
 
         def describe() -> dict[str, object]:
             return node.get_json("/api/v1/status")[1]["dns"] or {}
@@ -195,21 +197,21 @@ def test_a_node_alone_answers_once_it_has_a_zone_and_its_port(tmp_path: Path) ->
         ]
 
         def is_sent_to_tcp() -> bool:
-            answer = ask(server, pack_query(), 0.05)
-            return answer is not None and bool(answer[2] & 2) and not read_values(answer)
+            response = send_query(server, pack_query(), 0.05)
+            return response is not None and bool(response[2] & 2) and not read_values(response)
 
         wait_until(is_sent_to_tcp, "the limit")
         file.write_text("")
         node.signal(signal.SIGHUP)
-        wait_until(lambda: not describe() and ask(server, pack_query()) is None, "silence")
+        wait_until(lambda: not describe() and send_query(server, pack_query()) is None, "silence")
 
 
 @pytest.mark.slow
 def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path) -> None:
     port = reserve_port()
     write(tmp_path / "first.toml", f'[zone]\nname = "{ZONE}"\nttl = "1s"\n'.encode())
-    with revision_group(tmp_path, 2) as group:
-        node, other = start_two(group, port)
+    with revision_cluster(tmp_path, 2) as cluster:
+        node, other = start_two(cluster, port)
         other.signal(signal.SIGSTOP)  # Its port stays open.
         wait_until(
             lambda: "store_no_leader" in node.get_json("/readyz")[1].get("warnings", ()),
@@ -225,7 +227,7 @@ def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path
         node.signal(signal.SIGTERM)
         wait_until(is_closed, "the end")
         # The other node kept it in rotation throughout.
-        assert time.monotonic() - began_s >= TELL_S
+        assert time.monotonic() - began_s >= LEAVE_TIMEOUT_S
         assert node.find("leaving dns rotation")
 
 
@@ -233,9 +235,9 @@ def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path
 def test_the_report_of_a_removed_node_leaves_the_store_and_the_serial_grows(tmp_path: Path) -> None:
     port, file = reserve_port(), tmp_path / "snapshot"
     write(tmp_path / "first.toml", f'[zone]\nname = "{ZONE}"\n'.encode())
-    with revision_group(tmp_path, 2) as group:
-        start_two(group, port)
-        link = ("--endpoints", group.find_door(1), "--timeout", "60s")
+    with revision_cluster(tmp_path, 2) as cluster:
+        start_two(cluster, port)
+        link = ("--endpoints", cluster.get_kv_address(1), "--timeout", "60s")
 
         def list_reports() -> set[bytes]:
             file.unlink(missing_ok=True)
@@ -245,9 +247,9 @@ def test_the_report_of_a_removed_node_leaves_the_store_and_the_serial_grows(tmp_
             return set(re.findall(rb"dns/node/(\d)", b"".join(reader.read_chunks())))
 
         def read_serial() -> int:
-            answer = ask(("127.0.0.1", port), pack_query(ZONE, messages.SOA), DEADLINE_S)
-            assert answer is not None
-            return int.from_bytes(answer[-20:-16])
+            response = send_query(("127.0.0.1", port), pack_query(ZONE, messages.SOA), DEADLINE_S)
+            assert response is not None
+            return int.from_bytes(response[-20:-16])
 
         wait_until(lambda: list_reports() == {b"1", b"2"}, "both reports")
         before = read_serial()

@@ -108,11 +108,11 @@ class Client:
     def read_head(self) -> Response:
         version, status, _ = self.read_line().split(b" ", 2)
         assert version == b"HTTP/1.1"
-        fields = []
+        headers = []
         while line := self.read_line():
             name, value = line.split(b": ", 1)
-            fields.append((name, value))
-        return Response(int(status), fields)
+            headers.append((name, value))
+        return Response(int(status), headers)
 
     def read_response(self, *, is_head: bool = False) -> Response:
         """Read the next response, framed according to RFC 9112 section 6.3."""
@@ -206,19 +206,19 @@ class EngineDriver:
         lifetime_s: int = 1000,
         age_s: int = 0,
         flags: int = 0,
-        fields: bytes = FIELDS,
+        headers: bytes = FIELDS,
         fields_304: bytes = FIELDS_304,
         last_modified_s: int = LAST_MODIFIED_S,
         stale_while_revalidate_s: int = 0,
     ) -> bytes:
         """Store a response for http://HOST + `path` (or for `key`) and return its body."""
         now = int(time.time())
-        etag_offset = fields.find(ETAG)
+        etag_offset = headers.find(ETAG)
         fill = self.slab.begin_fill(
             key or f"http://{HOST}{path}".encode(),
             status=status,
-            fields=fields,
-            fields_304=fields_304,
+            headers=headers,
+            headers_304=fields_304,
             meta=b"",
             body_length=len(body),
             etag_offset=max(etag_offset, 0),
@@ -264,10 +264,12 @@ class EngineDriver:
         self.waiting.extend(self.poll())
         assert self.waiting == []
 
-    def answer_all(self, request: int, body: bytes = b"from python", status: int = 200) -> None:
+    def respond_in_full(
+        self, request: int, body: bytes = b"from python", status: int = 200
+    ) -> None:
         """Send a complete response."""
         engine = self.engine
-        assert engine.answer(
+        assert engine.respond(
             request, status, b"X-From: python\r\n", length=len(body), outcome=OUTCOME_MISS
         )
         if body:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import h11
 
-from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, whole
+from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
 from tests.ports import reserve_port
 from tests.programs import find_program
 
@@ -42,7 +42,7 @@ http {{
 
 
 @dataclass(frozen=True)
-class Meaning:
+class ParsedRequest:
     """The parsed form of one request."""
 
     method: bytes
@@ -68,9 +68,9 @@ def without_port(authority: bytes) -> bytes:
     return host if colon and port.isdigit() and not host.endswith(b":") else authority
 
 
-def read_recorded(request: RecordedRequest) -> Meaning:
+def read_recorded(request: RecordedRequest) -> ParsedRequest:
     """Convert a request recorded by the origin. The authority comes from X-Forwarded-Host."""
-    return Meaning(
+    return ParsedRequest(
         request.method,
         request.target,
         request.get(b"x-forwarded-host") or b"",
@@ -79,9 +79,9 @@ def read_recorded(request: RecordedRequest) -> Meaning:
     )
 
 
-def read_with_h11(data: bytes) -> tuple[list[Meaning], str]:
+def read_with_h11(data: bytes) -> tuple[list[ParsedRequest], str]:
     """Return the requests and the stop reason: "end", "close", "incomplete" or an error."""
-    seen: list[Meaning] = []
+    seen: list[ParsedRequest] = []
     while data:
         data = data.removeprefix(
             b"\r\n"
@@ -102,13 +102,13 @@ def read_with_h11(data: bytes) -> tuple[list[Meaning], str]:
             return seen, f"fault: {fault}"
         assert request is not None
         seen.append(_meaning_of(request, b"".join(body)))
-        if connection.their_state is h11.MUST_CLOSE and not _asks_to_stay(request):
+        if connection.their_state is h11.MUST_CLOSE and not _wants_keep_alive(request):
             return seen, "close"
         data = bytes(connection.trailing_data[0])
     return seen, "end"
 
 
-def _asks_to_stay(request: h11.Request) -> bool:
+def _wants_keep_alive(request: h11.Request) -> bool:
     """Whether an HTTP/1.0 client keeps its connection (RFC 9112 section 9.3): h11 never does."""
     options = {
         option.strip(b" \t").lower()
@@ -119,7 +119,7 @@ def _asks_to_stay(request: h11.Request) -> bool:
     return request.http_version == b"1.0" and b"keep-alive" in options and b"close" not in options
 
 
-def _meaning_of(request: h11.Request, body: bytes) -> Meaning:
+def _meaning_of(request: h11.Request, body: bytes) -> ParsedRequest:
     target = request.target
     authority = next((value for name, value in request.headers if name == b"host"), b"")
     if target.lower().startswith(b"http://"):
@@ -131,13 +131,13 @@ def _meaning_of(request: h11.Request, body: bytes) -> Meaning:
     except ValueError:
         authority = b"not an authority: " + authority
     probes = tuple(value for name, value in request.headers if name == b"x-probe")
-    return Meaning(request.method, target, authority, body, probes)
+    return ParsedRequest(request.method, target, authority, body, probes)
 
 
-def counting_answer(request: RecordedRequest) -> None:
+def uncacheable_response(request: RecordedRequest) -> None:
     """Send an uncacheable response."""
     body = b"" if request.method == b"HEAD" else b"ok"
-    request.send(whole(body, b"Cache-Control: no-store"))
+    request.send(build_response(body, b"Cache-Control: no-store"))
 
 
 class Sender:
@@ -146,9 +146,9 @@ class Sender:
     def __init__(self, port: int, origin: RecordingOrigin) -> None:
         self._port = port
         self._origin = origin
-        origin.default = counting_answer
+        origin.default = uncacheable_response
 
-    def read(self, data: bytes) -> tuple[list[Meaning], bytes]:
+    def read(self, data: bytes) -> tuple[list[ParsedRequest], bytes]:
         """Return the requests that reached the origin, and all response bytes."""
         assert not self._origin.take()
         received, is_over = self._exchange(data)
@@ -190,8 +190,8 @@ def running_nginx(folder: Path, origin: RecordingOrigin) -> Iterator[int]:
     configuration.write_text(NGINX.format(folder=folder, port=port, origin=origin.url))
     program = find_program("nginx")
     assert program is not None
-    words = [program, "-e", str(folder / "error.log"), "-c", str(configuration), "-p", str(folder)]
-    process = subprocess.Popen(words, stderr=subprocess.DEVNULL)
+    args = [program, "-e", str(folder / "error.log"), "-c", str(configuration), "-p", str(folder)]
+    process = subprocess.Popen(args, stderr=subprocess.DEVNULL)
     try:
         deadline = time.monotonic() + WAIT_S
         while True:

@@ -51,7 +51,7 @@ def test_request_body_arrives_exactly_and_the_next_request_follows(
     assert received == body
     client.socket.settimeout(10)
     client.send(data[sent:])
-    driver.answer_all(request)
+    driver.respond_in_full(request)
     assert client.read_response().body == b"from python"
     driver.next_event(ClosedEvent, request)
     assert driver.next_request().target == b"/next"
@@ -79,7 +79,7 @@ def test_continue_is_sent_on_the_first_grant_only(driver: EngineDriver) -> None:
     assert client.read_response().status == 100
     client.send(b"body")
     assert driver.read_body(request, 0) == b"body"
-    driver.answer_all(request)
+    driver.respond_in_full(request)
     assert client.read_response().status == 200
 
 
@@ -90,15 +90,15 @@ def test_client_that_sends_its_body_at_once_gets_no_continue(driver: EngineDrive
     )
     request = driver.next_request().request
     assert driver.read_body(request) == b"body"
-    driver.answer_all(request)
+    driver.respond_in_full(request)
     assert client.read_response().status == 200
 
 
-def test_final_answer_instead_of_continue_closes(driver: EngineDriver) -> None:
+def test_final_response_instead_of_continue_closes(driver: EngineDriver) -> None:
     client = driver.client()
     client.send(b"PUT /up HTTP/1.1\r\nHost: h\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
     request = driver.next_request().request
-    driver.answer_all(request, b"no", 403)
+    driver.respond_in_full(request, b"no", 403)
     response = client.read_response()
     assert (response.status, response.get(b"Connection")) == (403, b"close")
     # If the client sends the body anyway, it is discarded without being parsed.
@@ -108,11 +108,11 @@ def test_final_answer_instead_of_continue_closes(driver: EngineDriver) -> None:
     driver.assert_no_event()
 
 
-def test_early_answer_to_an_unread_body_reaches_the_client(driver: EngineDriver) -> None:
+def test_early_response_to_an_unread_body_reaches_the_client(driver: EngineDriver) -> None:
     client = driver.client()
     client.send(b"PUT /up HTTP/1.1\r\nHost: h\r\nContent-Length: 400000\r\n\r\n" + b"x" * 100_000)
     request = driver.next_request().request
-    driver.answer_all(request, b"too large", 413)
+    driver.respond_in_full(request, b"too large", 413)
     response = client.read_response()
     assert (response.status, response.body) == (413, b"too large")
     client.assert_closed()
@@ -126,20 +126,20 @@ def test_body_that_arrived_in_full_is_dropped_and_the_connection_kept(driver: En
         b"GET /next HTTP/1.1\r\nHost: h\r\n\r\n"
     )
     request = driver.next_request().request
-    driver.answer_all(request)
+    driver.respond_in_full(request)
     assert client.read_response().get(b"Connection") is None
     driver.next_event(ClosedEvent, request)
     assert driver.next_request().target == b"/next"
 
 
-def test_half_of_a_body_behind_an_answer_that_its_client_did_not_wait_for_ends_at_once(
+def test_partial_body_after_an_unawaited_response_closes_at_once(
     driver: EngineDriver,
 ) -> None:
     driver.put("/a")
     client = driver.client()
     client.send(b"GET /slow HTTP/1.1\r\nHost: h\r\n\r\n")
     slow = driver.next_request().request
-    driver.engine.answer(slow, 200, b"", length=10, outcome=OUTCOME_MISS)
+    driver.engine.respond(slow, 200, b"", length=10, outcome=OUTCOME_MISS)
     driver.engine.write(slow, b"01234")
     client.send(b"POST /up HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\nhalf")
     client.socket.shutdown(socket.SHUT_WR)
@@ -158,23 +158,23 @@ def test_half_of_a_body_behind_an_answer_that_its_client_did_not_wait_for_ends_a
     client.assert_closed()
 
 
-def _begin_answer(driver: EngineDriver, client: Client, head: bytes, grant: int) -> int:
+def _begin_response(driver: EngineDriver, client: Client, head: bytes, grant: int) -> int:
     """Send half of a 4-byte response while the request body is still outstanding."""
     client.send(b"POST /up HTTP/1.1\r\nHost: h\r\n" + head + b"\r\n\r\n")
     request = driver.next_request().request
     if grant:
         driver.engine.read(request, grant)
-    driver.engine.answer(request, 200, b"", length=4, outcome=OUTCOME_MISS)
+    driver.engine.respond(request, 200, b"", length=4, outcome=OUTCOME_MISS)
     driver.engine.write(request, b"12")
     assert client.read_head().get(b"Connection") == b"close"
     return request
 
 
-def test_body_goes_on_behind_the_begin_of_its_answer_and_no_request_follows(
+def test_body_continues_after_the_response_starts_and_no_request_follows(
     driver: EngineDriver,
 ) -> None:
     client = driver.client()
-    request = _begin_answer(driver, client, b"Content-Length: 5", 100)
+    request = _begin_response(driver, client, b"Content-Length: 5", 100)
     client.send(b"abcdeGET /next HTTP/1.1\r\nHost: h\r\n\r\n")
     event = driver.next_event(BodyEvent, request)
     assert (event.data, event.is_last) == (b"abcde", True)
@@ -186,11 +186,11 @@ def test_body_goes_on_behind_the_begin_of_its_answer_and_no_request_follows(
     driver.assert_no_event()
 
 
-def test_body_that_nobody_permitted_is_no_request_behind_a_streamed_answer(
+def test_ungranted_body_after_a_streamed_response_is_not_a_request(
     driver: EngineDriver,
 ) -> None:
     client = driver.client()
-    request = _begin_answer(driver, client, b"Content-Length: 37\r\nExpect: 100-continue", 0)
+    request = _begin_response(driver, client, b"Content-Length: 37\r\nExpect: 100-continue", 0)
     client.send(b"GET /smuggled HTTP/1.1\r\nHost: hhhh\r\n\r\n")
     driver.engine.write(request, b"34")
     driver.engine.finish(request)
@@ -200,9 +200,9 @@ def test_body_that_nobody_permitted_is_no_request_behind_a_streamed_answer(
     driver.assert_no_event()
 
 
-def test_malformed_body_behind_the_begin_of_its_answer_cuts_it(driver: EngineDriver) -> None:
+def test_malformed_body_aborts_a_started_response(driver: EngineDriver) -> None:
     client = driver.client()
-    request = _begin_answer(driver, client, b"Transfer-Encoding: chunked", 100)
+    request = _begin_response(driver, client, b"Transfer-Encoding: chunked", 100)
     client.send(b"zz\r\n")
     assert client.read_exactly(2) == b"12"
     client.assert_closed()
@@ -210,9 +210,7 @@ def test_malformed_body_behind_the_begin_of_its_answer_cuts_it(driver: EngineDri
 
 
 @pytest.mark.parametrize("sent", [b"", b"half"])
-def test_client_that_leaves_a_body_which_nobody_reads_is_noticed(
-    driver: EngineDriver, sent: bytes
-) -> None:
+def test_disconnect_during_an_unread_body_is_detected(driver: EngineDriver, sent: bytes) -> None:
     client = driver.client()
     client.send(b"POST /up HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n" + sent)
     request = driver.next_request().request

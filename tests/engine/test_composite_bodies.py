@@ -15,7 +15,7 @@ def start(driver: EngineDriver, length: int | None) -> tuple[Client, int]:
     client = driver.client()
     client.get("/pieces")
     request = driver.next_request().request
-    assert driver.engine.answer(request, 206, b"", length=length, outcome=OUTCOME_MISS)
+    assert driver.engine.respond(request, 206, b"", length=length, outcome=OUTCOME_MISS)
     return client, request
 
 
@@ -27,7 +27,7 @@ def await_end(driver: EngineDriver, request: int) -> None:
 
 
 @pytest.mark.parametrize("size", [10, 20_000, 3_000_000])
-def test_an_answer_is_joined_from_texts_and_stored_bytes(driver: EngineDriver, size: int) -> None:
+def test_a_response_is_joined_from_texts_and_stored_bytes(driver: EngineDriver, size: int) -> None:
     body = driver.put("/stored", os.urandom(size))
     stored = driver.slab.acquire(f"http://{HOST}/stored".encode())
     assert stored is not None
@@ -64,8 +64,8 @@ def test_a_piece_of_a_fill_is_sent_as_it_arrives(driver: EngineDriver) -> None:
     fill = driver.slab.begin_fill(
         b"vary:piece",
         status=206,
-        fields=FIELDS,
-        fields_304=b"",
+        headers=FIELDS,
+        headers_304=b"",
         meta=b"",
         body_length=len(body),
         born=0,
@@ -85,12 +85,12 @@ def test_a_piece_of_a_fill_is_sent_as_it_arrives(driver: EngineDriver) -> None:
     fill.publish().release()
 
 
-def test_a_fill_that_fails_cuts_the_answer(driver: EngineDriver) -> None:
+def test_a_fill_that_fails_aborts_the_response(driver: EngineDriver) -> None:
     fill = driver.slab.begin_fill(
         b"vary:piece",
         status=206,
-        fields=FIELDS,
-        fields_304=b"",
+        headers=FIELDS,
+        headers_304=b"",
         meta=b"",
         body_length=1000,
         born=0,
@@ -125,7 +125,7 @@ def test_stored_bytes_need_an_announced_length_and_must_exist(driver: EngineDriv
     stored.release()
 
 
-def test_the_writer_is_told_when_stored_bytes_have_left(driver: EngineDriver) -> None:
+def test_writer_is_notified_when_stored_bytes_are_sent(driver: EngineDriver) -> None:
     body = driver.put("/stored", os.urandom(1 << 20))
     stored = driver.slab.acquire(f"http://{HOST}/stored".encode())
     assert stored is not None

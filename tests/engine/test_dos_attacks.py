@@ -19,7 +19,7 @@ from neuro.http.content.ranges import Span
 from tests.engine.engine_driver import Client
 from tests.nodes.attack_target import FRESH, HOST, Target, is_hit
 from tests.nodes.node_process import DEADLINE_S, wait_until
-from tests.nodes.recording_origin import RecordedRequest, whole
+from tests.nodes.recording_origin import RecordedRequest, build_response
 from tests.ranges import parse_range
 
 Start = Callable[..., contextlib.AbstractContextManager[Target]]
@@ -41,11 +41,11 @@ def get_large(path: bytes) -> bytes:
 
 
 @pytest.mark.slow
-def test_slow_clients_are_cut_and_others_do_not_notice(start_target: Start) -> None:
+def test_slow_clients_are_aborted_and_others_do_not_notice(start_target: Start) -> None:
     """Attack 37: slow headers, stalled bodies, clients that never read, and idle clients."""
     with start_target(*SHORT, "--memory", "64MiB") as target:
         path = target.fresh_path("large")
-        target.origin.answers[path] = whole(bytes(8 * MIB), FRESH)
+        target.origin.responses[path] = build_response(bytes(8 * MIB), FRESH)
         target.get(path)
         started = time.monotonic()
 
@@ -82,7 +82,7 @@ def test_thousand_idle_and_dripping_connections_cost_little(start_target: Start)
     """Attack 37: memory per connection is bounded, and hits are still served."""
     with start_target() as target, contextlib.ExitStack() as stack:
         path = target.fresh_path("hot")
-        target.origin.answers[path] = whole(b"hot", FRESH)
+        target.origin.responses[path] = build_response(b"hot", FRESH)
         target.get(path)
         before = resident_bytes(target)
         for number in range(1000):
@@ -99,11 +99,11 @@ def test_thousand_idle_and_dripping_connections_cost_little(start_target: Start)
         assert slowest < 5.0
 
 
-def test_pipelines_that_nobody_reads_are_bounded(start_target: Start) -> None:
+def test_unread_pipelines_are_bounded(start_target: Start) -> None:
     """Attack 37: a client that pipelines endlessly and never reads costs only its buffers."""
     with start_target() as target, contextlib.ExitStack() as stack:
         path = target.fresh_path("unread")
-        target.origin.answers[path] = whole(bytes(1000), FRESH)
+        target.origin.responses[path] = build_response(bytes(1000), FRESH)
         target.get(path)
         before = resident_bytes(target)
         for _ in range(20):
@@ -127,9 +127,9 @@ def test_pipelines_that_nobody_reads_are_bounded(start_target: Start) -> None:
         (b"GET /a HTTP/1.1\r\n" + HOST + b"A" * 33_000 + b": b\r\n\r\n", 431),
     ],
 )
-def test_oversized_head_is_refused(target: Target, data: bytes, status: int) -> None:
+def test_oversized_head_is_rejected(target: Target, data: bytes, status: int) -> None:
     """Attack 38."""
-    target.assert_refused(data, status)
+    target.assert_rejected(data, status)
 
 
 RANGES = [
@@ -147,7 +147,7 @@ def test_many_ranges_never_multiply_a_body(target: Target, ranges: bytes, is_cac
     """Attack 43."""
     path = target.fresh_path("ranges")
     body = bytes(range(256)) * 40
-    target.origin.answers[path] = whole(body, FRESH, b'ETag: "1"')
+    target.origin.responses[path] = build_response(body, FRESH, b'ETag: "1"')
     if is_cached:
         target.get(path)
     for _ in range(2):
@@ -167,7 +167,7 @@ def test_range_of_a_huge_file_is_not_more_than_that_for_the_origin(target: Targe
     sent = {path: 0, other: 0}
     has_ended = threading.Event()
 
-    def answer(request: RecordedRequest) -> None:
+    def respond(request: RecordedRequest) -> None:
         span = parse_range(request.get(b"Range") or b"", size)
         if request.target == path and isinstance(span, Span):
             lines = [b"HTTP/1.1 206 Partial Content", FRESH, b'ETag: "huge"']
@@ -184,7 +184,7 @@ def test_range_of_a_huge_file_is_not_more_than_that_for_the_origin(target: Targe
         finally:
             has_ended.set()
 
-    target.origin.answers[path] = target.origin.answers[other] = answer
+    target.origin.responses[path] = target.origin.responses[other] = respond
     for _ in range(3):
         for first in (5, 5 << 30):
             response = target.get(path, b"Range: bytes=%d-%d" % (first, first + 999))
@@ -206,11 +206,11 @@ def test_stampede_on_a_cold_url_is_one_request(target: Target) -> None:
     body = random.Random(45).randbytes(MIB)
     gate = threading.Event()
 
-    def answer(request: RecordedRequest) -> None:
+    def respond(request: RecordedRequest) -> None:
         gate.wait(60)
-        request.send(whole(body, FRESH))
+        request.send(build_response(body, FRESH))
 
-    target.origin.answers[path] = answer
+    target.origin.responses[path] = respond
     clients = [target.client() for _ in range(400)]
     for client in clients:
         client.send(get_large(path))
@@ -224,14 +224,14 @@ def test_stampede_on_a_cold_url_is_one_request(target: Target) -> None:
     assert target.origin.count(path) == 1
 
 
-def test_clients_that_leave_a_stampede_at_any_byte_harm_nobody_else(target: Target) -> None:
+def test_clients_that_leave_a_stampede_do_not_affect_others(target: Target) -> None:
     """Attack 45: this holds even if the client that started the fetch leaves."""
     path = target.fresh_path("leaving")
     dice = random.Random(45)
     body = dice.randbytes(3 * MIB)
 
-    def answer(request: RecordedRequest) -> None:
-        request.send(whole(body, FRESH)[: -len(body)])
+    def respond(request: RecordedRequest) -> None:
+        request.send(build_response(body, FRESH)[: -len(body)])
         for at in range(0, len(body), 65_536):
             request.send(body[at : at + 65_536])
             time.sleep(0.005)
@@ -251,7 +251,7 @@ def test_clients_that_leave_a_stampede_at_any_byte_harm_nobody_else(target: Targ
         client.close()
         return True
 
-    target.origin.answers[path] = answer
+    target.origin.responses[path] = respond
     with ThreadPoolExecutor(60) as pool:
         assert all(pool.map(visit, reversed(range(60))))
     assert target.origin.count(path) == 1
@@ -264,7 +264,7 @@ def test_stampede_on_an_uncacheable_url_is_no_queue(target: Target) -> None:
     arrivals = itertools.count()
     are_concurrent = threading.Event()
 
-    def answer(request: RecordedRequest) -> None:
+    def respond(request: RecordedRequest) -> None:
         # The first response shows that the URL is uncacheable. The later ones are held until 8
         # requests are at the origin together, which never happens if the node serializes them.
         number = next(arrivals)
@@ -273,9 +273,11 @@ def test_stampede_on_an_uncacheable_url_is_no_queue(target: Target) -> None:
         elif number == 8:
             are_concurrent.set()
         is_concurrent = number == 0 or are_concurrent.wait(DEADLINE_S)
-        request.send(whole(b"mine" if is_concurrent else b"serialized", b"Cache-Control: no-store"))
+        request.send(
+            build_response(b"mine" if is_concurrent else b"serialized", b"Cache-Control: no-store")
+        )
 
-    target.origin.answers[path] = answer
+    target.origin.responses[path] = respond
     with ThreadPoolExecutor(60) as pool:
         bodies = list(pool.map(lambda _: target.get(path).body, range(60)))
     assert bodies == [b"mine"] * 60
@@ -291,7 +293,9 @@ def body_of(path: bytes) -> bytes:
 def test_flood_of_unique_urls_neither_stops_hits_nor_mixes_bodies(start_target: Start) -> None:
     """Attack 46: 40 times the capacity passes through a slab of the minimum size."""
     with start_target("--memory", "8MiB") as target:
-        target.origin.default = lambda request: request.send(whole(body_of(request.target), FRESH))
+        target.origin.default = lambda request: request.send(
+            build_response(body_of(request.target), FRESH)
+        )
         hot = b"/hot"
         assert target.get(hot).body == body_of(hot)
         misses = 0
@@ -319,7 +323,9 @@ def test_flood_of_unique_urls_neither_stops_hits_nor_mixes_bodies(start_target: 
 def test_out_of_memory_for_readers_of_many_large_objects_is_no_failure(start_target: Start) -> None:
     """Attack 46: slow readers pin all memory, and other responses pass through uncached."""
     with start_target("--memory", "8MiB", "--object-bytes-max", "2MiB") as target:
-        target.origin.default = lambda request: request.send(whole(big_body(request.target), FRESH))
+        target.origin.default = lambda request: request.send(
+            build_response(big_body(request.target), FRESH)
+        )
         slow = []
         for number in range(12):
             client = Client(target.node.edge.port, receive_bytes=4096)
@@ -342,7 +348,7 @@ def big_body(path: bytes) -> bytes:
 
 
 @pytest.mark.slow
-def test_connections_beyond_the_bound_are_told_so(start_target: Start) -> None:
+def test_connections_beyond_the_limit_get_an_error(start_target: Start) -> None:
     """Attack 37."""
     with start_target("--edge-connections-max", "50") as target, contextlib.ExitStack() as stack:
         for _ in range(50):  # These must be busy, because idle connections would be evicted.

@@ -7,14 +7,14 @@ import socket
 import pytest
 
 from tests.nodes.attack_target import FRESH, HOST, LOCAL, Target, is_hit
-from tests.nodes.recording_origin import whole
+from tests.nodes.recording_origin import build_response
 
 POST = b"POST /up HTTP/1.1\r\n" + HOST
 CHUNKED = POST + b"Transfer-Encoding: chunked\r\n\r\n"
 
 
 @pytest.mark.parametrize(
-    "fields",
+    "headers",
     [
         b"Content-Length: 6\r\nTransfer-Encoding: chunked\r\n",
         b"Transfer-Encoding: chunked\r\nContent-Length: 6\r\n",
@@ -23,11 +23,11 @@ CHUNKED = POST + b"Transfer-Encoding: chunked\r\n\r\n"
     ],
 )
 @pytest.mark.parametrize("method", [b"POST", b"GET", b"PUT"])
-def test_length_and_coding_together_are_refused(
-    target: Target, method: bytes, fields: bytes
+def test_length_and_coding_together_are_rejected(
+    target: Target, method: bytes, headers: bytes
 ) -> None:
     """Attack 1. Source: RFC 9112 section 6.3."""
-    target.assert_refused(method + b" /up HTTP/1.1\r\n" + HOST + fields + b"\r\n0\r\n\r\n", 400)
+    target.assert_rejected(method + b" /up HTTP/1.1\r\n" + HOST + headers + b"\r\n0\r\n\r\n", 400)
 
 
 @pytest.mark.parametrize(
@@ -40,10 +40,10 @@ def test_length_and_coding_together_are_refused(
     ],
     ids=repr,
 )
-def test_doubtful_content_length_is_refused(target: Target, lines: list[bytes]) -> None:
+def test_ambiguous_content_length_is_rejected(target: Target, lines: list[bytes]) -> None:
     """Attack 2. Source: RFC 9112 section 6.3."""
-    fields = b"".join(b"Content-Length: " + value + b"\r\n" for value in lines)
-    target.assert_refused(POST + fields + b"\r\nhello", 400)
+    headers = b"".join(b"Content-Length: " + value + b"\r\n" for value in lines)
+    target.assert_rejected(POST + headers + b"\r\nhello", 400)
 
 
 @pytest.mark.parametrize(
@@ -60,17 +60,17 @@ def test_doubtful_content_length_is_refused(target: Target, lines: list[bytes]) 
         ),
     ],
 )
-def test_doubtful_transfer_encoding_is_refused(target: Target, value: bytes) -> None:
+def test_ambiguous_transfer_encoding_is_rejected(target: Target, value: bytes) -> None:
     """Attack 3. Source: RFC 9112 section 6.1."""
     request = POST + b"Transfer-Encoding: " + value + b"\r\n\r\n0\r\n\r\n"
-    target.assert_refused(request, 400, 501)
+    target.assert_rejected(request, 400, 501)
 
 
-def test_transfer_encoding_of_an_http_1_0_client_is_refused(target: Target) -> None:
+def test_transfer_encoding_of_an_http_1_0_client_is_rejected(target: Target) -> None:
     """Attacks 3 and 8. Source: RFC 9112 section 6.1."""
     request = b"POST /up HTTP/1.0\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
-    target.assert_refused(request, 400)
-    target.assert_refused(
+    target.assert_rejected(request, 400)
+    target.assert_rejected(
         request.replace(b"\r\n\r\n0", b"\r\nConnection: keep-alive\r\n\r\n0"), 400
     )
 
@@ -85,7 +85,7 @@ def test_transfer_encoding_of_an_http_1_0_client_is_refused(target: Target) -> N
         *(b"5\r\nhelloXX\r\n", b"ffffffffffffffff\r\nhello\r\n", b"g\r\nhello\r\n"),
     ],
 )
-def test_malformed_chunk_is_refused_and_never_becomes_a_whole_request(
+def test_malformed_chunk_is_rejected_and_never_becomes_a_complete_request(
     target: Target, body: bytes
 ) -> None:
     """Attack 4. The valid headers may have been forwarded, but the request must never complete, and
@@ -125,9 +125,9 @@ def _with_field(line: bytes) -> bytes:
         b"\x00GET /a HTTP/1.1\r\n" + HOST + b"\r\n",
     ],
 )
-def test_malformed_line_is_refused(target: Target, data: bytes) -> None:
+def test_malformed_line_is_rejected(target: Target, data: bytes) -> None:
     """Attack 5. Source: RFC 9112 sections 2.2, 3 and 5."""
-    target.assert_refused(data, 400)
+    target.assert_rejected(data, 400)
 
 
 @pytest.mark.parametrize(
@@ -142,15 +142,15 @@ def test_malformed_line_is_refused(target: Target, data: bytes) -> None:
         (b"GET /\xe4 HTTP/1.1\r\n" + HOST + b"\r\n", 308),
     ],
 )
-def test_what_is_no_http_1_request_is_refused(target: Target, data: bytes, status: int) -> None:
+def test_non_http1_request_is_rejected(target: Target, data: bytes, status: int) -> None:
     """Attack 5, and the rejections of RFC 9112 sections 2.3 and 3.2. A 308 redirects to the
     intended URL.
     """
-    target.assert_refused(data, status)
+    target.assert_rejected(data, status)
 
 
 @pytest.mark.parametrize(
-    ("start", "answer"),
+    ("start", "response"),
     [
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"\x00\x00"),  # SETTINGS, then GOAWAY
         (b"\x16\x03\x01\x00\x05hello", b"\x15\x03"),  # an alert
@@ -158,7 +158,7 @@ def test_what_is_no_http_1_request_is_refused(target: Target, data: bytes, statu
     ids=["HTTP/2", "TLS"],
 )
 def test_text_behind_the_start_of_another_protocol_is_never_a_request(
-    target: Target, start: bytes, answer: bytes
+    target: Target, start: bytes, response: bytes
 ) -> None:
     """Attack 5, on a multi-protocol port: the first bytes select the protocol of the connection."""
     with (
@@ -169,7 +169,7 @@ def test_text_behind_the_start_of_another_protocol_is_never_a_request(
         received = b""
         while more := connection.recv(4096):
             received += more
-    assert received.startswith(answer)
+    assert received.startswith(response)
     assert b"HTTP/1.1" not in received
 
 
@@ -180,7 +180,7 @@ def test_body_behind_a_hit_is_never_read_as_a_request(
 ) -> None:
     """Attack 6 (CVE-2025-4366)."""
     path = target.fresh_path("hit")
-    target.origin.answers[path] = whole(b"stored", FRESH)
+    target.origin.responses[path] = build_response(b"stored", FRESH)
     target.get(path)
     assert is_hit(target.get(path))
     smuggled = b"GET /smuggled HTTP/1.1\r\n" + HOST + b"\r\n"
@@ -208,7 +208,7 @@ def test_body_behind_a_hit_is_never_read_as_a_request(
     assert target.origin.count(b"/smuggled") == 0
 
 
-def test_bytes_behind_a_refused_upgrade_reach_nobody(target: Target) -> None:
+def test_bytes_after_a_rejected_upgrade_are_not_forwarded(target: Target) -> None:
     """Attack 7 (CVE-2026-2833): the origin returns 200 instead of switching protocols. Later bytes
     may be frames and must not be parsed as a request.
     """
@@ -240,14 +240,14 @@ def test_bytes_behind_a_refused_upgrade_reach_nobody(target: Target) -> None:
         client.close()
 
 
-def test_switching_protocols_that_nobody_asked_for_is_an_error(target: Target) -> None:
+def test_unsolicited_101_is_an_error(target: Target) -> None:
     """Attack 7: only `websocket` upgrades are requested, and only on behalf of a client."""
     path = target.fresh_path("switch")
-    target.origin.answers[path] = (
+    target.origin.responses[path] = (
         b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
     )
     for lines in (b"\r\n", b"Connection: Upgrade\r\nUpgrade: h2c\r\n\r\n"):
-        response = target.ask(b"GET " + path + b" HTTP/1.1\r\n" + HOST + lines)
+        response = target.send_raw(b"GET " + path + b" HTTP/1.1\r\n" + HOST + lines)
         assert response.status == 502
 
 
@@ -269,7 +269,7 @@ def test_close_delimited_body_of_http_1_0_is_no_body(target: Target) -> None:
 def test_expect_continue_on_a_cached_url_leaves_the_connection_right(target: Target) -> None:
     """Attack 9."""
     path = target.fresh_path("expect")
-    target.origin.answers[path] = whole(b"stored", FRESH)
+    target.origin.responses[path] = build_response(b"stored", FRESH)
     target.get(path)
     client = target.client()
     client.send(b"GET " + path + b" HTTP/1.1\r\n" + HOST + b"Expect: 100-continue\r\n\r\n")
@@ -279,7 +279,7 @@ def test_expect_continue_on_a_cached_url_leaves_the_connection_right(target: Tar
     client.close()
 
 
-def test_refused_put_that_waits_for_continue_closes_or_takes_the_body(target: Target) -> None:
+def test_rejected_put_that_waits_for_continue_closes_or_takes_the_body(target: Target) -> None:
     """Attack 9: a body that was promised and not sent is never the next request."""
     client = target.client()
     client.send(
@@ -299,12 +299,12 @@ def test_refused_put_that_waits_for_continue_closes_or_takes_the_body(target: Ta
 
 
 @pytest.mark.parametrize("expects", [False, True])
-def test_early_final_answer_of_the_origin_leaves_no_body_in_the_pipe(
+def test_early_final_response_of_the_origin_leaves_no_body_in_the_pipe(
     target: Target, expects: bool
 ) -> None:
     """Attack 9: the origin rejects the request early. Later bytes still count as its body."""
     path = target.fresh_path("early")
-    target.origin.early_answers[path] = whole(b"no", status=b"403 Forbidden")
+    target.origin.early_responses[path] = build_response(b"no", status=b"403 Forbidden")
     smuggled = b"GET /smuggled HTTP/1.1\r\n" + HOST + b"\r\n"
     head = b"POST " + path + b" HTTP/1.1\r\n" + HOST + b"Content-Length: %d\r\n" % len(smuggled)
     client = target.client()
@@ -321,6 +321,6 @@ def test_early_final_answer_of_the_origin_leaves_no_body_in_the_pipe(
 
 
 @pytest.mark.parametrize("value", [b"more", b"100-continue, 100-continue", b"", b"200-ok"])
-def test_unknown_expectation_is_refused(target: Target, value: bytes) -> None:
+def test_unknown_expectation_is_rejected(target: Target, value: bytes) -> None:
     """Attack 9. Source: RFC 9110 section 10.1.1."""
-    target.assert_refused(POST + b"Expect: " + value + b"\r\nContent-Length: 5\r\n\r\nhello", 417)
+    target.assert_rejected(POST + b"Expect: " + value + b"\r\nContent-Length: 5\r\n\r\nhello", 417)

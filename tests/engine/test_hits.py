@@ -12,7 +12,7 @@ from neuro._core.slab import AUTHORIZED_OK, BODILESS, NEEDS_PYTHON, PREFETCHED
 from tests.engine.engine_driver import ETAG, HOST, LAST_MODIFIED, EngineDriver
 
 
-def test_hit_carries_length_stored_fields_age_and_cache_status(driver: EngineDriver) -> None:
+def test_hit_carries_length_stored_headers_age_and_cache_status(driver: EngineDriver) -> None:
     driver.put("/a", b"hello", age_s=7, lifetime_s=100)
     client = driver.client()
     client.get("/a")
@@ -61,9 +61,7 @@ def test_head_of_a_hit_has_the_length_and_no_body(driver: EngineDriver) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 100, 1000])
-def test_pipelined_hits_in_one_packet_are_answered_in_order(
-    driver: EngineDriver, count: int
-) -> None:
+def test_pipelined_hits_in_one_packet_are_served_in_order(driver: EngineDriver, count: int) -> None:
     bodies = [driver.put(f"/{i}", b"%d." % i * 50) for i in range(10)]
     client = driver.client()
     client.send(
@@ -93,7 +91,7 @@ def test_misses_between_pipelined_hits_keep_order(driver: EngineDriver) -> None:
     client.send(b"".join(f"GET {path} HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode() for path in paths))
     for _ in range(2):
         event = driver.next_request()
-        driver.answer_all(event.request, event.target)
+        driver.respond_in_full(event.request, event.target)
         driver.next_event(ClosedEvent)
     bodies = [client.read_response().body for _ in paths]
     assert bodies == [b"from the slab", b"/miss1", b"from the slab", b"/miss2", b"from the slab"]
@@ -180,7 +178,7 @@ def test_range_that_is_not_understood_is_ignored(driver: EngineDriver, value: st
 def test_several_ranges_are_left_to_python(driver: EngineDriver) -> None:
     driver.put("/a", BODY)
     driver.client().get("/a", "Range: bytes=0-1,300-400")
-    assert dict(driver.next_request().fields)[b"Range"] == b"bytes=0-1,300-400"
+    assert dict(driver.next_request().headers)[b"Range"] == b"bytes=0-1,300-400"
 
 
 def test_range_behind_the_end_gives_416_with_the_length(driver: EngineDriver) -> None:
@@ -247,7 +245,7 @@ def test_what_is_no_plain_hit_goes_to_python_with_the_stale_flag(
     client.get("/a", *lines)
     event = driver.next_request()
     assert event.is_stale_hit
-    driver.engine.answer(event.request, 200, b"", length=0, outcome=OUTCOME_MISS)
+    driver.engine.respond(event.request, 200, b"", length=0, outcome=OUTCOME_MISS)
     assert client.read_response().status == 200
 
 
@@ -289,7 +287,7 @@ def test_connection_close_is_honoured(driver: EngineDriver) -> None:
     client.assert_closed()
 
 
-def test_http_1_0_closes_unless_keep_alive_is_asked_for(driver: EngineDriver) -> None:
+def test_http_1_0_closes_unless_keep_alive_is_requested(driver: EngineDriver) -> None:
     driver.put("/a")
     client = driver.client()
     client.get("/a", "Connection: Keep-Alive", version="1.0")

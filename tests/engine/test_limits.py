@@ -53,7 +53,7 @@ def test_dripping_bytes_does_not_extend_the_head_deadline() -> None:
         assert received.startswith(b"HTTP/1.1 408")
 
 
-def test_idle_connection_is_closed_without_a_word() -> None:
+def test_idle_connection_is_closed_silently() -> None:
     with EngineDriver(idle_timeout_ms=500) as driver:
         driver.put("/a")
         client = driver.client()
@@ -84,11 +84,11 @@ def test_waiting_for_python_has_no_deadline_of_the_engine() -> None:
         request = driver.next_request().request
         other = driver.client()
         other.assert_closed()  # Several scans have run since the idle timeout.
-        driver.answer_all(request)
+        driver.respond_in_full(request)
         assert waiting.read_response().status == 200
 
 
-def test_client_that_takes_no_byte_is_cut() -> None:
+def test_client_that_takes_no_byte_is_aborted() -> None:
     with EngineDriver(send_timeout_ms=100) as driver:
         driver.put("/a", os.urandom(8 << 20))
         client = driver.client(receive_bytes=4096)
@@ -116,7 +116,7 @@ def test_connections_beyond_the_bound_get_503() -> None:
         assert driver.engine.stats()["connections_refused"] == 1
 
 
-def test_who_has_been_idle_longest_makes_room() -> None:
+def test_longest_idle_connection_is_evicted() -> None:
     with EngineDriver(connections_max=100) as driver:
         driver.put("/a")
         clients = [driver.client() for _ in range(100)]
@@ -135,12 +135,12 @@ def test_who_has_been_idle_longest_makes_room() -> None:
             idle.assert_closed()
         clients[0].get("/a")
         assert clients[0].read_response().status == 200
-        driver.answer_all(request)
+        driver.respond_in_full(request)
         assert busy.read_response().status == 200
         assert driver.engine.stats()["connections_refused"] == 0
 
 
-def test_one_address_with_most_connections_makes_room_for_others_and_not_for_itself() -> None:
+def test_address_with_most_connections_is_evicted_only_for_others() -> None:
     with EngineDriver(connections_max=8) as driver:
         driver.put("/a")
         for _ in range(8):
@@ -152,7 +152,7 @@ def test_one_address_with_most_connections_makes_room_for_others_and_not_for_its
             assert other.read_response().status == 200
 
 
-def test_requests_beyond_the_bound_get_503_and_hits_go_on() -> None:
+def test_requests_beyond_the_bound_get_503_and_hits_continue() -> None:
     with EngineDriver(requests_in_flight_max=2) as driver:
         driver.put("/a")
         waiting = [driver.client() for _ in range(2)]
@@ -168,10 +168,10 @@ def test_requests_beyond_the_bound_get_503_and_hits_go_on() -> None:
         assert client.read_response().body == b"hello"
         assert driver.engine.stats()["shed"] == 1
         for event in events:
-            driver.answer_all(event.request)
+            driver.respond_in_full(event.request)
             driver.next_event(ClosedEvent)
         client.get("/miss")
-        driver.answer_all(driver.next_request().request)
+        driver.respond_in_full(driver.next_request().request)
         assert client.read_response().body == b"from python"
 
 
@@ -221,7 +221,7 @@ def test_drain_finishes_what_is_in_flight_and_takes_nothing_new() -> None:
         half.send(f"Host: {HOST}\r\n\r\n".encode())
         assert half.read_response().get(b"Connection") == b"close"
         half.assert_closed()
-        driver.answer_all(request)
+        driver.respond_in_full(request)
         assert busy.read_response().get(b"Connection") == b"close"
         busy.assert_closed()
         for client in (half, busy):
@@ -243,7 +243,7 @@ def test_stop_ends_open_connections_and_reports_each_request_once() -> None:
         for client in clients:
             client.assert_cut()
         driver.engine.stop()
-        assert not driver.engine.answer(requests.pop(), 200, b"", length=0, outcome=OUTCOME_MISS)
+        assert not driver.engine.respond(requests.pop(), 200, b"", length=0, outcome=OUTCOME_MISS)
 
 
 def test_slab_is_busy_while_an_engine_runs_on_it() -> None:
@@ -330,7 +330,7 @@ def test_out_of_descriptors_pauses_accepting_and_recovers() -> None:
             waiting.connect(("127.0.0.1", driver.engine.port))
             # Send immediately, because an idle connection would be evicted next.
             waiting.sendall(f"GET /a HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode())
-            driver.answer_all(request)
+            driver.respond_in_full(request)
             assert first.read_response().status == 200
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, before)
@@ -358,7 +358,7 @@ def driver() -> Iterator[EngineDriver]:
         yield driver
 
 
-def ask(driver: EngineDriver, *pieces: bytes) -> RequestEvent:
+def send_pieces(driver: EngineDriver, *pieces: bytes) -> RequestEvent:
     client = driver.client()
     for piece in pieces:
         client.send(piece)
@@ -370,7 +370,7 @@ def test_the_named_client_is_the_peer_wherever_the_bytes_are_split(
     driver: EngineDriver, header: bytes
 ) -> None:
     for at in range(len(header) + 1):
-        event = ask(driver, header[:at], header[at:] + GET)
+        event = send_pieces(driver, header[:at], header[at:] + GET)
         assert (event.peer_address, event.peer_port) == ("192.0.2.7", 4660)
         assert event.client_address == "192.0.2.7"
         assert not event.peer_is_loopback
@@ -378,7 +378,7 @@ def test_the_named_client_is_the_peer_wherever_the_bytes_are_split(
 
 
 @pytest.mark.parametrize("header", [TEXT, BINARY], ids=["v1", "v2"])
-def test_it_may_come_byte_by_byte_and_counts_for_every_request(
+def test_proxy_header_may_arrive_bytewise_and_applies_to_all_requests(
     driver: EngineDriver, header: bytes
 ) -> None:
     client = driver.client()
@@ -387,22 +387,22 @@ def test_it_may_come_byte_by_byte_and_counts_for_every_request(
     for _ in range(2):
         event = driver.next_request()
         assert event.peer_address == "192.0.2.7"
-        driver.answer_all(event.request)
+        driver.respond_in_full(event.request)
         driver.next_event(ClosedEvent)
         assert client.read_response().status == 200
         client.send(GET)
     driver.next_request()
 
 
-def test_a_health_check_speaks_for_itself(driver: EngineDriver) -> None:
-    assert ask(driver, LOCAL + GET).peer_address == "127.0.0.1"
-    assert ask(driver, b"PROXY UNKNOWN\r\n" + GET).peer_address == "127.0.0.1"
+def test_local_command_keeps_the_peer_address(driver: EngineDriver) -> None:
+    assert send_pieces(driver, LOCAL + GET).peer_address == "127.0.0.1"
+    assert send_pieces(driver, b"PROXY UNKNOWN\r\n" + GET).peer_address == "127.0.0.1"
 
 
 @pytest.mark.parametrize(
     "start", [GET, TEXT[1:] + GET, BINARY.replace(b"\x21", b"\x31") + GET], ids=["none", "v1", "v2"]
 )
-def test_without_a_header_a_proxy_is_refused(driver: EngineDriver, start: bytes) -> None:
+def test_without_a_header_a_proxy_is_rejected(driver: EngineDriver, start: bytes) -> None:
     client = driver.client()
     client.send(start)
     assert client.read_response().status == 400
@@ -418,9 +418,9 @@ def test_an_unfinished_header_is_not_waited_for_long(driver: EngineDriver, start
 
 
 @pytest.mark.parametrize("header", [TEXT, BINARY], ids=["v1", "v2"])
-def test_who_is_not_trusted_names_nobody(driver: EngineDriver, header: bytes) -> None:
+def test_untrusted_peer_cannot_set_the_client_address(driver: EngineDriver, header: bytes) -> None:
     trust(driver, "192.0.2.0/24")
     client = driver.client()
     client.send(header + GET)
     assert client.read_response().status == 400
-    assert ask(driver, GET).peer_address == "127.0.0.1"
+    assert send_pieces(driver, GET).peer_address == "127.0.0.1"

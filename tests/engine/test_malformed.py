@@ -124,7 +124,7 @@ REFUSED: list[tuple[str, int, bytes]] = [
 
 @pytest.mark.parametrize(("name", "status", "data"), REFUSED, ids=[case[0] for case in REFUSED])
 @pytest.mark.parametrize("follower", [b"", b"GET /a HTTP/1.1\r\nHost: example.test\r\n\r\n"])
-def test_malformed_request_is_refused_and_closed(
+def test_malformed_request_is_rejected_and_closed(
     driver: EngineDriver, name: str, status: int, data: bytes, follower: bytes
 ) -> None:
     client = driver.client()
@@ -172,7 +172,7 @@ SPLIT += [
 
 
 @pytest.mark.parametrize("data", SPLIT)
-def test_split_at_every_offset_gives_the_same_answer(driver: EngineDriver, data: bytes) -> None:
+def test_split_at_every_offset_gives_the_same_response(driver: EngineDriver, data: bytes) -> None:
     whole = driver.client()
     whole.send(data)
     expected = whole.read_response()
@@ -208,7 +208,7 @@ def _interpretation(driver: EngineDriver, pieces: list[bytes]) -> list[object]:
         assert ready, "neither a response nor a request nor the end"
         for event in driver.engine.poll():
             if isinstance(event, RequestEvent):
-                seen.append((event.method, event.key, event.content_length, event.fields))
+                seen.append((event.method, event.key, event.content_length, event.headers))
                 driver.engine.abort(event.request)
         if client.socket.fileno() in ready:
             try:
@@ -271,7 +271,7 @@ BAD_CHUNKS = [
 
 @pytest.mark.parametrize("body", BAD_CHUNKS)
 @pytest.mark.parametrize("step", [1, 1 << 20])
-def test_malformed_chunked_body_is_refused_and_ends_the_request(
+def test_malformed_chunked_body_is_rejected_and_ends_the_request(
     driver: EngineDriver, body: bytes, step: int
 ) -> None:
     client = driver.client()
@@ -298,12 +298,12 @@ def test_malformed_chunked_body_is_refused_and_ends_the_request(
     assert isinstance(last, ClosedEvent)
     assert not last.is_complete
     assert b"hello".startswith(received)
-    assert not driver.engine.answer(event.request, 200, b"", length=0, outcome=OUTCOME_MISS)
+    assert not driver.engine.respond(event.request, 200, b"", length=0, outcome=OUTCOME_MISS)
     client.close()
     driver.assert_no_event()
 
 
-def test_request_bytes_after_the_refused_one_are_never_a_request(driver: EngineDriver) -> None:
+def test_request_bytes_after_the_rejected_one_are_never_a_request(driver: EngineDriver) -> None:
     before = driver.engine.stats()["requests"]
     client = driver.client()
     client.send(

@@ -36,7 +36,7 @@ def drip_until_cut(driver: EngineDriver, client: Client, step: bytes) -> None:
     pytest.fail("the client was never cut")
 
 
-def test_a_reader_below_the_least_pace_is_cut_although_it_reads() -> None:
+def test_reader_below_the_minimum_rate_is_disconnected() -> None:
     with EngineDriver(
         arena_bytes=128 << 20, send_timeout_ms=TIMEOUT_MS, client_bytes_per_s_min=4_000_000
     ) as driver:
@@ -51,7 +51,7 @@ def test_a_reader_below_the_least_pace_is_cut_although_it_reads() -> None:
         driver.wait_for_stat("timeouts_send", 1)
 
 
-def test_a_slow_reader_above_the_least_pace_gets_everything() -> None:
+def test_slow_reader_above_the_minimum_rate_gets_everything() -> None:
     with EngineDriver(send_timeout_ms=LONG_TIMEOUT_MS, client_bytes_per_s_min=10) as driver:
         body = driver.put("/a", bytes(1 << 20))
         client = driver.client(receive_bytes=4_096)
@@ -71,32 +71,32 @@ def test_a_download_may_wait_for_another_one_of_its_connection() -> None:
         body = driver.put("/a", bytes(3 << 20))
         client = Http2Client(driver.engine.port)
         driver.clients.append(client)
-        streams = [client.ask("/a"), client.ask("/a")]
-        while not client.answers[streams[0]].is_whole:
+        streams = [client.send_request("/a"), client.send_request("/a")]
+        while not client.responses[streams[0]].is_whole:
             client.read_frame()
             wait_s(0.02)
-        assert client.read_answer(streams[1]).body == body
+        assert client.read_stream(streams[1]).body == body
 
 
-def test_a_pause_keeps_its_time_where_an_upload_was_answered_early() -> None:
+def test_early_response_does_not_shorten_another_streams_timeout() -> None:
     """The early response's stream is reset after 1 s without affecting the connection."""
     with EngineDriver(header_timeout_ms=400) as driver:  # Deadlines are checked every 100 ms.
         driver.put("/large", bytes(6 << 20))
         client = Http2Client(driver.engine.port, settings={4: 1 << 30})
         driver.clients.append(client)
         client.send(frame(WINDOW_UPDATE, 0, 0, (1 << 30).to_bytes(4, "big")))
-        upload = client.ask("/up", method="POST", is_end=False)
-        driver.answer_all(driver.next_request().request, b"no")
-        while client.answers[upload].body != b"no":
+        upload = client.send_request("/up", method="POST", is_end=False)
+        driver.respond_in_full(driver.next_request().request, b"no")
+        while client.responses[upload].body != b"no":
             client.read_frame()
         for _ in range(3):  # This exceeds the socket buffers.
-            client.ask("/large")
+            client.send_request("/large")
         wait_s(1.6)
         stats = driver.engine.stats()
         assert (stats["timeouts_send"], stats["connections_open"]) == (0, 1)
 
 
-def test_an_upload_below_the_least_pace_is_cut_although_it_sends() -> None:
+def test_upload_below_the_minimum_rate_is_disconnected() -> None:
     with EngineDriver(body_timeout_ms=TIMEOUT_MS, client_bytes_per_s_min=4_000) as driver:
         client = driver.client()
         client.send(
@@ -127,13 +127,13 @@ def test_a_steady_upload_goes_through() -> None:
         driver.engine.abort(request)
 
 
-def test_an_upload_that_stalls_behind_the_begin_of_its_answer_is_cut() -> None:
+def test_upload_that_stalls_after_the_response_starts_is_aborted() -> None:
     with EngineDriver(body_timeout_ms=TIMEOUT_MS, client_bytes_per_s_min=500) as driver:
         client = driver.client()
         client.send(b"PUT /up HTTP/1.1\r\nHost: h\r\nContent-Length: 100000\r\n\r\n" + bytes(9_000))
         request = driver.next_request().request
         driver.engine.read(request, 1 << 20)
-        driver.engine.answer(request, 200, b"", length=6, outcome=OUTCOME_MISS)
+        driver.engine.respond(request, 200, b"", length=6, outcome=OUTCOME_MISS)
         driver.engine.write(request, b"hel")
         client.read_head()
         assert client.read_exactly(3) == b"hel"

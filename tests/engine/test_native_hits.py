@@ -16,7 +16,7 @@ from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 
 
-def handed_over(edge: Any) -> int:
+def slow_path_count(edge: Any) -> int:
     return int(edge.service.stats()["handed_over"])
 
 
@@ -24,9 +24,9 @@ async def settle(edge: Any, target: bytes, *lines: bytes) -> Any:
     """Repeat a request until the engine serves it natively."""
     async with asyncio.timeout(30):
         while True:
-            before = handed_over(edge)
+            before = slow_path_count(edge)
             reply = await edge.get(target, *lines)
-            if handed_over(edge) == before:
+            if slow_path_count(edge) == before:
                 return reply
 
 
@@ -38,13 +38,17 @@ async def test_each_coding_is_a_native_hit_once_stored(start_edge: Any, origin: 
         origins=(OriginEntry("http://unused"),),
         compression=CompressionConfig(encodings=("br", "gzip")),
     )
-    asked = (b"Accept-Encoding: gzip, deflate", b"Accept-Encoding: gzip;q=0.8, br", b"Accept: */*")
+    encodings = (
+        b"Accept-Encoding: gzip, deflate",
+        b"Accept-Encoding: gzip;q=0.8, br",
+        b"Accept: */*",
+    )
     async with start_edge(origin.url, rules=rules) as edge:
-        for line in asked:
+        for line in encodings:
             assert (await settle(edge, b"/a", line)).status == 200
-        before = handed_over(edge)
+        before = slow_path_count(edge)
         # Equivalent header values select the same variant.
-        for line in (*asked, b"accept-encoding: GZIP", b"Accept-Encoding: br, gzip;q=0.5"):
+        for line in (*encodings, b"accept-encoding: GZIP", b"Accept-Encoding: br, gzip;q=0.5"):
             reply = await edge.get(b"/a", line)
             assert reply.cache_status.startswith(b"NeuroCache; hit; ttl=")
             coding = reply.get(b"content-encoding")
@@ -54,25 +58,25 @@ async def test_each_coding_is_a_native_hit_once_stored(start_edge: Any, origin: 
                 assert (ranged.status, ranged.body) == (206, reply.body[:10])
             elif coding is None:
                 assert reply.body == body
-        assert handed_over(edge) == before
+        assert slow_path_count(edge) == before
         assert origin.counts[b"/a"] == 3
 
 
 async def test_origin_vary_is_selected_natively(start_edge: Any, origin: Any) -> None:
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         kind = request.get(b"x-kind") or b"none"
-        await request.answer(kind, b"Cache-Control: max-age=600", b"Vary: X-Kind, Accept-Language")
+        await request.respond(kind, b"Cache-Control: max-age=600", b"Vary: X-Kind, Accept-Language")
 
     async with start_edge(origin.url) as edge:
         for kind in (b"one", b"two"):
             assert (await settle(edge, b"/a", b"X-Kind: " + kind)).body == kind
-        before = handed_over(edge)
+        before = slow_path_count(edge)
         for kind in (b"one", b"two", b"one"):
             assert (await edge.get(b"/a", b"X-Kind: " + kind)).body == kind
-        assert handed_over(edge) == before
+        assert slow_path_count(edge) == before
         assert (await edge.get(b"/a", b"X-Kind: three")).body == b"three"
-        assert handed_over(edge) == before + 1
+        assert slow_path_count(edge) == before + 1
 
 
 @pytest.mark.parametrize("status", [b"404 Not Found", b"410 Gone", b"301 Moved Permanently"])
@@ -80,12 +84,12 @@ async def test_negative_hits_are_native(start_edge: Any, origin: Any, status: by
     origin.gives(b"/gone", b"no such page", status=status)
     async with start_edge(origin.url, negative_ttl_s=60, default_ttl_s=60) as edge:
         await settle(edge, b"/gone")
-        before = handed_over(edge)
+        before = slow_path_count(edge)
         for _ in range(3):
             reply = await edge.get(b"/gone", b"Range: bytes=0-1")
             assert (reply.status, reply.body) == (int(status[:3]), b"no such page")
             assert reply.cache_status.startswith(b"NeuroCache; hit")
-        assert handed_over(edge) == before
+        assert slow_path_count(edge) == before
         assert origin.counts[b"/gone"] == 1
 
 
@@ -95,23 +99,23 @@ async def test_a_stale_hit_is_revalidated_once_and_its_crowd_is_served_natively(
     release = asyncio.Event()
 
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if origin.counts[b"/a"] == 1:
             # Stale on arrival, because its age equals its lifetime.
             lines = (b"Cache-Control: max-age=10, stale-while-revalidate=600", b"Age: 10")
-            await request.answer(b"old", *lines)
+            await request.respond(b"old", *lines)
         else:
             await release.wait()
-            await request.answer(b"new", b"Cache-Control: max-age=600")
+            await request.respond(b"new", b"Cache-Control: max-age=600")
 
     async with start_edge(origin.url) as edge:
         assert (await edge.get(b"/a")).body == b"old"
-        before = handed_over(edge)
+        before = slow_path_count(edge)
         replies = await asyncio.gather(*(edge.get(b"/a") for _ in range(50)))
         assert {reply.body for reply in replies} == {b"old"}
         assert all(b"detail=stale-while-revalidate" in reply.cache_status for reply in replies)
         # Allow one per second of the lease, however slow the host is.
-        assert 1 <= handed_over(edge) - before <= 10
+        assert 1 <= slow_path_count(edge) - before <= 10
         await until(lambda: origin.counts[b"/a"] == 2)
         release.set()
         async with asyncio.timeout(30):

@@ -60,13 +60,13 @@ def replace_all(driver: EngineDriver, wanted: str, *, cuts: bool = True) -> None
         assert reader.read_response().status == 200
 
 
-def test_answers_that_nobody_reads_leave_room_for_new_objects_and_wanted_ones() -> None:
+def test_unread_responses_leave_space_for_new_and_hot_objects() -> None:
     with EngineDriver() as driver:
         driver.put("/wanted")
         silent = connect(driver, NO_WINDOW)
         for number in range(40):
             store(driver, f"/large{number}", MIB)
-            silent.ask(f"/large{number}")
+            silent.send_request(f"/large{number}")
             silent.ping()
         replace_all(driver, "/wanted")
         assert driver.engine.stats()["handed_over"] == 0
@@ -82,7 +82,7 @@ def test_connections_that_are_always_new_hold_no_more_than_half() -> None:
             silent = connect(driver, NO_WINDOW)
             for large in range(20):
                 store(driver, f"/large{large}", MIB)
-                silent.ask(f"/large{large}")
+                silent.send_request(f"/large{large}")
                 silent.ping()
             replaced_at = time.monotonic() + 0.4
             while time.monotonic() < replaced_at:
@@ -106,72 +106,72 @@ def test_http1_clients_are_bounded_as_well() -> None:
         replace_all(driver, "/wanted")
 
 
-def test_who_reads_slowly_is_not_cut_for_those_who_do_not_read() -> None:
+def test_slow_reader_is_not_evicted_for_stalled_readers() -> None:
     with EngineDriver() as driver:
         driver.put("/wanted")
         driver.put("/video", bytes(4 * MIB))
         slow = connect(driver)
-        video = slow.ask("/video")
-        while len(slow.answers[video].body) < MIB:
+        video = slow.send_request("/video")
+        while len(slow.responses[video].body) < MIB:
             slow.read_frame()
         silent = [connect(driver, NO_WINDOW) for _ in range(3)]
         for number in range(18):
             driver.put(f"/large{number}", bytes(MIB))
-            silent[number % 3].ask(f"/large{number}")
+            silent[number % 3].send_request(f"/large{number}")
         for client in silent:
             client.ping()
         select.select([], [], [], 0.3)
         replace_all(driver, "/wanted")
-        assert len(slow.read_answer(video).body) == 4 * MIB
+        assert len(slow.read_stream(video).body) == 4 * MIB
 
 
-def test_who_reads_is_not_cut_however_much_he_holds() -> None:
+def test_active_reader_is_never_evicted() -> None:
     with EngineDriver() as driver:
         driver.put("/wanted")
         readers = [connect(driver) for _ in range(2)]
         for number, client in enumerate(readers):
             driver.put(f"/clip{number}", bytes(7 * MIB))
-            client.ask(f"/clip{number}")
-            while len(client.answers[1].body) < MIB:
+            client.send_request(f"/clip{number}")
+            while len(client.responses[1].body) < MIB:
                 client.read_frame()
         replace_all(driver, "/wanted", cuts=False)
         select.select([], [], [], 0.6)  # Longer than an engine thread sleeps.
         assert driver.engine.stats()["timeouts_send"] == 0
         for client in readers:
-            assert len(client.read_answer(1).body) == 7 * MIB
+            assert len(client.read_stream(1).body) == 7 * MIB
 
 
-def test_one_large_object_costs_its_room_once_however_many_wait_for_it() -> None:
+def test_large_object_counts_once_for_all_its_readers() -> None:
     with EngineDriver() as driver:
         driver.put("/wanted")
         driver.put("/clip", bytes(6 * MIB))
         crowd = [connect(driver) for _ in range(4)]
         for client in crowd:
-            client.ask("/clip")
+            client.send_request("/clip")
             client.ping()
         replace_all(driver, "/wanted", cuts=False)
         select.select([], [], [], 0.6)  # Longer than an engine thread sleeps.
         assert driver.engine.stats()["timeouts_send"] == 0
         for client in crowd:
-            assert len(client.read_answer(1).body) == 6 * MIB
+            assert len(client.read_stream(1).body) == 6 * MIB
 
 
-def test_one_connection_with_many_slow_answers_gives_way_before_one_with_a_few() -> None:
+def test_connection_with_most_slow_responses_is_evicted_first() -> None:
     with EngineDriver() as driver:
         driver.put("/wanted")
         for number in range(16):
             driver.put(f"/large{number}", bytes(MIB))
         few, many = connect(driver, NO_WINDOW), connect(driver, NO_WINDOW)
-        own = [few.ask(f"/large{number}") for number in range(2)]
+        own = [few.send_request(f"/large{number}") for number in range(2)]
         for number in range(2, 16):
-            many.ask(f"/large{number}")
+            many.send_request(f"/large{number}")
         for client in (few, many):
             client.opens_windows = False
             open_windows(client, 1, BEGIN_BYTES)
-            while len(client.answers[1].body) < BEGIN_BYTES:
+            while len(client.responses[1].body) < BEGIN_BYTES:
                 client.read_frame()
         select.select([], [], [], 0.3)
         replace_all(driver, "/wanted")
         for stream in own:
             open_windows(few, stream, MIB)
-        assert [len(few.read_answer(stream).body) for stream in own] == [MIB, MIB]
+        assert [len(few.read_stream(stream).body) for stream in own] == [MIB, MIB]

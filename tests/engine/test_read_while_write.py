@@ -18,8 +18,8 @@ def begin(
     fill = driver.slab.begin_fill(
         f"http://{HOST}/fill".encode(),
         status=200,
-        fields=FIELDS,
-        fields_304=b"",
+        headers=FIELDS,
+        headers_304=b"",
         meta=b"",
         body_length=length,
         born=now_s,
@@ -54,7 +54,7 @@ def test_clients_join_a_fill_and_get_every_byte(driver: EngineDriver, is_known: 
     driver.assert_no_event()
 
 
-def test_who_has_the_whole_finds_it_stored(driver: EngineDriver) -> None:
+def test_object_is_stored_once_its_reader_has_the_last_byte(driver: EngineDriver) -> None:
     """The last byte is sent when the fill completes, so the reader's next request is a hit."""
     fill = begin(driver, 10_000)
     client = driver.client()
@@ -125,7 +125,7 @@ def test_a_fill_that_is_not_open_is_not_joined(driver: EngineDriver) -> None:
     driver.next_request()
 
 
-def test_those_who_joined_a_fill_that_fails_are_cut(driver: EngineDriver) -> None:
+def test_those_who_joined_a_fill_that_fails_are_aborted(driver: EngineDriver) -> None:
     fill = begin(driver, 1_000)
     client = driver.client()
     client.get("/fill")
@@ -140,7 +140,7 @@ def test_those_who_joined_a_fill_that_fails_are_cut(driver: EngineDriver) -> Non
     client.assert_cut()
 
 
-def test_a_full_table_only_means_that_python_is_asked(driver: EngineDriver) -> None:
+def test_full_fill_table_falls_back_to_python(driver: EngineDriver) -> None:
     fills = [begin(driver, 10) for _ in range(12)]
     for fill in fills:
         driver.engine.set_joinable(fill.handle, False)

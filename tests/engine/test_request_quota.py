@@ -41,7 +41,9 @@ def driver() -> Iterator[EngineDriver]:
         yield driver
 
 
-def ask(driver: EngineDriver, address: str, host: str = "a.test", path: str = "/miss") -> Client:
+def send_request(
+    driver: EngineDriver, address: str, host: str = "a.test", path: str = "/miss"
+) -> Client:
     client = driver.client()
     family = "TCP6 %s ::1" if ":" in address else "TCP4 %s 127.0.0.1"
     client.send(f"PROXY {family % address} 4660 80\r\n".encode())
@@ -49,7 +51,7 @@ def ask(driver: EngineDriver, address: str, host: str = "a.test", path: str = "/
     return client
 
 
-def assert_refused(client: Client) -> None:
+def assert_rejected(client: Client) -> None:
     response = client.read_response()
     assert (response.status, response.get(b"Retry-After")) == (503, b"1")
 
@@ -64,47 +66,47 @@ def assert_refused(client: Client) -> None:
     ],
     ids=["address", "64", "48", "site"],
 )
-def test_whoever_has_most_requests_leaves_places_for_others(
+def test_busiest_client_leaves_slots_for_others(
     driver: EngineDriver, crowd: str, share: int, other: tuple[str, str]
 ) -> None:
     def name(number: int) -> str:
         return crowd % (number + 1) if "%" in crowd else crowd
 
     for number in range(share):
-        ask(driver, name(number))
+        send_request(driver, name(number))
         driver.next_request()
-    assert_refused(ask(driver, name(share)))
-    client = ask(driver, *other)
-    driver.answer_all(driver.next_request().request)
+    assert_rejected(send_request(driver, name(share)))
+    client = send_request(driver, *other)
+    driver.respond_in_full(driver.next_request().request)
     assert client.read_response().status == 200
 
 
-def test_a_few_clients_leave_places_of_their_site_for_its_visitors(driver: EngineDriver) -> None:
+def test_few_clients_cannot_take_all_slots_of_a_site(driver: EngineDriver) -> None:
     for number in range(NETWORK_SHARE):
-        ask(driver, f"192.0.2.{number % 6}")
+        send_request(driver, f"192.0.2.{number % 6}")
         driver.next_request()
-    assert_refused(ask(driver, "192.0.2.0"))
-    client = ask(driver, "192.0.2.200")
-    driver.answer_all(driver.next_request().request)
+    assert_rejected(send_request(driver, "192.0.2.0"))
+    client = send_request(driver, "192.0.2.200")
+    driver.respond_in_full(driver.next_request().request)
     assert client.read_response().status == 200
 
 
-def test_the_object_api_has_places_whatever_a_site_holds(driver: EngineDriver) -> None:
+def test_object_api_has_reserved_slots(driver: EngineDriver) -> None:
     for number in range(SITE_SHARE):
-        ask(driver, f"192.0.2.{number}")
+        send_request(driver, f"192.0.2.{number}")
         driver.next_request()
-    assert_refused(ask(driver, "192.0.2.200"))
-    ask(driver, "192.0.2.200", path="/cache/a")
+    assert_rejected(send_request(driver, "192.0.2.200"))
+    send_request(driver, "192.0.2.200", path="/cache/a")
     assert driver.next_request().is_object_api
 
 
-def test_an_answer_that_has_begun_takes_no_place(driver: EngineDriver) -> None:
+def test_started_response_holds_no_slot(driver: EngineDriver) -> None:
     """Event streams and downloads count as connections, not as pending requests."""
     requests = []
     for _ in range(PLACE_COUNT * 2):
-        client = ask(driver, "192.0.2.1")
+        client = send_request(driver, "192.0.2.1")
         request = driver.next_request().request
-        driver.engine.answer(request, 200, b"", length=None, outcome=OUTCOME_MISS)
+        driver.engine.respond(request, 200, b"", length=None, outcome=OUTCOME_MISS)
         assert client.read_head().status == 200
         requests.append(request)
     assert driver.engine.stats()["requests_in_flight"] == 0
@@ -114,34 +116,34 @@ def test_an_answer_that_has_begun_takes_no_place(driver: EngineDriver) -> None:
         assert driver.next_event(ClosedEvent).is_complete
 
 
-def test_a_request_keeps_its_place_until_python_knows_that_its_client_has_left(
+def test_request_holds_its_slot_until_python_sees_the_disconnect(
     driver: EngineDriver,
 ) -> None:
     """Otherwise short-lived clients would queue unbounded events for a stalled event loop."""
     for _ in range(CLIENT_SHARE):
-        ask(driver, "192.0.2.1").close()
+        send_request(driver, "192.0.2.1").close()
     driver.wait_for_stat("handed_over", CLIENT_SHARE)
     driver.wait_for_stat("connections_open", 0)
     assert driver.engine.stats()["requests_in_flight"] == CLIENT_SHARE
-    assert_refused(ask(driver, "192.0.2.1"))
+    assert_rejected(send_request(driver, "192.0.2.1"))
     while driver.engine.stats()["requests_in_flight"]:
         driver.engine.poll()
 
 
-def test_the_networks_of_one_client_are_no_crowd() -> None:
+def test_networks_of_one_client_share_a_quota() -> None:
     """Its connections are evicted for others, although each comes from a different /64."""
     with EngineDriver(connections_max=8, proxy_protocol=1) as driver:
         driver.engine.set_sites(encode_sites((), text_every=0, trusted=[ip_network("127.0.0.0/8")]))
         while not driver.engine.are_sites_settled():
             pass
         for number in range(8):
-            ask(driver, f"2001:db8:0:{number:x}::1")
+            send_request(driver, f"2001:db8:0:{number:x}::1")
             driver.next_request()
         client = driver.client()
         client.send(b"PROXY TCP4 192.0.2.1 127.0.0.1 4660 80\r\n")
         client.send(b"GET / HTTP/1.1\r\nHost: a.test\r\n\r\n")
         assert not driver.next_event(ClosedEvent).is_complete
-        driver.answer_all(driver.next_request().request)
+        driver.respond_in_full(driver.next_request().request)
         assert client.read_response().status == 200
 
 
@@ -170,7 +172,7 @@ def test_proxies_that_are_trusted_keep_their_connections_whatever_they_speak() -
         for _ in range(4):
             proxy = Http2Client(driver.engine.port)
             driver.clients.append(proxy)
-            proxy.ask("/miss")
+            proxy.send_request("/miss")
             driver.next_request()
         address = ("127.0.0.1", driver.engine.port)
         with socket.create_connection(address, WAIT_S, ("127.0.0.2", 0)) as other:
@@ -179,7 +181,7 @@ def test_proxies_that_are_trusted_keep_their_connections_whatever_they_speak() -
 
 
 @pytest.mark.parametrize("address_count", [1, 3, 16])
-def test_whoever_has_all_streams_leaves_one_for_another_client(address_count: int) -> None:
+def test_client_with_all_streams_yields_one_to_another(address_count: int) -> None:
     """The streams are unread cache hits, which nothing else would end soon."""
     with EngineDriver(connections_max=64) as driver:
         driver.put("/a", b"hello")
@@ -188,7 +190,7 @@ def test_whoever_has_all_streams_leaves_one_for_another_client(address_count: in
             crowd = Http2Client(driver.engine.port, settings=settings, address=address)
             driver.clients.append(crowd)
             for _ in range(128):
-                crowd.ask()
+                crowd.send_request()
             crowd.ping()
         other = Http2Client(driver.engine.port, address="127.0.0.2")
         driver.clients.append(other)

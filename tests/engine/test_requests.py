@@ -31,7 +31,7 @@ def test_request_event_says_everything_about_the_request(driver: EngineDriver) -
     assert event.target == b"/p?q=%41"
     assert event.authority == b"example.test"
     assert event.key == b"http://example.test/p?q=%41"
-    assert event.fields == [
+    assert event.headers == [
         (b"host", b"Example.Test"),
         (b"X-A", b"1"),
         (b"x-a", b""),
@@ -65,29 +65,27 @@ def test_targets_and_keys(driver: EngineDriver, head: bytes, target: bytes, key:
     assert event.is_object_api == target.startswith(b"/cache/")
 
 
-def test_whatever_looks_at_host_sees_the_host_of_the_target(driver: EngineDriver) -> None:
+def test_host_header_is_replaced_by_the_target_authority(driver: EngineDriver) -> None:
     client = driver.client()
     client.send(b"GET http://x/ab HTTP/1.1\r\nA: b\r\nHost: y.example\r\nC: d\r\n\r\n")
     event = driver.next_request()
     assert event.authority == b"x"
-    assert event.fields == [(b"A", b"b"), (b"Host", b"x"), (b"C", b"d")]
+    assert event.headers == [(b"A", b"b"), (b"Host", b"x"), (b"C", b"d")]
 
 
 @pytest.mark.parametrize("name", [b"Accept_Language", b"_", b"A.B", b"X!", b"Content_Length"])
-def test_a_name_that_cgi_would_write_as_another_is_left_out(
-    driver: EngineDriver, name: bytes
-) -> None:
+def test_header_name_ambiguous_under_cgi_is_dropped(driver: EngineDriver, name: bytes) -> None:
     client = driver.client()
     client.send(b"GET /a HTTP/1.1\r\nHost: h\r\n" + name + b": 7\r\nX-1: b\r\n\r\n")
-    assert driver.next_request().fields == [(b"Host", b"h"), (b"X-1", b"b")]
+    assert driver.next_request().headers == [(b"Host", b"h"), (b"X-1", b"b")]
 
 
-def test_answer_with_length_ends_with_a_complete_closed_event(driver: EngineDriver) -> None:
+def test_response_with_length_ends_with_a_complete_closed_event(driver: EngineDriver) -> None:
     client = driver.client()
     for _ in range(3):
         client.get("/miss")
         event = driver.next_request()
-        driver.answer_all(event.request)
+        driver.respond_in_full(event.request)
         response = client.read_response()
         assert response.body == b"from python"
         assert response.get(b"X-From") == b"python"
@@ -106,7 +104,7 @@ def test_commands_of_one_turn_wake_the_engine_once(driver: EngineDriver) -> None
             client.get()
         requests = [driver.next_request().request for _ in clients]
         for request in requests:
-            driver.engine.answer(request, 200, b"", length=2, outcome=OUTCOME_MISS)
+            driver.engine.respond(request, 200, b"", length=2, outcome=OUTCOME_MISS)
             driver.engine.write(request, b"ok")
             driver.engine.finish(request)
         assert len(due) == 1
@@ -115,16 +113,18 @@ def test_commands_of_one_turn_wake_the_engine_once(driver: EngineDriver) -> None
         assert all(driver.next_event(ClosedEvent).is_complete for _ in clients)
     driver.engine.defer_wakes(None)
     clients[0].get()
-    driver.engine.answer(driver.next_request().request, 204, b"", length=None, outcome=OUTCOME_MISS)
+    driver.engine.respond(
+        driver.next_request().request, 204, b"", length=None, outcome=OUTCOME_MISS
+    )
     assert clients[0].read_response().status == 204
     assert not due
 
 
-def test_answer_of_unknown_length_is_chunked(driver: EngineDriver) -> None:
+def test_response_of_unknown_length_is_chunked(driver: EngineDriver) -> None:
     client = driver.client()
     client.get("/miss")
     request = driver.next_request().request
-    driver.engine.answer(request, 200, b"", length=None, outcome=OUTCOME_MISS)
+    driver.engine.respond(request, 200, b"", length=None, outcome=OUTCOME_MISS)
     for part in (b"a", b"", b"b" * 70_000):
         assert driver.engine.write(request, part)
     driver.engine.finish(request)
@@ -133,13 +133,13 @@ def test_answer_of_unknown_length_is_chunked(driver: EngineDriver) -> None:
     driver.wait_for_stat("bytes_received", len(f"GET /miss HTTP/1.1\r\nHost: {HOST}\r\n\r\n"))
 
 
-def test_answer_of_unknown_length_to_http_1_0_ends_with_the_connection(
+def test_response_of_unknown_length_to_http_1_0_ends_with_the_connection(
     driver: EngineDriver,
 ) -> None:
     client = driver.client()
     client.get("/miss", "Connection: keep-alive", version="1.0")
     request = driver.next_request().request
-    driver.engine.answer(request, 200, b"", length=None, outcome=OUTCOME_MISS)
+    driver.engine.respond(request, 200, b"", length=None, outcome=OUTCOME_MISS)
     driver.engine.write(request, b"body")
     driver.engine.finish(request)
     response = client.read_response()
@@ -158,13 +158,13 @@ def test_answer_of_unknown_length_to_http_1_0_ends_with_the_connection(
         ("GET", 200, 0, b"0"),
     ],
 )
-def test_answer_without_body_is_complete_at_once(
+def test_response_without_body_is_complete_at_once(
     driver: EngineDriver, method: str, status: int, length: int | None, header: bytes | None
 ) -> None:
     client = driver.client()
     client.get("/miss", method=method)
     request = driver.next_request().request
-    driver.engine.answer(request, status, b"", length=length, outcome=OUTCOME_MISS)
+    driver.engine.respond(request, status, b"", length=length, outcome=OUTCOME_MISS)
     driver.engine.write(request, b"never sent")
     driver.engine.finish(request)
     response = client.read_response(is_head=method == "HEAD")
@@ -172,11 +172,11 @@ def test_answer_without_body_is_complete_at_once(
     assert response.get(b"Transfer-Encoding") is None
     assert driver.next_event(ClosedEvent, request).is_complete
     client.get("/again")
-    driver.answer_all(driver.next_request().request)
+    driver.respond_in_full(driver.next_request().request)
     assert client.read_response().body == b"from python"
 
 
-def test_answer_from_an_object_and_a_part_of_it(driver: EngineDriver) -> None:
+def test_response_from_an_object_and_a_part_of_it(driver: EngineDriver) -> None:
     body = driver.put("/other", os.urandom(300_000))
     stored = driver.slab.acquire(f"http://{HOST}/other".encode())
     assert stored is not None
@@ -184,7 +184,7 @@ def test_answer_from_an_object_and_a_part_of_it(driver: EngineDriver) -> None:
     for offset, length in [(0, None), (0, 300_000), (1000, 250_000), (299_999, 1), (5, 0)]:
         client.get("/miss")
         request = driver.next_request().request
-        assert driver.engine.answer(
+        assert driver.engine.respond(
             request,
             200,
             b"",
@@ -199,7 +199,7 @@ def test_answer_from_an_object_and_a_part_of_it(driver: EngineDriver) -> None:
     stored.release()
 
 
-def test_wrong_answers_are_refused_and_the_request_lives_on(driver: EngineDriver) -> None:
+def test_wrong_responses_are_rejected_and_the_request_lives_on(driver: EngineDriver) -> None:
     driver.put("/other", b"12345")
     stored = driver.slab.acquire(f"http://{HOST}/other".encode())
     assert stored is not None
@@ -208,45 +208,47 @@ def test_wrong_answers_are_refused_and_the_request_lives_on(driver: EngineDriver
     request = driver.next_request().request
     engine = driver.engine
     with pytest.raises(InvalidArgument):
-        engine.answer(request, 199, b"", length=0, outcome=OUTCOME_MISS)
+        engine.respond(request, 199, b"", length=0, outcome=OUTCOME_MISS)
     with pytest.raises(InvalidArgument):
-        engine.answer(request, 200, b"", length=0, outcome=99)
+        engine.respond(request, 200, b"", length=0, outcome=99)
     with pytest.raises(InvalidArgument):
-        engine.answer(request, 200, b"", length=5, offset=1, outcome=0, object_handle=stored.handle)
+        engine.respond(
+            request, 200, b"", length=5, offset=1, outcome=0, object_handle=stored.handle
+        )
     with pytest.raises(WrongState):
         engine.write(request, b"before the header")
     with pytest.raises(InvalidArgument):
         engine.inform(request, 101, b"")
-    engine.answer(request, 200, b"", length=None, outcome=OUTCOME_MISS)
+    engine.respond(request, 200, b"", length=None, outcome=OUTCOME_MISS)
     with pytest.raises(WrongState):
-        engine.answer(request, 200, b"", length=0, outcome=OUTCOME_MISS)
+        engine.respond(request, 200, b"", length=0, outcome=OUTCOME_MISS)
     engine.write(request, b"first result")
     engine.finish(request)
     assert client.read_response().body == b"first result"
     stored.release()
-    assert not engine.answer(0, 200, b"", length=0, outcome=OUTCOME_MISS)
-    assert not engine.answer(2**64 - 1, 200, b"", length=0, outcome=OUTCOME_MISS)
+    assert not engine.respond(0, 200, b"", length=0, outcome=OUTCOME_MISS)
+    assert not engine.respond(2**64 - 1, 200, b"", length=0, outcome=OUTCOME_MISS)
 
 
 @pytest.mark.parametrize("sent", [3, 8])
-def test_body_of_another_length_than_promised_cuts_the_connection(
+def test_body_of_another_length_than_promised_aborts_the_connection(
     driver: EngineDriver, sent: int
 ) -> None:
     client = driver.client()
     client.get("/miss")
     request = driver.next_request().request
-    driver.engine.answer(request, 200, b"", length=5, outcome=OUTCOME_MISS)
+    driver.engine.respond(request, 200, b"", length=5, outcome=OUTCOME_MISS)
     driver.engine.write(request, b"x" * sent)
     driver.engine.finish(request)
     assert not driver.next_event(ClosedEvent, request).is_complete
     client.assert_cut()
 
 
-def test_abort_cuts_the_connection_in_the_middle_of_a_body(driver: EngineDriver) -> None:
+def test_abort_aborts_the_connection_in_the_middle_of_a_body(driver: EngineDriver) -> None:
     client = driver.client()
     client.get("/miss")
     request = driver.next_request().request
-    driver.engine.answer(request, 200, b"", length=None, outcome=OUTCOME_MISS)
+    driver.engine.respond(request, 200, b"", length=None, outcome=OUTCOME_MISS)
     driver.engine.write(request, b"half")
     assert client.read_head().status == 200
     driver.engine.abort(request)
@@ -260,7 +262,7 @@ def test_informational_responses_come_before_the_final_one(driver: EngineDriver)
     request = driver.next_request().request
     assert driver.engine.inform(request, 103, b"Link: </a.css>\r\n")
     assert client.read_response().get(b"Link") == b"</a.css>"
-    driver.answer_all(request)
+    driver.respond_in_full(request)
     assert client.read_response().status == 200
 
 
@@ -270,7 +272,7 @@ def test_client_that_leaves_is_reported_once(driver: EngineDriver) -> None:
     request = driver.next_request().request
     client.close()
     assert not driver.next_event(ClosedEvent, request).is_complete
-    assert not driver.engine.answer(request, 200, b"", length=0, outcome=OUTCOME_MISS)
+    assert not driver.engine.respond(request, 200, b"", length=0, outcome=OUTCOME_MISS)
     driver.wait_for_stat("connections_open", 0)
     driver.assert_no_event()
 
@@ -285,11 +287,11 @@ def test_client_that_leaves_in_the_middle_of_its_body_is_reported(driver: Engine
     assert not driver.next_event(ClosedEvent, request).is_complete
 
 
-def test_client_that_leaves_in_the_middle_of_the_answer_is_reported(driver: EngineDriver) -> None:
+def test_client_that_leaves_in_the_middle_of_the_response_is_reported(driver: EngineDriver) -> None:
     client = driver.client(receive_bytes=4096)
     client.get("/miss")
     request = driver.next_request().request
-    driver.engine.answer(request, 200, b"", length=None, outcome=OUTCOME_MISS)
+    driver.engine.respond(request, 200, b"", length=None, outcome=OUTCOME_MISS)
     client.read_head()
     client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\x01\0\0\0\0\0\0\0")
     client.close()
@@ -307,7 +309,7 @@ def test_writer_that_waits_for_writable_is_always_woken(driver: EngineDriver) ->
     request = driver.next_request().request
     total = 6_000_000
     body = os.urandom(total)
-    driver.engine.answer(request, 200, b"", length=total, outcome=OUTCOME_MISS)
+    driver.engine.respond(request, 200, b"", length=total, outcome=OUTCOME_MISS)
     at = 0
     queued = 0
     received = b""
@@ -348,6 +350,6 @@ def test_unread_pipeline_behind_a_waiting_request_is_bounded(driver: EngineDrive
             client.send(one * 16)
             sent += 1
     assert int(driver.engine.stats()["bytes_received"]) < 200_000  # type: ignore[call-overload]
-    driver.answer_all(request)
+    driver.respond_in_full(request)
     driver.next_event(ClosedEvent, request)
     assert driver.next_request().target == b"/more"

@@ -21,7 +21,7 @@ import pytest
 from neuro.http.dot_segments import remove_dot_segments
 from tests.engine.reference_parsers import (
     END,
-    Meaning,
+    ParsedRequest,
     Sender,
     read_with_h11,
     running_nginx,
@@ -34,7 +34,9 @@ from tests.nodes.recording_origin import RecordingOrigin
 CASE_COUNT = 1000
 
 
-def find_difference(ours: list[Meaning], h11s: list[Meaning], nginxs: list[Meaning]) -> str | None:
+def find_difference(
+    ours: list[ParsedRequest], h11s: list[ParsedRequest], nginxs: list[ParsedRequest]
+) -> str | None:
     """Describe how the node's parse differs from the others, or return None.
 
     Each list holds the requests that one parser accepted.
@@ -42,7 +44,7 @@ def find_difference(ours: list[Meaning], h11s: list[Meaning], nginxs: list[Meani
     for index, mine in enumerate(ours):
         if index >= len(h11s):
             return f"request {index} exists for the node only: {mine}; h11 ended before"
-        if mine != _as_asked(h11s[index], mine):
+        if mine != _as_forwarded(h11s[index], mine):
             return f"request {index}: {mine}, but h11: {h11s[index]}"
     is_whole = bool(ours) and ours[-1].target == b"/end"
     for index, theirs in enumerate(nginxs):
@@ -54,12 +56,12 @@ def find_difference(ours: list[Meaning], h11s: list[Meaning], nginxs: list[Meani
         if mine.target == b"*" and theirs.target == b"/":
             # nginx does not implement RFC 9112 section 3.2.4.
             theirs = replace(theirs, target=b"*")
-        if mine != _as_asked(theirs, mine):
+        if mine != _as_forwarded(theirs, mine):
             return f"request {index}: {mine}, but nginx: {theirs}"
     return None
 
 
-def _as_asked(theirs: Meaning, mine: Meaning) -> Meaning:
+def _as_forwarded(theirs: ParsedRequest, mine: ParsedRequest) -> ParsedRequest:
     """Apply the node's rewrites: a cacheable HEAD becomes a GET, and dot segments are removed."""
     theirs = replace(theirs, target=remove_dot_segments(theirs.target))
     is_widened = (theirs.method, mine.method) == (b"HEAD", b"GET")

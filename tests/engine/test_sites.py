@@ -15,8 +15,8 @@ from neuro.cache.key import PLAIN_QUERY, QueryRules, site_key, target_of_key
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.errors import InvalidArgument
-from neuro.http.headers import Fields
-from neuro.http.proxying.implicit_vary import GROUPS, asks_otherwise
+from neuro.http.headers import Headers
+from neuro.http.proxying.implicit_vary import GROUPS, needs_implicit_vary
 from neuro.native import ANY_COOKIE
 from neuro.rules.host_routing import HostTable, encode_host_options, encode_rows, encode_sites
 from neuro.rules.matchers import PathPattern, normal_path
@@ -81,16 +81,16 @@ def site_lists(draw: st.DrawFn) -> list[SiteRules]:
     return sites
 
 
-def test_site_and_key_are_those_of_the_twin_in_python() -> None:
+def test_site_and_key_match_the_python_reference() -> None:
     with EngineDriver() as driver:
         client = driver.client()
 
         @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
         @given(site_lists(), st.lists(st.tuples(HOSTS, PARTS), min_size=1, max_size=5))
-        def check(sites: list[SiteRules], asked: list[tuple[str, list[str]]]) -> None:
+        def check(sites: list[SiteRules], requested: list[tuple[str, list[str]]]) -> None:
             install(driver, encode_sites(sites, text_every=0))
             hosts = HostTable((host, site) for site in sites for host in site.hosts)
-            for name, parts in asked:
+            for name, parts in requested:
                 host = name.replace("*.", "x.").replace("*", "other")
                 target = "/p" + ("?" + "&".join(parts) if parts else "")
                 client.send(f"GET {target} HTTP/1.1\r\nHost: {host}:80\r\n\r\n".encode())
@@ -99,15 +99,15 @@ def test_site_and_key_are_those_of_the_twin_in_python() -> None:
                 query = PLAIN_QUERY if site is None else site.query
                 key = site_key(host.encode(), target.encode(), query)
                 assert event.key == key
-                assert target_of_key(key, host.encode()) == query.normalise(target.encode())
-                driver.answer_all(event.request)
+                assert target_of_key(key, host.encode()) == query.normalize(target.encode())
+                driver.respond_in_full(event.request)
                 driver.next_any()
                 client.read_response()
 
         check()
 
 
-ASKING = {
+IMPLICIT_VARY_HEADERS = {
     "Accept": [
         *("", "*/*", "text/html", "text/html, application/xml;q=0.9, */*;q=0.8", "TEXT/HTML;Q=.2"),
         *(
@@ -156,10 +156,12 @@ ASKING = {
     "Content-Type": ["", "application/json"],
     "X-Other": ["application/json"],
 }
-LINES = st.sampled_from([(name, value) for name, values in ASKING.items() for value in values])
+LINES = st.sampled_from(
+    [(name, value) for name, values in IMPLICIT_VARY_HEADERS.items() for value in values]
+)
 
 
-def test_who_asks_for_another_answer_than_the_page_is_the_same_to_python() -> None:
+def test_implicit_vary_matches_python() -> None:
     with EngineDriver() as driver:
         client = driver.client()
 
@@ -176,11 +178,11 @@ def test_who_asks_for_another_answer_than_the_page_is_the_same_to_python() -> No
             head = "".join(f"{name}: {value}\r\n" for name, value in lines)
             client.send(f"{method} /a HTTP/1.1\r\nHost: a\r\n{head}\r\n".encode())
             event = driver.next_request()
-            fields = Fields([(name.encode(), value.encode()) for name, value in lines])
-            wanted = method != "OPTIONS" and asks_otherwise(fields, site.asking)
-            assert event.key == site_key(b"a", b"/a", is_otherwise=wanted)
+            headers = Headers([(name.encode(), value.encode()) for name, value in lines])
+            wanted = method != "OPTIONS" and needs_implicit_vary(headers, site.vary_names)
+            assert event.key == site_key(b"a", b"/a", has_implicit_vary=wanted)
             assert target_of_key(event.key, b"a") == b"/a"
-            driver.answer_all(event.request)
+            driver.respond_in_full(event.request)
             driver.next_any()
             client.read_response(is_head=method == "HEAD")
 
@@ -201,7 +203,7 @@ def test_too_many_parameters_stay_as_they_came() -> None:
             event = driver.next_request()
             assert event.key == site_key(HOST.encode(), target.encode(), rules)
             assert event.key.endswith(target.encode()) == (count == 129)
-            driver.answer_all(event.request)
+            driver.respond_in_full(event.request)
             client.read_response()
 
 
@@ -231,7 +233,7 @@ def test_a_stored_response_is_served_natively_only_where_no_rule_objects(
         client = driver.client()
         client.get("/a", *lines)
         if not is_native:
-            driver.answer_all(driver.next_request().request)
+            driver.respond_in_full(driver.next_request().request)
         response = client.read_response()
         assert (response.get(b"X-From") is None) is is_native
 
@@ -259,7 +261,7 @@ COOKIE_VALUES = st.sampled_from(
 COOKIES = st.lists(st.tuples(COOKIE_NAMES, COOKIE_VALUES), max_size=4)
 
 
-def test_cookies_mean_a_person_to_the_engine_where_they_do_to_its_twin_in_python() -> None:
+def test_session_cookie_detection_matches_python() -> None:
     with EngineDriver() as driver:
         driver.put("/a")
         driver.put("/open", flags=ANY_COOKIE)
@@ -277,13 +279,13 @@ def test_cookies_mean_a_person_to_the_engine_where_they_do_to_its_twin_in_python
             rules = SiteRules(config)
             install(driver, encode_sites([rules], text_every=0))
             sent = [separator.join(name + value for name, value in line) for line in lines]
-            asked = Fields((b"Cookie", line.encode()) for line in sent)
+            requested = Headers((b"Cookie", line.encode()) for line in sent)
             client.get("/open", *(f"Cookie: {line}" for line in sent))
             assert client.read_response().get(b"X-From") is None
             client.get("/a", *(f"Cookie: {line}" for line in sent))
-            is_native = rules.harmless_cookies.are_all_of(asked)
+            is_native = rules.ignored_cookies.covers_all(requested)
             if not is_native:
-                driver.answer_all(driver.next_request().request)
+                driver.respond_in_full(driver.next_request().request)
                 driver.next_any()  # The request's closed event.
             assert (client.read_response().get(b"X-From") is None) is is_native
 
@@ -291,17 +293,17 @@ def test_cookies_mean_a_person_to_the_engine_where_they_do_to_its_twin_in_python
 
 
 @pytest.mark.parametrize("path", ["/%61", "//a", "/x/..%2fa", "/.%2fa", "/a;b", "/\\a"])
-def test_a_path_with_two_readings_goes_to_python_where_paths_are_guarded(path: str) -> None:
+def test_ambiguous_path_goes_to_python_if_paths_are_guarded(path: str) -> None:
     with EngineDriver() as driver:
         driver.put(path)
         install(driver, table(paths=(b"/private/*",)))
         client = driver.client()
         client.get(path)
-        driver.answer_all(driver.next_request().request)
+        driver.respond_in_full(driver.next_request().request)
         assert client.read_response().get(b"X-From") is not None
 
 
-def test_x_cache_stands_beside_cache_status_and_not_on_objects() -> None:
+def test_x_cache_stands_alongside_cache_status_and_not_on_objects() -> None:
     with EngineDriver() as driver:
         driver.put("/a")
         driver.put(key=b"cache:/cache/a")
@@ -315,7 +317,7 @@ def test_x_cache_stands_beside_cache_status_and_not_on_objects() -> None:
         assert client.read_response().get(b"X-Cache") == b"HIT"
 
 
-def test_a_malformed_table_is_refused_and_the_old_one_stays() -> None:
+def test_a_malformed_table_is_rejected_and_the_old_one_stays() -> None:
     good = table(flags=ALWAYS, hosts=(b"a.test", b"*"), paths=(b"/x",))
     seed = random.Random(7)
     with EngineDriver() as driver:
@@ -346,11 +348,11 @@ def test_a_malformed_table_is_refused_and_the_old_one_stays() -> None:
             install(driver, good)
         client = driver.client()
         client.get("/a")
-        driver.answer_all(driver.next_request().request)
+        driver.respond_in_full(driver.next_request().request)
         assert client.read_response().get(b"X-From") is not None
 
 
-def test_tables_change_under_load_without_a_wrong_answer() -> None:
+def test_tables_change_under_load_without_a_wrong_response() -> None:
     """During table swaps, hits must return their own host's body."""
     stop = threading.Event()
     failures: list[str] = []
@@ -384,7 +386,7 @@ def test_tables_change_under_load_without_a_wrong_answer() -> None:
     assert failures == []
 
 
-def test_idle_threads_hear_of_every_table() -> None:
+def test_idle_threads_pick_up_every_table() -> None:
     with EngineDriver(thread_count=2) as driver:
         for index in range(5_000):  # A lost wakeup used to appear within a few thousand iterations.
             install(driver, table(hosts=(b"a.test",) if index % 2 else (b"*",)))
@@ -397,7 +399,7 @@ def test_every_request_leaves_a_text_that_its_record_finds() -> None:
         client = driver.client()
         client.get("/a?x", "Referer: http://r/", "User-Agent: me")
         event = driver.next_request()
-        driver.answer_all(event.request)
+        driver.respond_in_full(event.request)
         client.read_response()
         client.get("/a", "User-Agent: you")
         client.read_response()
@@ -410,7 +412,7 @@ def test_every_request_leaves_a_text_that_its_record_finds() -> None:
             records += driver.engine.poll_access()
         texts = driver.engine.poll_access_text()
         lines = list(AccessJoiner().join(records, texts, {event.serial: "because"}))
-    assert [(line.target, line.word, line.reason, line.status) for line in lines] == [
+    assert [(line.target, line.cache_status, line.reason, line.status) for line in lines] == [
         ("/a?x", "MISS", "because", 200),
         ("/a", "HIT", "fresh", 200),
         ("", "ERROR", "bad-request", 400),
@@ -468,7 +470,7 @@ def test_patterns_match_like_a_regular_expression(pattern: str, path: str) -> No
 
 @settings(max_examples=300, deadline=None)
 @given(st.text("ab/.;%2fF5cE\\", max_size=20).map(lambda text: "/" + text))
-def test_the_normal_form_of_a_path_holds_no_detours(path: str) -> None:
+def test_normalized_path_has_no_dot_segments(path: str) -> None:
     normal = normal_path(path.encode())
     assert normal.startswith(b"/")
     assert b"//" not in normal

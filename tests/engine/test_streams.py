@@ -20,8 +20,8 @@ def _begin(driver: EngineDriver, length: int | None) -> Fill:
     return driver.slab.begin_fill(
         f"http://{HOST}/fill".encode(),
         status=200,
-        fields=FIELDS,
-        fields_304=b"",
+        headers=FIELDS,
+        headers_304=b"",
         meta=b"",
         body_length=length,
         born=0,
@@ -31,7 +31,7 @@ def _begin(driver: EngineDriver, length: int | None) -> Fill:
 
 def _follow(driver: EngineDriver, fill: Fill, length: int | None, offset: int = 0) -> int:
     request = driver.next_request().request
-    assert driver.engine.answer(
+    assert driver.engine.respond(
         request,
         200,
         b"",
@@ -48,11 +48,11 @@ def test_a_head_that_waits_for_its_body_leaves_with_it(driver: EngineDriver) -> 
     client.get("/small")
     request = driver.next_request().request
     engine = driver.engine
-    assert engine.answer(request, 200, b"", length=5, outcome=OUTCOME_COLLAPSED, more=True)
+    assert engine.respond(request, 200, b"", length=5, outcome=OUTCOME_COLLAPSED, more=True)
     other = driver.client()
     other.get("/other")
     number = driver.next_request().request
-    assert engine.answer(number, 204, b"", length=0, outcome=OUTCOME_COLLAPSED)
+    assert engine.respond(number, 204, b"", length=0, outcome=OUTCOME_COLLAPSED)
     assert other.read_head().status == 204  # The thread has processed its commands.
     assert select.select([client.socket], [], [], 0)[0] == []
     assert engine.write(request, b"hello")
@@ -62,7 +62,7 @@ def test_a_head_that_waits_for_its_body_leaves_with_it(driver: EngineDriver) -> 
 
 @pytest.mark.parametrize("promised", [True, False])
 @pytest.mark.parametrize("ending", ["publish", "unindexed"])
-def test_followers_receive_a_fill_while_it_runs(
+def test_readers_receive_a_fill_while_it_runs(
     driver: EngineDriver, promised: bool, ending: str
 ) -> None:
     body = os.urandom(700_001)
@@ -106,7 +106,7 @@ def test_followers_receive_a_fill_while_it_runs(
             pass
 
 
-def test_each_step_of_a_fill_reaches_a_follower_at_once(driver: EngineDriver) -> None:
+def test_each_step_of_a_fill_reaches_a_reader_at_once(driver: EngineDriver) -> None:
     fill = _begin(driver, 301)
     client = driver.client()
     client.get("/fill")
@@ -137,7 +137,7 @@ def test_range_of_a_fill_ends_before_the_fill_does(driver: EngineDriver) -> None
 
 
 @pytest.mark.parametrize("promised", [True, False])
-def test_aborted_fill_cuts_its_followers(driver: EngineDriver, promised: bool) -> None:
+def test_aborted_fill_aborts_its_readers(driver: EngineDriver, promised: bool) -> None:
     length = 1000 if promised else None
     fill = _begin(driver, length)
     client = driver.client()
@@ -153,7 +153,7 @@ def test_aborted_fill_cuts_its_followers(driver: EngineDriver, promised: bool) -
     assert not client.read_rest().endswith(b"0\r\n\r\n")
 
 
-def test_followers_that_leave_hold_nothing(driver: EngineDriver) -> None:
+def test_readers_that_leave_hold_nothing(driver: EngineDriver) -> None:
     # Readers disconnect while the fill advances. One woken by its own close must leave the list
     # too.
     for _ in range(20):
@@ -239,12 +239,12 @@ def test_bytes_are_right_while_objects_are_filled_evicted_and_deleted() -> None:
                 driver.slab.delete(f"http://{HOST}/{generator.randrange(120)}".encode())
             for event in driver.poll():
                 if not isinstance(event, ClosedEvent):
-                    driver.engine.answer(event.request, 404, b"", length=0, outcome=1)
+                    driver.engine.respond(event.request, 404, b"", length=0, outcome=1)
         assert driver.slab.stats()["evictions"]
         stop.set()
         while any(reader.is_alive() for reader in readers):
             for event in driver.poll():
                 if not isinstance(event, ClosedEvent):
-                    driver.engine.answer(event.request, 404, b"", length=0, outcome=1)
+                    driver.engine.respond(event.request, 404, b"", length=0, outcome=1)
         assert failures == []
         assert int(driver.engine.stats()["hits_native"]) > 100  # type: ignore[call-overload]

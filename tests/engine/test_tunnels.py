@@ -13,7 +13,7 @@ from neuro._core.engine import ACCESS_RECORD_BYTES, ClosedEvent
 from tests.engine.engine_driver import WAIT_S, Client, EngineDriver
 
 FIELDS = b"Connection: Upgrade\r\nUpgrade: websocket\r\n"
-ASKS = ("Connection: keep-alive, Upgrade", "Upgrade: WebSocket")
+UPGRADE_HEADERS = ("Connection: keep-alive, Upgrade", "Upgrade: WebSocket")
 LONG_MS = 600_000
 ACCESS = struct.Struct("=QQQQQQIHBBQ")
 
@@ -38,7 +38,7 @@ def join(
 ) -> tuple[Client, socket.socket, int]:
     """Return the client and origin sockets after the 101 response."""
     client = driver.client()
-    client.get("/chat", *ASKS)
+    client.get("/chat", *UPGRADE_HEADERS)
     if early:
         client.send(early)
     request = driver.next_request()
@@ -96,9 +96,7 @@ def test_bytes_pass_in_both_directions_and_the_end_is_recorded(driver: EngineDri
 
 
 @pytest.mark.parametrize("is_client_first", [True, False])
-def test_who_has_finished_still_hears_the_other_end(
-    driver: EngineDriver, is_client_first: bool
-) -> None:
+def test_half_closed_side_still_receives(driver: EngineDriver, is_client_first: bool) -> None:
     client, far, request = join(driver)
     first, second = (client.socket, far) if is_client_first else (far, client.socket)
     first.sendall(b"last words")
@@ -138,7 +136,7 @@ def reset(end: socket.socket) -> None:
 
 
 @pytest.mark.parametrize("is_client", [True, False])
-def test_what_an_end_said_before_its_reset_arrives(driver: EngineDriver, is_client: bool) -> None:
+def test_data_sent_before_a_reset_is_delivered(driver: EngineDriver, is_client: bool) -> None:
     client, far, request = join(driver)
     dying, other = (client.socket, far) if is_client else (far, client.socket)
     dying.sendall(b"the end")
@@ -148,7 +146,7 @@ def test_what_an_end_said_before_its_reset_arrives(driver: EngineDriver, is_clie
     driver.next_event(ClosedEvent, request)
 
 
-def test_only_its_own_limit_on_silence_ends_a_tunnel() -> None:
+def test_only_the_tunnel_idle_timeout_ends_a_tunnel() -> None:
     with EngineDriver(idle_timeout_ms=100, send_timeout_ms=100, body_timeout_ms=100) as driver:
         client, far, request = join(driver, idle_ms=600)
         assert read_to_end(far) == b""
@@ -172,9 +170,9 @@ def test_a_stop_delivers_what_has_arrived_and_ends_both(driver: EngineDriver) ->
 
 def test_what_follows_an_upgrade_is_never_a_request(driver: EngineDriver) -> None:
     client = driver.client()
-    client.get("/chat", *ASKS)
+    client.get("/chat", *UPGRADE_HEADERS)
     client.get("/admin")
-    driver.answer_all(driver.next_request().request, b"no")
+    driver.respond_in_full(driver.next_request().request, b"no")
     response = client.read_response()
     assert (response.status, response.body) == (200, b"no")
     assert response.get(b"Connection") == b"close"
@@ -192,9 +190,9 @@ def test_what_follows_an_upgrade_is_never_a_request(driver: EngineDriver) -> Non
         ("GET", "1.1", ("Upgrade: websocket",)),
         ("GET", "1.1", ("Connection: Upgrade",)),
         ("GET", "1.0", ("Connection: Upgrade, keep-alive", "Upgrade: websocket")),
-        ("GET", "1.1", (*ASKS, "Content-Length: 1")),
-        ("POST", "1.1", (*ASKS, "Content-Length: 0")),
-        ("HEAD", "1.1", ASKS),
+        ("GET", "1.1", (*UPGRADE_HEADERS, "Content-Length: 1")),
+        ("POST", "1.1", (*UPGRADE_HEADERS, "Content-Length: 0")),
+        ("HEAD", "1.1", UPGRADE_HEADERS),
     ],
 )
 def test_every_other_upgrade_is_ignored(
@@ -210,5 +208,5 @@ def test_a_hit_is_native_for_clients_that_offer_another_protocol(driver: EngineD
     client = driver.client()
     client.get("/a", "Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AA")
     assert client.read_response().body == body
-    client.get("/a", *ASKS)
+    client.get("/a", *UPGRADE_HEADERS)
     assert driver.next_request().is_upgrade

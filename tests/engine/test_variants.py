@@ -28,7 +28,7 @@ from neuro.config.sites.site_value_types import OriginEntry
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.vary import selecting_values
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.rules.host_routing import encode_sites
 from neuro.rules.site_rules import SiteRules
 from neuro.storage import ObjectHead
@@ -73,7 +73,7 @@ NAMES = st.lists(
 def put_marker(driver: EngineDriver, path: str, names: tuple[bytes, ...], nonce: int) -> None:
     meta = EntryMeta(is_marker=True, nonce=nonce, vary_names=names)
     plan = MarkerPlan(f"http://{HOST}{path}".encode(), NEEDS_PYTHON | VARIANTS, 0, meta)
-    driver.put(key=plan.key, body=plan.body, flags=plan.flags, fields=b"")
+    driver.put(key=plan.key, body=plan.body, flags=plan.flags, headers=b"")
 
 
 def make_rules(codings: list[str]) -> SiteRules:
@@ -101,7 +101,7 @@ def test_a_variant_is_found_by_the_key_that_python_makes() -> None:
             rules = make_rules(codings)
             install(driver, encode_sites([rules], text_every=0))
             put_marker(driver, path, names, count)
-            sent = Fields((name.encode(), value.strip().encode()) for name, value in lines)
+            sent = Headers((name.encode(), value.strip().encode()) for name, value in lines)
             values = selecting_values(names, rules.select(sent))
             key = variant_key(f"http://{HOST}{path}".encode(), count, variant_suffix(names, values))
             assert key is not None
@@ -113,7 +113,7 @@ def test_a_variant_is_found_by_the_key_that_python_makes() -> None:
             if any(mark in text for mark in odd) or ", ;" in f", {text}" or has_repeats(sent):
                 # If unsure, the engine may fall back to Python, but it must not serve a wrong
                 # variant.
-                answer_or_take(driver, client, b"right")
+                respond_or_read_hit(driver, client, b"right")
                 return
             assert client.read_response().body == b"right"
             assert driver.engine.stats()["handed_over"] == events
@@ -122,7 +122,7 @@ def test_a_variant_is_found_by_the_key_that_python_makes() -> None:
         check()
 
 
-def has_repeats(sent: Fields) -> bool:
+def has_repeats(sent: Headers) -> bool:
     """Whether a list header is empty or repeats an item. Such requests fall back to Python."""
     for name in (b"accept-encoding", b"accept-language"):
         items = [member.partition(b";")[0].strip().lower() for member in sent.list_members(name)]
@@ -131,7 +131,7 @@ def has_repeats(sent: Fields) -> bool:
     return False
 
 
-def answer_or_take(driver: EngineDriver, client: Client, body: bytes) -> None:
+def respond_or_read_hit(driver: EngineDriver, client: Client, body: bytes) -> None:
     deadline = time.monotonic() + 10
     client.socket.settimeout(0.002)
     try:
@@ -139,7 +139,7 @@ def answer_or_take(driver: EngineDriver, client: Client, body: bytes) -> None:
             driver.waiting.extend(driver.poll())
             if driver.waiting:
                 client.socket.settimeout(10)
-                driver.answer_all(driver.next_request().request)
+                driver.respond_in_full(driver.next_request().request)
                 driver.next_any()
                 assert client.read_response().body == b"from python"
                 return
@@ -162,7 +162,7 @@ def test_a_variant_that_is_not_stored_or_no_marker_goes_to_python() -> None:
         client.get("/a", "Accept-Encoding: gzip")
         event = driver.next_request()
         assert event.is_stale_hit
-        driver.answer_all(event.request)
+        driver.respond_in_full(event.request)
         assert client.read_response().body == b"from python"
 
 
@@ -192,7 +192,7 @@ def test_stale_hits_are_native_but_for_the_one_that_revalidates() -> None:
         assert others == 7
         driver.assert_no_event()
         assert driver.engine.stats()["outcomes"]["stale"] == 7  # type: ignore[index]
-        driver.answer_all(event.request)
+        driver.respond_in_full(event.request)
 
 
 @pytest.mark.parametrize(("stale_s", "window_s"), [(5, 0), (5, 5), (5, 4), (100, 99)])
@@ -203,12 +203,12 @@ def test_beyond_the_window_every_request_goes_to_python(stale_s: int, window_s: 
         for _ in range(3):
             client.get("/a")
             event = driver.next_request()
-            driver.answer_all(event.request)
+            driver.respond_in_full(event.request)
             assert client.read_response().body == b"from python"
             driver.next_any()
 
 
-def test_a_site_that_obeys_request_directives_hands_them_over() -> None:
+def test_request_directives_go_to_python_if_enabled() -> None:
     rules = SiteRules(
         SiteConfig(hosts=("*",), origins=(OriginEntry("http://o"),)), obeys_directives=True
     )
@@ -220,13 +220,13 @@ def test_a_site_that_obeys_request_directives_hands_them_over() -> None:
         assert client.read_response().body == b"hello"
         for line in ("Cache-Control: no-cache", "pragma: no-cache"):
             client.get("/a", line)
-            driver.answer_all(driver.next_request().request)
+            driver.respond_in_full(driver.next_request().request)
             assert client.read_response().body == b"from python"
             driver.next_any()
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_native_answers_are_those_of_the_rule_books(seed: int) -> None:
+def test_native_responses_match_python(seed: int) -> None:
     """For statuses, conditionals, ranges and HEAD, headers and body match the Python
     implementation.
     """
@@ -247,7 +247,7 @@ def test_native_answers_are_those_of_the_rule_books(seed: int) -> None:
             key = f"http://{HOST}/{number}".encode()
             head = ObjectHead(
                 status=status,
-                fields=lines,
+                headers=lines,
                 born=now - 7,
                 expires=now + 1000,
                 last_modified=modified if any(n == b"Last-Modified" for n, _ in lines) else 0,
@@ -257,8 +257,8 @@ def test_native_answers_are_those_of_the_rule_books(seed: int) -> None:
             fill = driver.slab.begin_fill(
                 key,
                 status=status,
-                fields=rendered.fields,
-                fields_304=rendered.fields_304,
+                headers=rendered.headers,
+                headers_304=rendered.headers_304,
                 meta=head.meta,
                 body_length=len(body),
                 etag_offset=rendered.etag_offset,
@@ -269,11 +269,11 @@ def test_native_answers_are_those_of_the_rule_books(seed: int) -> None:
             )
             fill.write(body)
             fill.publish().release()
-            asked = choose_conditions(chance, now, modified, len(body))
+            conditions = choose_conditions(chance, now, modified, len(body))
             method = chance.choice(["GET", "GET", "GET", "HEAD"])
-            client.get(f"/{number}", *(f"{n}: {v}" for n, v in asked), method=method)
+            client.get(f"/{number}", *(f"{n}: {v}" for n, v in conditions), method=method)
             response = client.read_response(is_head=method == "HEAD")
-            check_reply(driver, key, method, asked, response, body)
+            check_reply(driver, key, method, conditions, response, body)
         assert driver.engine.stats()["handed_over"] == 0
 
 
@@ -290,7 +290,7 @@ def choose_conditions(
         "x",
         "bytes=3-1",
     ]
-    asked = []
+    conditions = []
     for name, values in (
         ("If-None-Match", tags),
         ("If-Modified-Since", [*dates, "nonsense"]),
@@ -298,20 +298,20 @@ def choose_conditions(
         ("If-Range", [*tags[:2], *dates]),
     ):
         if chance.random() < 0.35:
-            asked.append((name, chance.choice(values)))
-    return asked
+            conditions.append((name, chance.choice(values)))
+    return conditions
 
 
 def check_reply(
     driver: EngineDriver,
     key: bytes,
     method: str,
-    asked: list[tuple[str, str]],
+    conditions: list[tuple[str, str]],
     response: Response,
     body: bytes,
 ) -> None:
-    fields = Fields((name.encode(), value.encode()) for name, value in asked)
-    request = CacheRequest(method.encode(), key, fields)
+    headers = Headers((name.encode(), value.encode()) for name, value in conditions)
+    request = CacheRequest(method.encode(), key, headers)
     pinned = driver.slab.acquire(key)
     assert pinned is not None
     stored = StoredResponse.from_object(pinned)
@@ -328,6 +328,6 @@ def check_reply(
     if reply.status == 416:  # A synthetic response, so its Date is the current time.
         told = [line for line in told if line[0] != b"date"]
         expected = [line for line in expected if line[0] != b"date"]
-    assert (response.status, told) == (reply.status, sorted(expected)), asked
+    assert (response.status, told) == (reply.status, sorted(expected)), conditions
     if method == "GET" and reply.length is not None:
         assert response.body == body[reply.offset : reply.offset + reply.length]

@@ -16,8 +16,8 @@ from neuro.config import load_config
 from neuro.config.sites.rules import BypassRule, TtlRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.proxy.decision_log import Decisions
-from neuro.proxy.explain_request import parse_question
+from neuro.proxy.decision_log import DecisionLog
+from neuro.proxy.explain_request import parse_explain_query
 
 HOST = b"site.test"
 URL = "http://site.test"
@@ -61,12 +61,12 @@ def explain(edge: Any, target: bytes, *lines: bytes, method: bytes = b"GET") -> 
         "method": method.decode(),
         "headers": [[name.decode(), value.decode()] for name, value in pairs],
     }
-    return edge.service.explainer.explain(parse_question(document))
+    return edge.service.explainer.explain(parse_explain_query(document))
 
 
 @pytest.mark.parametrize("obeys_requests", [False, True])
 @pytest.mark.parametrize("seed", range(3))
-async def test_the_verdict_is_what_the_node_then_does(
+async def test_explained_decision_matches_the_node(
     origin: Any, start_edge: Any, seed: int, obeys_requests: bool
 ) -> None:
     chance = random.Random(seed)
@@ -82,20 +82,20 @@ async def test_the_verdict_is_what_the_node_then_does(
             lines = chance.sample(REQUESTS, chance.randrange(3))
             method = chance.choice((b"GET", b"GET", b"GET", b"HEAD", b"POST"))
             started_s = int(time.time())
-            verdict = explain(edge, target, *lines, method=method)["decision"]
-            reply = await edge.ask(method, target, *lines)
-            met.add(verdict["cache_status"])
-            is_judged = int(time.time()) == started_s
+            result = explain(edge, target, *lines, method=method)["decision"]
+            reply = await edge.request(method, target, *lines)
+            met.add(result["cache_status"])
+            is_checked = int(time.time()) == started_s
             word = (reply.get(b"x-cache") or b"").decode()
             if word == "STALE":
                 await settle(edge, target)
-            if not is_judged:
+            if not is_checked:
                 continue
-            said = (seed, step, target, lines, verdict, word, reply.cache_status)
+            said = (seed, step, target, lines, result, word, reply.cache_status)
             # A matching HEAD response freshens the stored response (RFC 9111 section 4.3.5).
-            renewed = {"REVALIDATED"} if method == b"HEAD" else set()
-            assert word in BECOMES[verdict["cache_status"]] | renewed, said
-            agreed.append(verdict["cache_status"])
+            revalidated = {"REVALIDATED"} if method == b"HEAD" else set()
+            assert word in BECOMES[result["cache_status"]] | revalidated, said
+            agreed.append(result["cache_status"])
     assert len(agreed) >= AGREED_MIN
     assert {"HIT", "MISS", "BYPASS"} <= met
 
@@ -107,7 +107,7 @@ async def settle(edge: Any, target: bytes) -> None:
             await asyncio.sleep(0.005)
 
 
-async def test_the_key_says_what_counted(origin: Any, start_edge: Any) -> None:
+async def test_key_lists_its_components(origin: Any, start_edge: Any) -> None:
     from neuro.config.sites.schema import KeyConfig
 
     key = KeyConfig(query_allow=("page",), headers=("X-Kind",))
@@ -154,10 +154,10 @@ async def test_the_last_response_is_explained_by_the_rule_that_decided(
     origin.gives(b"/p", b"x", b"Cache-Control: private, max-age=60")
     await edge.get(b"/p")
     told = explain(edge, b"/p")
-    judged = told["storability"]
-    assert (judged["cache_status"], judged["reason"]) == ("NOT-STORED", "private")
-    assert judged["source"] == "RFC 9111 section 5.2.2.7"
-    assert judged["origin"] == origin.url
+    checked = told["storability"]
+    assert (checked["cache_status"], checked["reason"]) == ("NOT-STORED", "private")
+    assert checked["source"] == "RFC 9111 section 5.2.2.7"
+    assert checked["origin"] == origin.url
     assert told["uncacheable_for_s"] > 0
     assert [event["cache_status"] for event in told["events"]] == ["NOT-STORED", "MISS"]
     assert told["holders"] == {"this_node": False, "peers": None}
@@ -167,7 +167,7 @@ async def test_a_response_that_breaks_off_is_explained_as_not_stored(
     edge: Any, origin: Any, until: Any
 ) -> None:
     @origin.on(b"/cut")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\n")
         await request.send(b"Content-Length: 10\r\n\r\nhalf")
         request.cut()
@@ -178,42 +178,42 @@ async def test_a_response_that_breaks_off_is_explained_as_not_stored(
     assert (last["cache_status"], last["reason"]) == ("NOT-STORED", "incomplete")
 
 
-async def test_a_flight_in_progress_is_seen_and_would_be_joined(
+async def test_fetch_in_progress_is_reported_as_collapsible(
     edge: Any, origin: Any, until: Any
 ) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/slow")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await go_on.wait()
-        await request.answer(b"x", b"Cache-Control: max-age=60")
+        await request.respond(b"x", b"Cache-Control: max-age=60")
 
-    asking = asyncio.create_task(edge.get(b"/slow"))
+    pending = asyncio.create_task(edge.get(b"/slow"))
     await until(lambda: origin.counts[b"/slow"] == 1)
     told = explain(edge, b"/slow")
     assert told["fetch"]["is_fetching"]
     assert told["decision"]["cache_status"] == "COLLAPSED"
     go_on.set()
-    await asking
+    await pending
     assert explain(edge, b"/slow")["decision"]["cache_status"] == "HIT"
 
 
-async def test_who_else_holds_the_url_is_asked_by_its_primary_key(edge: Any, origin: Any) -> None:
+async def test_holders_are_looked_up_by_primary_key(edge: Any, origin: Any) -> None:
     origin.gives(b"/v", b"x", b"Cache-Control: max-age=60", b"Vary: X-Kind")
     await edge.get(b"/v")
-    asked: list[bytes] = []
+    requested: list[bytes] = []
 
     def find_peers(key: bytes) -> list[str]:
-        asked.append(key)
+        requested.append(key)
         return ["2", "3"]
 
     edge.service.explainer.find_peers = find_peers
     assert explain(edge, b"/v")["holders"] == {"this_node": True, "peers": ["2", "3"]}
-    assert asked == [b"http://site.test/v"]
+    assert requested == [b"http://site.test/v"]
 
 
 async def test_an_object_of_the_object_api_is_explained_too(edge: Any) -> None:
-    put = await edge.ask(b"PUT", b"/cache/a", body=b"12345")
+    put = await edge.request(b"PUT", b"/cache/a", body=b"12345")
     assert put.status == 201
     told = explain(edge, b"/cache/a")
     assert (told["stored"]["bytes"], told["decision"]["status"]) == (5, 200)
@@ -224,11 +224,11 @@ async def test_a_redirect_to_https_names_the_option_that_did_it(
     origin: Any, start_edge: Any
 ) -> None:
     async with start_edge(origin.url, redirects_to_https=True) as edge:
-        verdict = explain(edge, b"/")["decision"]
-        assert (verdict["status"], verdict["source"]) == (308, "https.redirect")
+        result = explain(edge, b"/")["decision"]
+        assert (result["status"], result["source"]) == (308, "https.redirect")
 
 
-async def test_it_asks_as_a_browser_unless_it_is_told_otherwise(edge: Any, origin: Any) -> None:
+async def test_explain_defaults_to_browser_headers(edge: Any, origin: Any) -> None:
     origin.gives(b"/z", b"x", b"Cache-Control: max-age=600", b"Content-Encoding: gzip")
     await edge.get(b"/z", b"Accept-Encoding: gzip, deflate, br")
     assert explain(edge, b"/z")["decision"]["cache_status"] == "HIT"
@@ -252,7 +252,7 @@ async def test_a_lifetime_that_a_rule_gave_is_not_called_the_origins(
 
 
 @pytest.mark.parametrize(
-    ("status", "said", "asked"),
+    ("status", "said", "requested"),
     [
         (b"200 OK", (), ()),
         (b"302 Found", (b"Location: /b",), ()),
@@ -266,28 +266,28 @@ async def test_a_lifetime_that_a_rule_gave_is_not_called_the_origins(
         ),
     ],
 )
-async def test_the_lines_that_it_advises_make_a_hit(
+async def test_suggested_config_produces_a_hit(
     origin: Any,
     start_edge: Any,
     tmp_path: Path,
     status: bytes,
     said: tuple[bytes, ...],
-    asked: tuple[bytes, ...],
+    requested: tuple[bytes, ...],
 ) -> None:
     origin.gives(b"/a", b"x", *said, status=status)
     async with start_edge(origin.url) as edge:
         for _ in range(2):
-            assert b"; hit" not in (await edge.get(b"/a?b", *asked)).cache_status
-        told = explain(edge, b"/a?b", *asked)
+            assert b"; hit" not in (await edge.get(b"/a?b", *requested)).cache_status
+        told = explain(edge, b"/a?b", *requested)
     lines = told["advice"]["lines"]
     assert "    " + lines[0] in describe(URL, told | {"node": "1"})
     file = tmp_path / "neurocache.toml"
     file.write_text("\n".join(["[origin]", f'url = "{origin.url}"', *lines]))
     (rules,) = load_config({}, {}, config_file=file).config.sites
     async with start_edge(origin.url, rules=rules) as edge:
-        await edge.get(b"/a?b", *asked)
-        assert b"; hit" in (await edge.get(b"/a?b", *asked)).cache_status
-        assert explain(edge, b"/a?b", *asked)["advice"] is None
+        await edge.get(b"/a?b", *requested)
+        assert b"; hit" in (await edge.get(b"/a?b", *requested)).cache_status
+        assert explain(edge, b"/a?b", *requested)["advice"] is None
 
 
 async def test_nothing_is_advised_against_the_origins_private(edge: Any, origin: Any) -> None:
@@ -300,23 +300,23 @@ async def test_nothing_is_advised_against_the_origins_private(edge: Any, origin:
 
 
 def test_the_last_events_of_a_key_are_kept_and_older_ones_go() -> None:
-    memory = Decisions(SystemClock(), events_per_key_max=3)
+    memory = DecisionLog(SystemClock(), events_per_key_max=3)
     for number in range(5):
-        memory.note(b"k", "MISS", str(number), 200, "o")
-    assert [event.reason for event in memory.of(b"k")] == ["2", "3", "4"]
-    assert memory.of(b"other") == []
+        memory.record(b"k", "MISS", str(number), 200, "o")
+    assert [event.reason for event in memory.get(b"k")] == ["2", "3", "4"]
+    assert memory.get(b"other") == []
 
 
 def test_the_key_that_was_quiet_longest_is_forgotten_first() -> None:
-    memory = Decisions(SystemClock(), keys_max=2)
+    memory = DecisionLog(SystemClock(), keys_max=2)
     for key in (b"a", b"b", b"a", b"c"):
-        memory.note(key, "MISS", "uri-miss")
-    assert [len(memory.of(key)) for key in (b"a", b"b", b"c")] == [2, 0, 1]
+        memory.record(key, "MISS", "uri-miss")
+    assert [len(memory.get(key)) for key in (b"a", b"b", b"c")] == [2, 0, 1]
 
 
 def test_no_url_is_kept() -> None:
-    memory = Decisions(SystemClock())
-    memory.note(b"http://site.test/secret?token=1", "MISS", "uri-miss")
+    memory = DecisionLog(SystemClock())
+    memory.record(b"http://site.test/secret?token=1", "MISS", "uri-miss")
     assert "secret" not in repr(vars(memory))
 
 
@@ -333,10 +333,10 @@ def test_no_url_is_kept() -> None:
         ([("FAILED", 0), ("STORED", 200), ("MISS", 200)], True),
     ],
 )
-def test_what_was_for_one_client_alone_or_refused_is_not_worth_asking_for_others(
+def test_private_or_rejected_responses_are_not_worth_prefetching(
     events: list[tuple[str, int]], *, is_worth: bool
 ) -> None:
-    memory = Decisions(SystemClock())
+    memory = DecisionLog(SystemClock())
     for word, status in events:
-        memory.note(b"k", word, "", status)
+        memory.record(b"k", word, "", status)
     assert memory.may_be_shared(b"k") == is_worth

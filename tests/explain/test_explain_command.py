@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 TOKEN = "a-token-for-purges-only"
 
 
-def run_ctl(node: ServedNode, *words: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "neuro.cli.main", "ctl", *words, "--admin", str(node.admin)]
+def run_ctl(node: ServedNode, *args: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "neuro.cli.main", "ctl", *args, "--admin", str(node.admin)]
     return subprocess.run(
         command,
         env=clean_environment(),
@@ -40,12 +40,12 @@ def explain(node: ServedNode, url: str) -> Any:
     return json.loads(done.stdout)
 
 
-def test_the_life_of_a_url_is_told(tmp_path: Path) -> None:
+def test_the_life_of_a_url_is_reported(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text(TOKEN)
     token.chmod(0o600)
-    words = ("--no-cluster", "--purge-token-file", str(token))
-    with running_origin() as origin, served(tmp_path, "--origin", origin.url, *words) as node:
+    args = ("--no-cluster", "--purge-token-file", str(token))
+    with running_origin() as origin, served(tmp_path, "--origin", origin.url, *args) as node:
         url = f"http://{node.edge}/fresh"
         assert explain(node, url)["decision"]["reason"] == "uri-miss"
         request(node.edge, "GET", "/fresh")

@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 import neuro
 from neuro.cache import CacheRequest, Fetch, OriginResponse, SharedCachePolicy, StorePlan
 from neuro.cache.response_planner import plan_response
-from neuro.explain.freshness_breakdown import account_age, account_lifetime
-from neuro.explain.reasons import REASONS, rule_of
+from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
+from neuro.explain.reasons import REASONS, get_rule
 from neuro.http.caching.freshness import CLOCKS_APART_S
-from neuro.http.caching.storability import judge_storability
+from neuro.http.caching.storability import evaluate_storability
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 NOW_S = 1_800_000_000
 KEY = b"http://site.test/"
@@ -35,7 +35,7 @@ BOOKS = (
 TAKES_REASON = {
     "Fetch": 3,
     "PassThrough": 3,
-    "Refuse": 1,
+    "Reject": 1,
     "serve": 4,
     "StreamOnly": 0,
     "Freshen": 2,
@@ -57,7 +57,7 @@ GIVES_REASON = {"_uselessness", "_request_objection", "take_part", "place_varian
     window_s=st.integers(0, 500),
     passed_s=st.integers(0, 2_000),
 )
-def test_every_line_agrees_with_the_rule_books(
+def test_breakdown_agrees_with_the_rfc_modules(
     date_lag_s: int, age_s: int | None, delay_s: int, max_age_s: int, window_s: int, passed_s: int
 ) -> None:
     lines = [
@@ -67,31 +67,31 @@ def test_every_line_agrees_with_the_rule_books(
     ]
     if age_s is not None:
         lines.append((b"Age", b"%d" % age_s))
-    request = CacheRequest(b"GET", KEY, Fields())
-    fetch = Fetch(b"GET", Fields(), b"uri-miss", "uri-miss", True)
-    response = OriginResponse(200, Fields(lines), 0)
+    request = CacheRequest(b"GET", KEY, Headers())
+    fetch = Fetch(b"GET", Headers(), b"uri-miss", "uri-miss", True)
+    response = OriginResponse(200, Headers(lines), 0)
     plan = plan_response(request, response, fetch, NOW_S - delay_s, NOW_S, POLICY)
     assume(isinstance(plan, StorePlan))
     assert isinstance(plan, StorePlan)
     stored, now_s = plan.as_stored(), NOW_S + passed_s
-    age = {line.name: line.value_s for line in account_age(stored, now_s)}
+    age = {line.name: line.value_s for line in explain_age(stored, now_s)}
     initial = age["corrected_initial_age"] or 0
     assert age["current_age"] == stored.age_s(now_s) == initial + (age["resident_time"] or 0)
     assert age["response_delay"] == delay_s
     assert age["apparent_age"] == max(0, date_lag_s)
     is_apart = date_lag_s > (age_s or 0) + delay_s + CLOCKS_APART_S
     making_s = max(delay_s, 0 if is_apart else date_lag_s)
-    is_spared = not age_s and max_age_s <= 2 * making_s <= 2 * (delay_s + 1)
-    if (age["apparent_age"] or 0) > initial and not is_spared:
+    is_exempt = not age_s and max_age_s <= 2 * making_s <= 2 * (delay_s + 1)
+    if (age["apparent_age"] or 0) > initial and not is_exempt:
         assert date_lag_s > CLOCKS_APART_S
-    if is_spared:
+    if is_exempt:
         assert (initial, age["age_value"]) == (0, 0)
     elif age["age_value"] is not None:
         assert age["age_value"] == (age_s or 0)
         assert initial == age["age_value"] + delay_s
     else:
         assert initial == age["apparent_age"]
-    life = {line.name: line for line in account_lifetime(stored, now_s, POLICY)}
+    life = {line.name: line for line in explain_lifetime(stored, now_s, POLICY)}
     assert life["freshness_lifetime"].value_s == max_age_s
     assert life["freshness_lifetime"].how == "max-age in cache-control"
     assert life["ttl"].value_s == max_age_s - (age["current_age"] or 0)
@@ -127,18 +127,20 @@ def reasons_in(source: str) -> set[str]:
 
 
 @pytest.mark.parametrize("book", [*BOOKS, "http/caching/validation.py"])
-def test_a_reason_in_a_rule_book_is_in_the_catalogue(book: str) -> None:
+def test_every_returned_reason_is_in_the_catalog(book: str) -> None:
     found = reasons_in((ROOT / book).read_text(encoding="utf-8"))
     assert found, "the test looks past the reasons"
     assert found <= set(REASONS), sorted(found - set(REASONS))
 
 
-def test_the_storability_book_gives_rules_and_not_words_alone() -> None:
-    from neuro.http.headers import Fields
+def test_storability_returns_catalog_rules() -> None:
+    from neuro.http.headers import Headers
 
-    verdict = judge_storability(b"GET", Fields(), 200, Fields([(b"Cache-Control", b"no-store")]))
-    assert verdict.rule is rule_of(verdict.reason)
-    assert verdict.rule.source == "RFC 9111 section 5.2.2.5"
+    result = evaluate_storability(
+        b"GET", Headers(), 200, Headers([(b"Cache-Control", b"no-store")])
+    )
+    assert result.rule is get_rule(result.reason)
+    assert result.rule.source == "RFC 9111 section 5.2.2.5"
 
 
 def test_every_rule_names_its_source_and_says_something() -> None:
@@ -148,5 +150,5 @@ def test_every_rule_names_its_source_and_says_something() -> None:
         assert rule.text
 
 
-def test_a_word_that_is_no_rule_is_given_as_it_is() -> None:
-    assert rule_of("upstream_closed").text == "upstream closed"
+def test_unknown_reason_is_returned_verbatim() -> None:
+    assert get_rule("upstream_closed").text == "upstream closed"

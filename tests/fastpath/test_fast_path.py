@@ -36,7 +36,7 @@ async def edge(origin: Origin) -> AsyncIterator[Edge]:
 
 
 @pytest.mark.parametrize(
-    ("method", "lines", "asked_count"),
+    ("method", "lines", "request_count"),
     [
         (b"GET", (NO_STORE, b"Set-Cookie: a=1", b"Set-Cookie: b=2"), 80),
         (b"GET", (FRESH,), 40),
@@ -46,13 +46,13 @@ async def edge(origin: Origin) -> AsyncIterator[Edge]:
     ],
     ids=["page", "new", "coding", "language", "post"],
 )
-async def test_python_is_asked_once_for_each_way_to_speak(
-    origin: Origin, edge: Edge, method: bytes, lines: tuple[bytes, ...], asked_count: int
+async def test_one_upcall_per_request_and_response_signature(
+    origin: Origin, edge: Edge, method: bytes, lines: tuple[bytes, ...], request_count: int
 ) -> None:
     @origin.on(b"/a")
-    async def answer(request: OriginRequest) -> None:
+    async def respond(request: OriginRequest) -> None:
         said = await request.read_body() if request.method == b"POST" else b""
-        await request.answer(request.target + said, b'ETag: "%b"' % request.target, *lines)
+        await request.respond(request.target + said, b'ETag: "%b"' % request.target, *lines)
 
     body, client = b"form" * (method == b"POST"), await edge.connect()
     for number in range(80):
@@ -60,9 +60,9 @@ async def test_python_is_asked_once_for_each_way_to_speak(
         client.send(method, target, BROWSER, body)
         assert (await client.read()).body == target + body
     client.close()
-    assert len(origin.requests) == asked_count
+    assert len(origin.requests) == request_count
     # Python allocates the first slab pages, because it may block.
-    assert edge.count("verdicts_checked") == edge.count("fetched_alone") >= asked_count - 5
+    assert edge.count("verdicts_checked") == edge.count("fetched_alone") >= request_count - 5
     assert edge.count("questions") == 2
 
 
@@ -71,10 +71,12 @@ async def test_a_validation_that_changes_times_only(origin: Origin, edge: Edge, 
     body = b"hello" * count
 
     @origin.on(b"/a")
-    async def answer(request: OriginRequest) -> None:
+    async def respond(request: OriginRequest) -> None:
         lines = (b"Cache-Control: no-cache", b'ETag: "1"', b"Date: Thu, 01 Jan 2026 00:00:00 GMT")
         is_same = request.get(b"if-none-match") == b'"1"'
-        await request.answer(b"" if is_same else body, *lines, status=b"304" if is_same else b"200")
+        await request.respond(
+            b"" if is_same else body, *lines, status=b"304" if is_same else b"200"
+        )
 
     replies = [await edge.get(b"/a") for _ in range(10)]
     assert {(reply.status, reply.body) for reply in replies} == {(200, body)}
@@ -83,7 +85,7 @@ async def test_a_validation_that_changes_times_only(origin: Origin, edge: Edge, 
     assert edge.count("fetched_alone") >= 10 or count > 1  # Slow responses fall back to Python.
 
 
-async def test_a_crowd_on_all_threads_is_one_request(
+async def test_burst_on_all_threads_is_one_origin_request(
     origin: Origin, edge: Edge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # After this wait, some waiters fetch on their own.
@@ -91,9 +93,9 @@ async def test_a_crowd_on_all_threads_is_one_request(
     go = asyncio.Event()
 
     @origin.on(b"/a")
-    async def answer(request: OriginRequest) -> None:
+    async def respond(request: OriginRequest) -> None:
         await go.wait()
-        await request.answer(b"hello", FRESH)
+        await request.respond(b"hello", FRESH)
 
     for number in range(5):
         go.clear()
@@ -109,13 +111,13 @@ async def test_the_limit_of_an_origin_holds_over_all_threads_and_python(origin: 
     inside = most = 0
 
     @origin.on(b"/a")
-    async def answer(request: OriginRequest) -> None:
+    async def respond(request: OriginRequest) -> None:
         nonlocal inside, most
         inside += 1
         most = max(most, inside)
         await asyncio.sleep(0.002)
         inside -= 1
-        await request.answer(b"hello", NO_STORE)
+        await request.respond(b"hello", NO_STORE)
 
     async with run_edge(origin.url, listen=THREADS, connections_max=6, check_every=1) as edge:
         replies = await asyncio.gather(*(edge.get(b"/a?%d" % number) for number in range(120)))
@@ -126,11 +128,11 @@ async def test_the_limit_of_an_origin_holds_over_all_threads_and_python(origin: 
 
 async def test_a_post_whose_connection_dies_is_not_sent_again(origin: Origin, edge: Edge) -> None:
     @origin.on(b"/pay")
-    async def answer(request: OriginRequest) -> None:
+    async def respond(request: OriginRequest) -> None:
         if await request.read_body() == b"last":
             request.cut()
         else:
-            await request.answer(b"paid")
+            await request.respond(b"paid")
 
     client = await edge.connect()
     for body, status in ((b"first", 200), (b"next", 200), (b"last", 502)):
@@ -140,7 +142,7 @@ async def test_a_post_whose_connection_dies_is_not_sent_again(origin: Origin, ed
     assert (origin.counts[b"/pay"], edge.count("fetched_alone")) == (3, 2)
 
 
-async def test_no_connection_is_dialed_on_for_a_client_that_has_left() -> None:
+async def test_dialing_stops_when_the_client_leaves() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:  # It never starts a handshake.
         async with run_edge(f"https://127.0.0.1:{silent.getsockname()[1]}", check_every=1) as edge:
             (pool,) = edge.service._pools.values()
@@ -151,7 +153,7 @@ async def test_no_connection_is_dialed_on_for_a_client_that_has_left() -> None:
             await poll_until(lambda: not pool._dialing, 10)  # Half of the connect timeout.
 
 
-async def test_who_makes_up_ways_to_ask_has_few_questions_open(origin: Origin) -> None:
+async def test_random_signatures_cause_bounded_upcalls(origin: Origin) -> None:
     origin.gives(b"/a", b"hello", NO_STORE)
     async with run_edge(origin.url, check_every=1) as edge:
         clients = [await edge.connect() for _ in range(100)]
@@ -165,7 +167,7 @@ async def test_who_makes_up_ways_to_ask_has_few_questions_open(origin: Origin) -
             client.close()
 
 
-async def test_a_wrong_verdict_is_noticed_and_suspends_the_fast_path(
+async def test_wrong_template_is_detected_and_suspends_the_fast_path(
     origin: Origin, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     origin.gives(b"/a", b"hello", b"X-Lost: 1", NO_STORE)
@@ -226,7 +228,7 @@ async def test_a_mismatch_suspends_only_what_it_affects_and_only_for_a_time(
         ("Control", "NC_CONTROL"),
     ],
 )
-def test_python_counts_as_the_header_does(name: str, prefix: str) -> None:
+def test_python_enums_match_the_c_header(name: str, prefix: str) -> None:
     header = (Path(__file__).parents[2] / "zig/include/neurocache.h").read_text()
     code = re.sub(r"/\*.*?\*/", "", header, flags=re.DOTALL)
     assert re.findall(rf"{prefix}_(\w+)", code) == list(getattr(abi_constants, name).__members__)

@@ -46,7 +46,7 @@ TOLD = (
     (b"Pragma", b"no-cache"),
     (b"X-Own", b"1", b""),
 )
-ASKED = (
+REQUEST_HEADERS = (
     (b"Accept", b"*/*", b"text/html", b"application/json"),
     (b"Accept-Encoding", b"gzip", b"br, gzip, zstd", b"identity"),
     (b"Accept-Language", b"de", b"en-US,en;q=0.9"),
@@ -82,23 +82,23 @@ async def play(edge: Edge, origin: Origin, seed: int, attempt: int) -> list[obje
     seen: list[object] = []
 
     @origin.on(target)
-    async def answer(request: OriginRequest) -> None:
+    async def respond(request: OriginRequest) -> None:
         seen.append(request.lines)
         if request.get(b"if-none-match") == b'"1"' and status == b"200":
-            await request.answer(b"", *told, status=b"304")
+            await request.respond(b"", *told, status=b"304")
         else:
-            await request.answer(b"body %d" % len(seen), *told, status=status)
+            await request.respond(b"body %d" % len(seen), *told, status=status)
 
-    first = draw_lines(dice, ASKED, 4)
-    for asked in (first, draw_lines(dice, ASKED, 3), first):
-        reply = await edge.get(target, *asked)
-        seen.append((asked, told, reply.status, without_times(reply.lines), reply.body))
+    first = draw_lines(dice, REQUEST_HEADERS, 4)
+    for requested in (first, draw_lines(dice, REQUEST_HEADERS, 3), first):
+        reply = await edge.get(target, *requested)
+        seen.append((requested, told, reply.status, without_times(reply.lines), reply.body))
     return seen
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("start", [0, CASE_COUNT])
-async def test_nobody_can_tell_which_way_a_miss_took(origin: Origin, start: int) -> None:
+async def test_fast_and_slow_path_are_indistinguishable(origin: Origin, start: int) -> None:
     async with (
         run_edge(origin.url, check_every=1) as fast,
         run_edge(origin.url, check_every=0) as slow,

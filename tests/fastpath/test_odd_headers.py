@@ -80,7 +80,7 @@ async def test_the_self_check_finds_no_mismatch_for_odd_header_values(origin: Or
     async def respond(request: OriginRequest) -> None:
         is_current = request.get(b"if-none-match") == b'"abc"'
         body, status = (b"", b"304") if is_current else (b"body", b"200")
-        await request.answer(body, *response_lines, status=status)
+        await request.respond(body, *response_lines, status=status)
 
     async with run_edge(origin.url, check_every=1) as edge:
         for seed in range(SEEDS_MAX):

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from neuro.errors import InvalidFieldError
+from neuro.errors import InvalidHeaderError
 
 FieldLine = tuple[bytes, bytes]
 
@@ -68,7 +68,7 @@ def split_list(value: bytes) -> list[bytes]:
     return [member for member in members if member]
 
 
-class PureFields:
+class PureHeaders:
     """Immutable list of headers. Names keep their spelling and compare case-insensitively."""
 
     __slots__ = ("_lines", "_lowered")
@@ -78,32 +78,32 @@ class PureFields:
         self._lowered: tuple[bytes, ...] = tuple([line[0].lower() for line in self._lines])
 
     @classmethod
-    def _of(cls, lines: tuple[FieldLine, ...], lowered: tuple[bytes, ...]) -> PureFields:
+    def _of(cls, lines: tuple[FieldLine, ...], lowered: tuple[bytes, ...]) -> PureHeaders:
         """Build from lines whose lowercase names are already known."""
-        fields = cls.__new__(cls)
-        fields._lines = lines
-        fields._lowered = lowered
-        return fields
+        headers = cls.__new__(cls)
+        headers._lines = lines
+        headers._lowered = lowered
+        return headers
 
     @classmethod
-    def checked(cls, lines: Iterable[FieldLine]) -> PureFields:
+    def checked(cls, lines: Iterable[FieldLine]) -> PureHeaders:
         """Build from lines, validating that each name is a token and each value is legal.
 
         Raises:
             InvalidFieldError: A line violates RFC 9110 section 5.
         """
-        fields = cls(lines)
-        for name, value in fields._lines:
+        headers = cls(lines)
+        for name, value in headers._lines:
             if _TOKEN.fullmatch(name) is None:
-                raise InvalidFieldError("header name is not a valid token", name=_shown(name))
+                raise InvalidHeaderError("header name is not a valid token", name=_shown(name))
             if _VALUE.fullmatch(value) is None:
-                raise InvalidFieldError(
+                raise InvalidHeaderError(
                     "header value contains forbidden bytes", name=_shown(name), value=_shown(value)
                 )
-        return fields
+        return headers
 
     @classmethod
-    def from_bytes(cls, block: bytes) -> PureFields:
+    def from_bytes(cls, block: bytes) -> PureHeaders:
         """Parses "Name: value CRLF" lines, strictly: no folding, no bare LF, no blank before ":".
 
         Raises:
@@ -112,14 +112,14 @@ class PureFields:
         if _BLOCK.fullmatch(block) is not None:
             return cls(_LINE.findall(block))
         if not block.endswith(b"\r\n"):
-            raise InvalidFieldError(
+            raise InvalidHeaderError(
                 "header block does not end with CRLF", value=_shown(block[-32:])
             )
         lines: list[FieldLine] = []
         for line in block[:-2].split(b"\r\n"):
             name, colon, value = line.partition(b":")
             if not colon:
-                raise InvalidFieldError("header line has no colon", value=_shown(line))
+                raise InvalidHeaderError("header line has no colon", value=_shown(line))
             lines.append((name, value.strip(_BLANK)))
         return cls.checked(lines)
 
@@ -137,7 +137,7 @@ class PureFields:
         return isinstance(name, bytes) and name.lower() in self._lowered
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, PureFields) and self._lines == other._lines
+        return isinstance(other, PureHeaders) and self._lines == other._lines
 
     def __hash__(self) -> int:
         return hash(self._lines)
@@ -183,11 +183,11 @@ class PureFields:
         """The lower-case name of every line, in order."""
         return self._lowered
 
-    def without(self, *names: bytes) -> PureFields:
+    def without(self, *names: bytes) -> PureHeaders:
         """Return a copy without the lines of the given names."""
         return self.without_set({name.lower() for name in names})
 
-    def without_set(self, lowered_names: frozenset[bytes] | set[bytes]) -> PureFields:
+    def without_set(self, lowered_names: frozenset[bytes] | set[bytes]) -> PureHeaders:
         """Like `without`, for names that are lower case already."""
         if lowered_names.isdisjoint(self._lowered):
             return self
@@ -202,31 +202,31 @@ class PureFields:
         """Whether a line has one of the names, which are lower case already."""
         return not lowered_names.isdisjoint(self._lowered)
 
-    def only(self, lowered_names: frozenset[bytes] | set[bytes]) -> PureFields:
+    def only(self, lowered_names: frozenset[bytes] | set[bytes]) -> PureHeaders:
         """The lines of the given names, which are lower case already."""
-        return PureFields(
+        return PureHeaders(
             line
             for line, known in zip(self._lines, self._lowered, strict=True)
             if known in lowered_names
         )
 
-    def replace(self, name: bytes, value: bytes) -> PureFields:
+    def replace(self, name: bytes, value: bytes) -> PureHeaders:
         """Return a copy with exactly one line of this name, at its first position or at the end."""
         lowered = name.lower()
         if lowered not in self._lowered:
             return self.append(name, value)
         first = self._lowered.index(lowered)
-        return PureFields(
+        return PureHeaders(
             (name, value) if index == first else line
             for index, line in enumerate(self._lines)
             if index == first or self._lowered[index] != lowered
         )
 
-    def append(self, name: bytes, value: bytes) -> PureFields:
+    def append(self, name: bytes, value: bytes) -> PureHeaders:
         """Return a copy with one line appended."""
         return self._of((*self._lines, (name, value)), (*self._lowered, name.lower()))
 
-    def extend(self, lines: Iterable[FieldLine]) -> PureFields:
+    def extend(self, lines: Iterable[FieldLine]) -> PureHeaders:
         """Return a copy with these lines appended."""
         more = tuple(lines)
         lowered = [line[0].lower() for line in more]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding import (
     HOPS_MAX,
     Hop,
@@ -21,7 +21,7 @@ SHOP = b"https://shop.example"
 
 
 def test_client_claims_are_removed_or_overwritten() -> None:
-    request = Fields(
+    request = Headers(
         (
             (b"Host", b"evil"),
             (b"X-Forwarded-For", b"127.0.0.1"),
@@ -34,7 +34,7 @@ def test_client_claims_are_removed_or_overwritten() -> None:
             (b"Accept", b"*/*"),
         )
     )
-    assert origin_request_fields(request, HOP) == Fields(
+    assert origin_request_fields(request, HOP) == Headers(
         (
             (b"Host", b"example.org:8443"),
             (b"Accept", b"*/*"),
@@ -49,7 +49,7 @@ def test_client_claims_are_removed_or_overwritten() -> None:
 
 def test_connection_cannot_remove_what_this_proxy_writes_or_needs() -> None:
     names = b"X-Forwarded-For, Authorization, CDN-Loop, Via, X"
-    request = Fields(((b"Connection", names), (b"Authorization", b"a"), (b"X", b"1")))
+    request = Headers(((b"Connection", names), (b"Authorization", b"a"), (b"X", b"1")))
     result = origin_request_fields(request, HOP)
     assert result.get(b"authorization") == b"a"
     assert result.get(b"x-forwarded-for") == b"192.0.2.7"
@@ -58,7 +58,7 @@ def test_connection_cannot_remove_what_this_proxy_writes_or_needs() -> None:
 
 
 def test_chains_of_via_and_cdn_loop_grow_at_the_end() -> None:
-    request = Fields(((b"Via", b"1.0 a"), (b"CDN-Loop", b"b; x=1"), (b"Via", b"1.1 c")))
+    request = Headers(((b"Via", b"1.0 a"), (b"CDN-Loop", b"b; x=1"), (b"Via", b"1.1 c")))
     result = origin_request_fields(request, HOP)
     assert result.get_all(b"via") == [b"1.0 a, 1.1 c, 1.1 nc-1"]
     assert result.get_all(b"cdn-loop") == [b"b; x=1, nc-1"]
@@ -80,26 +80,26 @@ def test_chains_of_via_and_cdn_loop_grow_at_the_end() -> None:
     ],
 )
 def test_a_loop_is_recognised(name: bytes, value: bytes, expected: bool) -> None:
-    assert is_loop(Fields(((name, value),)), b"nc-1") is expected
+    assert is_loop(Headers(((name, value),)), b"nc-1") is expected
 
 
 def test_what_we_send_is_recognised_when_it_comes_back() -> None:
-    assert is_loop(origin_request_fields(Fields(), HOP), b"nc-1")
+    assert is_loop(origin_request_fields(Headers(), HOP), b"nc-1")
 
 
 def test_the_origins_host_may_differ_from_the_clients() -> None:
     hop = Hop(b"nc-1", b"192.0.2.7", b"http", b"a", origin_host=b"b:9000")
-    result = origin_request_fields(Fields(), hop)
+    result = origin_request_fields(Headers(), hop)
     assert (result.get(b"host"), result.get(b"x-forwarded-host")) == (b"b:9000", b"a")
 
 
 def test_a_response_gets_via_and_a_date() -> None:
-    result = client_response_fields(Fields(((b"Via", b"1.1 o"),)), b"nc-1", response_time_s=0)
+    result = client_response_fields(Headers(((b"Via", b"1.1 o"),)), b"nc-1", response_time_s=0)
     assert result.get(b"via") == b"1.1 o, 1.1 nc-1"
     assert result.get(b"date") == b"Thu, 01 Jan 1970 00:00:00 GMT"
 
 
-def test_ordinary_fields_are_no_claims() -> None:
+def test_ordinary_headers_are_no_claims() -> None:
     assert not any(is_client_claim(name) for name in (b"Accept", b"X-Requested-With", b"Cookie"))
 
 
@@ -153,6 +153,6 @@ def test_cache_status_is_written_as_rfc_9211_has_it(status: CacheStatus, expecte
 def test_only_what_names_the_origin_is_changed(
     origin: str, name: str, value: str, expected: str | None
 ) -> None:
-    fields = Fields(((b"Server", b"x"), (name.encode(), value.encode())))
-    result = name_client_side(fields, origin, "own.example", SHOP)
+    headers = Headers(((b"Server", b"x"), (name.encode(), value.encode())))
+    result = name_client_side(headers, origin, "own.example", SHOP)
     assert list(result) == [(b"Server", b"x"), (name.encode(), (expected or value).encode())]

@@ -6,10 +6,15 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding import is_client_claim
-from neuro.http.proxying.header_classes import is_claim, is_harmless, is_internal, unkeyed_names
-from neuro.http.proxying.ignored_cookies import HarmlessCookies, cookies_of
+from neuro.http.proxying.header_classes import (
+    is_ignored_header,
+    is_internal,
+    is_proxy_header,
+    unkeyed_names,
+)
+from neuro.http.proxying.ignored_cookies import IgnoredCookies, parse_cookies
 
 CLIENTS = {
     "Chrome, navigation": "Host Connection Cache-Control sec-ch-ua sec-ch-ua-mobile "
@@ -58,7 +63,7 @@ AWSELBAuthSessionCookie-0 AWSALBAuthNonce __hsmem stg_session bm_session _hj_ses
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_what_clients_in_use_send_keeps_no_answer_from_others(client: str) -> None:
+def test_common_client_headers_do_not_prevent_sharing(client: str) -> None:
     names = tuple(name.lower().encode("ascii") for name in CLIENTS[client].split())
     assert unkeyed_names(names) == frozenset()
 
@@ -71,25 +76,25 @@ def test_what_clients_in_use_send_keeps_no_answer_from_others(client: str) -> No
         *("X-Original-URL", "X-Rewrite-URL", "X-HTTP-Method-Override", "Https", "Request-URI"),
     ],
 )
-def test_nobody_imitates_a_gateways_inside(name: str) -> None:
+def test_internal_gateway_headers_cannot_be_spoofed(name: str) -> None:
     assert is_internal(name.encode("ascii"))
     assert is_client_claim(name.encode("ascii"))
-    assert not is_harmless(name.encode("ascii"))
+    assert not is_ignored_header(name.encode("ascii"))
 
 
 @pytest.mark.parametrize(
     "name", ["CDN-Src-IP", "Proxy-Client-IP", "WL_Proxy_Client_IP", "EO-Connecting-IP", "CDN-Host"]
 )
-def test_what_only_a_proxy_knows_is_not_believed_of_clients(name: str) -> None:
+def test_proxy_headers_from_clients_are_not_trusted(name: str) -> None:
     assert is_client_claim(name.encode("ascii"))
 
 
 @pytest.mark.parametrize(
     "name", ["Remote-User", "X-Forwarded-User", "X-Auth-Request-Email", "SSL-Client-Verify"]
 )
-def test_an_identity_is_a_claim_and_never_harmless(name: str) -> None:
-    assert is_claim(name.encode("ascii"))
-    assert not is_harmless(name.encode("ascii"))
+def test_identity_headers_are_never_ignored(name: str) -> None:
+    assert is_proxy_header(name.encode("ascii"))
+    assert not is_ignored_header(name.encode("ascii"))
 
 
 @pytest.mark.parametrize(
@@ -100,7 +105,7 @@ def test_an_identity_is_a_claim_and_never_harmless(name: str) -> None:
         "X-NextJS-Data",  # without a Location, redirects of Next.js lead nowhere (CVE-2026-44572)
     ],
 )
-def test_what_is_not_known_is_not_harmless(name: str) -> None:
+def test_unknown_headers_are_not_ignored(name: str) -> None:
     lower = name.lower().encode("ascii")
     assert unkeyed_names((b"accept", lower)) == {lower}
     assert unkeyed_names((b"accept", lower), (lower[:2] + b"*",)) == frozenset()
@@ -110,7 +115,7 @@ def test_what_is_not_known_is_not_harmless(name: str) -> None:
     ("name", "main"),
     [(b"hx-target", b"hx-request"), (b"hx-boosted", b"hx-request"), (b"next-url", b"rsc")],
 )
-def test_what_scripts_send_beside_another_field_is_odd_alone(name: bytes, main: bytes) -> None:
+def test_companion_headers_are_not_ignored_on_their_own(name: bytes, main: bytes) -> None:
     """An origin that returns a fragment for HX-Target alone would poison the cache for all clients."""
     assert unkeyed_names((b"accept", name)) == {name}
     assert unkeyed_names((b"accept", main, name)) == {main}, "which Vary has to name"
@@ -120,38 +125,38 @@ def test_what_scripts_send_beside_another_field_is_odd_alone(name: bytes, main: 
 # -- Ignored cookies: those set by analytics scripts, consent banners and load balancers.
 
 
-def asks(*lines: str) -> Fields:
-    return Fields((b"Cookie", line.encode()) for line in lines)
+def with_cookie(*lines: str) -> Headers:
+    return Headers((b"Cookie", line.encode()) for line in lines)
 
 
 @pytest.mark.parametrize("name", HARMLESS.split())
-def test_what_browsers_get_from_scripts_means_nobody(name: str) -> None:
-    assert HarmlessCookies().are_all_of(asks(f"_ga=1; {name}=2"))
+def test_analytics_cookies_are_ignored(name: str) -> None:
+    assert IgnoredCookies().covers_all(with_cookie(f"_ga=1; {name}=2"))
 
 
 @pytest.mark.parametrize("name", PERSONAL.split())
-def test_any_other_cookie_may_mean_a_person(name: str) -> None:
-    cookies = HarmlessCookies()
+def test_any_other_cookie_is_a_session_cookie(name: str) -> None:
+    cookies = IgnoredCookies()
     for lines in ((f"{name}=1",), (f"_ga=1;{name}=",), ("_ga=1", f"  {name} "), (f"{name}",)):
-        assert not cookies.are_all_of(asks(*lines))
+        assert not cookies.covers_all(with_cookie(*lines))
 
 
-def test_no_cookie_and_no_name_mean_nobody() -> None:
+def test_absent_or_nameless_cookies_are_anonymous() -> None:
     for line in ("", ";", " ; \t;", "_ga"):
-        assert HarmlessCookies().are_all_of(asks(line))
-    assert HarmlessCookies().are_all_of(Fields())
+        assert IgnoredCookies().covers_all(with_cookie(line))
+    assert IgnoredCookies().covers_all(Headers())
 
 
 @pytest.mark.parametrize("hidden", [",", ", ", " ", "\t", '"', "\\", "\xa0", "\x85"])
-def test_a_login_that_some_servers_find_in_a_value_is_one(hidden: str) -> None:
+def test_session_cookie_hidden_in_a_value_is_detected(hidden: str) -> None:
     """Python's SimpleCookie splits at spaces, and RFC 2109 servers split at commas."""
-    cookies = HarmlessCookies()
-    fields = Fields([(b"Cookie", f"_ga=1{hidden}session=ann".encode("latin-1"))])
-    assert not cookies.are_all_of(fields)
-    assert not cookies.are_all_of(asks("=session=ann"))
+    cookies = IgnoredCookies()
+    headers = Headers([(b"Cookie", f"_ga=1{hidden}session=ann".encode("latin-1"))])
+    assert not cookies.covers_all(headers)
+    assert not cookies.covers_all(with_cookie("=session=ann"))
 
 
-def test_what_banners_write_into_their_values_is_no_login() -> None:
+def test_consent_banner_values_are_not_session_cookies() -> None:
     odd = "," * 30_000  # Parsed in a single pass, however long.
     for value in (
         "consentid:a,consent:yes,action:yes",
@@ -159,27 +164,27 @@ def test_what_banners_write_into_their_values_is_no_login() -> None:
         "a=b&c=d",
         odd,
     ):
-        assert HarmlessCookies().are_all_of(
-            asks(f"cookieyes-consent={value}; CookieConsent={value}")
+        assert IgnoredCookies().covers_all(
+            with_cookie(f"cookieyes-consent={value}; CookieConsent={value}")
         )
 
 
 def test_an_operator_adds_names() -> None:
-    cookies = HarmlessCookies([b"theme", b"ab_*"])
-    assert cookies.are_all_of(asks("theme=1; ab_1=2; _ga=3"))
-    assert not cookies.are_all_of(asks("theme2=1"))
-    assert HarmlessCookies([b"*"]).patterns == (b"*",)
+    cookies = IgnoredCookies([b"theme", b"ab_*"])
+    assert cookies.covers_all(with_cookie("theme=1; ab_1=2; _ga=3"))
+    assert not cookies.covers_all(with_cookie("theme2=1"))
+    assert IgnoredCookies([b"*"]).patterns == (b"*",)
 
 
 def test_patterns_are_sorted_and_none_covers_another() -> None:
-    starts = [pattern.rstrip(b"*") for pattern in HarmlessCookies([b"_g*", b"_ga_x"]).patterns]
+    starts = [pattern.rstrip(b"*") for pattern in IgnoredCookies([b"_g*", b"_ga_x"]).patterns]
     assert starts == sorted(starts)
     assert b"_g" in starts
     assert not [start for start in starts if start.startswith(b"_g") and start != b"_g"]
 
 
 def test_cookies_are_read_in_order_from_all_lines() -> None:
-    assert cookies_of(asks("a=1; b = 2;c", "a=3")) == [
+    assert parse_cookies(with_cookie("a=1; b = 2;c", "a=3")) == [
         (b"a", b"1"),
         (b"b ", b" 2"),
         (b"c", b""),

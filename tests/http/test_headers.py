@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.errors import InvalidFieldError
+from neuro.errors import InvalidHeaderError
 from neuro.http.caching.cache_deception import is_deceptive
 from neuro.http.caching.invalidation import GROUP_BYTES_MAX, GROUPS_MAX, parse_groups
 from neuro.http.caching.surrogate import parse_surrogate_control
 from neuro.http.caching.vary import best_language
 from neuro.http.content.digest import stated_digest
 from neuro.http.content.ranges import Span, parse_content_range
-from neuro.http.headers import Fields, is_field_value, is_token, split_list
+from neuro.http.headers import Headers, is_header_value, is_token, split_list
 from tests.ranges import parse_range
 
 # Near-valid input. Purely random bytes would never get past the first grammar.
@@ -27,29 +27,29 @@ VALUES = st.lists(st.one_of(_PIECES, st.binary(max_size=3)), max_size=12).map(b"
 
 
 def test_lookups_ignore_case_and_keep_order_and_spelling() -> None:
-    fields = Fields(((b"A", b"1"), (b"b", b"2"), (b"a", b"3")))
-    assert b"B" in fields
-    assert fields.get(b"a") == b"1"
-    assert fields.get_all(b"A") == [b"1", b"3"]
-    assert fields.get_single(b"a") is None
-    assert fields.get_single(b"B") == b"2"
-    assert fields.combined(b"a") == b"1, 3"
-    assert fields.combined(b"x") is None
-    assert fields.names() == (b"a", b"b", b"a")
-    assert next(iter(fields)) == (b"A", b"1")
+    headers = Headers(((b"A", b"1"), (b"b", b"2"), (b"a", b"3")))
+    assert b"B" in headers
+    assert headers.get(b"a") == b"1"
+    assert headers.get_all(b"A") == [b"1", b"3"]
+    assert headers.get_single(b"a") is None
+    assert headers.get_single(b"B") == b"2"
+    assert headers.combined(b"a") == b"1, 3"
+    assert headers.combined(b"x") is None
+    assert headers.names() == (b"a", b"b", b"a")
+    assert next(iter(headers)) == (b"A", b"1")
 
 
-def test_edits_give_new_fields_and_leave_the_old_ones() -> None:
-    fields = Fields(((b"A", b"1"), (b"B", b"2"), (b"a", b"3")))
-    assert fields.without(b"a") == Fields(((b"B", b"2"),))
-    assert fields.replace(b"a", b"9") == Fields(((b"a", b"9"), (b"B", b"2")))
-    assert fields.replace(b"C", b"9").get(b"c") == b"9"
-    assert len(fields) == 3
+def test_edits_give_new_headers_and_leave_the_old_ones() -> None:
+    headers = Headers(((b"A", b"1"), (b"B", b"2"), (b"a", b"3")))
+    assert headers.without(b"a") == Headers(((b"B", b"2"),))
+    assert headers.replace(b"a", b"9") == Headers(((b"a", b"9"), (b"B", b"2")))
+    assert headers.replace(b"C", b"9").get(b"c") == b"9"
+    assert len(headers) == 3
 
 
 def test_a_block_survives_a_round_trip() -> None:
     block = b"A: 1\r\nB: \r\nA: x, \xff\r\n"
-    assert Fields.from_bytes(block).to_bytes() == block
+    assert Headers.from_bytes(block).to_bytes() == block
 
 
 @pytest.mark.parametrize(
@@ -59,9 +59,9 @@ def test_a_block_survives_a_round_trip() -> None:
         b"A: a\x00\r\n", b"A: a\rb\r\n", b"\r\n", b"A\r\n", b"A: \x7f\r\n",
     ],
 )  # fmt: skip
-def test_malformed_blocks_are_refused(block: bytes) -> None:
-    with pytest.raises(InvalidFieldError):
-        Fields.from_bytes(block)
+def test_malformed_blocks_are_rejected(block: bytes) -> None:
+    with pytest.raises(InvalidHeaderError):
+        Headers.from_bytes(block)
 
 
 @pytest.mark.parametrize(
@@ -83,10 +83,10 @@ def test_tokens_and_values() -> None:
     assert is_token(b"a-b!")
     assert not is_token(b"")
     assert not is_token(b"a b")
-    assert is_field_value(b"")
-    assert is_field_value(b"a\tb \xff")
-    assert not is_field_value(b" a")
-    assert not is_field_value(b"a\n")
+    assert is_header_value(b"")
+    assert is_header_value(b"a\tb \xff")
+    assert not is_header_value(b" a")
+    assert not is_header_value(b"a\n")
 
 
 # -- Arbitrary header values are either parsed or treated as absent, and never raise.
@@ -94,7 +94,7 @@ def test_tokens_and_values() -> None:
 
 @given(VALUES)
 def test_surrogate_control_gives_known_directives_or_nothing(value: bytes) -> None:
-    pairs = parse_surrogate_control(Fields([(b"Surrogate-Control", value)]))
+    pairs = parse_surrogate_control(Headers([(b"Surrogate-Control", value)]))
     for name, argument in pairs or ():
         assert name in (b"no-store", b"max-age", b"stale-while-revalidate", b"stale-if-error")
         assert (argument is None) == (name == b"no-store")
@@ -102,16 +102,16 @@ def test_surrogate_control_gives_known_directives_or_nothing(value: bytes) -> No
 
 
 @given(st.lists(VALUES, max_size=3))
-def test_groups_stay_within_their_limits(values: list[bytes]) -> None:
-    groups = parse_groups(Fields((b"Cache-Groups", value) for value in values))
+def test_cache_groups_stay_within_their_limits(values: list[bytes]) -> None:
+    groups = parse_groups(Headers((b"Cache-Groups", value) for value in values))
     assert len(groups) <= GROUPS_MAX
     assert len(set(groups)) == len(groups)
-    assert all(len(group) <= GROUP_BYTES_MAX for group in groups)
+    assert all(len(cluster) <= GROUP_BYTES_MAX for cluster in groups)
 
 
 @given(VALUES, st.sampled_from([200, 206]))
-def test_a_digest_field_is_read_or_passed_over(value: bytes, status: int) -> None:
-    digest = stated_digest(status, Fields([(b"Content-Digest", value), (b"Repr-Digest", value)]))
+def test_a_digest_header_is_read_or_skipped(value: bytes, status: int) -> None:
+    digest = stated_digest(status, Headers([(b"Content-Digest", value), (b"Repr-Digest", value)]))
     if digest is not None:
         digest.update(b"x")
         assert digest.holds in (True, False)
@@ -134,11 +134,11 @@ def test_a_range_lies_within_the_representation(value: bytes, total: int) -> Non
 
 
 @given(VALUES)
-def test_the_best_language_is_one_of_the_field(value: bytes) -> None:
-    language = best_language(Fields([(b"Accept-Language", value)]))
+def test_the_best_language_is_one_of_the_header(value: bytes) -> None:
+    language = best_language(Headers([(b"Accept-Language", value)]))
     assert language is None or language in value.lower()
 
 
 @given(VALUES, VALUES)
-def test_any_path_and_type_get_an_answer(path: bytes, media_type: bytes) -> None:
+def test_any_path_and_type_give_a_result(path: bytes, media_type: bytes) -> None:
     assert is_deceptive(b"http://h/" + path, media_type) in (True, False)

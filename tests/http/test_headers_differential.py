@@ -7,11 +7,11 @@ from typing import Any
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from neuro.errors import InvalidFieldError
+from neuro.errors import InvalidHeaderError
 from neuro.http import headers as native
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from tests.http import reference_headers as pure
-from tests.http.reference_headers import PureFields
+from tests.http.reference_headers import PureHeaders
 
 NAMES = st.sampled_from([b"A", b"a", b"Cache-Control", b"cache-control", b"X", b"x-y", b"X-Y", b""])
 VALUES = st.lists(
@@ -28,24 +28,24 @@ def outcome(function: Any, *arguments: Any) -> Any:
     """Return a call's result, or the details of its exception."""
     try:
         result = function(*arguments)
-    except InvalidFieldError as error:
+    except InvalidHeaderError as error:
         return type(error), str(error), vars(error)
-    return list(result) if isinstance(result, Fields | PureFields) else result
+    return list(result) if isinstance(result, Headers | PureHeaders) else result
 
 
 @given(LINES, LINES, NAMES, NAMES, VALUES)
 @example([(b"A", b"1"), (b"a", b"2")], [], b"A", b"a", b"")
-def test_every_method_gives_what_its_twin_gives(
+def test_every_method_matches_the_reference(
     lines: list[tuple[bytes, bytes]],
     more: list[tuple[bytes, bytes]],
     name: bytes,
     other: bytes,
     value: bytes,
 ) -> None:
-    ours, twin = Fields(lines), PureFields(lines)
-    assert repr(ours) == repr(twin)
-    assert len(ours) == len(twin)
-    assert (name in ours) == (name in twin)
+    ours, reference = Headers(lines), PureHeaders(lines)
+    assert repr(ours) == repr(reference)
+    assert len(ours) == len(reference)
+    assert (name in ours) == (name in reference)
     chosen = {name.lower(), other.lower()}
     for method, *arguments in (
         *(("to_bytes",), ("names",), ("get", name), ("get_all", name), ("get_single", name)),
@@ -58,33 +58,35 @@ def test_every_method_gives_what_its_twin_gives(
         ),
         *(("append", name, value), ("extend", more), ("without",)),
     ):
-        found, expected = getattr(ours, method)(*arguments), getattr(twin, method)(*arguments)
-        if isinstance(expected, PureFields):
+        found, expected = getattr(ours, method)(*arguments), getattr(reference, method)(*arguments)
+        if isinstance(expected, PureHeaders):
             assert found.names() == expected.names(), method
-            assert found == Fields(expected), method
+            assert found == Headers(expected), method
         else:
             assert found == expected, method
-    assert (ours == Fields(more)) == (twin == PureFields(more))
-    assert hash(ours) == hash(Fields(lines))
+    assert (ours == Headers(more)) == (reference == PureHeaders(more))
+    assert hash(ours) == hash(Headers(lines))
 
 
 @given(
-    st.one_of(LINES.map(lambda lines: PureFields(lines).to_bytes()), st.lists(PIECES).map(b"".join))
+    st.one_of(
+        LINES.map(lambda lines: PureHeaders(lines).to_bytes()), st.lists(PIECES).map(b"".join)
+    )
 )
 @example(b"")
 @example(b"\r\n")
 @example(b"A: 1\r\nb:\r\n")
-def test_a_block_is_read_or_refused_as_its_twin_does(block: bytes) -> None:
-    assert outcome(Fields.from_bytes, block) == outcome(PureFields.from_bytes, block)
+def test_block_parsing_matches_the_reference(block: bytes) -> None:
+    assert outcome(Headers.from_bytes, block) == outcome(PureHeaders.from_bytes, block)
 
 
 @given(LINES)
-def test_lines_are_checked_as_their_twin_does(lines: list[tuple[bytes, bytes]]) -> None:
-    assert outcome(Fields.checked, lines) == outcome(PureFields.checked, lines)
+def test_line_validation_matches_the_reference(lines: list[tuple[bytes, bytes]]) -> None:
+    assert outcome(Headers.checked, lines) == outcome(PureHeaders.checked, lines)
 
 
 @given(st.one_of(VALUES, st.binary(max_size=8)))
-def test_values_are_judged_and_split_alike(value: bytes) -> None:
+def test_value_validation_and_splitting_match_the_reference(value: bytes) -> None:
     assert native.split_list(value) == pure.split_list(value)
     assert native.is_token(value) == pure.is_token(value)
-    assert native.is_field_value(value) == pure.is_field_value(value)
+    assert native.is_header_value(value) == pure.is_field_value(value)

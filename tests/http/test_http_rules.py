@@ -13,7 +13,7 @@ from neuro.cache import (
     Freshen,
     OriginResponse,
     PassThrough,
-    Refuse,
+    Reject,
     Revalidate,
     Serve,
     SharedCachePolicy,
@@ -24,7 +24,7 @@ from neuro.cache import (
     plan_response,
 )
 from neuro.cache.key import variant_suffix
-from neuro.errors import HttpSyntaxError, InvalidFieldError
+from neuro.errors import HttpSyntaxError, InvalidHeaderError
 from neuro.http.caching.cache_control import (
     DELTA_SECONDS_MAX,
     parse_cache_control,
@@ -36,7 +36,7 @@ from neuro.http.caching.invalidation import same_origin_uri
 from neuro.http.caching.vary import is_match, parse_vary, selecting_values
 from neuro.http.content.ranges import Span, parse_content_range
 from neuro.http.dates import format_date, parse_date_s
-from neuro.http.headers import Fields, is_token, split_list
+from neuro.http.headers import Headers, is_token, split_list
 from neuro.http.proxying.forwarding import Hop, is_loop, origin_request_fields
 from neuro.http.structured_fields import Item, parse_dictionary, parse_list, serialize_string
 from tests.ranges import parse_range
@@ -64,7 +64,7 @@ names = st.sampled_from(
         b"Location", b"Via", b"CDN-Loop", b"X-Forwarded-For",
     ]
 )  # fmt: skip
-fields_of = st.lists(st.tuples(names, values), max_size=8).map(Fields)
+fields_of = st.lists(st.tuples(names, values), max_size=8).map(Headers)
 requests = st.builds(
     CacheRequest,
     st.sampled_from([b"GET", b"GET", b"GET", b"HEAD", b"POST"]),
@@ -94,24 +94,28 @@ def test_a_written_date_is_read_back(moment_s: int) -> None:
 
 @given(st.binary(max_size=60))
 def test_arbitrary_bytes_never_break_the_parsers(data: bytes) -> None:
-    fields = Fields(((b"Cache-Control", data), (b"Vary", data), (b"Age", data), (b"Expires", data)))
-    freshness = apply_terms(describe_terms(200, fields, NOW_S), read_moments(fields, NOW_S, NOW_S))
+    headers = Headers(
+        ((b"Cache-Control", data), (b"Vary", data), (b"Age", data), (b"Expires", data))
+    )
+    freshness = apply_terms(
+        describe_terms(200, headers, NOW_S), read_moments(headers, NOW_S, NOW_S)
+    )
     assert freshness.lifetime_s >= 0
     parse_date_s(data, NOW_S)
-    parse_vary(fields)
+    parse_vary(headers)
     parse_content_range(data)
     same_origin_uri(b"http://h/x", data)
-    is_loop(Fields(((b"Via", data), (b"CDN-Loop", data))), b"nc")
+    is_loop(Headers(((b"Via", data), (b"CDN-Loop", data))), b"nc")
     for parse in (parse_dictionary, parse_list):
         try:
             parse(data)
         except HttpSyntaxError:
             continue
     try:
-        block = Fields.from_bytes(data)
-    except InvalidFieldError:
+        block = Headers.from_bytes(data)
+    except InvalidHeaderError:
         return
-    assert Fields.from_bytes(block.to_bytes()) == block
+    assert Headers.from_bytes(block.to_bytes()) == block
 
 
 @given(st.binary(max_size=60))
@@ -127,7 +131,7 @@ def test_members_of_a_list_hold_no_outer_blanks_and_are_not_empty(data: bytes) -
 )
 def test_directives_survive_formatting(members: list[tuple[str, int]]) -> None:
     text = ", ".join(f"{name}={value}" for name, value in members).encode()
-    parsed = parse_cache_control(Fields(((b"Cache-Control", text),)))
+    parsed = parse_cache_control(Headers(((b"Cache-Control", text),)))
     assert [(m.name.decode(), int(m.argument or b"")) for m in parsed.members] == members
 
 
@@ -137,7 +141,7 @@ def test_a_restriction_between_commas_is_never_lost(
 ) -> None:
     # Unless a complete quoted string holds it, the directive must be seen, whatever surrounds it.
     text = before.replace(b'"', b"'") + b"," + name + b"," + after
-    assert name in parse_cache_control(Fields(((b"Cache-Control", text),)))
+    assert name in parse_cache_control(Headers(((b"Cache-Control", text),)))
 
 
 @given(st.integers(0, 10**30))
@@ -171,9 +175,9 @@ def test_a_span_lies_within_the_representation(ranges: bytes, total: int) -> Non
 
 
 @given(fields_of)
-def test_equal_requests_always_choose_the_same_variant(request: Fields) -> None:
+def test_equal_requests_always_choose_the_same_variant(request: Headers) -> None:
     chosen = (b"a", b"accept-encoding", b"b")
-    assert is_match(chosen, selecting_values(chosen, request), Fields(iter(request)))
+    assert is_match(chosen, selecting_values(chosen, request), Headers(iter(request)))
 
 
 @given(st.lists(st.one_of(st.none(), st.binary(max_size=6)), min_size=2, max_size=2, unique=False),
@@ -185,7 +189,7 @@ def test_variant_suffixes_are_injective(one: list[bytes | None], other: list[byt
 
 
 @given(fields_of)
-def test_the_origin_never_sees_two_hosts_or_a_clients_claim(request: Fields) -> None:
+def test_the_origin_never_sees_two_hosts_or_a_clients_claim(request: Headers) -> None:
     result = origin_request_fields(request, Hop(b"nc", b"192.0.2.1", b"http", b"h"))
     for name, value in (
         (b"host", b"h"),
@@ -197,7 +201,7 @@ def test_the_origin_never_sees_two_hosts_or_a_clients_claim(request: Fields) -> 
 
 
 @given(st.binary(max_size=80))
-def test_arbitrary_meta_is_refused_or_read(data: bytes) -> None:
+def test_arbitrary_meta_is_rejected_or_read(data: bytes) -> None:
     try:
         meta = EntryMeta.from_bytes(data)
     except EntryMalformed:
@@ -209,12 +213,12 @@ def _must_not_be_stored(method: bytes, response: OriginResponse) -> bool:
     """Naive, stricter reference for a few absolute rules. It handles only plain syntax."""
     if b"cdn-cache-control" in response.fields:
         return False
-    words = {
+    args = {
         value.strip()
         for line in response.fields.get_all(b"cache-control")
         for value in line.split(b",")
     }
-    return bool(words & {b"no-store", b"private"}) or method != b"GET"
+    return bool(args & {b"no-store", b"private"}) or method != b"GET"
 
 
 @given(requests, responses, requests, responses, policies, st.integers(0, 200))
@@ -227,8 +231,8 @@ def test_any_life_of_a_request_keeps_the_absolute_rules(
     later_s: int,
 ) -> None:
     plan = plan_request(first, None, NOW_S, policy)
-    if isinstance(plan, Refuse | Serve):
-        assert isinstance(plan, Refuse)
+    if isinstance(plan, Reject | Serve):
+        assert isinstance(plan, Reject)
         return
     result = plan_response(first, stored_response, plan, NOW_S, NOW_S, policy, nonce=1)
     if not isinstance(result, StorePlan):
@@ -245,7 +249,7 @@ def test_any_life_of_a_request_keeps_the_absolute_rules(
 def _check_reuse(
     request: CacheRequest,
     stored: StoredResponse,
-    answer: OriginResponse,
+    response: OriginResponse,
     now_s: int,
     policy: SharedCachePolicy,
 ) -> None:
@@ -259,10 +263,10 @@ def _check_reuse(
     failed = on_origin_failure(request, stored, now_s, policy)
     if isinstance(failed, Serve) and not stored.is_fresh(now_s):
         assert stored.meta.may_serve_stale
-    if isinstance(plan, Refuse):
+    if isinstance(plan, Reject):
         return
     assert isinstance(plan, Fetch | Revalidate | PassThrough)
-    result = plan_response(request, answer, plan, now_s, now_s, policy, nonce=2)
+    result = plan_response(request, response, plan, now_s, now_s, policy, nonce=2)
     if isinstance(result, Freshen):
         assert result.stored.key == stored.key
         assert result.stored.fields.get_all(b"etag") == stored.fields.get_all(b"etag")

@@ -15,15 +15,15 @@ from neuro.http.caching.freshness import (
     read_moments,
 )
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 NOW_S = 1_700_000_000
 
 
 def freshness(*lines: tuple[str, str], status: int = 200, **options: Any) -> Freshness:
-    fields = Fields((name.encode(), value.encode()) for name, value in lines)
-    moments = read_moments(fields, options.pop("request_time_s", NOW_S), NOW_S)
-    return apply_terms(describe_terms(status, fields, NOW_S, **options), moments)
+    headers = Headers((name.encode(), value.encode()) for name, value in lines)
+    moments = read_moments(headers, options.pop("request_time_s", NOW_S), NOW_S)
+    return apply_terms(describe_terms(status, headers, NOW_S, **options), moments)
 
 
 def date(offset_s: int) -> str:
@@ -146,14 +146,14 @@ def test_4_2_3_age_value_adds_to_the_age() -> None:
 
 
 def test_4_2_3_corrected_age_adds_the_delay_of_the_exchange() -> None:
-    fields = Fields(((b"Age", b"10"),))
-    assert read_moments(fields, NOW_S - 5, NOW_S).initial_age_s == 15
+    headers = Headers(((b"Age", b"10"),))
+    assert read_moments(headers, NOW_S - 5, NOW_S).initial_age_s == 15
 
 
 def test_4_2_3_the_larger_of_apparent_and_corrected_age_counts() -> None:
-    slow = Fields(((b"Age", b"5"), (b"Date", format_date(NOW_S - 12))))
+    slow = Headers(((b"Age", b"5"), (b"Date", format_date(NOW_S - 12))))
     assert read_moments(slow, NOW_S, NOW_S).initial_age_s == 12
-    fast = Fields(((b"Age", b"5"), (b"Date", format_date(NOW_S + 100))))
+    fast = Headers(((b"Age", b"5"), (b"Date", format_date(NOW_S + 100))))
     assert read_moments(fast, NOW_S, NOW_S).initial_age_s == 5
 
 
@@ -165,7 +165,7 @@ def test_4_2_3_a_date_of_a_clock_that_is_not_synchronized_makes_nothing_older(of
 
 
 def test_4_2_3_a_clock_that_runs_backwards_gives_no_negative_delay() -> None:
-    assert read_moments(Fields(), NOW_S + 9, NOW_S).initial_age_s == 0
+    assert read_moments(Headers(), NOW_S + 9, NOW_S).initial_age_s == 0
 
 
 def test_4_2_3_resident_time_adds_to_the_age() -> None:
@@ -186,7 +186,7 @@ def test_5_1_the_first_member_of_age_counts_and_an_invalid_one_is_ignored(
     lines = [("Age", value) for value in values]
     result = freshness(("Cache-Control", "max-age=3600"), *lines)
     assert (result.lifetime_s, result.age_s(NOW_S)) == (3600, expected)
-    assert parse_age_s(Fields((b"Age", value.encode()) for value in values)) == expected
+    assert parse_age_s(Headers((b"Age", value.encode()) for value in values)) == expected
 
 
 def test_4_2_2_no_heuristic_and_no_default_unless_the_policy_says_so() -> None:

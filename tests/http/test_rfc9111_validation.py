@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.http.caching.invalidation import same_origin_uri, spoiled_uris
+from neuro.http.caching.invalidation import invalidated_uris, same_origin_uri
 from neuro.http.caching.validation import (
     is_not_modified,
     matches_head,
@@ -17,14 +17,14 @@ from neuro.http.caching.validation import (
 from neuro.http.caching.vary import is_match, parse_vary, selecting_values
 from neuro.http.content.ranges import Span, Unsatisfiable, if_range_holds, select_span
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from tests.ranges import parse_range
 
 NOW_S = 1_700_000_000
 
 
-def make(*lines: tuple[str, str]) -> Fields:
-    return Fields((name.encode("latin-1"), value.encode("latin-1")) for name, value in lines)
+def make(*lines: tuple[str, str]) -> Headers:
+    return Headers((name.encode("latin-1"), value.encode("latin-1")) for name, value in lines)
 
 
 def date(offset_s: int) -> str:
@@ -108,7 +108,7 @@ def test_9110_15_4_5_a_304_carries_etag_but_no_representation_metadata() -> None
 
 
 @pytest.mark.parametrize(
-    ("stored", "answer", "expected"),
+    ("stored", "response", "expected"),
     [
         ([("ETag", '"a"')], [("ETag", '"a"')], True),
         ([("ETag", '"a"')], [("ETag", '"b"')], False),
@@ -135,12 +135,12 @@ def test_9110_15_4_5_a_304_carries_etag_but_no_representation_metadata() -> None
     ],
 )
 def test_4_3_4_a_304_updates_only_what_its_validators_identify(
-    stored: list[tuple[str, str]], answer: list[tuple[str, str]], expected: bool
+    stored: list[tuple[str, str]], response: list[tuple[str, str]], expected: bool
 ) -> None:
-    assert select_for_update(make(*stored), make(*answer), NOW_S).is_selected is expected
+    assert select_for_update(make(*stored), make(*response), NOW_S).is_selected is expected
 
 
-def test_3_2_each_field_of_the_update_replaces_all_lines_of_its_name() -> None:
+def test_3_2_each_header_of_the_update_replaces_all_lines_of_its_name() -> None:
     stored = make(("A", "1"), ("A", "2"), ("B", "1"), ("Age", "5"))
     update = make(("a", "3"), ("C", "4"), ("Age", "9"))
     assert merge_fields(stored, update) == make(("a", "3"), ("B", "1"), ("C", "4"))
@@ -149,16 +149,16 @@ def test_3_2_each_field_of_the_update_replaces_all_lines_of_its_name() -> None:
 @pytest.mark.parametrize(
     "name", ["Content-Encoding", "Content-Length", "Content-MD5", "Content-Range", "ETag"]
 )
-def test_3_2_fields_that_describe_the_stored_bytes_stay(name: str) -> None:
+def test_3_2_headers_that_describe_the_stored_bytes_stay(name: str) -> None:
     assert merge_fields(make((name, "old")), make((name, "new"))) == make((name, "old"))
 
 
 @pytest.mark.parametrize("name", ["Content-Type", "Cache-Control", "Expires", "X-Frame-Options"])
-def test_3_2_other_fields_are_updated(name: str) -> None:
+def test_3_2_other_headers_are_updated(name: str) -> None:
     assert merge_fields(make((name, "old")), make((name, "new"))) == make((name, "new"))
 
 
-def test_3_2_fields_that_may_not_be_stored_are_not_added() -> None:
+def test_3_2_headers_that_may_not_be_stored_are_not_added() -> None:
     update = make(("Connection", "X"), ("X", "1"), ("Cache-Control", 'no-cache="y"'), ("Y", "1"))
     assert merge_fields(make(("Y", "0")), update) == make(("Cache-Control", 'no-cache="y"'))
 
@@ -188,7 +188,7 @@ def test_4_3_5_a_head_response_updates_only_what_it_describes() -> None:
         ([("Foo", "a")], [("Foo", "A")], False),
     ],
 )
-def test_4_1_selecting_fields_must_match_after_normalising(
+def test_4_1_selecting_headers_must_match_after_normalising(
     one: list[tuple[str, str]], other: list[tuple[str, str]], expected: bool
 ) -> None:
     names = parse_vary(make(("Vary", "foo"))) or ()
@@ -214,7 +214,7 @@ def test_4_1_selecting_fields_must_match_after_normalising(
         ("Accept-Language", "en, de;q=0", "en", False),
     ],
 )
-def test_4_1_known_fields_are_normalised_by_their_meaning(
+def test_4_1_known_headers_are_normalised_by_their_meaning(
     name: str, one: str, other: str, expected: bool
 ) -> None:
     names = (name.lower().encode(),)
@@ -229,7 +229,7 @@ def test_9110_12_5_5_vary_is_a_list_over_lines_without_case() -> None:
 @pytest.mark.parametrize("method", [b"POST", b"PUT", b"DELETE", b"M-SEARCH"])
 def test_4_4_unsafe_methods_invalidate_the_target_and_same_origin_locations(method: bytes) -> None:
     response = make(("Location", "/a?b#c"), ("Content-Location", "http://h:80/d"))
-    uris = spoiled_uris(method, b"http://h/x/y", 201, response)
+    uris = invalidated_uris(method, b"http://h/x/y", 201, response)
     assert uris == [b"http://h/x/y", b"http://h/a?b", b"http://h/d"]
 
 
@@ -238,7 +238,7 @@ def test_4_4_unsafe_methods_invalidate_the_target_and_same_origin_locations(meth
     [(b"GET", 200), (b"HEAD", 200), (b"OPTIONS", 200), (b"POST", 500), (b"POST", 404)],
 )
 def test_4_4_safe_methods_and_errors_invalidate_nothing(method: bytes, status: int) -> None:
-    assert spoiled_uris(method, b"http://h/x", status, make(("Location", "/y"))) == []
+    assert invalidated_uris(method, b"http://h/x", status, make(("Location", "/y"))) == []
 
 
 @pytest.mark.parametrize(

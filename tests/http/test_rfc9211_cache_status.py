@@ -33,7 +33,7 @@ def test_2_2_fwd_is_one_of_the_registered_tokens(reason: bytes) -> None:
     assert read(CacheStatus(forward=reason)) == {"fwd": Token(reason.decode())}
 
 
-def test_2_3_fwd_status_is_an_integer_and_only_beside_fwd() -> None:
+def test_2_3_fwd_status_is_an_integer_and_only_alongside_fwd() -> None:
     assert read(CacheStatus(forward=b"miss", forward_status=304))["fwd-status"] == 304
     assert "fwd-status" not in read(CacheStatus(is_hit=True, forward_status=304))
 
@@ -43,7 +43,7 @@ def test_2_4_ttl_is_an_integer_and_negative_when_stale(ttl_s: int) -> None:
     assert read(CacheStatus(is_hit=True, ttl_s=ttl_s))["ttl"] == ttl_s
 
 
-def test_2_5_and_2_6_stored_and_collapsed_only_mean_something_beside_fwd() -> None:
+def test_2_5_and_2_6_stored_and_collapsed_only_mean_something_alongside_fwd() -> None:
     forwarded = read(CacheStatus(forward=b"miss", is_stored=True, is_collapsed=True))
     assert (forwarded["stored"], forwarded["collapsed"]) == (True, True)
     assert read(CacheStatus(is_hit=True, is_stored=True, is_collapsed=True)) == {"hit": True}

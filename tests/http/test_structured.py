@@ -59,7 +59,7 @@ def test_an_empty_dictionary_is_valid() -> None:
         b"a;=1", b"a;;b", b"\ta=1", b"a\x00",
     ],
 )  # fmt: skip
-def test_one_fault_makes_the_whole_invalid(value: bytes) -> None:
+def test_one_syntax_error_invalidates_the_whole_value(value: bytes) -> None:
     with pytest.raises(HttpSyntaxError):
         parse_dictionary(value)
 

@@ -45,31 +45,31 @@ def find_commands(document: Path) -> Iterator[tuple[list[str], bool]]:
         for line in block.replace("\\\n", "").splitlines():
             pending += f"{line}\n"
             with contextlib.suppress(ValueError):  # A quoted string continues on the next line.
-                yield from ((words, False) for words in _split(pending))
+                yield from ((args, False) for args in _split(pending))
                 pending = ""
         assert not pending, pending
     for call in INLINE.findall(text):
-        yield from ((words, True) for words in _split(call))
+        yield from ((args, True) for args in _split(call))
 
 
 def _split(line: str) -> list[list[str]]:
     reader = shlex.shlex(re.sub(r"\$\w+", "1", line), posix=True, punctuation_chars=True)
     reader.whitespace_split = True
-    calls, words = list[list[str]](), list[str]()
+    calls, args = list[list[str]](), list[str]()
     for word in [*reader, ";"]:
         if word not in SHELL:
-            words.append(word)
+            args.append(word)
             continue
-        while words and BEFORE.fullmatch(words[0]):
-            del words[0]
-        is_ours = len(words) > 1 and PROGRAM.fullmatch(words[0]) is not None
-        if is_ours and not any("..." in known for known in words):
-            calls.append(words[1:])
-        words = []
+        while args and BEFORE.fullmatch(args[0]):
+            del args[0]
+        is_ours = len(args) > 1 and PROGRAM.fullmatch(args[0]) is not None
+        if is_ours and not any("..." in known for known in args):
+            calls.append(args[1:])
+        args = []
     return calls
 
 
-def check(words: list[str]) -> None:
+def check(args: list[str]) -> None:
     """Parse a command as the program does, without running it.
 
     Raises:
@@ -77,11 +77,11 @@ def check(words: list[str]) -> None:
         typer.Exit: The parser has printed the help or an error.
         UnitError: A value is invalid.
     """
-    if words[0].startswith("-"):
+    if args[0].startswith("-"):
         return
-    ctx = parse_context(words)
-    if words[0] == "serve" or ctx.ignore_unknown_options:
-        flags, _, _ = read_flags(words[1:] if words[0] == "serve" else ctx.args)
+    ctx = parse_context(args)
+    if args[0] == "serve" or ctx.ignore_unknown_options:
+        flags, _, _ = read_flags(args[1:] if args[0] == "serve" else ctx.args)
         for option in OPTIONS:
             text = flags.get(option.flag)
             if text is not None and not re.fullmatch(r"[A-Z_,]+", text):
@@ -90,19 +90,19 @@ def check(words: list[str]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
-def test_the_program_takes_every_command(
+def test_every_documented_command_parses(
     document: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     wrong = []
-    for words, is_named_only in find_commands(document):
+    for args, is_named_only in find_commands(document):
         try:
-            check(words)
+            check(args)
         except typer.Exit:
             if (said := capsys.readouterr().err).startswith("error:"):
-                wrong.append(f"{' '.join(words)}: {said.splitlines()[0]}")
+                wrong.append(f"{' '.join(args)}: {said.splitlines()[0]}")
         except typer.TyperException as error:
             if not (is_named_only and error.format_message().startswith("Missing")):
-                wrong.append(f"{' '.join(words)}: {error.format_message()}")
+                wrong.append(f"{' '.join(args)}: {error.format_message()}")
         except (AssertionError, ValueError) as error:
-            wrong.append(f"{' '.join(words)}: {error}")
+            wrong.append(f"{' '.join(args)}: {error}")
     assert not wrong

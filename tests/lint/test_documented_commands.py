@@ -65,27 +65,27 @@ done
 def list_commands() -> list[list[str]]:
     """Return each command once, in document order, except that the CA is created first."""
     found = {
-        " ".join(words): words
+        " ".join(args): args
         for document in DOCUMENTS
         if document != CLI_REFERENCE
-        for words, is_named_only in find_commands(document)
-        if words[0] == "ctl" and not is_named_only
+        for args, is_named_only in find_commands(document)
+        if args[0] == "ctl" and not is_named_only
     }
     left_out = tuple(f"{start} " for start in LEFT_OUT)
-    commands = [words for text, words in found.items() if not f"{text} ".startswith(left_out)]
-    return sorted(commands, key=lambda words: words[1:3] not in (["ca", "init"], ["ca", "issue"]))
+    commands = [args for text, args in found.items() if not f"{text} ".startswith(left_out)]
+    return sorted(commands, key=lambda args: args[1:3] not in (["ca", "init"], ["ca", "issue"]))
 
 
-def carry_out(words: list[str]) -> tuple[int, str]:
+def run_command(args: list[str]) -> tuple[int, str]:
     """Run a command, and return its exit code and error output."""
-    sys.stdin = io.TextIOWrapper(io.BytesIO(INPUTS.get(" ".join(words), "").encode()))
+    sys.stdin = io.TextIOWrapper(io.BytesIO(INPUTS.get(" ".join(args), "").encode()))
     said = io.StringIO()
     with (
         contextlib.redirect_stdout(io.TextIOWrapper(io.BytesIO())),
         contextlib.redirect_stderr(said),
     ):
         try:
-            code = main(words)
+            code = main(args)
         except SystemExit as ended:
             code = int(ended.code or 0)
     return code, said.getvalue()
@@ -93,7 +93,7 @@ def carry_out(words: list[str]) -> tuple[int, str]:
 
 @pytest.mark.slow
 @pytest.mark.needs("ip")
-def test_what_the_documents_show_works(tmp_path: Path) -> None:
+def test_documented_commands_succeed(tmp_path: Path) -> None:
     """Runs in its own network namespace, so that the node can use the documented ports."""
     if os.geteuid() != 0:
         pytest.skip("only root can make a network")
@@ -121,4 +121,4 @@ def test_what_the_documents_show_works(tmp_path: Path) -> None:
 
 
 if __name__ == "__main__":
-    print(json.dumps({" ".join(words): carry_out(words) for words in list_commands()}))
+    print(json.dumps({" ".join(words): run_command(words) for words in list_commands()}))

@@ -41,7 +41,7 @@ def test_relative_links_resolve() -> None:
     assert not broken
 
 
-def test_maps_name_what_is_there() -> None:
+def test_architecture_maps_name_existing_files() -> None:
     """A bare file name is relative to the directory of the previously named file."""
     missing = []
     for name in MAPS:
@@ -54,7 +54,7 @@ def test_maps_name_what_is_there() -> None:
     assert not missing
 
 
-def test_each_attack_names_tests_that_are_there() -> None:
+def test_each_attack_names_existing_tests() -> None:
     page = (ROOT / "docs/development/internals/edge-scenarios.md").read_text()
     rows = re.findall(r"^\| (\d+) \|.*\|(.*)\|$", page, re.MULTILINE)
     assert [int(line) for line, _ in rows] == list(range(1, ATTACK_COUNT + 1))
@@ -65,7 +65,7 @@ def test_each_attack_names_tests_that_are_there() -> None:
             assert f"def {test}(" in (ROOT / file).read_text(), f"line {line}: {test}"
 
 
-def test_make_verbs_in_documents_exist() -> None:
+def test_documented_make_targets_exist() -> None:
     verbs = set(re.findall(r"^([a-z]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     unknown = {
         f"{name_of(document)}: make {verb}"

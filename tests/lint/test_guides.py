@@ -29,7 +29,7 @@ for attempt in $(seq 600); do neurocache ctl health >/dev/null 2>&1 && break; sl
 
 @pytest.mark.slow
 @pytest.mark.needs("ip", "curl")
-def test_the_page_before_my_site_works_when_pasted(tmp_path: Path) -> None:
+def test_quickstart_works_when_pasted(tmp_path: Path) -> None:
     """Runs in its own network namespace, because the guide's ports may be in use on this host."""
     if os.geteuid() != 0:
         pytest.skip("only root can make a network")

@@ -19,7 +19,7 @@ from tests.programs import environment_program
 NEURO = ROOT / "neuro"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
-PLACES = {
+ALLOWED_IMPORTERS = {
     "neuro._core": {"native.py", "framing.py"},
     "onnxruntime": {"prefetch/predictors/onnx_inference.py"},
     "prometheus_client": {
@@ -100,12 +100,12 @@ def test_every_module_has_a_layer() -> None:
     assert present - {"__init__"} <= layered
 
 
-def test_packages_are_imported_only_in_their_places() -> None:
+def test_packages_are_imported_only_where_allowed() -> None:
     strays = []
     for file, names in PRODUCT.items():
         place = str(file.relative_to(NEURO))
-        for package, places in PLACES.items():
-            allowed = place in places or place.split("/", maxsplit=1)[0] in places
+        for package, slots in ALLOWED_IMPORTERS.items():
+            allowed = place in slots or place.split("/", maxsplit=1)[0] in slots
             if not allowed and any(is_within(name, package) for name in names):
                 strays.append(f"{name_of(file)} imports {package}")
     assert not strays

@@ -43,7 +43,7 @@ print("modules", *sys.modules)
 
 
 @pytest.mark.parametrize(
-    ("words", "needed"),
+    ("args", "needed"),
     [
         (["ctl", "health", "--admin", "127.0.0.1:1"], HTTP_CLIENT),
         (["ctl", "status", "--admin", "127.0.0.1:1"], HTTP_CLIENT),
@@ -54,9 +54,9 @@ print("modules", *sys.modules)
         (["--version"], set()),
     ],
 )
-def test_a_light_command_loads_nothing_heavy(words: list[str], needed: set[str]) -> None:
+def test_a_light_command_loads_nothing_heavy(args: list[str], needed: set[str]) -> None:
     result = subprocess.run(
-        [sys.executable, "-c", PROGRAM, *words], capture_output=True, text=True, check=True
+        [sys.executable, "-c", PROGRAM, *args], capture_output=True, text=True, check=True
     )
     loaded = result.stdout.splitlines()[-1].split()
     assert loaded[0] == "modules"

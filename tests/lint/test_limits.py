@@ -56,7 +56,7 @@ def test_function_lengths_are_measured(
     assert [(item.name, item.line_count) for item in functions(file)] == expected
 
 
-def test_every_python_file_says_what_it_owns() -> None:
+def test_every_python_file_has_a_module_docstring() -> None:
     silent = [
         name_of(file)
         for file in sources(".py")

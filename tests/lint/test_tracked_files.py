@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 from neuro.testbed import free_ports as ports
-from neuro.testbed.free_ports import PORT_MIN, find_gap, reserve_port, reserve_ports
+from neuro.testbed.free_ports import PORT_MIN, choose_port_range, reserve_port, reserve_ports
 from tests.lint.repository import ROOT, name_of, tracked_files
 
 MACHINE = re.compile(
@@ -56,12 +56,12 @@ def test_scripts_start_with_an_interpreter_and_may_run() -> None:
 
 
 def test_ports_lie_outside_the_range_that_the_kernel_gives_away() -> None:
-    assert find_gap(32_768, 60_999) == range(PORT_MIN, 32_768)
-    assert find_gap(1_024, 60_999) == range(61_000, 65_536)
-    assert find_gap(9_000, 9_999) == range(PORT_MIN, 65_536)
-    assert find_gap(1_024, 65_535) == range(PORT_MIN, 65_536)
+    assert choose_port_range(32_768, 60_999) == range(PORT_MIN, 32_768)
+    assert choose_port_range(1_024, 60_999) == range(61_000, 65_536)
+    assert choose_port_range(9_000, 9_999) == range(PORT_MIN, 65_536)
+    assert choose_port_range(1_024, 65_535) == range(PORT_MIN, 65_536)
     first, last = Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()
-    assert reserve_port() in find_gap(int(first), int(last))
+    assert reserve_port() in choose_port_range(int(first), int(last))
 
 
 def test_processes_that_choose_at_the_same_time_choose_different_ports() -> None:

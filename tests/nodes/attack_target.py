@@ -36,7 +36,7 @@ class Target:
         """Open a raw connection to the edge."""
         return Client(self.node.edge.port)
 
-    def ask(self, data: bytes, *, is_head: bool = False) -> Response:
+    def send_raw(self, data: bytes, *, is_head: bool = False) -> Response:
         """Send raw bytes on a new connection and return the response."""
         client = self.client()
         try:
@@ -50,7 +50,7 @@ class Target:
     ) -> Response:
         """Send a plain request on a new connection."""
         head = method + b" " + path + b" HTTP/1.1\r\n" + host
-        return self.ask(
+        return self.send_raw(
             head + b"".join(line + b"\r\n" for line in lines) + b"\r\n", is_head=method == b"HEAD"
         )
 
@@ -73,7 +73,7 @@ class Target:
         size += sum(len(name) + 2 + len(value) + 2 for name, value in fence.lines)
         assert self.origin.byte_count - before == size, "bytes of the attack reached the origin"
 
-    def assert_refused(self, data: bytes, *statuses: int) -> None:
+    def assert_rejected(self, data: bytes, *statuses: int) -> None:
         """Assert that `data` gets one complete error response and a closed connection.
 
         Nothing may reach the origin, although a valid request is pipelined after it.
@@ -107,7 +107,7 @@ def _target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
 @pytest.fixture
 def target(_target: Target) -> Iterator[Target]:
     """Yield the shared node, and check afterwards that it is still healthy."""
-    _target.origin.answers.clear()
+    _target.origin.responses.clear()
     yield _target
     assert _target.node.process.poll() is None, "the node has died"
     assert _target.origin.faults == []
@@ -120,10 +120,10 @@ def start_target(tmp_path: Path) -> Callable[..., contextlib.AbstractContextMana
     """Return a factory for attacks that need a node with custom options."""
 
     @contextlib.contextmanager
-    def start(*words: str) -> Iterator[Target]:
+    def start(*args: str) -> Iterator[Target]:
         with (
             RecordingOrigin() as origin,
-            served(tmp_path, "--origin", origin.url, *OBJECTS_ON_ALL_HOSTS, *words) as node,
+            served(tmp_path, "--origin", origin.url, *OBJECTS_ON_ALL_HOSTS, *args) as node,
         ):
             yield Target(node, origin)
             assert origin.faults == []

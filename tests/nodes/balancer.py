@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from neuro.testbed.http_client import ask, ask_document
+from neuro.testbed.http_client import fetch, fetch_json
 from neuro.testbed.origin import make_body
 from neuro.testbed.state import NodeState
 
@@ -43,10 +43,10 @@ class Page:
 
 
 @dataclass
-class Seen:
+class LoadResults:
     """Results of all clients."""
 
-    answered: Counter[int] = field(default_factory=Counter)
+    served: Counter[int] = field(default_factory=Counter)
     hits: Counter[int] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
     longest_s: float = 0.0
@@ -61,10 +61,10 @@ class Balancer:
         self._stop = threading.Event()
         self._turn = itertools.count()
         self.ready: tuple[int, ...] = tuple(self._nodes)
-        self.seen = Seen()
+        self.seen = LoadResults()
 
     @contextlib.contextmanager
-    def running(self, client_count: int) -> Iterator[Seen]:
+    def running(self, client_count: int) -> Iterator[LoadResults]:
         """Generate load until the block ends."""
         threads = [threading.Thread(target=self._probe)]
         threads += [threading.Thread(target=self._work) for _ in range(client_count)]
@@ -80,7 +80,7 @@ class Balancer:
     def _probe(self) -> None:
         while not self._stop.wait(PROBE_S):
             documents = {
-                node.id: ask_document(node.admin, "/readyz") for node in self._nodes.values()
+                node.id: fetch_json(node.admin, "/readyz") for node in self._nodes.values()
             }
             self.ready = tuple(
                 node for node, found in documents.items() if found is not None and found["ready"]
@@ -102,30 +102,30 @@ class Balancer:
                 connections[node] = http.client.HTTPConnection(
                     "127.0.0.1", self._nodes[node].edge, timeout=TIMEOUT_S
                 )
-            if not self._ask(node, connections[node], self._next_page()):
+            if not self._send_request(node, connections[node], self._next_page()):
                 connections.pop(node).close()
         for connection in connections.values():
             connection.close()
 
-    def _ask(self, node: int, connection: http.client.HTTPConnection, page: Page) -> bool:
+    def _send_request(self, node: int, connection: http.client.HTTPConnection, page: Page) -> bool:
         started_s = time.monotonic()
         try:
             connection.request("GET", page.target, headers={"Host": HOST})
-            answer = connection.getresponse()
-            body = answer.read()
+            response = connection.getresponse()
+            body = response.read()
         except (OSError, http.client.HTTPException) as error:
             self.seen.failures.append(f"node {node}, {page.target}: {error!r}")
             return False
         took_s = time.monotonic() - started_s
         self.seen.longest_s = max(self.seen.longest_s, took_s)
-        self.seen.answered[node] += 1
-        self.seen.hits[node] += "; hit" in (answer.getheader("Cache-Status") or "")
-        if not page.is_right(answer.status, body):
-            told = f"node {node}, {page.target}: {answer.status}, {len(body)} bytes"
+        self.seen.served[node] += 1
+        self.seen.hits[node] += "; hit" in (response.getheader("Cache-Status") or "")
+        if not page.is_right(response.status, body):
+            told = f"node {node}, {page.target}: {response.status}, {len(body)} bytes"
             self.seen.failures.append(told)
         return True
 
 
 def is_hit(node: NodeState, page: Page) -> bool:
     """Request an object from a node and return whether it was a hit."""
-    return ask(node.edge, page.target, fields={"Host": HOST}).is_hit
+    return fetch(node.edge, page.target, headers={"Host": HOST}).is_hit

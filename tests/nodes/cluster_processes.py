@@ -21,7 +21,7 @@ from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.cluster.protocol.errors import ClientError
 from neuro.testbed.fault_proxy import Relay
-from tests.nodes.failure_report import describe_group, find_ended
+from tests.nodes.failure_report import describe_cluster, find_ended
 from tests.nodes.node_process import clean_environment
 from tests.ports import reserve_port
 
@@ -30,7 +30,7 @@ DEADLINE_S = 60.0
 """Three interpreters start within 30 s on two busy cores. An early exit is detected at once."""
 
 
-class Group:
+class ProcessCluster:
     """The processes of one cluster."""
 
     def __init__(self, directory: Path, transport: str, *, is_tls: bool) -> None:
@@ -40,7 +40,7 @@ class Group:
         self.client_tls: TlsFiles | None = None
         if is_tls:
             authority = directory / "ca"
-            ca.init_authority(authority)
+            ca.init_ca(authority)
             self._tls = {node: ca.issue_node(authority, node) for node in (*NODES, 4)}
             self.client_tls = ca.issue_client(authority, "test")
         self.raft_ports = {node: reserve_port() for node in (*NODES, 4)}
@@ -58,30 +58,30 @@ class Group:
         for node in NODES:
             self.spawn(node)
 
-    def spawn(self, node: int, *, is_joining: bool = False, is_alone: bool = False) -> None:
+    def spawn(self, node: int, *, is_joining: bool = False, is_standalone: bool = False) -> None:
         """Start or restart a member, or start a standalone node."""
         directory = self.directory / f"node-{node}"
         directory.mkdir(exist_ok=True)
-        founders = (node,) if is_alone else (*NODES, node) if is_joining else NODES
-        words = [
+        initial_members = (node,) if is_standalone else (*NODES, node) if is_joining else NODES
+        args = [
             *("--id", str(node), "--data", str(directory / "data"), "--memory", "8MiB"),
             *("--threads", "1", "--edge", "127.0.0.1:0", "--admin", "127.0.0.1:0"),
             *("--log-format", "json", "--raft-transport", self._transport),
-            *("--peers", self.peers_text(founders)),
+            *("--peers", self.peers_text(initial_members)),
             *("--raft-bind", f"127.0.0.1:{self.raft_ports[node]}"),
             *("--client-bind", f"127.0.0.1:{self.client_ports[node]}"),
             *("--content-bind", "127.0.0.1:0"),
         ]
         if is_joining:
-            words.append("--join")
+            args.append("--join")
         tls = self._tls.get(node)
         if tls is not None:
-            words += ["--cluster-tls-ca", str(tls.ca), "--cluster-tls-cert", str(tls.certificate)]
-            words += ["--cluster-tls-key", str(tls.key)]
+            args += ["--cluster-tls-ca", str(tls.ca), "--cluster-tls-cert", str(tls.certificate)]
+            args += ["--cluster-tls-key", str(tls.key)]
         with (directory / "log.jsonl").open("ab") as log:
             self._killed.discard(node)
             self.processes[node] = subprocess.Popen(
-                [sys.executable, "-m", "neuro.cli.main", "serve", *words],
+                [sys.executable, "-m", "neuro.cli.main", "serve", *args],
                 cwd=directory,
                 env=clean_environment(),
                 stdout=subprocess.DEVNULL,
@@ -132,7 +132,7 @@ class Group:
         statuses = {node: await self.status(node) for node in self.processes}
         raise AssertionError(
             f"no leader within {DEADLINE_S:.0f} s\n"
-            f"{describe_group(self.processes, self._logs(), statuses)}"
+            f"{describe_cluster(self.processes, self._logs(), statuses)}"
         )
 
     async def wait_until_equal(self, *nodes: int) -> None:
@@ -181,7 +181,7 @@ class Group:
         """Fail with the log of any member that exited, because bootstrap would wait for it forever."""
         ended = set(find_ended(self.processes)) - self._killed
         assert not ended, (
-            f"ended by themselves: {sorted(ended)}\n{describe_group(self.processes, self._logs())}"
+            f"ended by themselves: {sorted(ended)}\n{describe_cluster(self.processes, self._logs())}"
         )
 
     async def close(self) -> None:
@@ -194,14 +194,14 @@ class Group:
 
 
 @contextlib.asynccontextmanager
-async def running_group(
+async def running_cluster(
     directory: Path, transport: str, *, is_tls: bool = True
-) -> AsyncIterator[Group]:
+) -> AsyncIterator[ProcessCluster]:
     """Yield a three-member cluster that has a leader."""
-    group = Group(directory, transport, is_tls=is_tls)
+    cluster = ProcessCluster(directory, transport, is_tls=is_tls)
     try:
-        await group.start()
-        await group.wait_for_leader()
-        yield group
+        await cluster.start()
+        await cluster.wait_for_leader()
+        yield cluster
     finally:
-        await group.close()
+        await cluster.close()

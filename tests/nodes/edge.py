@@ -29,7 +29,7 @@ from neuro.engine.settings import (
     UpstreamTimeouts,
 )
 from neuro.native import Slab
-from neuro.peers.service import PeerContentParts
+from neuro.peers.service import PeerServiceParts
 from neuro.purge.log import LocalPurgeLog
 from neuro.server.edge import EdgeService
 from neuro.storage import ObjectStore
@@ -42,7 +42,7 @@ stall.
 """
 CHECK_EVERY = int(os.environ.get("NEUROCACHE_EDGE_FAST_PATH") != "false")
 """Shadow-check every fast-path miss. With 0, Python fetches everything."""
-Answer = Callable[["OriginRequest"], Awaitable[None]]
+Handler = Callable[["OriginRequest"], Awaitable[None]]
 
 
 @dataclass
@@ -62,7 +62,7 @@ class OriginRequest:
         self.writer.write(data)
         await self.writer.drain()
 
-    async def answer(self, body: bytes = b"", *lines: bytes, status: bytes = b"200 OK") -> None:
+    async def respond(self, body: bytes = b"", *lines: bytes, status: bytes = b"200 OK") -> None:
         head = b"".join(line + b"\r\n" for line in lines)
         length = b"Content-Length: %d\r\n\r\n" % len(body)
         data = b"" if self.method == b"HEAD" else body
@@ -87,7 +87,7 @@ class Origin:
     """A programmable origin: one coroutine for each path."""
 
     def __init__(self) -> None:
-        self.paths: dict[bytes, Answer] = {}
+        self.paths: dict[bytes, Handler] = {}
         self.counts: Counter[bytes] = Counter()
         self.requests: list[OriginRequest] = []
         self.connection_count = 0
@@ -109,17 +109,17 @@ class Origin:
         for writer in list(self._writers):
             writer.transport.abort()
 
-    def on(self, path: bytes) -> Callable[[Answer], Answer]:
-        def register(answer: Answer) -> Answer:
-            self.paths[path] = answer
-            return answer
+    def on(self, path: bytes) -> Callable[[Handler], Handler]:
+        def register(response: Handler) -> Handler:
+            self.paths[path] = response
+            return response
 
         return register
 
     def gives(self, path: bytes, body: bytes, *lines: bytes, status: bytes = b"200 OK") -> None:
         @self.on(path)
-        async def answer(request: OriginRequest) -> None:
-            await request.answer(body, *lines, status=status)
+        async def respond(request: OriginRequest) -> None:
+            await request.respond(body, *lines, status=status)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.connection_count += 1
@@ -243,21 +243,23 @@ class Edge:
     def begun_count(self) -> int:
         """Number of requests in progress, excluding slow-path requests that are still queued."""
         exchanges = self.service._bridge._exchanges.values()  # type: ignore[union-attr]
-        alone = sum(pool.alone_count for pool in self.service._pools.values())
+        alone = sum(pool.fast_path_count for pool in self.service._pools.values())
         return alone + sum(each is not None and each.task is not None for each in exchanges)
 
     def count(self, name: str) -> int:
         """Return a counter, including everything that the engine has reported so far."""
-        while self.service._bridge.take_events():  # type: ignore[union-attr]
+        while self.service._bridge.poll_events():  # type: ignore[union-attr]
             pass
         return int(self.service.stats()[name])
 
     async def connect(self, **options: Any) -> Client:
         # Tests change the membership faster than a node polls it.
-        self.service._errands.note_group()
+        self.service._fast_path.update_cluster()
         return Client(*await asyncio.open_connection("127.0.0.1", self.service.port, **options))
 
-    async def ask(self, method: bytes, target: bytes, *lines: bytes, body: bytes = b"") -> Reply:
+    async def request(
+        self, method: bytes, target: bytes, *lines: bytes, body: bytes = b""
+    ) -> Reply:
         client = await self.connect()
         try:
             client.send(method, target, lines, body)
@@ -267,7 +269,7 @@ class Edge:
             client.close()
 
     async def get(self, target: bytes, *lines: bytes) -> Reply:
-        return await self.ask(b"GET", target, *lines)
+        return await self.request(b"GET", target, *lines)
 
     async def assert_cut(self, target: bytes, *lines: bytes) -> bytes:
         """Assert that the response is aborted, and return the partial body.
@@ -291,7 +293,7 @@ async def run_edge(
     timeouts: UpstreamTimeouts | None = None,
     limits: EdgeLimits | None = None,
     object_api: ObjectApiSettings | None = None,
-    peers: PeerContentParts | None = None,
+    peers: PeerServiceParts | None = None,
     connections_max: int = 256,
     trusted_proxies: tuple[str, ...] = (),
     trusts_forwarded_host: bool = False,

@@ -19,12 +19,12 @@ DEADLINE_S = 30.0
 class EtcdServer:
     """A single-member etcd cluster whose data survives restarts."""
 
-    def __init__(self, directory: Path, *words: str, scheme: str = "http") -> None:
+    def __init__(self, directory: Path, *args: str, scheme: str = "http") -> None:
         self.port = reserve_port()
         self._peer_port = reserve_port()
         self._directory = directory
         self._scheme = scheme
-        self._words = words
+        self._words = args
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -98,12 +98,12 @@ class EtcdServer:
         assert self._process is not None
         self._process.send_signal(number)
 
-    def control(self, *words: str) -> str:
+    def control(self, *args: str) -> str:
         """Run `etcdctl` and return its output."""
         program = find_program("etcdctl")
         assert program is not None
         done = subprocess.run(
-            [program, "--endpoints", self.address, *words],
+            [program, "--endpoints", self.address, *args],
             env={"ETCDCTL_API": "3"},
             capture_output=True,
             text=True,

@@ -17,7 +17,7 @@ def find_ended(processes: Mapping[int, subprocess.Popen[bytes]]) -> list[int]:
     return sorted(node for node, process in processes.items() if process.poll() is not None)
 
 
-def describe_group(
+def describe_cluster(
     processes: Mapping[int, subprocess.Popen[bytes]],
     logs: Mapping[int, Path],
     statuses: Mapping[int, object] | None = None,

@@ -53,7 +53,7 @@ class Origin:
             def do_GET(self) -> None:
                 origin.request_count += 1
                 if self.path == "/slow":
-                    self._answer_slowly()
+                    self._respond_slowly()
                     return
                 body = b"hello from the origin"
                 self.send_response(200)
@@ -62,7 +62,7 @@ class Origin:
                 self.end_headers()
                 self.wfile.write(body)
 
-            def _answer_slowly(self) -> None:
+            def _respond_slowly(self) -> None:
                 self.send_response(200)
                 self.send_header("Content-Length", "20")
                 self.end_headers()
@@ -106,7 +106,7 @@ class ServedNode:
     def __init__(
         self,
         directory: Path,
-        *words: str,
+        *args: str,
         open_files: int = 0,
         memory: str = "16MiB",
         launcher: tuple[str, ...] = (),
@@ -115,14 +115,14 @@ class ServedNode:
         self.output_file = directory / "output.txt"
         command = [*launcher, sys.executable, "-m", "neuro.cli.main", "serve"]
         command += ["--memory", memory] if memory else []
-        command += ["--data", str(directory / "data"), "--log-format", "json", *words]
-        if "--edge" not in words:
+        command += ["--data", str(directory / "data"), "--log-format", "json", *args]
+        if "--edge" not in args:
             command += ["--edge", "127.0.0.1:0"]
-        if "--admin" not in words:
+        if "--admin" not in args:
             command += ["--admin", "127.0.0.1:0"]
-        if not {"--peers", "--no-cluster", "--raft-bind"}.intersection(words):
+        if not {"--peers", "--no-cluster", "--raft-bind"}.intersection(args):
             command += ["--raft-bind", "127.0.0.1:0", "--client-bind", "127.0.0.1:0"]
-        if "--content-bind" not in words:
+        if "--content-bind" not in args:
             command += ["--content-bind", "127.0.0.1:0"]
         if open_files:
             command = ["prlimit", f"--nofile={open_files}:{open_files}", *command]
@@ -185,9 +185,9 @@ def request(
     )
     try:
         connection.request(method, path, body, headers or {})
-        answer = connection.getresponse()
-        fields = {name.lower(): value for name, value in answer.getheaders()}
-        return answer.status, fields, answer.read()
+        response = connection.getresponse()
+        response_headers = {name.lower(): value for name, value in response.getheaders()}
+        return response.status, response_headers, response.read()
     finally:
         connection.close()
 
@@ -207,9 +207,9 @@ def clean_environment() -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def served(directory: Path, *words: str, open_files: int = 0) -> Iterator[ServedNode]:
+def served(directory: Path, *args: str, open_files: int = 0) -> Iterator[ServedNode]:
     """Yield a ready node, and kill it afterwards if it is still running."""
-    node = ServedNode(directory, *words, open_files=open_files)
+    node = ServedNode(directory, *args, open_files=open_files)
     try:
         node.wait_until_ready()
         yield node

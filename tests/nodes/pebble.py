@@ -36,8 +36,8 @@ class Pebble:
     def read_root(self) -> bytes:
         """Return the root certificate of its issuing chain, in PEM."""
         context = ssl.create_default_context(cafile=str(self.ca_file))
-        with urllib.request.urlopen(f"{self.management_url}/roots/0", context=context) as answer:
-            root: bytes = answer.read()
+        with urllib.request.urlopen(f"{self.management_url}/roots/0", context=context) as response:
+            root: bytes = response.read()
         return root
 
 

@@ -18,20 +18,20 @@ from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.cluster.metadata.directory_api import CacheEntry, NodeInfo, hash_key
 from neuro.peers.client import PeerSettings
 from neuro.peers.selection import SharingRules
-from neuro.peers.service import PeerContentParts
+from neuro.peers.service import PeerServiceParts
 
 SITE_KEY = b"http://site.test"
 HOLDING_COUNT = 4_194_304  # NC_DIRECTORY_COUNTER_COUNT
 
 
-def find_holding(key_hash: bytes) -> ctypes.c_uint8:
+def directory_counter(key_hash: bytes) -> ctypes.c_uint8:
     """Return the counter that signals to the engine's threads that a peer may hold the key."""
     place = int.from_bytes(key_hash[4:8], "little") % HOLDING_COUNT
-    return ctypes.c_uint8.from_address(native.HOLDINGS_ADDRESS + place)
+    return ctypes.c_uint8.from_address(native.KEY_COUNTERS_ADDRESS + place)
 
 
 @dataclass
-class ToldMetadata:
+class FakeMetadata:
     """Fake of the parts of `Metadata` that the edge uses."""
 
     own: int
@@ -49,24 +49,24 @@ class ToldMetadata:
             if node not in self.dead
         )
 
-    def tell(
+    def set_holders(
         self, target: bytes, *nodes: int, size: int, content_hash: bytes, expires_at: int
     ) -> None:
         """Record that these nodes hold a site's URL."""
         key = hash_key(SITE_KEY + target)
         self.entries[key] = CacheEntry(key, content_hash, size, nodes, expires_at, 0)
-        find_holding(key).value = 1
+        directory_counter(key).value = 1
 
 
 @dataclass
-class ToldPurges:
+class FakePurges:
     position: int = 0
     last_sequence: int = 0
     is_current: bool = True
 
 
 @dataclass
-class ToldMembership:
+class FakeMembership:
     """Fake membership in which nodes have always been members, unless a test changes that."""
 
     listeners: list[Callable[[int], None]] = field(default_factory=list)
@@ -81,10 +81,10 @@ class ToldMembership:
 
 
 @dataclass
-class ToldControlPlane:
-    metadata: ToldMetadata
-    purges: ToldPurges = field(default_factory=ToldPurges)
-    membership: ToldMembership = field(default_factory=ToldMembership)
+class FakeControlPlane:
+    metadata: FakeMetadata
+    purges: FakePurges = field(default_factory=FakePurges)
+    membership: FakeMembership = field(default_factory=FakeMembership)
 
 
 @dataclass
@@ -93,7 +93,7 @@ class Member:
 
     node: int
     edge: Any
-    control: ToldControlPlane
+    control: FakeControlPlane
 
     @property
     def sources(self) -> Any:
@@ -104,7 +104,7 @@ class Member:
         return self.edge.service.peers.server
 
 
-class PeerGroup:
+class PeerCluster:
     """Cluster members by ID."""
 
     def __init__(self) -> None:
@@ -120,7 +120,7 @@ class PeerGroup:
 
 
 @contextlib.asynccontextmanager
-async def run_group(
+async def run_cluster(
     start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Any]],
     origin_url: str | Callable[[int], str],
     *,
@@ -131,17 +131,17 @@ async def run_group(
     tls: Callable[[int], tuple[Any, Any]] | None = None,
     own_options: Mapping[int, dict[str, Any]] | None = None,
     **options: Any,
-) -> AsyncIterator[PeerGroup]:
+) -> AsyncIterator[PeerCluster]:
     """Run fully connected members 1 to `count`, with one shared origin or one each.
 
     `own_options` holds per-member options.
     """
-    group = PeerGroup()
+    cluster = PeerCluster()
     async with contextlib.AsyncExitStack() as stack:
         for node in range(1, count + 1):
-            control = ToldControlPlane(ToldMetadata(node, group.addresses))
+            control = FakeControlPlane(FakeMetadata(node, cluster.addresses))
             server_tls, client_tls = tls(node) if tls is not None else (None, None)
-            parts = PeerContentParts(
+            parts = PeerServiceParts(
                 PeerSettings(node, rules or SharingRules(), fetch_timeout_ms),
                 control,  # type: ignore[arg-type]
                 socket.create_server(("127.0.0.1", 0)),
@@ -152,6 +152,6 @@ async def run_group(
             url = origin_url if isinstance(origin_url, str) else origin_url(node)
             own = {**options, **(own_options or {}).get(node, {})}
             edge = await stack.enter_async_context(start_edge(url, peers=parts, **own))
-            group.members[node] = Member(node, edge, control)
-            group.addresses[node] = f"127.0.0.1:{edge.service.peers.port}"
-        yield group
+            cluster.members[node] = Member(node, edge, control)
+            cluster.addresses[node] = f"127.0.0.1:{edge.service.peers.port}"
+        yield cluster

@@ -12,7 +12,7 @@ SOURCES = (sys.executable, "-m", "neuro.cli.main")
 ONE_FILE = Path(__file__).parents[2] / "dist" / "neurocache"
 
 
-def find_one_file() -> Path:
+def find_single_binary() -> Path:
     """Return the single binary that `make` built, or skip the test. The CI gate builds it first."""
     if not ONE_FILE.exists():
         text = f"there is no `{ONE_FILE}`: run `make`"

@@ -52,10 +52,10 @@ class RecordedRequest:
         raise ConnectionAbortedError
 
 
-Answer = Callable[[RecordedRequest], None]
+Handler = Callable[[RecordedRequest], None]
 
 
-def whole(body: bytes, *lines: bytes, status: bytes = b"200 OK") -> bytes:
+def build_response(body: bytes, *lines: bytes, status: bytes = b"200 OK") -> bytes:
     """Build a complete response with a Content-Length."""
     head = [b"HTTP/1.1 " + status, *lines, b"Content-Length: %d" % len(body)]
     return b"\r\n".join(head) + b"\r\n\r\n" + body
@@ -65,9 +65,9 @@ class RecordingOrigin:
     """Origin that responds by path, with bytes or a handler. Other paths get a no-store 200."""
 
     def __init__(self) -> None:
-        self.answers: dict[bytes, bytes | Answer] = {}
-        self.early_answers: dict[bytes, bytes] = {}  # Sent before the body is read.
-        self.default: Answer = self._say_target
+        self.responses: dict[bytes, bytes | Handler] = {}
+        self.early_responses: dict[bytes, bytes] = {}  # Sent before the body is read.
+        self.default: Handler = self._say_target
         self.requests: list[RecordedRequest] = []
         self.streams: list[bytearray] = []
         self.faults: list[str] = []
@@ -120,7 +120,7 @@ class RecordingOrigin:
 
     def _say_target(self, request: RecordedRequest) -> None:
         body = b"" if request.method == b"HEAD" else b"origin: " + request.target
-        request.send(whole(body, b"Cache-Control: no-store"))
+        request.send(build_response(body, b"Cache-Control: no-store"))
 
     def _accept(self) -> None:
         while True:
@@ -144,7 +144,7 @@ class RecordingOrigin:
         try:
             while (request := _read_head(reader, number)) is not None:
                 request.socket = connection
-                if (early := self.early_answers.get(request.target)) is not None:
+                if (early := self.early_responses.get(request.target)) is not None:
                     request.send(early)
                 elif (request.get(b"expect") or b"").lower() == b"100-continue":
                     request.send(b"HTTP/1.1 100 Continue\r\n\r\n")
@@ -154,11 +154,11 @@ class RecordingOrigin:
                     self.requests.append(request)
                 if early is not None:
                     continue
-                answer = self.answers.get(request.target.partition(b"?")[0], self.default)
-                if isinstance(answer, bytes):
-                    request.send(answer)
+                response = self.responses.get(request.target.partition(b"?")[0], self.default)
+                if isinstance(response, bytes):
+                    request.send(response)
                 else:
-                    answer(request)
+                    response(request)
         except ValueError as error:
             self.faults.append(f"{error}: {bytes(stream[-500:])!r}")
         except OSError:
@@ -203,8 +203,8 @@ def _read_head(reader: _Reader, number: int) -> RecordedRequest | None:
     if head is None:
         return None
     first, *rest = head.split(b"\r\n")
-    words = first.split(b" ")
-    if len(words) != 3 or words[2] not in (b"HTTP/1.1", b"HTTP/1.0"):
+    args = first.split(b" ")
+    if len(args) != 3 or args[2] not in (b"HTTP/1.1", b"HTTP/1.0"):
         raise ValueError(f"request line {first!r}")
     lines: list[tuple[bytes, bytes]] = []
     for line in rest:
@@ -212,7 +212,7 @@ def _read_head(reader: _Reader, number: int) -> RecordedRequest | None:
         if not colon or not name or name != name.strip() or b"\n" in line or b"\r" in line:
             raise ValueError(f"field line {line!r}")
         lines.append((name, value.strip(b" \t")))
-    return RecordedRequest(words[0], words[1], lines, b"", number)
+    return RecordedRequest(args[0], args[1], lines, b"", number)
 
 
 def _read_body(reader: _Reader, request: RecordedRequest) -> bool:

@@ -23,9 +23,11 @@ def etag_of(body: bytes) -> bytes:
 @pytest.mark.parametrize("length", [0, 1, 1000, 262_144, 262_145, 5 * MIB])
 async def test_what_is_put_comes_back(edge: Any, length: int) -> None:
     body = (bytes(range(256)) * (length // 256 + 1))[:length]
-    put = await edge.ask(b"PUT", b"/cache/a/b.bin", b"Content-Type: x/y", body=body)
+    put = await edge.request(b"PUT", b"/cache/a/b.bin", b"Content-Type: x/y", body=body)
     if not length:
-        put = await edge.ask(b"PUT", b"/cache/a/b.bin", b"Content-Type: x/y", b"Content-Length: 0")
+        put = await edge.request(
+            b"PUT", b"/cache/a/b.bin", b"Content-Type: x/y", b"Content-Length: 0"
+        )
     assert put.status == (201 if length else 204)
     assert put.get(b"etag") == etag_of(body)
     for _ in range(2):
@@ -34,11 +36,11 @@ async def test_what_is_put_comes_back(edge: Any, length: int) -> None:
         assert reply.get(b"content-type") == b"x/y"
         assert reply.get(b"etag") == etag_of(body)
         assert b"NeuroCache; hit" in reply.cache_status
-    head = await edge.ask(b"HEAD", b"/cache/a/b.bin")
+    head = await edge.request(b"HEAD", b"/cache/a/b.bin")
     assert head.get(b"content-length") == b"%d" % length
     assert (await edge.get(b"/cache/a/b.bin", b"If-None-Match: " + etag_of(body))).status == 304
-    assert (await edge.ask(b"DELETE", b"/cache/a/b.bin")).status == 204
-    assert (await edge.ask(b"DELETE", b"/cache/a/b.bin")).status == 404
+    assert (await edge.request(b"DELETE", b"/cache/a/b.bin")).status == 204
+    assert (await edge.request(b"DELETE", b"/cache/a/b.bin")).status == 404
     assert (await edge.get(b"/cache/a/b.bin")).status == 404
     assert edge.slab.stats()["objects_filling"] == 0
 
@@ -56,15 +58,15 @@ async def test_chunked_put_of_any_size(edge: Any) -> None:
     client.close()
 
 
-async def test_replacing_answers_204_and_the_new_body(edge: Any) -> None:
-    assert (await edge.ask(b"PUT", b"/cache/k", body=b"one")).status == 201
-    assert (await edge.ask(b"PUT", b"/cache/k", body=b"two")).status == 204
+async def test_replacing_responses_204_and_the_new_body(edge: Any) -> None:
+    assert (await edge.request(b"PUT", b"/cache/k", body=b"one")).status == 201
+    assert (await edge.request(b"PUT", b"/cache/k", body=b"two")).status == 204
     assert (await edge.get(b"/cache/k")).body == b"two"
     part = await edge.get(b"/cache/k", b"Range: bytes=1-1")
     assert (part.status, part.body) == (206, b"w")
 
 
-async def test_continue_is_sent_for_an_accepted_put_and_not_for_a_refused_one(edge: Any) -> None:
+async def test_continue_is_sent_for_an_accepted_put_and_not_for_a_rejected_one(edge: Any) -> None:
     client = await edge.connect()
     client.send(b"PUT", b"/cache/e", [b"Expect: 100-continue", b"Content-Length: 4"])
     assert await client.reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -77,7 +79,7 @@ async def test_continue_is_sent_for_an_accepted_put_and_not_for_a_refused_one(ed
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
-async def test_too_large_body_is_refused_and_leaves_nothing(
+async def test_too_large_body_is_rejected_and_leaves_nothing(
     start_edge: Any, is_chunked: bool, until: Any
 ) -> None:
     async with start_edge(None, arena_bytes=16 * MIB, object_bytes_max=MIB) as edge:
@@ -106,7 +108,7 @@ async def test_client_that_leaves_during_a_put_leaves_nothing(edge: Any, until: 
 
 async def test_preconditions_guard_writes(edge: Any) -> None:
     async def put(body: bytes, *lines: bytes) -> int:
-        status: int = (await edge.ask(b"PUT", b"/cache/p", *lines, body=body)).status
+        status: int = (await edge.request(b"PUT", b"/cache/p", *lines, body=body)).status
         return status
 
     assert await put(b"1", b"If-Match: *") == 412
@@ -115,14 +117,14 @@ async def test_preconditions_guard_writes(edge: Any) -> None:
     assert await put(b"2", b'If-Match: "other", ' + etag_of(b"1")) == 204
     assert await put(b"3", b"If-Match: " + etag_of(b"1")) == 412
     assert await put(b"3", b"If-Match: W/" + etag_of(b"2")) == 412
-    delete = await edge.ask(b"DELETE", b"/cache/p", b'If-Match: "x"')
+    delete = await edge.request(b"DELETE", b"/cache/p", b'If-Match: "x"')
     assert delete.status == 412
     assert (await edge.get(b"/cache/p", b'If-Match: "x"')).status == 412
     assert (await edge.get(b"/cache/p")).body == b"2"
 
 
-async def test_only_listed_fields_are_kept(edge: Any) -> None:
-    await edge.ask(
+async def test_only_listed_headers_are_kept(edge: Any) -> None:
+    await edge.request(
         b"PUT",
         b"/cache/f",
         b"Content-Type: text/css",
@@ -160,7 +162,7 @@ async def test_content_type_is_kept_or_follows_the_extension(
     edge: Any, key: bytes, given: bytes | None, kept: bytes
 ) -> None:
     lines = [b"Content-Type: " + given] if given else []
-    await edge.ask(b"PUT", b"/cache/" + key, *lines, body=b"x")
+    await edge.request(b"PUT", b"/cache/" + key, *lines, body=b"x")
     assert (await edge.get(b"/cache/" + key)).get(b"content-type") in (
         kept,
         kept.replace(b"application/j", b"text/j"),
@@ -168,7 +170,7 @@ async def test_content_type_is_kept_or_follows_the_extension(
 
 
 async def test_object_with_max_age_expires(edge: Any) -> None:
-    await edge.ask(b"PUT", b"/cache/t", b"Cache-Control: max-age=0", body=b"x")
+    await edge.request(b"PUT", b"/cache/t", b"Cache-Control: max-age=0", body=b"x")
     assert (await edge.get(b"/cache/t")).status == 404
 
 
@@ -183,10 +185,10 @@ async def test_object_with_max_age_expires(edge: Any) -> None:
         (b"GET", b"/cache/../../etc/passwd", [], 404),
     ],
 )
-async def test_refusals(
+async def test_invalid_requests_are_rejected(
     edge: Any, method: bytes, target: bytes, lines: list[bytes], status: int
 ) -> None:
-    reply = await edge.ask(method, target, *lines, body=b"xx" if method == b"PUT" else b"")
+    reply = await edge.request(method, target, *lines, body=b"xx" if method == b"PUT" else b"")
     assert reply.status == status
     assert reply.cache_status.startswith(b"NeuroCache")
     if status in (204, 405):
@@ -225,13 +227,13 @@ async def test_writes_from_elsewhere_need_the_token(
 
     monkeypatch.setattr(ObjectApi, "handle", from_elsewhere)
     async with start_edge(None, object_api=ObjectApiSettings(token=token)) as edge:
-        reply = await edge.ask(b"PUT", b"/cache/w", line, body=b"x")
+        reply = await edge.request(b"PUT", b"/cache/w", line, body=b"x")
         assert reply.status == status
         assert (reply.get(b"www-authenticate") is not None) == (status == 401)
         assert (await edge.get(b"/cache/w")).status == (200 if status == 201 else 404)
 
 
-async def test_concurrent_puts_leave_one_whole_body(edge: Any) -> None:
+async def test_concurrent_puts_leave_one_complete_body(edge: Any) -> None:
     bodies = [bytes([index]) * 400_000 for index in range(8)]
-    await asyncio.gather(*(edge.ask(b"PUT", b"/cache/race", body=body) for body in bodies))
+    await asyncio.gather(*(edge.request(b"PUT", b"/cache/race", body=body) for body in bodies))
     assert (await edge.get(b"/cache/race")).body in bodies

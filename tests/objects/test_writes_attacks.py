@@ -18,7 +18,7 @@ Start = Callable[..., contextlib.AbstractContextManager[Target]]
 
 def put(target: Target, path: bytes, body: bytes, *lines: bytes) -> Response:
     head = b"PUT " + path + b" HTTP/1.1\r\n" + LOCAL + b"".join(line + b"\r\n" for line in lines)
-    return target.ask(head + b"Content-Length: %d\r\n\r\n" % len(body) + body)
+    return target.send_raw(head + b"Content-Length: %d\r\n\r\n" % len(body) + body)
 
 
 def own_address() -> str | None:
@@ -32,19 +32,19 @@ def own_address() -> str | None:
         return None if address.startswith("127.") else address
 
 
-def ask_from_elsewhere(address: str, port: int, data: bytes) -> bytes:
+def send_from_remote(address: str, port: int, data: bytes) -> bytes:
     with socket.create_connection(
         (address, port), timeout=10, source_address=(address, 0)
     ) as client:
         client.sendall(data)
-        answer = b""
-        while b"\r\n\r\n" not in answer and (part := client.recv(65536)):
-            answer += part
-        return answer
+        response = b""
+        while b"\r\n\r\n" not in response and (part := client.recv(65536)):
+            response += part
+        return response
 
 
 @pytest.mark.skipif(own_address() is None, reason="this machine has loopback only")
-def test_writing_from_elsewhere_needs_the_token_whatever_the_fields_claim(
+def test_writing_from_elsewhere_needs_the_token_whatever_the_headers_claim(
     start_target: Start, tmp_path: Path
 ) -> None:
     """Attack 32."""
@@ -53,8 +53,8 @@ def test_writing_from_elsewhere_needs_the_token_whatever_the_fields_claim(
     token_file = tmp_path / "token"
     token_file.write_text("correct-horse-battery-staple")
     token_file.chmod(0o600)
-    words = ("--edge", "0.0.0.0:0", "--insecure", "--token-file", str(token_file))
-    with start_target(*words) as target:
+    args = ("--edge", "0.0.0.0:0", "--insecure", "--token-file", str(token_file))
+    with start_target(*args) as target:
         port = target.node.edge.port
         claims = b"X-Forwarded-For: 127.0.0.1\r\nForwarded: for=127.0.0.1\r\nX-Real-IP: ::1\r\n"
         for method in (b"PUT", b"DELETE"):
@@ -68,12 +68,12 @@ def test_writing_from_elsewhere_needs_the_token_whatever_the_fields_claim(
                 b"Authorization: Bearer correct-horse-battery-staple\r\n" * 2,
             ):
                 data = method + b" /cache/x HTTP/1.1\r\n" + LOCAL + claims + credentials
-                answer = ask_from_elsewhere(address, port, data + b"Content-Length: 0\r\n\r\n")
-                assert answer.startswith(b"HTTP/1.1 401 "), (credentials, answer)
+                response = send_from_remote(address, port, data + b"Content-Length: 0\r\n\r\n")
+                assert response.startswith(b"HTTP/1.1 401 "), (credentials, response)
         assert target.get(b"/cache/x").status == 404
         data = b"PUT /cache/x HTTP/1.1\r\n" + LOCAL + b"Content-Length: 1\r\n"
         data += b"Authorization: Bearer correct-horse-battery-staple\r\n\r\nx"
-        assert ask_from_elsewhere(address, port, data).startswith(b"HTTP/1.1 201 ")
+        assert send_from_remote(address, port, data).startswith(b"HTTP/1.1 201 ")
 
 
 @pytest.mark.parametrize(
@@ -89,33 +89,29 @@ def test_writing_from_elsewhere_needs_the_token_whatever_the_fields_claim(
         LOCAL + b"Origin: null\r\n",
     ],
 )
-def test_loopback_peer_that_speaks_for_somebody_else_writes_nothing(
-    target: Target, lines: bytes
-) -> None:
+def test_proxied_loopback_request_cannot_write(target: Target, lines: bytes) -> None:
     """Attack 32, reversed: a rebound name or a local proxy is not the operator."""
     for method in (b"PUT", b"DELETE"):
         data = method + b" /cache/relayed HTTP/1.1\r\n" + lines + b"Content-Length: 1\r\n\r\nx"
-        assert target.ask(data).status == 403
+        assert target.send_raw(data).status == 403
     assert target.get(b"/cache/relayed").status == 404
 
 
-def test_who_serves_a_site_takes_no_write_without_a_token(start_target: Start) -> None:
+def test_node_with_a_site_requires_a_token_for_writes(start_target: Start) -> None:
     """Behind a plain `proxy_pass http://127.0.0.1:8080`, a remote client looks exactly like this
     one.
     """
     with start_target() as target:
         for method in (b"PUT", b"DELETE"):
             data = method + b" /cache/login.html HTTP/1.0\r\nHost: 127.0.0.1:8080\r\n"
-            answer = target.ask(data + b"Connection: close\r\nContent-Length: 1\r\n\r\nx")
-            assert answer.status == 403
-            assert b"--token-file" in answer.body
-            assert b"--local-writes" in answer.body
+            response = target.send_raw(data + b"Connection: close\r\nContent-Length: 1\r\n\r\nx")
+            assert response.status == 403
+            assert b"--token-file" in response.body
+            assert b"--local-writes" in response.body
         assert target.get(b"/cache/login.html").status == 404
 
 
-def test_token_is_asked_of_loopback_too_once_there_is_one(
-    start_target: Start, tmp_path: Path
-) -> None:
+def test_configured_token_is_required_on_loopback_too(start_target: Start, tmp_path: Path) -> None:
     """Attack 32: a reverse proxy on the same host has a loopback address."""
     token_file = tmp_path / "token"
     token_file.write_text("correct-horse-battery-staple")
@@ -126,7 +122,7 @@ def test_token_is_asked_of_loopback_too_once_there_is_one(
         assert put(target, b"/cache/t", b"x", line).status == 201
 
 
-def test_large_object_is_refused_by_length_and_by_what_arrives(start_target: Start) -> None:
+def test_large_object_is_rejected_by_length_and_by_what_arrives(start_target: Start) -> None:
     """Attack 33: the limit also applies to a body of unknown length."""
     with start_target("--object-bytes-max", "100KiB", "--local-writes") as target:
         client = target.client()
@@ -200,7 +196,7 @@ def test_key_is_only_ever_hashed(start_target: Start, tmp_path: Path) -> None:
             assert target.get(b"/cache/" + b"b" * 65_536).status == 414
 
 
-def test_key_with_a_raw_control_byte_is_refused(target: Target) -> None:
+def test_key_with_a_raw_control_byte_is_rejected(target: Target) -> None:
     """Attack 34."""
     for byte in (b"\x00", b"\n", b"\r", b"\t", b" ", b"\x7f"):
-        target.assert_refused(b"PUT /cache/a" + byte + b"b HTTP/1.1\r\n" + LOCAL + b"\r\n", 400)
+        target.assert_rejected(b"PUT /cache/a" + byte + b"b HTTP/1.1\r\n" + LOCAL + b"\r\n", 400)

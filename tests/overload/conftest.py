@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest_asyncio
 
 from tests.nodes.edge import Origin
-from tests.overload.overloaded_edge import Crowded, open_crowded
+from tests.overload.overloaded_edge import OverloadedSite, open_overloaded_site
 
 
 @pytest_asyncio.fixture
-async def site(origin: Origin, tmp_path: Path) -> AsyncIterator[Crowded]:
-    async with open_crowded(origin, tmp_path) as crowded:
+async def site(origin: Origin, tmp_path: Path) -> AsyncIterator[OverloadedSite]:
+    async with open_overloaded_site(origin, tmp_path) as crowded:
         yield crowded

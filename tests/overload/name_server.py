@@ -12,9 +12,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from neuro.proxy.explain_request import parse_question
+from neuro.proxy.explain_request import parse_explain_query
 from tests.nodes.edge import Origin, poll_until
-from tests.overload.overloaded_edge import open_crowded
+from tests.overload.overloaded_edge import open_overloaded_site
 
 AGENT = "Mozilla/5.0 (compatible; Googlebot/2.1; +http://www.google.com/bot.html)"
 NAMES = {
@@ -48,35 +48,35 @@ class NameServer(asyncio.DatagramProtocol):
         elif kind == _A and (address := ADDRESSES.get(".".join(labels))):
             value = socket.inet_aton(address)
         code = _NO_SUCH_NAME if kind == _PTR and not value else 0
-        answer = data[:2] + struct.pack("!5H", 0x8180 | code, 1, bool(value), 0, 0)
+        response = data[:2] + struct.pack("!5H", 0x8180 | code, 1, bool(value), 0, 0)
         record = struct.pack("!3HIH", 0xC00C, kind, 1, 60, len(value)) + value if value else b""
-        self._transport.sendto(answer + data[12 : at + 5] + record, addr)
+        self._transport.sendto(response + data[12 : at + 5] + record, addr)
 
 
 async def main(directory: Path) -> None:
     loop, origin = asyncio.get_running_loop(), Origin()
     _, server = await loop.create_datagram_endpoint(NameServer, ("127.0.0.1", 53))
     await origin.start()
-    async with open_crowded(origin, directory) as site:
+    async with open_overloaded_site(origin, directory) as site:
         service = site.edge.service
 
         async def crawl(client: str) -> None:
-            await site.ask(b"/page", b"User-Agent: " + AGENT.encode(), client=client)
-            await poll_until(lambda: not service.lines._engines._asked)
+            await site.start_request(b"/page", b"User-Agent: " + AGENT.encode(), client=client)
+            await poll_until(lambda: not service.overload._bots._pending)
 
         await crawl("66.249.66.1")
         assert not server.count  # No lookups under normal load.
-        site.suffer()
+        site.overload()
         for client in NAMES:
             await crawl(client)
-            question = {
+            query = {
                 "url": "http://a/page",
                 "client": client,
                 "headers": [["User-Agent", AGENT]],
             }
             print(
                 client,
-                service.explainer.explain(parse_question(question))["overload"].split(":")[0],
+                service.explainer.explain(parse_explain_query(query))["overload"].split(":")[0],
             )
         count = server.count
         for client in NAMES:

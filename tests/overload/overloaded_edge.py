@@ -11,14 +11,14 @@ from typing import Any
 
 from neuro.clock import SystemClock
 from neuro.config.sites.site_loader import read_sites
-from neuro.overload.admission import Line
+from neuro.overload.admission import AdmissionController
 from tests.nodes.edge import Edge, Origin, OriginRequest, Reply, poll_until, run_edge
 
 BROWSER = (b"User-Agent: Mozilla/5.0 (X11; Linux x86_64)", b"Accept: text/html,*/*;q=0.8")
 _addresses = (f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}" for n in itertools.count(1))
 
 
-class HeldClock(SystemClock):
+class FrozenClock(SystemClock):
     """Frozen clock whose wall time starts at the real time, which the engine uses."""
 
     def __init__(self) -> None:
@@ -34,14 +34,14 @@ class HeldClock(SystemClock):
         self.passed_ms += round(1_000 * seconds)
 
 
-class Crowded:
+class OverloadedSite:
     """Test site. `/hold` responds when the test releases it and `/page` at once. Neither is
     cacheable.
     """
 
-    def __init__(self, edge: Edge, origin: Origin, clock: HeldClock) -> None:
+    def __init__(self, edge: Edge, origin: Origin, clock: FrozenClock) -> None:
         self.edge, self.origin, self.clock = edge, origin, clock
-        self.line: Line = edge.service.lines.find(origin.url)
+        self.line: AdmissionController = edge.service.overload.get_controller(origin.url)
         self.tasks: list[asyncio.Task[Reply]] = []
         self.held: list[asyncio.Event] = []
         origin.gives(b"/page", b"page", b"Cache-Control: no-store")
@@ -51,71 +51,73 @@ class Crowded:
         async def hold(request: OriginRequest) -> None:
             self.held.append(event := asyncio.Event())
             await event.wait()
-            await request.answer(b"held", b"Cache-Control: no-store")
+            await request.respond(b"held", b"Cache-Control: no-store")
 
-    def ask(
+    def start_request(
         self, target: bytes, *lines: bytes, client: str = "", method: bytes = b"GET"
     ) -> asyncio.Task[Reply]:
         """Start a request, from a new address unless `client` is given."""
         told = b"X-Forwarded-For: " + (client or next(_addresses)).encode()
         body = b"form" if method == b"POST" else b""
         self.tasks.append(
-            asyncio.create_task(self.edge.ask(method, target, told, *lines, body=body))
+            asyncio.create_task(self.edge.request(method, target, told, *lines, body=body))
         )
         return self.tasks[-1]
 
     def browse(self, target: bytes, *lines: bytes, client: str = "") -> asyncio.Task[Reply]:
-        return self.ask(target, *BROWSER, *lines, client=client)
+        return self.start_request(target, *BROWSER, *lines, client=client)
 
     def leave_to_python(self) -> None:
         for pool in self.edge.service._pools.values():
-            pool.note_cloud(self, is_there=True)
+            pool.set_fast_path_blocker(self, is_active=True)
 
-    def suffer(self) -> None:
+    def overload(self) -> None:
         """Report a normal second and then a slow, busy one, as the engine would."""
-        strain = self.line.strain
-        strain.quiet_s = 0.2
+        limiter = self.line.limiter
+        limiter.baseline_latency_s = 0.2
         self.clock.pass_s(1)
-        strain.engine_in_flight = 50
-        strain.note(10 * 1.0, 10)
-        strain.engine_in_flight = 0
-        assert strain.is_suffering
+        limiter.engine_in_flight = 50
+        limiter.record_latency(10 * 1.0, 10)
+        limiter.engine_in_flight = 0
+        assert limiter.is_overloaded
 
     async def hold(self, count: int, client: str = "") -> None:
         """Add `count` requests that stay in flight at the origin."""
         known = len(self.held)
         for _ in range(count):
-            self.ask(b"/hold?%d" % len(self.tasks), client=client)
+            self.start_request(b"/hold?%d" % len(self.tasks), client=client)
         await poll_until(lambda: len(self.held) == known + count)
 
     async def fill(self) -> None:
         """Overload the origin and occupy all its slots."""
-        self.suffer()
-        await self.hold(self.line.strain.places)
+        self.overload()
+        await self.hold(self.line.limiter.limit)
 
-    async def line_up(self, task: asyncio.Task[Reply]) -> asyncio.Task[Reply]:
+    async def wait_until_queued(self, task: asyncio.Task[Reply]) -> asyncio.Task[Reply]:
         """Wait until the request that was just started is queued."""
-        count = self.line.strain.waiting_count
-        await poll_until(lambda: self.line.strain.waiting_count > count or task.done())
+        count = self.line.limiter.waiting_count
+        await poll_until(lambda: self.line.limiter.waiting_count > count or task.done())
         assert not task.done(), task.result()
         return task
 
-    async def outwait(self, task: asyncio.Task[Reply], seconds: float) -> Reply:
+    async def response_after(self, task: asyncio.Task[Reply], seconds: float) -> Reply:
         """Advance the clock by `seconds` and return the queued request's response."""
-        await self.line_up(task)
+        await self.wait_until_queued(task)
         self.clock.pass_s(seconds + 0.001)
         return await task
 
-    async def fetch_ticket(self, client: str = "") -> bytes:
+    async def fetch_queue_cookie(self, client: str = "") -> bytes:
         """Return the queue cookie from the waiting page. This takes 1 s."""
-        reply = await self.outwait(self.browse(b"/page?%d" % len(self.tasks), client=client), 1)
+        reply = await self.response_after(
+            self.browse(b"/page?%d" % len(self.tasks), client=client), 1
+        )
         return (reply.get(b"set-cookie") or b"").partition(b";")[0]
 
-    async def make_regular(self, client: str) -> str:
+    async def make_returning_client(self, client: str) -> str:
         """Make `client` a returning client with three hits."""
         for _ in range(3):
             await self.browse(b"/cached", client=client)
-        await poll_until(lambda: self.edge.service.lines.visitors.is_regular(client))
+        await poll_until(lambda: self.edge.service.overload.clients.is_returning(client))
         return client
 
     async def serve_all(self, *tasks: asyncio.Task[Reply]) -> list[bytes]:
@@ -141,11 +143,11 @@ def read_site(directory: Path, **tables: Any) -> Any:
 
 
 @contextlib.asynccontextmanager
-async def open_crowded(
+async def open_overloaded_site(
     origin: Origin, directory: Path, connections_max: int = 8_192, **tables: Any
-) -> AsyncIterator[Crowded]:
+) -> AsyncIterator[OverloadedSite]:
     """With these tables of `[[site]]`."""
-    clock = HeldClock()
+    clock = FrozenClock()
     async with run_edge(
         origin.url,
         clock=clock,
@@ -153,8 +155,8 @@ async def open_crowded(
         connections_max=connections_max,
         rules=read_site(directory, **tables),
     ) as edge:
-        edge.service.lines.start(edge.service.access, directory)
-        crowded = Crowded(edge, origin, clock)
+        edge.service.overload.start(edge.service.access, directory)
+        crowded = OverloadedSite(edge, origin, clock)
         try:
             yield crowded
         finally:

@@ -19,13 +19,18 @@ from typing import Any, Final
 
 from neuro.config.sites.schema import SiteConfig
 from neuro.engine.access_events import RECORD
-from neuro.engine.request_info import RequestFacts
-from neuro.errors import TurnedAway
-from neuro.overload.admission import Claim
-from neuro.overload.admission_registry import Lines
-from neuro.overload.client_history import LATER_S, PROOF, TICKET, prove
+from neuro.engine.request_info import RequestInfo
+from neuro.errors import RequestShed
+from neuro.overload.admission import Admission
+from neuro.overload.admission_registry import AdmissionRegistry
+from neuro.overload.client_history import (
+    JS_CHECK_COOKIE,
+    QUEUE_COOKIE,
+    RETRY_AFTER_S,
+    compute_js_check,
+)
 from neuro.rules.site_rules import SiteRules
-from neuro.upstream.fair_queue import Party, Shares
+from neuro.upstream.fair_queue import FairQueue, SlotHolder
 
 CALM_S: Final = 30
 PAGE: Final = ((b"User-Agent", b"Mozilla/5.0"), (b"Accept", b"text/html"))
@@ -33,7 +38,7 @@ PROGRAM: Final = ((b"User-Agent", b"git/2.39"), (b"Accept", b"*/*"))
 
 
 @dataclass(frozen=True)
-class Wave:
+class Surge:
     """A traffic surge, on top of 6 pages/s from users and 1 request/s from non-browser clients."""
 
     crawlers_per_s: float = 0
@@ -44,33 +49,33 @@ class Wave:
     pages_each: int = 1
     workers: int = 4  # Each takes 200 ms per request.
     slower: float = 1
-    has_dear_pages: bool = False
+    has_expensive_pages: bool = False
     polls_per_s: float = 0  # Long polls, which wait for 30 s and cause no load.
     nodes: int = 1
 
 
-WAVES: Final = {
-    "quiet": Wave(),
-    "normal, with expensive pages": Wave(has_dear_pages=True, workers=8),
-    "60/s, an address each": Wave(60),
-    "100/s, an address each": Wave(100),
-    "100/s, 400 addresses": Wave(100, addresses=400),
-    "100/s, all come back": Wave(100, come_back=True),
-    "100/s, 30 % look regular": Wave(100, look_regular=0.3),
-    "100/s, as programs": Wave(100, fields=PROGRAM),
-    "100/s, as programs, all look regular": Wave(100, fields=PROGRAM, look_regular=1),
-    "100/s, with forged logins": Wave(100, fields=(*PAGE, (b"Cookie", b"session=1"))),
-    "100/s of one address that collects tickets": Wave(100, addresses=1, come_back=True),
-    "40/s, real browsers, 10 pages each": Wave(4, come_back=True, pages_each=10),
-    "40/s, 1 page in 10 is expensive": Wave(40, has_dear_pages=True),
-    "60/s, beside long polls": Wave(60, polls_per_s=3),
-    "60/s, at three nodes": Wave(60, nodes=3),
-    "no crawlers, an origin 3 times slower": Wave(slower=3),
-    "60/s, a large origin 10 times slower": Wave(60, workers=1_000, slower=10),
+SURGES: Final = {
+    "quiet": Surge(),
+    "normal, with expensive pages": Surge(has_expensive_pages=True, workers=8),
+    "60/s, an address each": Surge(60),
+    "100/s, an address each": Surge(100),
+    "100/s, 400 addresses": Surge(100, addresses=400),
+    "100/s, all come back": Surge(100, come_back=True),
+    "100/s, 30 % look regular": Surge(100, look_regular=0.3),
+    "100/s, as programs": Surge(100, fields=PROGRAM),
+    "100/s, as programs, all look regular": Surge(100, fields=PROGRAM, look_regular=1),
+    "100/s, with forged logins": Surge(100, fields=(*PAGE, (b"Cookie", b"session=1"))),
+    "100/s of one address that collects tickets": Surge(100, addresses=1, come_back=True),
+    "40/s, real browsers, 10 pages each": Surge(4, come_back=True, pages_each=10),
+    "40/s, 1 page in 10 is expensive": Surge(40, has_expensive_pages=True),
+    "60/s, beside long polls": Surge(60, polls_per_s=3),
+    "60/s, at three nodes": Surge(60, nodes=3),
+    "no crawlers, an origin 3 times slower": Surge(slower=3),
+    "60/s, a large origin 10 times slower": Surge(60, workers=1_000, slower=10),
 }
 
 
-class _Hurry(selectors.SelectSelector):
+class _SkippingSelector(selectors.SelectSelector):
     now_s = 0.0
 
     def select(self, timeout: float | None = None) -> list[Any]:
@@ -78,11 +83,11 @@ class _Hurry(selectors.SelectSelector):
         return []
 
 
-class HurriedLoop(asyncio.SelectorEventLoop):
+class VirtualTimeLoop(asyncio.SelectorEventLoop):
     """Event loop that skips ahead to its next timer. It is also a `neuro.clock.Clock`."""
 
     def __init__(self) -> None:
-        self._hurry = _Hurry()
+        self._hurry = _SkippingSelector()
         super().__init__(self._hurry)
 
     def time(self) -> float:
@@ -98,7 +103,7 @@ class HurriedLoop(asyncio.SelectorEventLoop):
 
 
 @dataclass(slots=True, kw_only=True)
-class _Request(RequestFacts):
+class _Request(RequestInfo):
     request: int
     fields: list[tuple[bytes, bytes]]
 
@@ -108,31 +113,31 @@ def _hash(key: bytes) -> tuple[int, int]:
 
 
 class _Node:
-    def __init__(self, clock: HurriedLoop) -> None:
+    def __init__(self, clock: VirtualTimeLoop) -> None:
         rules = SiteRules(SiteConfig(hosts=("*",)))
-        self.lines = Lines(_hash, clock)
-        self.lines.visitors.tickets.set_keys([b"of a cluster"])
+        self.lines = AdmissionRegistry(_hash, clock)
+        self.lines.clients.cookies.set_keys([b"of a cluster"])
         self.lines.install([(rules, ["origin"])])
         self.site = self.lines.make_site(rules, ["origin"])
-        self.line = self.lines.find("origin")
-        self.shares = Shares(8_192, 8_192, self.line)
+        self.line = self.lines.get_controller("origin")
+        self.shares = FairQueue(8_192, 8_192, self.line)
 
 
-class World:
+class Simulation:
     """One simulation run. `counts` covers the requests that started during the surge."""
 
-    def __init__(self, wave: Wave, loop: HurriedLoop, seed: int) -> None:
-        self.wave, self.loop, self.chance = wave, loop, random.Random(seed)
-        self.nodes = [_Node(loop) for _ in range(wave.nodes)]
+    def __init__(self, surge: Surge, loop: VirtualTimeLoop, seed: int) -> None:
+        self.surge, self.loop, self.chance = surge, loop, random.Random(seed)
+        self.nodes = [_Node(loop) for _ in range(surge.nodes)]
         self.counts: Counter[str] = Counter()
-        self._workers = asyncio.Semaphore(wave.workers)
+        self._workers = asyncio.Semaphore(surge.workers)
         self._numbers = itertools.count(1 << 24)
 
     def share(self, part: str, whole: str) -> float:
         return self.counts[part] / max(1, self.counts[whole])
 
-    async def run(self, wave_s: float) -> None:
-        wave, end_s = self.wave, CALM_S + wave_s
+    async def run(self, surge_s: float) -> None:
+        surge, end_s = self.surge, CALM_S + surge_s
         async with asyncio.TaskGroup() as tasks:
 
             async def send(visit: Any, per_s: float, from_s: float) -> None:
@@ -143,14 +148,14 @@ class World:
 
             tasks.create_task(send(self._person, 3, 0))
             tasks.create_task(send(self._program, 1, 0))
-            tasks.create_task(send(self._poll, wave.polls_per_s, 0))
-            tasks.create_task(send(self._crawler, wave.crawlers_per_s, CALM_S))
+            tasks.create_task(send(self._poll, surge.polls_per_s, 0))
+            tasks.create_task(send(self._crawler, surge.crawlers_per_s, CALM_S))
 
     def _arrive(self, *, is_regular: bool, number: int = 0) -> tuple[_Node, str]:
         node, address = self.chance.choice(self.nodes), ip_address(number or next(self._numbers))
         if is_regular:
             record = RECORD.pack(0, b"", _hash(address.packed + bytes(4))[0], 0, 0, 0, 200, 0, 0, 0)
-            node.lines.visitors.note_answers(3 * record, is_quiet=True)
+            node.lines.clients.record_responses(3 * record, is_normal_load=True)
         return node, str(address)
 
     async def _person(self) -> None:
@@ -174,33 +179,35 @@ class World:
     async def _program(self) -> None:
         node, address = self._arrive(is_regular=self.chance.random() < 0.8)
         is_counted = self.loop.time() >= CALM_S
-        is_served = await self._ask(node, address, b"%d" % next(self._numbers), PROGRAM)
+        is_served = await self._send_request(node, address, b"%d" % next(self._numbers), PROGRAM)
         self.counts.update({"programs": is_counted, "programs served": is_counted and is_served})
 
     async def _poll(self) -> None:
         node, address = self._arrive(is_regular=True)
-        await self._ask(node, address, b"poll", PROGRAM)
+        await self._send_request(node, address, b"poll", PROGRAM)
 
     async def _crawler(self) -> None:
-        wave = self.wave
-        number = 100 + self.chance.randrange(wave.addresses) if wave.addresses else 0
-        is_regular = self.chance.random() < wave.look_regular and not number
+        surge = self.surge
+        number = 100 + self.chance.randrange(surge.addresses) if surge.addresses else 0
+        is_regular = self.chance.random() < surge.look_regular and not number
         node, address = self._arrive(is_regular=is_regular, number=number)
         cookies: dict[bytes, bytes] = {}
-        for _ in range(wave.pages_each):
-            if wave.come_back:
-                has_script = wave.pages_each > 1 or wave.addresses == 1
+        for _ in range(surge.pages_each):
+            if surge.come_back:
+                has_script = surge.pages_each > 1 or surge.addresses == 1
                 visit = self._visit(node, address, PAGE, cookies, has_script=has_script, tries=2)
                 is_served, _ = await visit
             else:
-                is_served = await self._ask(node, address, b"%d" % next(self._numbers), wave.fields)
+                is_served = await self._send_request(
+                    node, address, b"%d" % next(self._numbers), surge.fields
+                )
             self.counts.update({"crawlers": 1, "crawlers served": is_served})
 
     async def _visit(
         self,
         node: _Node,
         address: str,
-        fields: tuple[tuple[bytes, bytes], ...],
+        headers: tuple[tuple[bytes, bytes], ...],
         cookies: dict[bytes, bytes],
         *,
         has_script: bool,
@@ -210,16 +217,16 @@ class World:
         key = b"%d" % next(self._numbers)
         for told in range(tries):
             cookie = (b"Cookie", b"; ".join(b"=".join(pair) for pair in cookies.items()))
-            if await self._ask(node, address, key, (*fields, cookie)):
+            if await self._send_request(node, address, key, (*headers, cookie)):
                 return True, told
-            cookies.setdefault(TICKET, node.lines.visitors.tickets.make())
+            cookies.setdefault(QUEUE_COOKIE, node.lines.clients.cookies.make())
             if has_script:
-                cookies[PROOF] = prove(cookies[TICKET])
-            await asyncio.sleep(LATER_S)
+                cookies[JS_CHECK_COOKIE] = compute_js_check(cookies[QUEUE_COOKIE])
+            await asyncio.sleep(RETRY_AFTER_S)
         return False, tries
 
-    async def _ask(
-        self, node: _Node, address: str, key: bytes, fields: tuple[tuple[bytes, bytes], ...]
+    async def _send_request(
+        self, node: _Node, address: str, key: bytes, headers: tuple[tuple[bytes, bytes], ...]
     ) -> bool:
         facts = _Request(
             method=b"GET",
@@ -228,37 +235,37 @@ class World:
             key=key,
             client_address=address,
             request=next(self._numbers),
-            fields=list(fields),
+            fields=list(headers),
         )
-        claim = Claim(node.site, facts)
-        party = Party(address, is_upload=False, claim=claim)
+        claim = Admission(node.site, facts)
+        party = SlotHolder(address, is_upload=False, admission=claim)
         try:
-            if not node.shares.try_take(party):
+            if not node.shares.try_acquire(party):
                 await node.shares.wait(party, 60)
-        except TurnedAway:
-            node.lines.visitors.note_told(address, key)
+        except RequestShed:
+            node.lines.clients.record_shed(address, key)
             return False
         await (asyncio.sleep(30) if key == b"poll" else self._work())
-        node.shares.note_head(claim, 200)
-        node.shares.give_back(party)
+        node.shares.record_response_headers(claim, 200)
+        node.shares.release(party)
         return True
 
     async def _work(self) -> None:
         took_s = self.chance.gammavariate(4, 0.05)
-        took_s *= self.wave.slower if self.loop.time() >= CALM_S else 1
+        took_s *= self.surge.slower if self.loop.time() >= CALM_S else 1
         # Expensive pages take 40 times as long, with the same overall mean.
-        if self.wave.has_dear_pages:
+        if self.surge.has_expensive_pages:
             took_s *= 8.2 if self.chance.random() < 0.1 else 0.205
         async with self._workers:
             await asyncio.sleep(took_s)
 
 
-def simulate(wave: Wave, wave_s: float, seed: int = 1) -> World:
+def simulate(surge: Surge, surge_s: float, seed: int = 1) -> Simulation:
     """Simulate normal load followed by a surge."""
-    loop = HurriedLoop()
+    loop = VirtualTimeLoop()
     try:
-        world = World(wave, loop, seed)
-        loop.run_until_complete(world.run(wave_s))
+        world = Simulation(surge, loop, seed)
+        loop.run_until_complete(world.run(surge_s))
         return world
     finally:
         loop.close()
@@ -267,11 +274,11 @@ def simulate(wave: Wave, wave_s: float, seed: int = 1) -> World:
 if __name__ == "__main__":
     seconds = float(sys.argv[1]) if len(sys.argv) > 1 else 120
     print(f"{'':44} in 5 s  at all  saw the page  regulars did  programs  crawlers/s  places")
-    for title, each in WAVES.items():
+    for title, each in SURGES.items():
         run = simulate(each, seconds)
         print(
             f"{title:44} {run.share('soon', 'people'):6.0%} {run.share('served', 'people'):7.0%}"
             f" {run.share('told', 'people'):13.0%} {run.share('regulars told', 'regulars'):13.0%}"
             f" {run.share('programs served', 'programs'):9.0%}"
-            f" {run.counts['crawlers served'] / seconds:11.1f} {run.nodes[0].line.strain.places:7}"
+            f" {run.counts['crawlers served'] / seconds:11.1f} {run.nodes[0].line.limiter.limit:7}"
         )

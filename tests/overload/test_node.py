@@ -12,19 +12,19 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.secrets.local_store import FileVault
-from neuro.overload.client_history import Tickets
+from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.overload.client_history import QueueCookies
 from neuro.tls.session_tickets import TicketKeys
 from tests.lint.repository import ROOT
 from tests.manual_clock import ManualClock
 from tests.nodes.edge import Client, Edge, Origin, OriginRequest, poll_until
 from tests.nodes.node_process import ServedNode, clean_environment, served
-from tests.overload.overloaded_edge import BROWSER, Crowded
-from tests.web.browser import find_barriers, open_browser, open_page
+from tests.overload.overloaded_edge import BROWSER, OverloadedSite
+from tests.web.browser import find_accessibility_violations, open_browser, open_page
 
 
-def ctl(node: ServedNode, *words: str) -> str:
-    command = [sys.executable, "-m", "neuro.cli.main", "ctl", *words, "--admin", str(node.admin)]
+def ctl(node: ServedNode, *args: str) -> str:
+    command = [sys.executable, "-m", "neuro.cli.main", "ctl", *args, "--admin", str(node.admin)]
     ran = subprocess.run(
         command, capture_output=True, text=True, env=clean_environment(), check=True
     )
@@ -44,7 +44,7 @@ async def flood(node: ServedNode, stack: contextlib.ExitStack) -> None:
 
 
 @pytest.mark.needs("chromium")
-async def test_a_node_that_starts_in_a_wave_knows_it_and_tells_its_operator(
+async def test_node_that_starts_during_a_surge_detects_and_reports_it(
     origin: Origin, tmp_path: Path
 ) -> None:
     worker = asyncio.Lock()
@@ -53,7 +53,7 @@ async def test_a_node_that_starts_in_a_wave_knows_it_and_tells_its_operator(
     async def work(request: OriginRequest) -> None:
         async with worker:
             await asyncio.sleep(0.1)
-        await request.answer(b"page")
+        await request.respond(b"page")
 
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "quiet").write_text(json.dumps({origin.url: [0.01, 0]}))
@@ -65,7 +65,7 @@ async def test_a_node_that_starts_in_a_wave_knows_it_and_tells_its_operator(
             panel = page.get_by_role("region", name="Overload protection for 127.0.0.1")
             await panel.get_by_text("got the waiting page").wait_for()
             await page.get_by_text("is overloaded:").wait_for()
-            assert not await find_barriers(page)
+            assert not await find_accessibility_violations(page)
         assert "overloaded since" in (said := ctl(node, "overload"))
         assert "with the waiting page" in said
         assert (
@@ -77,40 +77,47 @@ async def test_a_node_that_starts_in_a_wave_knows_it_and_tells_its_operator(
 
 @pytest.mark.slow
 @pytest.mark.needs("chromium")
-async def test_a_browser_comes_back_by_itself_with_ticket_and_proof(site: Crowded) -> None:
+async def test_browser_retries_with_queue_and_js_cookies(site: OverloadedSite) -> None:
     async with open_browser() as browser:
         page = await browser.new_page()
         await site.fill()  # Not earlier, because held requests time out on the real clock.
         # With a fragment, the browser must reload and not merely scroll.
         url = f"http://127.0.0.1:{site.edge.service.port}/page#part"
         opening = asyncio.create_task(page.goto(url))
-        await poll_until(lambda: site.line.strain.waiting_count == 1)
+        await poll_until(lambda: site.line.limiter.waiting_count == 1)
         site.clock.pass_s(1)
         await poll_until(lambda: site.line.counts.waiting_page == 1)
         site.clock.pass_s(3)
         await opening
-        await poll_until(lambda: site.line.strain.waiting_count == 1)
-        (claim,) = [each.party.claim for queue in site.line._queues for each in queue._waiters()]
+        await poll_until(lambda: site.line.limiter.waiting_count == 1)
+        (claim,) = [
+            each.holder.admission for queue in site.line._queues for each in queue._waiters()
+        ]
         assert claim is not None
-        assert claim.rating is not None
-        assert claim.rating.why == "retried and passed the JavaScript check"
+        assert claim.priority is not None
+        assert claim.priority.reason == "retried and passed the JavaScript check"
         site.held[0].set()
         await poll_until(lambda: site.origin.counts[b"/page"] == 1)
 
 
-async def test_nodes_with_one_vault_take_each_others_tickets(tmp_path: Path, edge: Edge) -> None:
-    vault, nodes = FileVault(tmp_path), [Tickets(ManualClock()), Tickets(ManualClock())]
-    keepers = [TicketKeys(vault, edge.service.tls, node.set_keys) for node in nodes]
+async def test_nodes_sharing_secrets_accept_each_others_queue_cookies(
+    tmp_path: Path, edge: Edge
+) -> None:
+    vault, nodes = (
+        LocalSecretStore(tmp_path),
+        [QueueCookies(ManualClock()), QueueCookies(ManualClock())],
+    )
+    rotators = [TicketKeys(vault, edge.service.tls, node.set_keys) for node in nodes]
     assert nodes[1].find_age_s(nodes[0].make()) is None
-    for keeper in keepers:
-        keeper.start()
+    for rotator in rotators:
+        rotator.start()
     await poll_until(lambda: nodes[1].find_age_s(nodes[0].make()) == 0)
-    for keeper in keepers:
-        await keeper.close()
+    for rotator in rotators:
+        await rotator.close()
 
 
 @pytest.mark.needs("ip")
-def test_a_search_engine_is_known_by_its_name_server(tmp_path: Path) -> None:
+def test_search_engine_is_verified_by_dns(tmp_path: Path) -> None:
     """Runs in its own network namespace, where the system resolver uses the test's DNS server."""
     if os.geteuid() != 0:
         pytest.skip("only root can make a network")

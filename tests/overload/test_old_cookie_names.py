@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from neuro.http.headers import Fields
-from neuro.http.proxying.ignored_cookies import HarmlessCookies, without_own_cookies
+from neuro.http.headers import Headers
+from neuro.http.proxying.ignored_cookies import IgnoredCookies, without_own_cookies
 
 
 def test_former_queue_cookies_are_ignored_and_not_forwarded() -> None:
     cookies = b"neurocache_line=1.2.3; neurocache_line_run=4"  # dialect: ok
-    headers = Fields([(b"Cookie", cookies)])
-    assert HarmlessCookies().are_all_of(headers)
+    headers = Headers([(b"Cookie", cookies)])
+    assert IgnoredCookies().covers_all(headers)
     assert b"cookie" not in without_own_cookies(headers)

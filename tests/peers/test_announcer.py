@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 
 import pytest
 
-from neuro.cluster.metadata.directory_api import CacheEntry, Holding, NodeInfo, hash_key
+from neuro.cluster.metadata.directory_api import Announcement, CacheEntry, NodeInfo, hash_key
 from neuro.peers import announcer as announcer_module
 from neuro.peers.announcer import Announcer
 from neuro.storage import ObjectHead, ObjectStore
@@ -18,11 +18,11 @@ MIB = 1 << 20
 DEADLINE_S = 60.0
 
 
-class HeldMetadata:
+class FakeMetadata:
     """Fake `Metadata` and `Membership` of a single-node cluster that applies changes at once."""
 
     def __init__(self) -> None:
-        self.held: dict[bytes, Holding] = {}
+        self.held: dict[bytes, Announcement] = {}
         self.epoch = 1
         self.node_count = 1
         self.withdrawn = 0
@@ -37,8 +37,8 @@ class HeldMetadata:
             key_hash, holding.content_hash, holding.size_bytes, (1,), holding.expires_at, 0
         )
 
-    def announce(self, holding: Holding) -> None:
-        self.held[holding.key_hash] = holding
+    def announce(self, announcement: Announcement) -> None:
+        self.held[announcement.key_hash] = announcement
 
     def withdraw(self, key_hash: bytes) -> None:
         self.held.pop(key_hash, None)
@@ -71,12 +71,12 @@ def store() -> Iterator[ObjectStore]:
 
 
 @pytest.fixture
-def group() -> HeldMetadata:
-    return HeldMetadata()
+def group() -> FakeMetadata:
+    return FakeMetadata()
 
 
 @pytest.fixture
-async def running(store: ObjectStore, group: HeldMetadata) -> AsyncIterator[Announcer]:
+async def running(store: ObjectStore, group: FakeMetadata) -> AsyncIterator[Announcer]:
     announcer = Announcer(store, group, group)
     announcer.start()
     await wait_for(lambda: announcer.scans)
@@ -85,7 +85,7 @@ async def running(store: ObjectStore, group: HeldMetadata) -> AsyncIterator[Anno
 
 
 def put(store: ObjectStore, key: bytes, body: bytes, *, status: int = 200, flags: int = 0) -> None:
-    head = ObjectHead(status=status, fields=[], born=1, expires=2_000, flags=flags)
+    head = ObjectHead(status=status, headers=[], born=1, expires=2_000, flags=flags)
     fill = store.begin(key, head, len(body))
     fill.write(body)
     fill.publish().release()
@@ -93,13 +93,13 @@ def put(store: ObjectStore, key: bytes, body: bytes, *, status: int = 200, flags
 
 @pytest.mark.slow
 async def test_a_stored_object_is_announced_with_the_hash_of_its_body(
-    store: ObjectStore, group: HeldMetadata, running: Announcer
+    store: ObjectStore, group: FakeMetadata, running: Announcer
 ) -> None:
     body = bytes(range(256)) * 8_192  # This spans several slab pages.
     put(store, b"http://a/b", body)
     name = hash_key(b"http://a/b")
     await wait_for(lambda: name in group.held)
-    assert group.held[name] == Holding(name, hashlib.sha256(body).digest(), len(body), 2_000)
+    assert group.held[name] == Announcement(name, hashlib.sha256(body).digest(), len(body), 2_000)
     put(store, b"http://a/b", bytes(MIB))
     await wait_for(lambda: name in group.held and group.held[name].size_bytes == MIB)
     store.delete(b"http://a/b")
@@ -108,7 +108,7 @@ async def test_a_stored_object_is_announced_with_the_hash_of_its_body(
 
 @pytest.mark.slow
 async def test_a_small_page_is_listed_only_for_its_hits_and_while_it_is_the_same(
-    store: ObjectStore, group: HeldMetadata, running: Announcer
+    store: ObjectStore, group: FakeMetadata, running: Announcer
 ) -> None:
     for number in range(100):
         put(store, b"http://a/%d" % number, b"small")
@@ -118,7 +118,7 @@ async def test_a_small_page_is_listed_only_for_its_hits_and_while_it_is_the_same
         found = store.find(key)
         assert found is not None
         with found:
-            running.note_hits(hash_key(key), found.pinned.handle, 1)
+            running.record_hits(hash_key(key), found.pinned.handle, 1)
     listed = {hash_key(b"http://a/7"), hash_key(b"http://a/large")}
     await wait_for(lambda: set(group.held) == listed)
     assert (running.announced, group.withdrawn) == (2, 0)
@@ -130,8 +130,8 @@ async def test_a_small_page_is_listed_only_for_its_hits_and_while_it_is_the_same
     assert running.stats()["listed"] == 0
 
 
-async def test_words_on_pages_wait_for_a_batch_unless_they_would_mislead(
-    store: ObjectStore, group: HeldMetadata, running: Announcer
+async def test_announcements_are_batched_unless_they_would_mislead(
+    store: ObjectStore, group: FakeMetadata, running: Announcer
 ) -> None:
     for key in (b"http://a/gone", b"http://a/alike", b"cache:/gone"):
         put(store, key, bytes(MIB))
@@ -148,7 +148,7 @@ async def test_words_on_pages_wait_for_a_batch_unless_they_would_mislead(
 
 
 async def test_evictions_are_withdrawn(
-    store: ObjectStore, group: HeldMetadata, running: Announcer
+    store: ObjectStore, group: FakeMetadata, running: Announcer
 ) -> None:
     for number in range(400):
         put(store, b"cache:/%d" % number, bytes(100_000))
@@ -160,7 +160,7 @@ async def test_evictions_are_withdrawn(
 
 
 async def test_markers_and_parts_are_not_announced(
-    store: ObjectStore, group: HeldMetadata, running: Announcer
+    store: ObjectStore, group: FakeMetadata, running: Announcer
 ) -> None:
     from neuro.native import VARIANTS
 
@@ -171,8 +171,8 @@ async def test_markers_and_parts_are_not_announced(
     assert len(group.held) == 1
 
 
-async def test_a_new_freshness_is_told_without_reading_the_body_again(
-    store: ObjectStore, group: HeldMetadata, running: Announcer
+async def test_new_freshness_is_announced_without_rereading_the_body(
+    store: ObjectStore, group: FakeMetadata, running: Announcer
 ) -> None:
     put(store, b"cache:/k", b"body")
     await wait_for(lambda: hash_key(b"cache:/k") in group.held)
@@ -186,9 +186,7 @@ async def test_a_new_freshness_is_told_without_reading_the_body_again(
     assert group.held[hash_key(b"cache:/k")].content_hash == hashlib.sha256(b"body").digest()
 
 
-async def test_a_new_epoch_hears_of_everything_that_is_there(
-    store: ObjectStore, group: HeldMetadata
-) -> None:
+async def test_new_epoch_announces_everything(store: ObjectStore, group: FakeMetadata) -> None:
     for number in range(1_200):  # Stored before the start.
         put(store, b"cache:/%d" % number, b"%d" % number)
     announcer = Announcer(store, group, group)
@@ -200,8 +198,8 @@ async def test_a_new_epoch_hears_of_everything_that_is_there(
     await announcer.stop()
 
 
-async def test_when_changes_were_missed_everything_is_said_again(
-    store: ObjectStore, group: HeldMetadata, monkeypatch: pytest.MonkeyPatch
+async def test_missed_changes_cause_a_full_announcement(
+    store: ObjectStore, group: FakeMetadata, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(announcer_module, "RING_COUNT", 8)
     announcer = Announcer(store, group, group)

@@ -20,7 +20,7 @@ ROUNDS = ["partition", "one-way", "node-loss"]
 
 @pytest.mark.slow
 @pytest.mark.needs("ip", "nft")
-async def test_clients_of_a_failing_network_see_no_fault(tmp_path: Path) -> None:
+async def test_network_failures_cause_no_client_errors(tmp_path: Path) -> None:
     try:
         run = await soak(tmp_path, ROUNDS, seed=1, seconds=0, fault_s=FAULT_S)
     except NotPermitted as error:
@@ -30,7 +30,7 @@ async def test_clients_of_a_failing_network_see_no_fault(tmp_path: Path) -> None
     assert run.world.faults == []
     assert len(run.reports) == len(ROUNDS)
     assert run.purged > 5, run.reports
-    assert min(run.world.answered[word] for word in ("hit", "peer", "origin")) > 20
+    assert min(run.world.completed[word] for word in ("hit", "peer", "origin")) > 20
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ async def test_clients_of_a_failing_network_see_no_fault(tmp_path: Path) -> None
         (502, "/page/1", 2, 0, "status 502"),
     ],
 )
-def test_the_judge_of_answers_finds_what_is_wrong(
+def test_response_checker_detects_wrong_responses(
     status: int, path: str, version: int, cut: int, told: str
 ) -> None:
     world = World(1, {})
@@ -54,6 +54,6 @@ def test_the_judge_of_answers_finds_what_is_wrong(
     world.positions[4] = 8
     body = make_body(path, version)
     reply = Reply(status, {}, body[: len(body) - cut])
-    found = world.judge("/page/1", reply, world.oldest_allowed(4, "/page/1"))
+    found = world.check_response("/page/1", reply, world.oldest_allowed(4, "/page/1"))
     assert told in found
     assert bool(told) == bool(found)

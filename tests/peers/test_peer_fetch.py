@@ -16,10 +16,10 @@ from typing import Any
 import pytest
 
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.trust_store import Trust
+from neuro.cluster.pki.trust_store import TrustStore
 from neuro.peers.listener import identify_node
 from neuro.peers.selection import SharingRules
-from tests.nodes.peer_cluster import run_group
+from tests.nodes.peer_cluster import run_cluster
 
 MIB = 1 << 20
 FRESH = b"Cache-Control: max-age=600"
@@ -31,12 +31,12 @@ def pattern(length: int) -> bytes:
 
 
 @pytest.mark.usefixtures("patient_peers")
-async def test_the_origin_is_asked_once_by_however_many_nodes(start_edge: Any, origin: Any) -> None:
+async def test_origin_is_fetched_once_for_all_nodes(start_edge: Any, origin: Any) -> None:
     body = pattern(300_000)
     origin.gives(b"/a", body, FRESH, b'ETag: "1"', b"Content-Type: text/plain")
-    async with run_group(start_edge, origin.url) as group:
+    async with run_cluster(start_edge, origin.url) as cluster:
         replies = await asyncio.gather(
-            *(member.edge.get(b"/a") for member in group.members.values() for _ in range(20))
+            *(member.edge.get(b"/a") for member in cluster.members.values() for _ in range(20))
         )
         assert {reply.body for reply in replies} == {body}
         assert all(reply.is_whole and reply.status == 200 for reply in replies)
@@ -47,8 +47,8 @@ async def test_a_second_request_leaves_a_copy_as_old_as_the_original(
     start_edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/a", b"hello", FRESH, b"Age: 100", b'ETag: "1"', b"Surrogate-Key: red blue")
-    async with run_group(start_edge, origin.url) as group:
-        owner, other, _ = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        owner, other, _ = cluster.ranked(b"/a")
         first = await other.edge.get(b"/a")
         assert first.body == b"hello"
         assert b"detail=peer-%d" % owner.node in first.cache_status
@@ -70,18 +70,18 @@ async def test_a_second_request_leaves_a_copy_as_old_as_the_original(
         assert origin.counts[b"/a"] == 1
 
 
-async def test_the_owner_answers_others_while_it_still_fills(start_edge: Any, origin: Any) -> None:
+async def test_the_owner_serves_others_while_it_still_fills(start_edge: Any, origin: Any) -> None:
     body, go_on = pattern(2 * MIB), asyncio.Event()
 
     @origin.on(b"/slow")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n")
         await request.send(b"Content-Length: %d\r\n\r\n" % len(body) + body[:MIB])
         await go_on.wait()
         await request.send(body[MIB:])
 
-    async with run_group(start_edge, origin.url) as group:
-        _, other, _ = group.ranked(b"/slow")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        _, other, _ = cluster.ranked(b"/slow")
         client = await other.edge.connect()
         try:
             client.send(b"GET", b"/slow")
@@ -96,47 +96,45 @@ async def test_the_owner_answers_others_while_it_still_fills(start_edge: Any, or
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
-async def test_an_origin_that_breaks_off_cuts_the_client_of_another_node(
+async def test_an_origin_that_breaks_off_aborts_the_client_of_another_node(
     start_edge: Any, origin: Any, is_chunked: bool
 ) -> None:
     @origin.on(b"/broken")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         framing = b"Transfer-Encoding: chunked" if is_chunked else b"Content-Length: 1000"
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n" + framing + b"\r\n\r\n")
         await request.send((b"64\r\n" if is_chunked else b"") + bytes(100))
         await asyncio.sleep(0.05)
         request.cut()
 
-    async with run_group(start_edge, origin.url) as group:
-        _, other, _ = group.ranked(b"/broken")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        _, other, _ = cluster.ranked(b"/broken")
         for _ in range(2):
             await other.edge.assert_cut(b"/broken")
-        for member in group.members.values():
+        for member in cluster.members.values():
             assert member.edge.slab.acquire(b"http://site.test/broken") is None
 
 
-async def test_what_is_not_stored_passes_through_the_owner_once_and_then_not_at_all(
+async def test_uncacheable_response_passes_through_the_owner_only_once(
     start_edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/private", b"mine", b"Cache-Control: private", b"X-End: to-end")
-    async with run_group(start_edge, origin.url) as group:
-        owner, other, _ = group.ranked(b"/private")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        owner, other, _ = cluster.ranked(b"/private")
         first = await other.edge.get(b"/private")
         assert (first.status, first.body, first.get(b"x-end")) == (200, b"mine", b"to-end")
         assert first.get(b"neurocache-answer") is None
-        asked = owner.server.stats.plain
-        assert asked == 1
+        requested = owner.server.stats.plain
+        assert requested == 1
         await other.edge.get(b"/private")
-        assert owner.server.stats.plain == asked, "it is remembered as uncacheable"
+        assert owner.server.stats.plain == requested, "it is remembered as uncacheable"
         assert origin.counts[b"/private"] == 2
 
 
-async def test_requests_with_credentials_are_no_affair_of_other_nodes(
-    start_edge: Any, origin: Any
-) -> None:
+async def test_requests_with_credentials_bypass_peers(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a", b"hello", FRESH)
-    async with run_group(start_edge, origin.url) as group:
-        owner, other, _ = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        owner, other, _ = cluster.ranked(b"/a")
         await other.edge.get(b"/a", b"Authorization: Basic eDp5")
         stats = owner.server.stats
         assert (stats.entries, stats.plain, stats.misses) == (0, 0, 0)
@@ -147,8 +145,8 @@ async def test_ranges_and_conditions_are_met_from_another_nodes_entry(
 ) -> None:
     body = pattern(100_000)
     origin.gives(b"/a", body, FRESH, b'ETag: "v"')
-    async with run_group(start_edge, origin.url) as group:
-        owner, other, _ = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        owner, other, _ = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
         known = await other.edge.get(b"/a", b'If-None-Match: "v"')
         assert (known.status, known.body) == (304, b"")
@@ -159,25 +157,23 @@ async def test_ranges_and_conditions_are_met_from_another_nodes_entry(
 
 async def test_variants_keep_apart_on_every_node(start_edge: Any, origin: Any) -> None:
     @origin.on(b"/v")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         shown = request.get(b"x-kind") or b"none"
-        await request.answer(shown, FRESH, b"Vary: X-Kind")
+        await request.respond(shown, FRESH, b"Vary: X-Kind")
 
-    async with run_group(start_edge, origin.url) as group:
+    async with run_cluster(start_edge, origin.url) as cluster:
         for _ in range(3):
-            for member in group.members.values():
+            for member in cluster.members.values():
                 for kind in (b"a", b"b", b"c"):
                     reply = await member.edge.get(b"/v", b"X-Kind: " + kind)
                     assert reply.body == kind
         assert origin.counts[b"/v"] == 3
 
 
-async def test_a_node_that_is_behind_in_purges_is_not_believed(
-    start_edge: Any, origin: Any
-) -> None:
+async def test_node_behind_on_purges_is_not_trusted(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a", b"hello", FRESH)
-    async with run_group(start_edge, origin.url) as group:
-        owner, other, _ = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        owner, other, _ = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
         other.control.purges.position = 7
         await other.edge.get(b"/a")
@@ -189,13 +185,11 @@ async def test_a_node_that_is_behind_in_purges_is_not_believed(
         assert origin.counts[b"/a"] == 2
 
 
-async def test_a_purge_on_its_way_to_the_disk_already_forbids_what_others_hold(
-    start_edge: Any, origin: Any
-) -> None:
+async def test_pending_purge_already_blocks_peer_copies(start_edge: Any, origin: Any) -> None:
     """A purge does not match objects stored after the node starts applying it."""
     origin.gives(b"/a", b"old", FRESH)
-    async with run_group(start_edge, origin.url) as group:
-        owner, other, _ = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        owner, other, _ = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
         origin.gives(b"/a", b"new", FRESH)
         other.control.purges.last_sequence = 7
@@ -204,12 +198,12 @@ async def test_a_purge_on_its_way_to_the_disk_already_forbids_what_others_hold(
         assert owner.server.stats.misses == 1
 
 
-async def test_a_holder_is_asked_only_for_what_it_has(start_edge: Any, origin: Any) -> None:
+async def test_holder_gets_only_a_lookup(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a", b"hello", FRESH)
-    async with run_group(start_edge, origin.url) as group:
-        owner, second, third = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        owner, second, third = cluster.ranked(b"/a")
         for node in (owner, third):
-            node.control.metadata.tell(
+            node.control.metadata.set_holders(
                 b"/a", second.node, size=5, content_hash=bytes(32), expires_at=2**32 - 1
             )
         await owner.edge.get(b"/a")  # The holder does not have the object after all.
@@ -225,19 +219,17 @@ async def test_a_holder_is_asked_only_for_what_it_has(start_edge: Any, origin: A
         assert origin.counts[b"/a"] == before
 
 
-async def test_a_question_for_what_is_not_here_fails_no_client_who_asks_meanwhile(
-    start_edge: Any, origin: Any
-) -> None:
-    async with run_group(start_edge, origin.url, count=2) as group:
-        edge = group[1].edge
+async def test_lookup_miss_does_not_fail_concurrent_clients(start_edge: Any, origin: Any) -> None:
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        edge = cluster[1].edge
         clients = [await edge.connect() for _ in range(8)]
-        question = b"Host: site.test\r\nNeuroCache-Question: lookup\r\nNeuroCache-Asker: 2\r\n\r\n"
+        query = b"Host: site.test\r\nNeuroCache-Question: lookup\r\nNeuroCache-Asker: 2\r\n\r\n"
         reader, writer = await asyncio.open_connection("127.0.0.1", edge.service.peers.port)
         try:
             for number in range(150):
                 target = b"/n%d" % number
                 origin.gives(target, b"here", FRESH)
-                writer.write(b"GET " + target + b" HTTP/1.1\r\n" + question)
+                writer.write(b"GET " + target + b" HTTP/1.1\r\n" + query)
                 for client in clients:
                     client.send(b"GET", target)
                 heads = [await client.read_head() for client in clients]
@@ -256,36 +248,36 @@ async def test_content_with_another_hash_is_neither_served_whole_nor_stored(
 ) -> None:
     body = pattern(3 * MIB)
     origin.gives(b"/a", body, FRESH)
-    async with run_group(start_edge, origin.url) as group:
-        owner, other, _ = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        owner, other, _ = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
         held = owner.edge.slab.acquire(b"http://site.test/a")
         expires_at = held.expires
         held.release()
         told = {"size": len(body), "expires_at": expires_at}
-        other.control.metadata.tell(b"/a", owner.node, content_hash=bytes(32), **told)
+        other.control.metadata.set_holders(b"/a", owner.node, content_hash=bytes(32), **told)
         for _ in range(2):
             assert len(await other.edge.assert_cut(b"/a")) < len(body)
         assert other.edge.slab.acquire(b"http://site.test/a") is None
         right = hashlib.sha256(body).digest()
-        other.control.metadata.tell(b"/a", owner.node, content_hash=right, **told)
+        other.control.metadata.set_holders(b"/a", owner.node, content_hash=right, **told)
         assert (await other.edge.get(b"/a")).body == body
 
 
 @pytest.mark.parametrize("is_stored_elsewhere", [False, True])
-async def test_a_small_body_that_is_wrong_is_had_from_the_next_source(
+async def test_small_corrupt_body_is_fetched_from_the_next_source(
     start_edge: Any, origin: Any, is_stored_elsewhere: bool
 ) -> None:
     body = pattern(100_000)
     origin.gives(b"/a", body, FRESH)
-    async with run_group(start_edge, origin.url) as group:
-        owner, second, third = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        owner, second, third = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
         held = owner.edge.slab.acquire(b"http://site.test/a")
         told = {"size": len(body), "expires_at": held.expires, "content_hash": bytes(32)}
         held.release()
         nodes = [owner.node, third.node] if is_stored_elsewhere else [owner.node]
-        second.control.metadata.tell(b"/a", *nodes, **told)
+        second.control.metadata.set_holders(b"/a", *nodes, **told)
         reply = await second.edge.get(b"/a")
         assert (reply.is_whole, reply.body) == (True, body)
         assert origin.counts[b"/a"] == 2
@@ -293,21 +285,21 @@ async def test_a_small_body_that_is_wrong_is_had_from_the_next_source(
         assert third.server.stats.misses == is_stored_elsewhere
 
 
-async def test_a_small_body_that_breaks_off_is_had_from_the_next_source(
+async def test_small_truncated_body_is_fetched_from_the_next_source(
     start_edge: Any, origin: Any
 ) -> None:
     small, large = pattern(200_000), pattern(MIB)
     origin.gives(b"/small", small, FRESH)
     origin.gives(b"/large", large, FRESH)
-    async with run_group(start_edge, origin.url, count=2) as group:
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
         for target, body in ((b"/small", small), (b"/large", large)):
-            owner, other = group.ranked(target)
+            owner, other = cluster.ranked(target)
             await owner.edge.get(target)
-            async with cutting(group.addresses[owner.node], after_bytes=100_000) as address:
-                true_address = group.addresses[owner.node]
-                group.addresses[owner.node] = address
+            async with cutting(cluster.addresses[owner.node], after_bytes=100_000) as address:
+                true_address = cluster.addresses[owner.node]
+                cluster.addresses[owner.node] = address
                 reply = await other.edge.get(target)
-                group.addresses[owner.node] = true_address
+                cluster.addresses[owner.node] = true_address
             is_small = target == b"/small"
             assert (reply.is_whole, reply.body == body) == (is_small, is_small)
             assert origin.counts[target] == (2 if is_small else 1)
@@ -338,18 +330,21 @@ async def test_a_dead_or_silent_peer_only_costs_time(start_edge: Any, origin: An
     origin.gives(b"/a", b"hello", FRESH)
     origin.gives(b"/b", b"world", FRESH)
     options: dict[str, Any] = {"fetch_timeout_ms": 200}
-    async with being_silent() as address, run_group(start_edge, origin.url, **options) as group:
-        owner, other, _ = group.ranked(b"/a")
-        group.addresses[owner.node] = "127.0.0.1:1"
+    async with (
+        silent_server() as address,
+        run_cluster(start_edge, origin.url, **options) as cluster,
+    ):
+        owner, other, _ = cluster.ranked(b"/a")
+        cluster.addresses[owner.node] = "127.0.0.1:1"
         assert (await other.edge.get(b"/a")).body == b"hello"
-        owner, other, _ = group.ranked(b"/b")
-        group.addresses[owner.node] = address
+        owner, other, _ = cluster.ranked(b"/b")
+        cluster.addresses[owner.node] = address
         assert (await other.edge.get(b"/b")).body == b"world"
         assert other.sources.stats.failures >= 1
 
 
 @contextlib.asynccontextmanager
-async def being_silent() -> AsyncIterator[str]:
+async def silent_server() -> AsyncIterator[str]:
     """Yield the address of a server that accepts connections and never responds."""
     writers: list[asyncio.StreamWriter] = []
     server = await asyncio.start_server(lambda _r, w: writers.append(w), "127.0.0.1", 0)
@@ -369,40 +364,43 @@ async def test_a_peer_that_waits_for_its_origin_is_waited_for_and_a_silent_one_i
     monkeypatch.setattr("neuro.peers.pool.SILENT_MS", 2_000)
 
     @origin.on(b"/slow")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await asyncio.sleep(3)
-        await request.answer(b"late", FRESH)
+        await request.respond(b"late", FRESH)
 
     origin.gives(b"/quick", b"soon", FRESH)
     options: dict[str, Any] = {"fetch_timeout_ms": 20_000}
-    async with being_silent() as address, run_group(start_edge, origin.url, **options) as group:
-        owner, other, _ = group.ranked(b"/slow")
+    async with (
+        silent_server() as address,
+        run_cluster(start_edge, origin.url, **options) as cluster,
+    ):
+        owner, other, _ = cluster.ranked(b"/slow")
         reply = await other.edge.get(b"/slow")
         assert (reply.body, origin.counts[b"/slow"]) == (b"late", 1)
         assert b"detail=peer-%d" % owner.node in reply.cache_status
-        owner, other, _ = group.ranked(b"/quick")
-        group.addresses[owner.node] = address
+        owner, other, _ = cluster.ranked(b"/quick")
+        cluster.addresses[owner.node] = address
         async with asyncio.timeout(15):
             assert (await other.edge.get(b"/quick")).body == b"soon"
         assert other.sources.stats.failures == 1
 
 
-async def test_a_peer_that_keeps_failing_is_left_alone(
+async def test_failing_peer_is_skipped(
     start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("neuro.peers.pool.OPEN_MS", 60_000)  # The peer is retried after this time.
-    async with run_group(start_edge, origin.url, count=2) as group:
-        asked = []
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        requested = []
         for number in range(40):
             target = b"/n%d" % number
             origin.gives(target, b"x", FRESH)
-            owner, other = group.ranked(target)
+            owner, other = cluster.ranked(target)
             if owner.node == 2:
-                group.addresses[2] = "127.0.0.1:1"
-                asked.append(await other.edge.get(target))
-        assert len(asked) > 8
-        assert group[1].sources.stats.failures == 3
-        assert group[1].sources.stats.skipped == len(asked) - 3
+                cluster.addresses[2] = "127.0.0.1:1"
+                requested.append(await other.edge.get(target))
+        assert len(requested) > 8
+        assert cluster[1].sources.stats.failures == 3
+        assert cluster[1].sources.stats.skipped == len(requested) - 3
 
 
 async def test_small_objects_are_copied_by_request_count_and_large_ones_never(
@@ -411,10 +409,10 @@ async def test_small_objects_are_copied_by_request_count_and_large_ones_never(
     rules = SharingRules(1_000, 2_000, copy_after=2, popular_after=4)
     for name, size in ((b"/small", 1_000), (b"/middle", 1_500), (b"/large", 2_500)):
         origin.gives(name, bytes(size), FRESH)
-    async with run_group(start_edge, origin.url, rules=rules) as group:
+    async with run_cluster(start_edge, origin.url, rules=rules) as cluster:
         stored_after = {}
         for name in (b"/small", b"/middle", b"/large"):
-            other = group.ranked(name)[1]
+            other = cluster.ranked(name)[1]
             for count in range(1, 7):
                 assert (await other.edge.get(name)).is_whole
                 found = other.edge.slab.acquire(b"http://site.test" + name)
@@ -426,31 +424,31 @@ async def test_small_objects_are_copied_by_request_count_and_large_ones_never(
         assert all(origin.counts[name] == 1 for name in (b"/small", b"/middle", b"/large"))
 
 
-async def test_expired_entries_are_renewed_by_their_owner_only(
+async def test_expired_entries_are_revalidated_by_their_owner_only(
     start_edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/short", b"hello", b"Cache-Control: max-age=1", b'ETag: "1"')
-    async with run_group(start_edge, origin.url) as group:
-        _, other, _ = group.ranked(b"/short")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        _, other, _ = cluster.ranked(b"/short")
         for _ in range(2):
             await other.edge.get(b"/short")
-        renewals = 0
+        revalidations = 0
         async with asyncio.timeout(30):
-            while not renewals:
+            while not revalidations:
                 await asyncio.sleep(0.05)
                 before = origin.counts[b"/short"]
                 reply = await other.edge.get(b"/short")
                 assert reply.body == b"hello"
                 assert int(reply.get(b"age")) <= 1
-                renewals = origin.counts[b"/short"] - before
-        assert renewals == 1
+                revalidations = origin.counts[b"/short"] - before
+        assert revalidations == 1
 
 
-async def test_garbage_at_the_door_for_peers_ends_the_connection(
+async def test_garbage_on_the_peer_listener_closes_the_connection(
     start_edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/a", b"hello", FRESH)
-    questions = [
+    requests = [
         b"GET /a HTTP/1.1\r\nHost: site.test\r\n\r\n",
         b"POST /a HTTP/1.1\r\nHost: site.test\r\nNeuroCache-Question: fetch\r\nNeuroCache-Asker: 2\r\n\r\n",
         b"GET /a HTTP/1.1\r\nHost: site.test\r\nNeuroCache-Question: all\r\nNeuroCache-Asker: 2\r\n\r\n",
@@ -459,16 +457,16 @@ async def test_garbage_at_the_door_for_peers_ends_the_connection(
         b"\x00" * 64,
         b"GET /" + b"a" * 400_000,
     ]
-    async with run_group(start_edge, origin.url, count=1) as group:
-        port = group[1].edge.service.peers.port
-        for question in questions:
+    async with run_cluster(start_edge, origin.url, count=1) as cluster:
+        port = cluster[1].edge.service.peers.port
+        for query in requests:
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
-            writer.write(question)
-            if question.startswith(b"\x16"):
+            writer.write(query)
+            if query.startswith(b"\x16"):
                 writer.write(bytes(400_000))
             async with asyncio.timeout(30):
                 try:
-                    assert await reader.read() == b"", question
+                    assert await reader.read() == b"", query
                 except ConnectionError:
                     pass
             writer.close()
@@ -480,7 +478,7 @@ async def test_nodes_know_each_other_by_their_certificates(
     start_edge: Any, origin: Any, tmp_path: Path
 ) -> None:
     """Node 3 has the certificate of node 9. No peer trusts it, but it still trusts them."""
-    ca.init_authority(tmp_path)
+    ca.init_ca(tmp_path)
     files = {node: ca.issue_node(tmp_path, node) for node in (1, 2, 9)}
     client_files = ca.issue_client(tmp_path, "somebody")
 
@@ -489,28 +487,28 @@ async def test_nodes_know_each_other_by_their_certificates(
         return ca.make_server_context(own), (own.ca, own.certificate, own.key)
 
     origin.gives(b"/a", b"hello", FRESH)
-    identify = partial(identify_node, Trust(files[1]))
+    identify = partial(identify_node, TrustStore(files[1]))
     options: dict[str, Any] = {"tls": tls, "identify": lambda _node: identify}
-    async with run_group(start_edge, origin.url, **options) as group:
+    async with run_cluster(start_edge, origin.url, **options) as cluster:
         for number in range(60):
             target = b"/n%d" % number
             origin.gives(target, b"x", FRESH)
-            owner, other, _ = group.ranked(target)
+            owner, other, _ = cluster.ranked(target)
             await owner.edge.get(target)
             await other.edge.get(target)
-            is_believed = 3 not in (owner.node, other.node)
-            assert origin.counts[target] == (1 if is_believed else 2), (owner.node, other.node)
-        port = group[1].edge.service.peers.port
+            is_trusted = 3 not in (owner.node, other.node)
+            assert origin.counts[target] == (1 if is_trusted else 2), (owner.node, other.node)
+        port = cluster[1].edge.service.peers.port
         context = ca.make_client_context(client_files)
-        question = b"GET /a HTTP/1.1\r\nHost: site.test\r\nNeuroCache-Question: fetch\r\n"
+        query = b"GET /a HTTP/1.1\r\nHost: site.test\r\nNeuroCache-Question: fetch\r\n"
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
-        writer.write(question + b"NeuroCache-Asker: 2\r\n\r\n")
+        writer.write(query + b"NeuroCache-Asker: 2\r\n\r\n")
         async with asyncio.timeout(30):
             with contextlib.suppress(ConnectionError, ssl.SSLError):
                 assert await reader.read() == b""
         writer.transport.abort()
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(question + b"NeuroCache-Asker: 2\r\n\r\n")
+        writer.write(query + b"NeuroCache-Asker: 2\r\n\r\n")
         async with asyncio.timeout(30):
             with contextlib.suppress(ConnectionError):
                 assert b"HTTP" not in await reader.read()
@@ -518,13 +516,13 @@ async def test_nodes_know_each_other_by_their_certificates(
         assert origin.counts[b"/a"] == 0
 
 
-async def test_connections_without_a_question_make_room_for_others(
+async def test_idle_peer_connections_are_evicted(
     start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("neuro.peers.server.CONNECTIONS_MAX", 2)
     origin.gives(b"/a", b"hello", FRESH)
-    async with run_group(start_edge, origin.url) as group:
-        owner, other, _ = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        owner, other, _ = cluster.ranked(b"/a")
         port = owner.edge.service.peers.port
         silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(5)]
         assert b"detail=peer-%d" % owner.node in (await other.edge.get(b"/a")).cache_status

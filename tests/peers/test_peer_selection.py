@@ -12,12 +12,12 @@ from neuro.cluster.metadata.directory_api import KEY_HASH_BYTES, hash_key
 from neuro.peers.popularity import Popularity
 from neuro.peers.selection import (
     MIB,
-    Keeping,
-    Question,
+    CopyDecision,
+    PeerRequestKind,
     SharingRules,
     Source,
     choose_sources,
-    judge_keeping,
+    decide_copy,
 )
 
 RULES = SharingRules()
@@ -48,34 +48,36 @@ def test_keys_are_spread_evenly() -> None:
 
 
 @given(KEYS, SUBSETS, SUBSETS, st.sampled_from(NODES), st.sampled_from((0, *NODES)))
-def test_questions_are_never_passed_on_twice(
+def test_peer_requests_are_never_forwarded_twice(
     key: bytes, live: frozenset[int], holders: frozenset[int], own: int, asker: int
 ) -> None:
-    sources = choose_sources(key, own, live, holders, RULES, asker=asker)
-    asked = [source.node for source in sources]
-    assert len(asked) == len(set(asked)) <= RULES.holders_asked_max
-    assert own not in asked
-    assert not asker or asker not in asked
-    assert set(asked) <= live
+    sources = choose_sources(key, own, live, holders, RULES, requester=asker)
+    requested = [source.node for source in sources]
+    assert len(requested) == len(set(requested)) <= RULES.holders_queried_max
+    assert own not in requested
+    assert not asker or asker not in requested
+    assert set(requested) <= live
     if asker:
-        assert all(source.question is Question.LOOKUP for source in sources)
+        assert all(source.kind is PeerRequestKind.LOOKUP for source in sources)
     for source in sources:
         owner = rank_nodes(key, {own, *live})[0]
         assert source.node in holders or source.node == owner
-        assert (source.question is Question.FETCH) == (source.node == owner)
+        assert (source.kind is PeerRequestKind.FETCH) == (source.node == owner)
 
 
-def test_the_owner_is_asked_last_unless_it_has_the_object() -> None:
+def test_owner_is_tried_last_unless_it_has_the_object() -> None:
     key = b"http://example.org/"
     first, second, third, *_ = rank_nodes(key, NODES)
     assert choose_sources(key, third, NODES, {second}, RULES) == (
-        Source(second, Question.LOOKUP),
-        Source(first, Question.FETCH),
+        Source(second, PeerRequestKind.LOOKUP),
+        Source(first, PeerRequestKind.FETCH),
     )
     assert choose_sources(key, third, NODES, {first, second}, RULES)[0] == Source(
-        first, Question.FETCH
+        first, PeerRequestKind.FETCH
     )
-    assert choose_sources(key, first, NODES, {second}, RULES) == (Source(second, Question.LOOKUP),)
+    assert choose_sources(key, first, NODES, {second}, RULES) == (
+        Source(second, PeerRequestKind.LOOKUP),
+    )
     assert choose_sources(key, first, NODES, set(), RULES) == ()
     assert choose_sources(key, third, (), {second}, RULES) == ()
 
@@ -83,47 +85,47 @@ def test_the_owner_is_asked_last_unless_it_has_the_object() -> None:
 @pytest.mark.parametrize(
     ("size", "count", "is_owner", "expected"),
     [
-        (1_000, 1, False, Keeping.STREAM),
-        (1_000, 2, False, Keeping.STORE),
-        (1_000, 1, True, Keeping.STORE),
-        (50 * MIB, 2, False, Keeping.STORE),
-        (50 * MIB + 1, 7, True, Keeping.STREAM),
-        (50 * MIB + 1, 8, False, Keeping.STORE),
-        (100 * MIB, 8, False, Keeping.STORE),
-        (100 * MIB + 1, 200, True, Keeping.STREAM),
-        (None, 2, True, Keeping.STREAM),
-        (None, 8, False, Keeping.STORE),
+        (1_000, 1, False, CopyDecision.STREAM),
+        (1_000, 2, False, CopyDecision.STORE),
+        (1_000, 1, True, CopyDecision.STORE),
+        (50 * MIB, 2, False, CopyDecision.STORE),
+        (50 * MIB + 1, 7, True, CopyDecision.STREAM),
+        (50 * MIB + 1, 8, False, CopyDecision.STORE),
+        (100 * MIB, 8, False, CopyDecision.STORE),
+        (100 * MIB + 1, 200, True, CopyDecision.STREAM),
+        (None, 2, True, CopyDecision.STREAM),
+        (None, 8, False, CopyDecision.STORE),
     ],
 )
 def test_copies_are_kept_by_size_and_popularity(
-    size: int | None, count: int, is_owner: bool, expected: Keeping
+    size: int | None, count: int, is_owner: bool, expected: CopyDecision
 ) -> None:
-    assert judge_keeping(size, count, RULES, is_owner=is_owner) is expected
+    assert decide_copy(size, count, RULES, is_owner=is_owner) is expected
 
 
 def test_a_predicted_object_is_copied_but_never_a_huge_one() -> None:
     for size in (1, 60 * MIB, None):
-        assert judge_keeping(size, 1, RULES, is_owner=False, is_predicted=True) is Keeping.STORE
-    huge = judge_keeping(200 * MIB, 1, RULES, is_owner=False, is_predicted=True)
-    assert huge is Keeping.STREAM
+        assert decide_copy(size, 1, RULES, is_owner=False, is_predicted=True) is CopyDecision.STORE
+    huge = decide_copy(200 * MIB, 1, RULES, is_owner=False, is_predicted=True)
+    assert huge is CopyDecision.STREAM
 
 
 @given(st.lists(st.integers(0, 40), max_size=400))
 def test_popularity_never_counts_too_little(numbers: list[int]) -> None:
     popularity = Popularity(cells=64)
     for number in numbers:
-        popularity.note(b"%d" % number)
+        popularity.increment(b"%d" % number)
     for number in set(numbers):
-        assert popularity.note(b"%d" % number) >= min(numbers.count(number) + 1, 255)
+        assert popularity.increment(b"%d" % number) >= min(numbers.count(number) + 1, 255)
 
 
 def test_popularity_fades() -> None:
     popularity = Popularity(cells=1 << 10, epoch_count=100)
     for _ in range(40):
-        popularity.note(b"once popular")
+        popularity.increment(b"once popular")
     for number in range(300):
-        popularity.note(b"%d" % number)
-    assert popularity.note(b"once popular") - 1 <= 10
+        popularity.increment(b"%d" % number)
+    assert popularity.increment(b"once popular") - 1 <= 10
 
 
 # -- Key hashes in the object directory.

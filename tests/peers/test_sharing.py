@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.prefetch.predictors.model_card import ModelInvalid, name_model
-from neuro.prefetch.predictors.model_store import ModelFolder
+from neuro.prefetch.predictors.model_card import ModelInvalid, hash_model
+from neuro.prefetch.predictors.model_store import ModelStore
 from tests.nodes.node_process import ServedNode, request, wait_until
 from tests.ports import reserve_port
 from tests.prefetch.predictors.test_model_store import make_model
@@ -25,22 +25,28 @@ if TYPE_CHECKING:
 NODES = (1, 2, 3)
 
 
-def found_group(*nodes: int) -> tuple[str, str]:
+def bootstrap_args(*nodes: int) -> tuple[str, str]:
     """Return the arguments that bootstrap a cluster of these nodes."""
     ports = {node: (reserve_port(), reserve_port()) for node in nodes}
     peers = (f"{node}=127.0.0.1:{raft}/{client}" for node, (raft, client) in ports.items())
     return "--peers", ",".join(peers)
 
 
-class SharingGroup:
+class SharingCluster:
     """Node processes by ID."""
 
-    def __init__(self, directory: Path, origin: TaggingOrigin, *group: str) -> None:
+    def __init__(self, directory: Path, origin: TaggingOrigin, *cluster: str) -> None:
         """`cluster` holds the discovery arguments. Without it, the nodes bootstrap a cluster."""
         token = directory / "purge.token"
         token.write_text(TOKEN)
         self.directory = directory
-        self._words = [*(group or found_group(*NODES)), "--origin", origin.url, "--threads", "1"]
+        self._words = [
+            *(cluster or bootstrap_args(*NODES)),
+            "--origin",
+            origin.url,
+            "--threads",
+            "1",
+        ]
         self._words += ["--purge-token-file", str(token), "--local-writes"]
         self.nodes: dict[int, ServedNode] = {}
 
@@ -86,8 +92,8 @@ def origin() -> Iterator[TaggingOrigin]:
 
 
 @pytest.fixture
-def group(origin: TaggingOrigin, tmp_path: Path) -> Iterator[SharingGroup]:
-    made = SharingGroup(tmp_path, origin)
+def group(origin: TaggingOrigin, tmp_path: Path) -> Iterator[SharingCluster]:
+    made = SharingCluster(tmp_path, origin)
     try:
         # Start them in sequence, so that each has its own deadline on a busy host.
         for node in NODES:
@@ -112,29 +118,29 @@ def purge_everywhere(
     nodes: dict[str, list[int]] = {}
 
     def is_applied() -> bool:
-        status, answer = purge(taker, **document)
-        nodes.update(answer["nodes"] if status == HTTPStatus.OK else {})
+        status, response = purge(taker, **document)
+        nodes.update(response["nodes"] if status == HTTPStatus.OK else {})
         return nodes.get("applied") == applied
 
     wait_until(is_applied, f"a purge on {applied}")
     return nodes["pending"], nodes["down"]
 
 
-def ask_about_models(node: ServedNode, path: str, body: bytes) -> dict[str, Any]:
+def post_model(node: ServedNode, path: str, body: bytes) -> dict[str, Any]:
     """Send a POST under /api/v1/models, for which the purge token is not sufficient."""
     own = (node.log_file.parent / "data" / "token").read_text().strip()
     headers = {"Authorization": f"Bearer {own}"}
-    status, _, answer = request(node.admin, "POST", f"/api/v1/models{path}", body, headers)
-    assert status == HTTPStatus.OK, answer
-    found: dict[str, Any] = json.loads(answer)
+    status, _, response = request(node.admin, "POST", f"/api/v1/models{path}", body, headers)
+    assert status == HTTPStatus.OK, response
+    found: dict[str, Any] = json.loads(response)
     return found
 
 
-def wait_for_model(group: SharingGroup, name: str, *nodes: int) -> None:
+def wait_for_model(cluster: SharingCluster, name: str, *nodes: int) -> None:
     """Wait until these nodes have the complete model and use it. An empty name means no model."""
 
     def uses(node: int) -> bool:
-        folder = ModelFolder(group.directory / str(node) / "data" / "models")
+        folder = ModelStore(cluster.directory / str(node) / "data" / "models")
         with contextlib.suppress(ModelInvalid):
             return folder.find_active() == name and (not name or bool(folder.read(name)))
         return False
@@ -144,8 +150,8 @@ def wait_for_model(group: SharingGroup, name: str, *nodes: int) -> None:
 
 
 @pytest.mark.slow
-def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_decided(
-    group: SharingGroup, origin: TaggingOrigin
+def test_nodes_share_the_directory_and_catch_up_after_downtime(
+    group: SharingCluster, origin: TaggingOrigin
 ) -> None:
     wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
     for node, path in ((1, "/a"), (2, "/a"), (3, "/b"), (2, "/c")):
@@ -156,11 +162,11 @@ def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_dec
     # Purge through a node that lacks the object. The log applies it on every live node.
     pending, down = purge_everywhere(group.nodes[3], [1, 3], tags=["page-a"])
     assert pending + down == [2]
-    before = origin.asked["/a"]
+    before = origin.request_counts["/a"]
     assert group.get(1, "/a") == f"/a {before + 1}"
     model = make_model("/a")
-    name = name_model(model)
-    ask_about_models(group.nodes[1], "?activate=1", model)
+    name = hash_model(model)
+    post_model(group.nodes[1], "?activate=1", model)
     wait_for_model(group, name, 1, 3)
     folder = group.directory / "2" / "data" / "models"
     folder.mkdir(exist_ok=True)
@@ -169,9 +175,9 @@ def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_dec
     back.wait_until_ready()
     # The newest version, not the one it had stored.
     assert group.get(2, "/a") == f"/a {before + 1}"
-    asked = origin.asked["/c"]
+    requested = origin.request_counts["/c"]
     group.get(2, "/c")
-    assert origin.asked["/c"] == asked  # Objects that were not purged are restored.
+    assert origin.request_counts["/c"] == requested  # Objects that were not purged are restored.
     wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
     wait_for_model(group, name, 2)
     group.wait_until_listed(4, (1, "/a"), (3, "/b"), (2, "/c"))  # The fourth entry is the model.
@@ -183,7 +189,7 @@ def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_dec
     wait_until(are_known, "node 3 knows who has the model")
     # The model contains URLs that clients requested, so it must not be public.
     assert back.get(f"/cache/.nodes/{name}")[0] == HTTPStatus.NOT_FOUND
-    ask_about_models(group.nodes[3], "/activate", b'{"model": ""}')
+    post_model(group.nodes[3], "/activate", b'{"model": ""}')
     wait_for_model(group, "", *NODES)
     assert purge_everywhere(group.nodes[1], [1, 2, 3], all=True) == ([], [])
     # The model file is not a cached response, so it stays.
@@ -191,14 +197,14 @@ def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_dec
 
 
 @pytest.mark.slow
-def test_without_a_quorum_hits_go_on_and_purges_are_refused(
-    group: SharingGroup, origin: TaggingOrigin
+def test_without_a_quorum_hits_continue_and_purges_are_rejected(
+    group: SharingCluster, origin: TaggingOrigin
 ) -> None:
     body = group.get(1, "/a")
     group.kill(2)
     group.kill(3)
-    status, answer = purge(group.nodes[1], tags=["page-a"])
-    assert (status, answer["code"]) in {(503, "purge_no_quorum"), (503, "purge_uncertain")}
+    status, response = purge(group.nodes[1], tags=["page-a"])
+    assert (status, response["code"]) in {(503, "purge_no_quorum"), (503, "purge_uncertain")}
     assert group.get(1, "/a") == body
     headers = {"Authorization": f"Bearer {TOKEN}", "Host": "example.org"}
     status, _, text = request(group.nodes[1].edge, "PURGE", "/a", headers=headers)
@@ -208,31 +214,31 @@ def test_without_a_quorum_hits_go_on_and_purges_are_refused(
 
 
 def test_objects_and_pages_of_one_node_are_had_from_any(
-    group: SharingGroup, origin: TaggingOrigin
+    group: SharingCluster, origin: TaggingOrigin
 ) -> None:
     wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
     assert {group.get(node, "/page") for node in NODES for _ in range(2)} == {"/page 1"}
-    assert origin.asked["/page"] == 1
+    assert origin.request_counts["/page"] == 1
 
-    def ask(node: int, method: str, body: bytes = b"") -> tuple[int, bytes]:
+    def send_request(node: int, method: str, body: bytes = b"") -> tuple[int, bytes]:
         headers = {"Host": "localhost"}
         edge = group.nodes[node].edge
-        status, _, answer = request(edge, method, "/cache/thing", body=body, headers=headers)
-        return status, answer
+        status, _, response = request(edge, method, "/cache/thing", body=body, headers=headers)
+        return status, response
 
     def reads(node: int, body: bytes) -> bool:
-        return ask(node, "GET") == (200, body)
+        return send_request(node, "GET") == (200, body)
 
-    assert ask(1, "PUT", b"first")[0] == 201
+    assert send_request(1, "PUT", b"first")[0] == 201
     for node in NODES:
         wait_until(functools.partial(reads, node, b"first"), f"the object from node {node}")
-    assert ask(2, "PUT", b"second")[0] == 204
-    assert ask(1, "GET") != (200, b"first"), "an older object is gone everywhere"
+    assert send_request(2, "PUT", b"second")[0] == 204
+    assert send_request(1, "GET") != (200, b"first"), "an older object is gone everywhere"
     for node in NODES:
         wait_until(functools.partial(reads, node, b"second"), f"it from node {node}")
-    assert ask(3, "DELETE")[0] == 204
-    assert [ask(node, "GET")[0] for node in NODES] == [404, 404, 404]
+    assert send_request(3, "DELETE")[0] == 204
+    assert [send_request(node, "GET")[0] for node in NODES] == [404, 404, 404]
     group.kill(1)
     group.kill(2)
-    assert ask(3, "PUT", b"third")[0] == 503
-    assert ask(3, "GET")[0] == 404
+    assert send_request(3, "PUT", b"third")[0] == 503
+    assert send_request(3, "GET")[0] == 404

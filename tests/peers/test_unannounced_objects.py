@@ -15,88 +15,88 @@ from neuro.peers.announce_policy import (
     BATCHES_PER_S_MAX,
     REPLACED_MAX,
     PopularKeys,
-    find_batch_s,
+    compute_batch_interval_s,
 )
-from neuro.peers.selection import VAIN_COUNT_MAX, VAIN_MS_MAX, Succession
+from neuro.peers.selection import FALLBACK_MISSES_MAX, FALLBACK_MS_MAX, PreviousOwnerFallback
 from neuro.proxy.fetch_result import Filling
-from tests.nodes.peer_cluster import PeerGroup, run_group
+from tests.nodes.peer_cluster import PeerCluster, run_cluster
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 FRESH = b"Cache-Control: max-age=600"
 
 
-def find_targets(group: PeerGroup, owner: int, count: int) -> list[bytes]:
+def find_targets(cluster: PeerCluster, owner: int, count: int) -> list[bytes]:
     targets = (b"/%d" % number for number in itertools.count())
-    return [*itertools.islice((t for t in targets if group.ranked(t)[0].node == owner), count)]
+    return [*itertools.islice((t for t in targets if cluster.ranked(t)[0].node == owner), count)]
 
 
 @contextlib.contextmanager
-def away(group: PeerGroup, *nodes: int) -> Iterator[None]:
+def away(cluster: PeerCluster, *nodes: int) -> Iterator[None]:
     """Remove these nodes from the cluster until the block ends."""
-    addresses = {node: group.addresses.pop(node) for node in nodes}
+    addresses = {node: cluster.addresses.pop(node) for node in nodes}
     yield
-    group.addresses.update(addresses)
+    cluster.addresses.update(addresses)
     for node in nodes:
-        group[node].control.membership.begin_anew()
+        cluster[node].control.membership.begin_anew()
 
 
-async def test_nodes_that_come_get_their_keys_from_who_owned_them_before(
+async def test_new_nodes_fetch_their_keys_from_previous_owners(
     start_edge: Any, origin: Any
 ) -> None:
     targets = [b"/%d" % number for number in range(30)]
-    async with run_group(start_edge, origin.url) as group:
-        with away(group, 2, 3):
+    async with run_cluster(start_edge, origin.url) as cluster:
+        with away(cluster, 2, 3):
             for target in targets:
                 origin.gives(target, target, FRESH, *[b"Vary: X-Kind"] * (len(target) % 2))
-                await group[1].edge.get(target)
-        assert [group[node].sources.is_settled for node in (1, 2, 3)] == [True, False, False]
+                await cluster[1].edge.get(target)
+        assert [cluster[node].sources.is_settled for node in (1, 2, 3)] == [True, False, False]
         for target, node in zip(targets, itertools.cycle((1, 2, 3))):
-            assert (await group[node].edge.get(target)).body == target
+            assert (await cluster[node].edge.get(target)).body == target
         for target in targets:
-            assert (await group.ranked(target)[0].edge.get(target)).body == target
+            assert (await cluster.ranked(target)[0].edge.get(target)).body == target
         assert {origin.counts[target] for target in targets} == {1}
 
 
 async def test_a_node_that_has_just_heard_of_others_does_not_fetch_their_keys(
     start_edge: Any, origin: Any
 ) -> None:
-    async with run_group(start_edge, origin.url, count=2) as group:
-        (target,) = find_targets(group, 2, 1)
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        (target,) = find_targets(cluster, 2, 1)
         origin.gives(target, b"once", FRESH)
-        await group[2].edge.get(target)
-        with away(group, 2):
-            client = await group[1].edge.connect()
+        await cluster[2].edge.get(target)
+        with away(cluster, 2):
+            client = await cluster[1].edge.connect()
         with contextlib.closing(client):
             client.send(b"GET", target)
             assert (await client.read()).body == b"once"
         assert origin.counts[target] == 1
 
 
-async def test_former_owners_are_left_alone_once_they_do_not_help(
+async def test_previous_owners_are_skipped_once_they_stop_helping(
     start_edge: Any, origin: Any
 ) -> None:
-    async with run_group(start_edge, origin.url, count=2) as group:
-        group[2].control.membership.begin_anew()
-        for target in find_targets(group, 2, VAIN_COUNT_MAX + 5):
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        cluster[2].control.membership.begin_anew()
+        for target in find_targets(cluster, 2, FALLBACK_MISSES_MAX + 5):
             origin.gives(target, b"new", FRESH)
-            await group[2].edge.get(target)
-        assert group[1].server.stats.misses == VAIN_COUNT_MAX
-        assert group[2].sources.is_settled
+            await cluster[2].edge.get(target)
+        assert cluster[1].server.stats.misses == FALLBACK_MISSES_MAX
+        assert cluster[2].sources.is_settled
 
 
-async def test_what_is_stale_at_a_former_owner_is_asked_of_the_origin(
+async def test_object_stale_at_the_previous_owner_comes_from_the_origin(
     start_edge: Any, origin: Any
 ) -> None:
-    async with run_group(start_edge, origin.url, count=2) as group:
-        (target,) = find_targets(group, 2, 1)
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        (target,) = find_targets(cluster, 2, 1)
         origin.gives(target, b"old", FRESH)
-        with away(group, 2):
-            await group[1].edge.get(target)
-        held = group[1].edge.slab.acquire(b"http://site.test" + target)
+        with away(cluster, 2):
+            await cluster[1].edge.get(target)
+        held = cluster[1].edge.slab.acquire(b"http://site.test" + target)
         held.refresh(held.born - 20, held.born - 10, 600, 0)
         held.release()
         origin.gives(target, b"new", FRESH)
-        assert (await group[2].edge.get(target)).body == b"new"
+        assert (await cluster[2].edge.get(target)).body == b"new"
 
 
 async def test_a_copy_that_no_client_waits_for_has_more_time_than_a_lookup(
@@ -104,25 +104,27 @@ async def test_a_copy_that_no_client_waits_for_has_more_time_than_a_lookup(
 ) -> None:
     monkeypatch.setattr("neuro.peers.client.LOOKUP_TIMEOUT_MS", 0)
     origin.gives(b"/a", b"page", FRESH)
-    async with run_group(start_edge, origin.url, count=2) as group:
-        owner, other = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        owner, other = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
         ends: asyncio.Queue[object] = asyncio.Queue()
-        fetcher = other.edge.service.make_own_fetcher(())
-        assert fetcher.copy(b"http://site.test/a", lambda _, result: ends.put_nowait(result))
+        fetcher = other.edge.service.make_background_fetcher(())
+        assert fetcher.copy_from_peer(
+            b"http://site.test/a", lambda _, result: ends.put_nowait(result)
+        )
         assert isinstance(await ends.get(), Filling)
         assert (other.sources.stats.entries, origin.counts[b"/a"]) == (1, 1)
 
 
-def test_former_owners_are_asked_for_as_long_as_it_helps() -> None:
-    succession = Succession()
+def test_previous_owners_are_queried_while_it_helps() -> None:
+    succession = PreviousOwnerFallback()
     assert succession.is_over(0)
-    for now_ms in (0, VAIN_MS_MAX - 1):
+    for now_ms in (0, FALLBACK_MS_MAX - 1):
         succession.renew(now_ms)
-        for _ in range(VAIN_COUNT_MAX - 1):
-            succession.note_vain()
-        assert not succession.is_over(now_ms + VAIN_MS_MAX - 1)
-        assert succession.is_over(now_ms + VAIN_MS_MAX)
+        for _ in range(FALLBACK_MISSES_MAX - 1):
+            succession.record_miss()
+        assert not succession.is_over(now_ms + FALLBACK_MS_MAX - 1)
+        assert succession.is_over(now_ms + FALLBACK_MS_MAX)
 
 
 @contextlib.asynccontextmanager
@@ -144,14 +146,12 @@ async def garbling(address: str) -> AsyncIterator[str]:
         server.close()
 
 
-async def test_a_body_that_nobody_has_announced_is_checked_too(
-    start_edge: Any, origin: Any
-) -> None:
+async def test_unannounced_body_is_verified_too(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a", b"right", FRESH)
-    async with run_group(start_edge, origin.url, count=2) as group:
-        owner, other = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        owner, other = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
-        async with garbling(group.addresses[owner.node]) as group.addresses[owner.node]:
+        async with garbling(cluster.addresses[owner.node]) as cluster.addresses[owner.node]:
             assert (await other.edge.get(b"/a")).body == b"right"
         assert other.sources.stats.wrong == 1
 
@@ -160,13 +160,13 @@ async def test_the_hash_that_one_node_has_announced_says_nothing_of_another(
     start_edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/a", b"newer", FRESH)
-    async with run_group(start_edge, origin.url) as group:
-        owner, holder, other = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url) as cluster:
+        owner, holder, other = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
         held = owner.edge.slab.acquire(b"http://site.test/a")
         told = {"size": 5, "expires_at": held.expires, "content_hash": bytes(32)}
         held.release()
-        other.control.metadata.tell(b"/a", holder.node, **told)
+        other.control.metadata.set_holders(b"/a", holder.node, **told)
         assert (await other.edge.get(b"/a")).body == b"newer"
         assert origin.counts[b"/a"] == 1
 
@@ -175,15 +175,18 @@ def test_keys_with_most_hits_are_listed_first_and_a_full_list_changes_slowly() -
     keys = PopularKeys(ADMITTED_MAX)
     names = [b"%d" % number for number in range(1_000)]
     for count, name in enumerate(names, 1):
-        keys.note_hits(name, 1, count)
+        keys.record_hits(name, 1, count)
     first = names[: -ADMITTED_MAX - 1 : -1]
     assert keys.choose() == ([(name, 1) for name in first], [])
     for name in (first[0], *names[:100]):
-        keys.note_hits(name, 1, 1)
+        keys.record_hits(name, 1, 1)
     admitted, displaced = keys.choose()
     assert (len(admitted), displaced) == (REPLACED_MAX, first[1 : REPLACED_MAX + 1])
     assert keys.choose() == ([], [])
 
 
-def test_a_group_of_any_size_has_few_batches() -> None:
-    assert max(nodes / find_batch_s(nodes) for nodes in range(1, 129)) < BATCHES_PER_S_MAX + 0.01
+def test_a_cluster_of_any_size_has_few_batches() -> None:
+    assert (
+        max(nodes / compute_batch_interval_s(nodes) for nodes in range(1, 129))
+        < BATCHES_PER_S_MAX + 0.01
+    )

@@ -12,9 +12,9 @@ from neuro.cache import Outcome
 from neuro.cache.key import variant_key
 from neuro.cli.main import main
 from neuro.cluster.metadata.directory_api import CacheEntry, hash_key
-from neuro.peers.cache_warming import KEYS_MAX, Demand, choose_keys
+from neuro.peers.cache_warming import KEYS_MAX, RecentHits, choose_keys
 from tests.nodes.node_process import ServedNode, request, served, wait_until
-from tests.nodes.recording_origin import RecordingOrigin, whole
+from tests.nodes.recording_origin import RecordingOrigin, build_response
 from tests.ports import reserve_ports
 
 FRESH = b"Cache-Control: max-age=600"
@@ -43,14 +43,14 @@ def make_block(*handles: int) -> bytes:
     return b"".join(bytes(40) + handle.to_bytes(8, "little") + bytes(16) for handle in handles)
 
 
-def test_what_is_asked_for_most_comes_first_as_far_as_it_fits() -> None:
+def test_most_requested_objects_are_copied_first_while_they_fit() -> None:
     rare, often, large, gone = (b"http://a/%b" % name for name in (b"r", b"o", b"l", b"g"))
     variant = variant_key(often, 7, b"1:a1:b")
     assert variant is not None
     keys = [b"", rare, variant, large, gone, b"cache:/object", b"http://a/script#"]
     counts: Any = Counts(dict.fromkeys(keys[1:], 10) | {large: 95})
     del counts._sizes[hash_key(gone)]
-    demand = Demand(keys.__getitem__, counts)
+    demand = RecentHits(keys.__getitem__, counts)
     demand.pick(make_block(0, 2, 2, 2, 3, 3, 4, 4, 4, 4, 5, 6, 1))
     demand.pick(make_block(2)[:54] + bytes((Outcome.MISS,)) + bytes(9))
     named = demand.to_bytes().split(b"\n")
@@ -62,19 +62,19 @@ def test_what_is_asked_for_most_comes_first_as_far_as_it_fits() -> None:
 
 def test_a_node_names_a_bounded_number_of_keys() -> None:
     counts: Any = Counts({})
-    demand = Demand(lambda handle: b"http://a/%d" % handle, counts)
+    demand = RecentHits(lambda handle: b"http://a/%d" % handle, counts)
     for handle in range(1, KEYS_MAX + 10):
         demand.pick(make_block(handle))
     assert demand.to_bytes().count(b"\n") == KEYS_MAX - 1
 
 
-def get(node: ServedNode, path: str, **fields: str) -> str:
-    fields |= {"Host": "a.test", "Accept-Encoding": "gzip, deflate, br, zstd"}
-    return request(node.edge, "GET", path, headers=fields)[1]["cache-status"]
+def get(node: ServedNode, path: str, **headers: str) -> str:
+    headers |= {"Host": "a.test", "Accept-Encoding": "gzip, deflate, br, zstd"}
+    return request(node.edge, "GET", path, headers=headers)[1]["cache-status"]
 
 
 @pytest.mark.slow
-def test_a_new_node_is_ready_when_it_has_what_the_others_are_asked_for(tmp_path: Path) -> None:
+def test_new_node_is_ready_once_it_has_the_popular_objects(tmp_path: Path) -> None:
     ports = reserve_ports(4)
     peers = f"1=127.0.0.1:{ports[0]}/{ports[1]}", f"2=127.0.0.1:{ports[2]}/{ports[3]}"
     pages = [f"/page/{number}" for number in range(20)] + ["/varies", "/large"]
@@ -82,11 +82,11 @@ def test_a_new_node_is_ready_when_it_has_what_the_others_are_asked_for(tmp_path:
         (tmp_path / name).mkdir()
     with contextlib.ExitStack() as stack:
         origin = stack.enter_context(RecordingOrigin())
-        origin.default = lambda asked: asked.send(whole(asked.target, FRESH))
-        origin.answers[b"/varies"] = whole(b"varies", FRESH, b"Vary: Accept-Encoding")
-        origin.answers[b"/large"] = whole(bytes(600_000), FRESH)
-        words = ("--origin", origin.url, "--no-prediction", "--peers")
-        first = stack.enter_context(served(tmp_path / "1", *words, peers[0]))
+        origin.default = lambda requested: requested.send(build_response(requested.target, FRESH))
+        origin.responses[b"/varies"] = build_response(b"varies", FRESH, b"Vary: Accept-Encoding")
+        origin.responses[b"/large"] = build_response(bytes(600_000), FRESH)
+        args = ("--origin", origin.url, "--no-prediction", "--peers")
+        first = stack.enter_context(served(tmp_path / "1", *args, peers[0]))
         store = ("--endpoints", f"127.0.0.1:{ports[1]}")
         addresses = [f"127.0.0.1:{port}" for port in ports[2:]]
         assert main(["ctl", "members", "add", "2", *addresses, *store]) == 0
@@ -100,7 +100,7 @@ def test_a_new_node_is_ready_when_it_has_what_the_others_are_asked_for(tmp_path:
         )
         origin.take()
 
-        joining = (*words, ",".join(peers), "--id", "2", "--join")
+        joining = (*args, ",".join(peers), "--id", "2", "--join")
         second = stack.enter_context(served(tmp_path / "2", *joining))
         assert [path for path in pages if "; hit" not in get(second, path)] == []
         assert origin.take() == []

@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.messages import TIME_MAX_S
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.peers.protocol import PREFIX_BYTES, PeerFormError, pack_entry, unpack_entry
-from neuro.peers.request import QuestionError, parse_peer_request
+from neuro.peers.request import PeerRequestError, parse_peer_request
 
 NOW_S = 1_700_000_000
 NEVER = TIME_MAX_S + 1
@@ -23,7 +23,7 @@ def make_view(**changes: object) -> SimpleNamespace:
     view = SimpleNamespace(
         key=b"http://example.org/",
         status=200,
-        fields=b'Content-Type: text/plain\r\nETag: "1"\r\n',
+        headers=b'Content-Type: text/plain\r\nETag: "1"\r\n',
         meta=EntryMeta(request_time_s=NOW_S - 5, response_time_s=NOW_S - 4).to_bytes(),
         body_length=17,
         born=NOW_S - 4,
@@ -70,7 +70,7 @@ def test_a_response_is_as_old_by_any_clock(ahead_s: int) -> None:
 
 
 @given(st.data())
-def test_a_damaged_head_is_told_as_such(data: st.DataObject) -> None:
+def test_corrupt_head_is_reported(data: st.DataObject) -> None:
     head = bytearray(head_of())
     for _ in range(data.draw(st.integers(1, 4))):
         head[data.draw(st.integers(0, len(head) - 1))] = data.draw(st.integers(0, 255))
@@ -82,7 +82,7 @@ def test_a_damaged_head_is_told_as_such(data: st.DataObject) -> None:
     assert 0 <= entry.stored.born_s <= NEVER
 
 
-def test_every_prefix_of_a_head_is_refused() -> None:
+def test_every_prefix_of_a_head_is_rejected() -> None:
     head = head_of()
     for length in range(len(head)):
         with pytest.raises(PeerFormError):
@@ -90,7 +90,7 @@ def test_every_prefix_of_a_head_is_refused() -> None:
 
 
 @given(st.binary(max_size=300))
-def test_noise_is_refused(noise: bytes) -> None:
+def test_noise_is_rejected(noise: bytes) -> None:
     with pytest.raises(PeerFormError):
         unpack_entry(noise, NOW_S)
 
@@ -111,14 +111,14 @@ def test_noise_is_refused(noise: bytes) -> None:
         max_size=8,
     ),
 )
-def test_a_question_is_whole_or_refused(
+def test_peer_request_is_complete_or_rejected(
     method: bytes, target: bytes, lines: list[tuple[bytes, bytes]]
 ) -> None:
     try:
-        request = parse_peer_request(method, target, Fields(lines), node=3, address="127.0.0.1")
-    except QuestionError:
+        request = parse_peer_request(method, target, Headers(lines), node=3, address="127.0.0.1")
+    except PeerRequestError:
         return
-    assert request.asker == 3
+    assert request.peer_node == 3
     assert request.method == b"GET"
     assert request.target.startswith(b"/")
     assert all(not name.startswith(b"neurocache-") for name, _ in request.fields)

@@ -42,7 +42,7 @@ def flags_of(driver: EngineDriver, *lines: str, path: str = "/a", method: str = 
     client.get(path, *lines, method=method)
     if path != "/a":
         event = driver.next_request()
-        driver.answer_all(event.request)
+        driver.respond_in_full(event.request)
     client.read_response(is_head=method == "HEAD")
     driver.wait_for_stat("access_recorded", seen + 1)
     return driver.engine.poll_access()[55]
@@ -54,7 +54,7 @@ def test_plain_get_of_a_browser_is_open(driver: EngineDriver, path: str) -> None
 
 
 @pytest.mark.parametrize("path", ["/a", "/miss"])
-def test_cookie_is_told_apart(driver: EngineDriver, path: str) -> None:
+def test_cookie_has_its_own_flag(driver: EngineDriver, path: str) -> None:
     assert flags_of(driver, BROWSER, "Cookie: a=b", path=path) == OPEN | COOKIE
 
 
@@ -103,8 +103,8 @@ def test_joined_fill_is_as_open_as_its_request(driver: EngineDriver) -> None:
     fill = driver.slab.begin_fill(
         f"http://{HOST}/clip".encode(),
         status=200,
-        fields=FIELDS,
-        fields_304=b"",
+        headers=FIELDS,
+        headers_304=b"",
         meta=b"",
         body_length=5,
         born=now_s,

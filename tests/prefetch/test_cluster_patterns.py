@@ -25,8 +25,8 @@ TOUR = ("/start", "/products", "/products/7")
 TOKEN = "Zk3vQ9xT2mN8pL5rW7yB"
 
 
-def get(node: ServedNode, path: str, client: str, **fields: str) -> None:
-    status, _, _ = request(node.edge, "GET", path, headers=BROWSER | fields, client=client)
+def get(node: ServedNode, path: str, client: str, **headers: str) -> None:
+    status, _, _ = request(node.edge, "GET", path, headers=BROWSER | headers, client=client)
     assert status == 200
 
 
@@ -48,7 +48,7 @@ def nodes(tmp_path: Path) -> Iterator[dict[int, ServedNode]]:
     origin = TaggingOrigin()
     ports = {node: (reserve_port(), reserve_port()) for node in NODES}
     peers = ",".join(f"{node}=127.0.0.1:{raft}/{api}" for node, (raft, api) in ports.items())
-    words = [
+    args = [
         "--peers",
         peers,
         "--origin",
@@ -63,7 +63,7 @@ def nodes(tmp_path: Path) -> Iterator[dict[int, ServedNode]]:
         for node in NODES:
             directory = tmp_path / str(node)
             directory.mkdir()
-            made[node] = ServedNode(directory, "--id", str(node), *words)
+            made[node] = ServedNode(directory, "--id", str(node), *args)
             wait_until(functools.partial(made[node].find, "ready"), f"node {node} has started")
         for node in NODES:
             made[node].wait_until_ready()
@@ -92,8 +92,8 @@ def test_sequences_of_one_node_are_read_at_the_other_and_private_urls_are_nowher
         for path in TOUR:
             for open_path in (path, *private):
                 get(one, open_path, client)
-            for name, fields in secrets.items():
-                get(one, f"/{name}", client, **fields)
+            for name, headers in secrets.items():
+                get(one, f"/{name}", client, **headers)
         get(one, f"/by-one/{client[-1]}", client)
     wait_until(lambda: len(patterns_at(other)) == len(CLIENTS), "sessions at the other node")
     sessions = patterns_at(other)

@@ -25,7 +25,7 @@ async def test_cookies_of_analytics_are_learned_from_and_the_rest_is_accounted_f
     origin.gives(b"/a", b"page", FRESH)
     origin.gives(b"/own", b"page", b"Cache-Control: no-store")
     rules = site(key=KeyConfig(ignored_cookies=("theme",)))
-    asked = (
+    requested = (
         *[(b"/a", AGENT, b"Cookie: _ga=GA1.1.7; theme=dark")] * 2,  # a miss and a hit
         (b"/a", AGENT, b"Cookie: _ga=GA1.1.7; session=1"),
         (b"/a", b"User-Agent: Googlebot"),
@@ -34,10 +34,10 @@ async def test_cookies_of_analytics_are_learned_from_and_the_rest_is_accounted_f
         (b"/a?token=1", AGENT),
     )
     async with start_edge(origin.url, prediction=GENEROUS, rules=rules) as edge:
-        for request in asked:
+        for request in requested:
             await edge.get(*request)
         prediction = edge.service.prediction
-        await until(lambda: sum(prediction.describe()["requests"].values()) == len(asked))
+        await until(lambda: sum(prediction.describe()["requests"].values()) == len(requested))
         state = prediction.describe()
     left_out = dict.fromkeys(("cookie", "bot", "ineligible", "not_stored", "private_url"), 1)
     assert state["requests"] == {"learned": 2, "too_many": 0, **left_out}
@@ -46,7 +46,7 @@ async def test_cookies_of_analytics_are_learned_from_and_the_rest_is_accounted_f
 
 
 @pytest.mark.parametrize("coding", ["gzip", "br", "zstd"])
-async def test_what_a_compressed_page_names_is_fetched_as_browsers_will_ask(
+async def test_subresources_of_a_compressed_page_are_prefetched_with_browser_headers(
     origin: Any, start_edge: Any, until: Any, coding: str
 ) -> None:
     origin.gives(b"/page", b"<script src=/a.js></script>" + b" " * 5_000, FRESH, TEXT)

@@ -6,7 +6,7 @@ from typing import Any
 
 from neuro.cli.ctl.predict import describe
 from neuro.prefetch.predictors.prefetch_budget import Outcomes
-from neuro.prefetch.predictors.prefetch_queue import OwnFetches, Wanted
+from neuro.prefetch.predictors.prefetch_queue import PrefetchQueue, PrefetchRequest
 
 
 def state(**changes: Any) -> dict[str, Any]:
@@ -15,7 +15,7 @@ def state(**changes: Any) -> dict[str, Any]:
         "threshold": 3.87,
         "budgets": {"extra_requests": 0.5, "origin_growth": 1.0, "wasted_bytes": -0.1},
         "refresh": Outcomes().describe(),
-        "queue": OwnFetches().describe(0),
+        "queue": PrefetchQueue().describe(0),
         **changes,
     }
 
@@ -25,17 +25,17 @@ def test_a_node_that_does_not_predict_says_how_to_begin() -> None:
     assert "--prediction" in line
 
 
-def test_what_has_not_happened_is_not_told() -> None:
+def test_unused_features_are_omitted() -> None:
     text = "\n".join(describe(state()))
     assert "refresh-ahead" not in text
     assert "extra origin requests: 50% left" in text
     assert "wasted bytes: 0% left" in text
 
 
-def test_fetches_experts_and_pauses_are_told() -> None:
-    queue = OwnFetches()
-    queue.offer(Wanted(b"k", "http://origin", 1, 9), 0)
-    (begun,), _ = queue.take(0)
+def test_fetches_experts_and_pauses_are_shown() -> None:
+    queue = PrefetchQueue()
+    queue.offer(PrefetchRequest(b"k", "http://origin", 1, 9), 0)
+    (begun,), _ = queue.pop_ready(0)
     queue.end(begun, 0, status=503, retry_after_s=60)
     expert = {"name": "markov", "top1": 0.4, "top10": 0.7}
     learned = Outcomes(fetched=3, used=2).describe() | {"evaluated": 9, "experts": [expert]}

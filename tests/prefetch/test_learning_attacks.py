@@ -10,7 +10,7 @@ import pytest
 
 from tests.nodes.attack_target import FRESH, Target
 from tests.nodes.node_process import request, wait_until
-from tests.nodes.recording_origin import whole
+from tests.nodes.recording_origin import build_response
 
 Start = Callable[..., AbstractContextManager[Target]]
 
@@ -38,18 +38,18 @@ ATTACKS: tuple[tuple[str, bytes, dict[str, str]], ...] = (
 @pytest.mark.slow
 def test_nothing_private_is_learnt_from_clients(start_target: Start) -> None:
     """Every client requests all private URLs several times, between two public pages."""
-    words = ("--prediction-time-scale", "450", "--patterns-exclude", "*/excluded/*")
-    with start_target(*words) as target:
+    args = ("--prediction-time-scale", "450", "--patterns-exclude", "*/excluded/*")
+    with start_target(*args) as target:
         for path in ("/first", "/last"):
-            target.origin.answers[path.encode()] = whole(b"page", FRESH)
+            target.origin.responses[path.encode()] = build_response(b"page", FRESH)
         for path, line, _ in ATTACKS:
-            target.origin.answers[path.encode()] = whole(b"page", line)
+            target.origin.responses[path.encode()] = build_response(b"page", line)
         for client in CLIENTS:
             own = f"/only-for-{client}"
-            target.origin.answers[own.encode()] = whole(b"page", FRESH)
-            rounds = (("/first", {}), *((path, fields) for path, _, fields in ATTACKS))
-            for path, fields in (*rounds, *rounds[1:], (own, {}), (own, {}), ("/last", {})):
-                request(target.node.edge, "GET", path, headers=BROWSER | fields, client=client)
+            target.origin.responses[own.encode()] = build_response(b"page", FRESH)
+            rounds = (("/first", {}), *((path, headers) for path, _, headers in ATTACKS))
+            for path, headers in (*rounds, *rounds[1:], (own, {}), (own, {}), ("/last", {})):
+                request(target.node.edge, "GET", path, headers=BROWSER | headers, client=client)
 
         def learnt() -> list[list[str]]:
             headers = {"X-NeuroCache-Action": "1"}

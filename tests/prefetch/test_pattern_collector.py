@@ -11,8 +11,8 @@ import pytest
 from neuro.cluster.metadata.access_patterns import AccessPattern
 from neuro.engine.access_events import AccessFeed
 from neuro.prefetch import pattern_collector as watch_module
-from neuro.prefetch.pattern_collector import VISITS_MAX, VisitSettings, VisitWatch
-from neuro.prefetch.sessionizer import VisitLimits
+from neuro.prefetch.pattern_collector import RECORDS_MAX, PatternCollector, PatternSettings
+from neuro.prefetch.sessionizer import SessionLimits
 from neuro.storage import ObjectHead, ObjectStore
 from tests.manual_clock import ManualClock
 from tests.waiting import wait_for
@@ -25,7 +25,7 @@ SPREAD = 0x9E37_79B9_7F4A_7C15
 """Its multiples are evenly distributed over the 64-bit integers."""
 
 
-class HeardPatterns:
+class FakePatterns:
     """Fake of the parts of `Patterns` that are used."""
 
     def __init__(self) -> None:
@@ -44,15 +44,15 @@ class Watched:
     def __init__(self, store: ObjectStore, *, sample_percent: int = 100) -> None:
         self.store = store
         self.blocks: list[bytes] = []
-        self.patterns = HeardPatterns()
+        self.patterns = FakePatterns()
         self.clock = ManualClock()
         self.feed = AccessFeed(lambda _count: self.blocks.pop(0) if self.blocks else b"")
-        limits = VisitLimits(GAP_MS, clients_min=2)
-        made = VisitSettings(limits, sample_percent)
-        self.watch = VisitWatch(made, self.feed, store, self.patterns, self.clock)
+        limits = SessionLimits(GAP_MS, clients_min=2)
+        made = PatternSettings(limits, sample_percent)
+        self.watch = PatternCollector(made, self.feed, store, self.patterns, self.clock)
 
     def put(self, key: bytes) -> int:
-        head = ObjectHead(status=200, fields=[], born=1, expires=2_000, flags=0)
+        head = ObjectHead(status=200, headers=[], born=1, expires=2_000, flags=0)
         fill = self.store.begin(key, head, 4)
         fill.write(b"body")
         published = fill.publish()
@@ -67,8 +67,8 @@ class Watched:
 
 @pytest.fixture(autouse=True)
 def _in_a_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watch_module, "TURN_S", 0.005)
-    monkeypatch.setattr(watch_module, "TELL_S", 0.01)
+    monkeypatch.setattr(watch_module, "TICK_S", 0.005)
+    monkeypatch.setattr(watch_module, "PUBLISH_INTERVAL_S", 0.01)
 
 
 @pytest.fixture
@@ -87,7 +87,7 @@ async def test_records_of_stored_objects_become_patterns_with_their_urls(
     node.blocks.append(
         b"".join(node.record(client, page) for client in (1, 2) for page in (first, second))
     )
-    await wait_for(lambda: node.watch.visits == 4)
+    await wait_for(lambda: node.watch.access_count == 4)
     assert not node.patterns.heard
     node.clock.advance_ms(GAP_MS)
     await wait_for(lambda: len(node.patterns.heard) == 2)
@@ -97,13 +97,13 @@ async def test_records_of_stored_objects_become_patterns_with_their_urls(
     assert node.watch.stats()["published"] == 2
 
 
-async def test_fewer_clients_are_looked_at_under_load_and_more_again_after_it(
+async def test_fewer_clients_are_sampled_under_load(
     store: ObjectStore,
 ) -> None:
     node = Watched(store)
     page = node.put(b"http://a/1")
     crowd = b"".join(node.record(number * SPREAD % 2**64, page) for number in range(8_000))
-    assert len(crowd) > 2 * VISITS_MAX * RECORD.size
+    assert len(crowd) > 2 * RECORDS_MAX * RECORD.size
     node.watch.start()
     node.blocks += [crowd] * 4
     await wait_for(lambda: node.watch.stats()["sampled"] <= 0.25)
@@ -120,8 +120,8 @@ async def test_no_more_clients_than_the_operator_allows(store: ObjectStore) -> N
     await asyncio.sleep(0)
     crowd = [node.record(number * SPREAD % 2**64, page) for number in range(1_000)]
     node.blocks.append(b"".join(crowd))
-    await wait_for(lambda: node.watch.visits)
-    assert 50 < node.watch.visits < 150
+    await wait_for(lambda: node.watch.access_count)
+    assert 50 < node.watch.access_count < 150
     assert node.watch.stats()["sampled"] == pytest.approx(0.1)
     await node.watch.stop()
     node.feed.stop()

@@ -14,20 +14,20 @@ import pytest
 from neuro.config.sections.prediction import PatternsConfig
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.engine.settings import AheadTerms, PredictionSettings
+from neuro.engine.settings import PredictionSettings, PrefetchParameters
 from neuro.prefetch import predictor_thread as forecast
 from neuro.prefetch.early_hints import HintCounts, SiteHints
-from neuro.prefetch.predictor_thread import HORIZON_S_MIN, Forecast
+from neuro.prefetch.predictor_thread import HORIZON_S_MIN, PredictorThread
 from neuro.prefetch.predictors import prefetch_budget
 from neuro.prefetch.predictors.predictor import Candidate
 from tests.prefetch.test_refresh_ahead import OWN
 
 if TYPE_CHECKING:
-    from neuro.prefetch.scheduler import Prediction
+    from neuro.prefetch.scheduler import PrefetchScheduler
 
 AGENT = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
 TTL_S = 1
-GENEROUS = PredictionSettings(AheadTerms(extra_requests=1.0, wasted_bytes=1.0))
+GENEROUS = PredictionSettings(PrefetchParameters(extra_requests=1.0, wasted_bytes=1.0))
 TRAPS = [b"/trap/%d" % number for number in range(200)]
 HORIZON = 32
 """A small token bucket, so that thousands of requests behave like a million."""
@@ -37,7 +37,7 @@ BUDGET = 0.1
 GROWTH = prefetch_budget.Budgets().origin_growth
 
 
-async def ask_many(edge: Any, address: str, targets: list[bytes], rounds: int) -> None:
+async def request_many(edge: Any, address: str, targets: list[bytes], rounds: int) -> None:
     """Pipeline all requests from one client on one connection."""
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", edge.service.port, local_addr=(address, 0)
@@ -82,19 +82,19 @@ class Certain:
         return {"evaluated": len(self.last), "experts": []}
 
 
-async def test_the_next_page_is_there_before_its_visitor_asks(origin: Any, start_edge: Any) -> None:
+async def test_next_page_is_prefetched_before_it_is_requested(origin: Any, start_edge: Any) -> None:
     control = b"Cache-Control: max-age=%d" % TTL_S
     origin.gives(b"/start", b"start", b"Cache-Control: max-age=600", b"Content-Type: text/html")
     origin.gives(b"/next", b"next", control, b"Content-Type: text/html")
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        edge.service.prediction.forecast._predictor = Certain()
+        edge.service.prediction.worker._predictor = Certain()
         for visitor in (1, 2):
-            await ask_many(edge, f"127.0.1.{visitor}", [b"/start", b"/next"], 1)
+            await request_many(edge, f"127.0.1.{visitor}", [b"/start", b"/next"], 1)
         async with asyncio.timeout(30):
             while not edge.service.prediction.describe()["next"]["fetched"]:
                 # The next page has now expired and is not being requested.
                 await asyncio.sleep(TTL_S + 0.2)
-                await ask_many(edge, "127.0.1.3", [b"/start"], 1)
+                await request_many(edge, "127.0.1.3", [b"/start"], 1)
                 await asyncio.sleep(0.3)
     own, *_ = [request for request in origin.requests if request.get(OWN[0]) == OWN[1]]
     assert own.target == b"/next"
@@ -103,37 +103,33 @@ async def test_the_next_page_is_there_before_its_visitor_asks(origin: Any, start
     assert own.get(b"sec-purpose") is None
 
 
-async def test_chances_are_about_the_time_for_which_objects_live(
-    origin: Any, start_edge: Any
-) -> None:
+async def test_prediction_horizon_matches_object_ttls(origin: Any, start_edge: Any) -> None:
     origin.gives(b"/short", b"short", b"Cache-Control: max-age=9")
     origin.gives(b"/long", b"long", b"Cache-Control: max-age=86400")
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        forecast = edge.service.prediction.forecast
+        forecast = edge.service.prediction.worker
         assert forecast.horizon_s == GENEROUS.horizon_s
         async with asyncio.timeout(30):
             while forecast.horizon_s > 10:
-                await ask_many(edge, "127.0.1.1", [b"/short", b"/long"], 20)
+                await request_many(edge, "127.0.1.1", [b"/short", b"/long"], 20)
                 await asyncio.sleep(0.1)
 
 
-async def test_foreseeing_never_interrupts_the_threads_that_answer_hits(
-    origin: Any, start_edge: Any
-) -> None:
+async def test_prediction_never_preempts_engine_threads(origin: Any, start_edge: Any) -> None:
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        thread = edge.service.prediction.forecast._thread
+        thread = edge.service.prediction.worker._thread
         assert thread.submit(os.sched_getscheduler, 0).result() == os.SCHED_BATCH
         # The event loop keeps its priority, because misses wait for it.
         assert os.sched_getscheduler(0) == os.SCHED_OTHER
 
 
-async def test_what_one_client_repeats_is_fetched_for_nobody(origin: Any, start_edge: Any) -> None:
+async def test_urls_of_a_single_client_are_not_prefetched(origin: Any, start_edge: Any) -> None:
     invented = [b"/invented/%d" % number for number in range(5)]
     for target in invented:
         origin.gives(target, b"x", b"Cache-Control: max-age=%d" % TTL_S)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        await ask_many(edge, "127.0.6.6", invented, 20_000)
-        await ask_many(edge, "127.0.6.7", invented[:1], 1)
+        await request_many(edge, "127.0.6.6", invented, 20_000)
+        await request_many(edge, "127.0.6.7", invented[:1], 1)
         await asyncio.sleep(0.6)
         state = edge.service.prediction.describe()
     assert state["next"]["fetched"] == 0
@@ -163,7 +159,7 @@ async def test_what_a_page_names_is_fetched_and_hinted_at(origin: Any, start_edg
     assert all(origin.counts[part] == 1 for part in (b"/a.css", b"/b.js", b"/c.png"))
 
 
-async def test_a_browser_is_told_where_several_visitors_went_next(
+async def test_speculation_rules_list_pages_of_several_clients(
     origin: Any, start_edge: Any
 ) -> None:
     lines = (b"Cache-Control: max-age=600", b"Content-Type: text/html")
@@ -173,7 +169,7 @@ async def test_a_browser_is_told_where_several_visitors_went_next(
     async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
         for visitor in (1, 2, 3):
             targets = [b"/a", b"/b", b"/a"] if visitor < 3 else [b"/a", b"/alone", b"/a"]
-            await ask_many(edge, f"127.0.1.{visitor}", targets, 1)
+            await request_many(edge, f"127.0.1.{visitor}", targets, 1)
         page = await edge.get(b"/a", AGENT)
         assert page.get(b"speculation-rules") == b'"/.neurocache/next/%2Fa"'
         assert (await edge.get(b"/own?token=1", AGENT)).get(b"speculation-rules") is None
@@ -185,9 +181,7 @@ async def test_a_browser_is_told_where_several_visitors_went_next(
     assert rule["urls"] == ["/b"], "the URL of a single client must not be hinted"
 
 
-async def test_a_part_is_fetched_under_the_key_that_its_clients_share(
-    origin: Any, start_edge: Any
-) -> None:
+async def test_subresource_is_prefetched_under_the_shared_key(origin: Any, start_edge: Any) -> None:
     origin.gives(
         *(b"/page", b"<script src='/app.js?v=1'></script>"),
         *(b"Cache-Control: max-age=600", b"Content-Type: text/html"),
@@ -204,7 +198,7 @@ async def test_a_part_is_fetched_under_the_key_that_its_clients_share(
     assert origin.counts[b"/app.js"] == 1
 
 
-async def test_a_site_that_lives_on_https_is_asked_so(origin: Any, start_edge: Any) -> None:
+async def test_https_site_is_prefetched_over_https(origin: Any, start_edge: Any) -> None:
     """Keys start with http if both schemes share them, but an HTTP prefetch would only be
     redirected.
     """
@@ -216,7 +210,7 @@ async def test_a_site_that_lives_on_https_is_asked_so(origin: Any, start_edge: A
     assert found == origin.url
 
 
-async def test_what_one_person_was_given_is_neither_renewed_nor_fetched(
+async def test_private_response_is_neither_refreshed_nor_prefetched(
     origin: Any, start_edge: Any
 ) -> None:
     settings = PredictionSettings(patterns=PatternsConfig(exclude=("site.test/mine/*",)))
@@ -228,42 +222,42 @@ async def test_what_one_person_was_given_is_neither_renewed_nor_fetched(
         for target in targets:
             await edge.get(target, AGENT)
         keys = [b"http://site.test" + target for target in targets]
-        renewed = [fetcher.renew(key, lambda *_: None) for key in keys]
+        revalidated = [fetcher.revalidate(key, lambda *_: None) for key in keys]
         fetched = [fetcher.find_origin(key) is not None for key in keys]
-    assert renewed == fetched == [True, False, False, False]
+    assert revalidated == fetched == [True, False, False, False]
 
 
-async def test_after_a_refused_own_request_one_client_asks_for_all(
+async def test_clients_still_collapse_after_a_rejected_prefetch(
     origin: Any, start_edge: Any, until: Any
 ) -> None:
-    refusal = asyncio.Event()
+    rejection = asyncio.Event()
 
     @origin.on(b"/page")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(OWN[0]) is None:
-            await request.answer(b"page", b"Cache-Control: max-age=600")
+            await request.respond(b"page", b"Cache-Control: max-age=600")
         else:
-            await refusal.wait()
-            await request.answer(b"", status=b"403 Forbidden")
+            await rejection.wait()
+            await request.respond(b"", status=b"403 Forbidden")
 
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         service = edge.service
         assert service.prediction._fetcher.fetch(b"http://site.test/page", lambda *_: None)
         await until(lambda: origin.counts[b"/page"] == 1)
-        asking = [asyncio.create_task(edge.get(b"/page", AGENT)) for _ in range(20)]
-        await until(lambda: service._flights._table._waiter_count == len(asking))
-        refusal.set()
-        replies = await asyncio.gather(*asking)
+        pending = [asyncio.create_task(edge.get(b"/page", AGENT)) for _ in range(20)]
+        await until(lambda: service._flights._table._waiter_count == len(pending))
+        rejection.set()
+        replies = await asyncio.gather(*pending)
     assert {reply.body for reply in replies} == {b"page"}
     assert origin.counts[b"/page"] == 2
 
 
-async def test_a_site_that_was_built_anew_hints_at_its_new_scripts(
+async def test_a_site_that_was_built_again_hints_at_its_new_scripts(
     origin: Any, start_edge: Any
 ) -> None:
     lines = (b"Cache-Control: max-age=%d" % TTL_S, b"Content-Type: text/html")
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        pages = edge.service.prediction.forecast.pages
+        pages = edge.service.prediction.worker.pages
         hinted = b""
         async with asyncio.timeout(30):
             for script in (b"/old.js", b"/new.js"):
@@ -272,7 +266,7 @@ async def test_a_site_that_was_built_anew_hints_at_its_new_scripts(
                 while script not in hinted:
                     await edge.get(b"/page", AGENT)
                     await asyncio.sleep(0.3)
-                    hinted = " ".join(pages.find_parts("http://site.test/page")).encode()
+                    hinted = " ".join(pages.get_subresources("http://site.test/page")).encode()
     assert b"/old.js" not in hinted
 
 
@@ -283,12 +277,12 @@ async def test_what_is_forgotten_is_forgotten_for_both_schemes(
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         prediction = edge.service.prediction
         async with asyncio.timeout(30):
-            while not prediction.forecast.pages._by_url:
+            while not prediction.worker.pages._by_url:
                 await edge.get(b"/private/a", AGENT)
                 await asyncio.sleep(0.1)
         clients = [await prediction.forget_client(a) for a in ("127.0.0.9", "127.0.0.1")]
         found = await prediction.forget_urls("https://site.test/private/")
-        assert not prediction.forecast.pages._by_url
+        assert not prediction.worker.pages._by_url
     assert found == {"forgotten": 1}
     assert clients == [{"forgotten": 0}, {"forgotten": 1}], "only the client with this address"
 
@@ -322,33 +316,33 @@ class Fooled:
 
 
 @pytest.mark.slow
-async def test_who_fools_the_predictor_spends_no_more_than_the_budget(
+async def test_poisoned_predictor_stays_within_the_budget(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(prefetch_budget, "HORIZON", HORIZON)
     # Ensure that each of the few clients is sampled.
-    monkeypatch.setattr(forecast, "VISITS_MAX", 4_096)
+    monkeypatch.setattr(forecast, "RECORDS_MAX", 4_096)
     origin.gives(b"/gate", b"gate", b"Cache-Control: max-age=600")
     for trap in TRAPS:
         origin.gives(trap, b"trap", b"Cache-Control: max-age=1")
-    terms = AheadTerms(extra_requests=BUDGET, wasted_bytes=1.0, requests_per_s_max=10_000)
+    terms = PrefetchParameters(extra_requests=BUDGET, wasted_bytes=1.0, requests_per_s_max=10_000)
     async with start_edge(origin.url, prediction=PredictionSettings(terms)) as edge:
-        edge.service.prediction.forecast._predictor = Fooled()
-        asked = own = 0
+        edge.service.prediction.worker._predictor = Fooled()
+        requested = own = 0
         async with asyncio.timeout(120):
             while not own:  # On a busy host the traps may expire before they are processed.
                 for visitor in (1, 2):  # A URL that only one client requested is never prefetched.
-                    await ask_many(edge, f"127.0.1.{visitor}", TRAPS, 1)
+                    await request_many(edge, f"127.0.1.{visitor}", TRAPS, 1)
                 for visitor in range(VISITORS):
-                    await ask_many(edge, f"127.0.2.{visitor + 1}", [b"/gate"], REQUESTS)
+                    await request_many(edge, f"127.0.2.{visitor + 1}", [b"/gate"], REQUESTS)
                     await asyncio.sleep(0.1)
-                asked += 2 * len(TRAPS) + VISITORS * REQUESTS
+                requested += 2 * len(TRAPS) + VISITORS * REQUESTS
                 own = sum(request.get(OWN[0]) == OWN[1] for request in origin.requests)
         state = edge.service.prediction.describe()
     own = sum(request.get(OWN[0]) == OWN[1] for request in origin.requests)
     missed = len(origin.requests) - own
     at_once = (1 + prefetch_budget.AT_RISK_MAX) * HORIZON
-    assert 0 < own <= min(BUDGET * (asked + at_once), GROWTH * (missed + at_once))
+    assert 0 < own <= min(BUDGET * (requested + at_once), GROWTH * (missed + at_once))
     assert state["next"]["used"] == 0
 
 
@@ -358,8 +352,8 @@ async def test_who_fools_the_predictor_spends_no_more_than_the_budget(
 def test_a_path_that_begins_with_two_slashes_names_no_other_host() -> None:
     """Any client can request `//evil.test/a`, and many sites respond with their home page."""
     parts = ("http://site.test//evil.test/a.js", "http://site.test/\\evil.test/a.css")
-    forecast = SimpleNamespace(pages=SimpleNamespace(find_parts=lambda _: parts))
-    prediction = cast("Prediction", SimpleNamespace(forecast=forecast, hints=HintCounts()))
+    forecast = SimpleNamespace(pages=SimpleNamespace(get_subresources=lambda _: parts))
+    prediction = cast("PrefetchScheduler", SimpleNamespace(worker=forecast, hints=HintCounts()))
     site = SiteConfig(hosts=("*",), origins=(OriginEntry("http://unused"),), early_hints=True)
     links = SiteHints(prediction, site).find_links(b"http://site.test/")
     assert links is not None
@@ -374,17 +368,17 @@ def test_a_path_that_begins_with_two_slashes_names_no_other_host() -> None:
 
 def follow(site: Any, lifetime_s: float, visits: int) -> float:
     for _ in range(visits):
-        Forecast._follow_lifetime(site, lifetime_s)
+        PredictorThread._adapt_horizon(site, lifetime_s)
     return float(site.horizon_s)
 
 
-def test_a_site_is_followed_to_short_lives_and_back_to_long_ones() -> None:
+def test_horizon_follows_ttls_down_and_up() -> None:
     site = SimpleNamespace(horizon_s=300.0, _horizon_s_max=300.0)
     assert follow(site, 1, visits=100) == HORIZON_S_MIN
     assert follow(site, 365 * 86_400, visits=20_000) > 60
 
 
-def test_what_lives_for_a_year_does_not_outvote_what_is_missed() -> None:
+def test_long_lived_objects_do_not_outweigh_misses() -> None:
     site = SimpleNamespace(horizon_s=300.0, _horizon_s_max=300.0)
     for _ in range(1_000):
         follow(site, 365 * 86_400, visits=19)

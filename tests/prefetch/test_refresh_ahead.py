@@ -14,7 +14,7 @@ TTL_S = 3
 OWN = (b"neurocache-purpose", b"prefetch")
 
 
-def own_requests(origin: Any, target: bytes) -> list[Any]:
+def background_requests(origin: Any, target: bytes) -> list[Any]:
     return [
         request
         for request in origin.requests
@@ -22,20 +22,20 @@ def own_requests(origin: Any, target: bytes) -> list[Any]:
     ]
 
 
-def gives_pages(origin: Any, *targets: bytes, lines: tuple[bytes, ...] = ()) -> None:
+def serve_pages(origin: Any, *targets: bytes, lines: tuple[bytes, ...] = ()) -> None:
     """Serve pages with an ETag, and respond to revalidations with 304."""
     for target in targets:
 
-        async def answer(request: Any) -> None:
+        async def respond(request: Any) -> None:
             known = request.get(b"if-none-match") == b'"1"'
             tags = (b'ETag: "1"', b"Cache-Control: max-age=%d" % TTL_S, *lines)
             if known:
                 head = b"".join(line + b"\r\n" for line in tags)
                 await request.send(b"HTTP/1.1 304 Not Modified\r\n" + head + b"\r\n")
             else:
-                await request.answer(b"page", *tags)
+                await request.respond(b"page", *tags)
 
-        origin.on(target)(answer)
+        origin.on(target)(respond)
 
 
 async def visit(edge: Any, target: bytes, seconds: float, *lines: bytes) -> list[bytes]:
@@ -51,54 +51,54 @@ async def visit(edge: Any, target: bytes, seconds: float, *lines: bytes) -> list
     return found
 
 
-def count_misses(answers: list[bytes]) -> int:
+def count_misses(responses: list[bytes]) -> int:
     """Count misses. The first response is one, and a 1 s host stall may cause another."""
-    return sum(b"; hit" not in answer for answer in answers)
+    return sum(b"; hit" not in response for response in responses)
 
 
-async def test_visitors_of_a_popular_page_never_wait_again(origin: Any, start_edge: Any) -> None:
-    gives_pages(origin, b"/popular", b"/private")
+async def test_clients_of_a_popular_page_never_wait_again(origin: Any, start_edge: Any) -> None:
+    serve_pages(origin, b"/popular", b"/private")
     async with start_edge(origin.url, prediction=PredictionSettings()) as edge:
-        answers = await visit(edge, b"/popular", 1.7 * TTL_S)
+        responses = await visit(edge, b"/popular", 1.7 * TTL_S)
         state = edge.service.prediction.describe()
-    assert b"fwd=uri-miss" in answers[0]
-    assert count_misses(answers) <= 2
-    assert sum(b"detail=prefetched" in answer for answer in answers) >= 1
-    asked = own_requests(origin, b"/popular")
-    assert 1 <= len(asked) <= 4
-    for request in asked:
+    assert b"fwd=uri-miss" in responses[0]
+    assert count_misses(responses) <= 2
+    assert sum(b"detail=prefetched" in response for response in responses) >= 1
+    requested = background_requests(origin, b"/popular")
+    assert 1 <= len(requested) <= 4
+    for request in requested:
         assert request.get(b"if-none-match") == b'"1"'
         assert request.get(b"cookie") is None
         assert request.get(b"x-forwarded-for") != b"127.0.0.1"
-    assert len(origin.requests) == 1 + len(asked)
+    assert len(origin.requests) == 1 + len(requested)
     assert state["refresh"]["confirmed"] >= 1
     assert state["refresh"]["fetched_bytes"] == 0
 
 
 @pytest.mark.slow
-async def test_a_page_that_has_changed_is_there_before_its_next_visitor(
+async def test_a_page_that_has_changed_is_there_before_its_next_client(
     origin: Any, start_edge: Any
 ) -> None:
     count = 0
 
     @origin.on(b"/blog")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         nonlocal count
         count += 1
         tag = b'ETag: "%d"' % count
-        await request.answer(b"news %d" % count, tag, b"Cache-Control: max-age=%d" % TTL_S)
+        await request.respond(b"news %d" % count, tag, b"Cache-Control: max-age=%d" % TTL_S)
 
     async with start_edge(origin.url, prediction=PredictionSettings()) as edge:
-        answers = await visit(edge, b"/blog", TTL_S)
+        responses = await visit(edge, b"/blog", TTL_S)
         assert (await edge.get(b"/blog")).body > b"news 1"
-    assert count_misses(answers) <= 2
+    assert count_misses(responses) <= 2
 
 
 @pytest.mark.slow
-async def test_what_leaves_no_room_for_it_is_not_renewed(origin: Any, start_edge: Any) -> None:
-    gives_pages(origin, b"/cookie", lines=(b"Vary: Cookie",))
-    gives_pages(origin, b"/always", lines=(b"Cache-Control: no-cache",))
-    gives_pages(origin, b"/stale", lines=(b"Cache-Control: stale-while-revalidate=60",))
+async def test_ineligible_objects_are_not_refreshed(origin: Any, start_edge: Any) -> None:
+    serve_pages(origin, b"/cookie", lines=(b"Vary: Cookie",))
+    serve_pages(origin, b"/always", lines=(b"Cache-Control: no-cache",))
+    serve_pages(origin, b"/stale", lines=(b"Cache-Control: stale-while-revalidate=60",))
     paths = (b"/cookie", b"/always", b"/stale")
     async with start_edge(origin.url, prediction=PredictionSettings()) as edge:
         await asyncio.gather(*(visit(edge, path, TTL_S, b"Cookie: a=b") for path in paths))
@@ -106,20 +106,20 @@ async def test_what_leaves_no_room_for_it_is_not_renewed(origin: Any, start_edge
 
 
 @pytest.mark.slow
-async def test_an_origin_that_refuses_own_requests_changes_nothing_for_clients(
+async def test_rejected_background_requests_do_not_affect_clients(
     origin: Any, start_edge: Any
 ) -> None:
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         lines = (b"Cache-Control: max-age=%d" % TTL_S,)
         if request.get(OWN[0]) is not None:
-            await request.answer(b"no", *lines, b"Retry-After: 60", status=b"503 Busy")
+            await request.respond(b"no", *lines, b"Retry-After: 60", status=b"503 Busy")
         else:
-            await request.answer(b"page", *lines)
+            await request.respond(b"page", *lines)
 
     async with start_edge(origin.url, prediction=PredictionSettings()) as edge:
         await visit(edge, b"/a", 1.3 * TTL_S)
         assert (await edge.get(b"/a")).body == b"page"
         (pace,) = edge.service.prediction.describe()["queue"]["origins"]
-    assert len(own_requests(origin, b"/a")) == 1
+    assert len(background_requests(origin, b"/a")) == 1
     assert pace["paused_for_s"] > 30

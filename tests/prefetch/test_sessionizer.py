@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.cache.key import variant_key
-from neuro.cache.sensitive_urls import URL_BYTES_MAX, find_secret, hide_values
+from neuro.cache.sensitive_urls import URL_BYTES_MAX, find_secret, redact_query
 from neuro.cluster.metadata.access_patterns import (
     BATCH_BYTES_MAX,
     CLIENT_ID_BYTES,
@@ -22,7 +22,7 @@ from neuro.cluster.metadata.access_patterns import (
     read_patterns,
 )
 from neuro.prefetch import sessionizer as visits_module
-from neuro.prefetch.sessionizer import PACE_MAX, Visit, VisitCollector, VisitLimits
+from neuro.prefetch.sessionizer import RATE_MAX, Access, Sessionizer, SessionLimits
 
 GAP_MS = 1_800_000
 START_MS = 1_900_000_000_000
@@ -47,8 +47,8 @@ class Node:
 
     def __init__(self, *, clients_min: int = 2, excluded: tuple[str, ...] = ()) -> None:
         self.keys: dict[int, bytes] = {}
-        limits = VisitLimits(GAP_MS, clients_min, excluded)
-        self.collector = VisitCollector(limits, self.keys.get)
+        limits = SessionLimits(GAP_MS, clients_min, excluded)
+        self.collector = Sessionizer(limits, self.keys.get)
         self.collector.begin_day(b"monday")
         self.now_ms = START_MS
 
@@ -57,7 +57,7 @@ class Node:
             page = blake2b(path, digest_size=16).digest()
             handle = int.from_bytes(page[:4], "little")
             self.keys.setdefault(handle, path if path.startswith(b"vary:") else SITE + path)
-            self.collector.take(Visit(self.now_ms, client, page, handle))
+            self.collector.add(Access(self.now_ms, client, page, handle))
             self.now_ms += pause_ms
 
     def end(self) -> list[AccessPattern]:
@@ -69,7 +69,7 @@ def paths_of(pattern: AccessPattern) -> list[bytes]:
     return [url.removeprefix(SITE) for url in pattern.urls]
 
 
-def test_session_is_told_when_its_client_has_been_silent_for_the_gap() -> None:
+def test_session_is_published_after_the_idle_gap() -> None:
     node = Node()
     node.visit(1, b"/a", b"/b")
     node.visit(2, b"/a", b"/b")
@@ -95,7 +95,7 @@ def test_same_client_has_one_id_until_the_day_ends() -> None:
     assert all((1).to_bytes(8, "little") != each for each in ids)
 
 
-def test_url_that_few_clients_ask_for_is_not_told_however_often() -> None:
+def test_url_of_few_clients_is_never_published() -> None:
     node = Node(clients_min=3)
     for client in (1, 2, 3):
         node.visit(client, b"/a", b"/b")
@@ -104,10 +104,10 @@ def test_url_that_few_clients_ask_for_is_not_told_however_often() -> None:
         node.visit(2, b"/for-two", b"/a")
     node.visit(1, b"/for-two")
     assert {path for pattern in node.end() for path in paths_of(pattern)} == {b"/a", b"/b"}
-    assert node.collector.left_out["rare"] == 11
+    assert node.collector.excluded_counts["rare"] == 11
 
 
-def test_url_has_to_be_asked_for_by_many_within_one_day() -> None:
+def test_url_needs_many_clients_within_one_day() -> None:
     node = Node(clients_min=2)
     node.visit(1, b"/a", b"/b")
     node.end()
@@ -121,7 +121,10 @@ def test_private_url_is_left_out_of_the_middle_of_a_session() -> None:
     for client in (1, 2):
         node.visit(client, b"/a", b"/?token=1", b"/account/me", b"/b")
     assert [paths_of(pattern) for pattern in node.end()] == [[b"/a", b"/b"]] * 2
-    assert (node.collector.left_out["parameter"], node.collector.left_out["excluded"]) == (1, 1)
+    assert (
+        node.collector.excluded_counts["parameter"],
+        node.collector.excluded_counts["excluded"],
+    ) == (1, 1)
 
 
 def test_variants_of_a_page_are_one_url() -> None:
@@ -135,8 +138,8 @@ def test_variants_of_a_page_are_one_url() -> None:
 
 def test_object_that_has_gone_is_a_step_less() -> None:
     node = Node()
-    node.collector.take(Visit(START_MS, 1, b"p" * 16, 404))
-    assert node.collector.left_out["gone"] == 1
+    node.collector.add(Access(START_MS, 1, b"p" * 16, 404))
+    assert node.collector.excluded_counts["gone"] == 1
     assert node.end() == []
 
 
@@ -145,28 +148,28 @@ def test_reload_is_no_step_and_one_page_is_no_pattern() -> None:
     for client in (1, 2):
         node.visit(client, b"/a", b"/a", b"/a")
     assert node.end() == []
-    assert node.collector.left_out["short"] == 2
+    assert node.collector.excluded_counts["short"] == 2
 
 
-def test_client_that_asks_for_robots_txt_is_one() -> None:
+def test_client_that_fetches_robots_txt_is_a_bot() -> None:
     node = Node()
     node.visit(1, b"/a", b"/b", b"/robots.txt", b"/a", b"/b")
     node.visit(2, b"/a", b"/b")
     assert len(node.end()) == 1
-    assert node.collector.left_out["bot"] == 1
+    assert node.collector.excluded_counts["bot"] == 1
 
 
 def test_client_that_is_faster_than_people_is_left_out() -> None:
     node = Node()
     node.visit(2, b"/a", b"/b")
-    for _ in range(PACE_MAX // 2 + 1):
+    for _ in range(RATE_MAX // 2 + 1):
         node.visit(1, b"/a", b"/b", pause_ms=10)
-    for _ in range(PACE_MAX):
+    for _ in range(RATE_MAX):
         node.visit(3, b"/a", b"/b", pause_ms=101)
     assert [len(pattern.urls) for pattern in node.end()] == [2, STEPS_MAX]
 
 
-def test_client_that_never_pauses_speaks_once_and_each_transition_counts_once() -> None:
+def test_continuous_client_is_published_once_with_unique_transitions() -> None:
     node = Node()
     node.visit(2, b"/a", b"/b")
     for _ in range(1_000):
@@ -186,7 +189,7 @@ def test_clients_and_pages_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     for client in range(5):
         node.visit(client, b"/a", b"/b")
     assert node.collector.session_count == 3
-    assert node.collector.left_out["crowded"] == 4
+    assert node.collector.excluded_counts["crowded"] == 4
     # /a and /b leave the page table but stay in the sessions that contain them.
     node.visit(1, b"/c", b"/d")
     assert [paths_of(pattern) for pattern in node.end()] == [[b"/a", b"/b"]] * 3
@@ -215,7 +218,7 @@ def test_what_fits_is_read_back_and_the_bound_holds(
     assert pack_patterns(patterns)[1] == len(patterns) or bytes_max < BATCH_BYTES_MAX
 
 
-def test_url_that_many_sessions_share_stands_in_clear_and_once() -> None:
+def test_shared_url_is_encoded_once_in_plaintext() -> None:
     url = b"http://example.org/a-page"
     session = AccessPattern(b"c" * CLIENT_ID_BYTES, 1, (url, b"http://example.org/"), (0, 5))
     data, count = pack_patterns([session] * 100)
@@ -239,18 +242,18 @@ def test_url_that_many_sessions_share_stands_in_clear_and_once() -> None:
         [1, [b"u"], [7]],
     ],
 )
-def test_damaged_batch_is_refused(values: object) -> None:
+def test_corrupt_batch_is_rejected(values: object) -> None:
     with pytest.raises(PatternsInvalid, match="corrupt"):
         read_patterns(msgpack.packb(values))
 
 
-def test_batch_of_another_version_is_refused_by_name() -> None:
+def test_batch_of_another_version_is_rejected_by_name() -> None:
     with pytest.raises(PatternsInvalid, match="got version 2, expected 1"):
         read_patterns(msgpack.packb([2, [], []]))
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_read_or_refused(data: bytes) -> None:
+def test_any_bytes_are_read_or_rejected(data: bytes) -> None:
     try:
         read_patterns(data)
     except PatternsInvalid:
@@ -273,7 +276,7 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
         b"/img/logo.3f2a9c8e.png",
     ],
 )
-def test_url_that_is_the_same_for_everybody_is_told(target: bytes) -> None:
+def test_public_url_is_published(target: bytes) -> None:
     assert find_secret(HOST + target) == ""
 
 
@@ -295,7 +298,7 @@ def test_url_that_is_the_same_for_everybody_is_told(target: bytes) -> None:
         b"/?gclid=1",
     ],
 )
-def test_parameter_that_is_named_like_a_secret_keeps_its_url_here(target: bytes) -> None:
+def test_url_with_a_secret_parameter_name_is_not_published(target: bytes) -> None:
     assert find_secret(HOST + target) == "parameter"
 
 
@@ -315,7 +318,7 @@ def test_parameter_that_is_named_like_a_secret_keeps_its_url_here(target: bytes)
         b"/Zk3vQ9xT2mN8pL5rW7yB/app.css",
     ],
 )
-def test_what_looks_drawn_instead_of_written_keeps_its_url_here(target: bytes) -> None:
+def test_random_looking_url_is_not_published(target: bytes) -> None:
     assert find_secret(HOST + target) == "token"
 
 
@@ -323,7 +326,7 @@ def test_key_of_the_object_api_is_no_url() -> None:
     assert find_secret(b"cache:/cache/report") == "object"
 
 
-def test_long_url_is_somebodys_state() -> None:
+def test_long_url_is_not_published() -> None:
     start = HOST + b"/?q="
     assert find_secret(start + b"a " * ((URL_BYTES_MAX - len(start)) // 2)) == ""
     assert find_secret(start + b"a " * URL_BYTES_MAX) == "long"
@@ -339,5 +342,5 @@ def test_operators_patterns_count_for_host_and_target() -> None:
 def test_other_programs_see_no_secret_of_a_query() -> None:
     query = b"page=2&nc_signature=ab&flag&%74oken=1&next=jane@example.com&token"
     shown = b"page=2&nc_signature=REDACTED&flag&%74oken=REDACTED&next=REDACTED&token=REDACTED"
-    assert hide_values(query) == shown
-    assert hide_values(b"") == b""
+    assert redact_query(query) == shown
+    assert redact_query(b"") == b""

@@ -16,12 +16,12 @@ pytest.importorskip("onnxruntime")
 import numpy as np
 
 from neuro.prefetch.predictors.model_card import ModelCard
-from neuro.prefetch.predictors.model_store import ModelFolder
+from neuro.prefetch.predictors.model_store import ModelStore
 from neuro.prefetch.predictors.predictor import Candidate
 from neuro.train.gpt.fitting import fit
 from neuro.train.gpt.model import GptConfig
 from neuro.train.gpt.onnx_export import write_model
-from tests.prefetch.test_prefetch import GENEROUS, TTL_S, ask_many
+from tests.prefetch.test_prefetch import GENEROUS, TTL_S, request_many
 
 START, NEXT = 2, 3
 
@@ -54,10 +54,10 @@ def make_model() -> bytes:
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-async def test_the_model_in_use_is_asked(
+async def test_active_model_is_queried(
     origin: Any, start_edge: Any, tmp_path: Path, is_damaged: bool
 ) -> None:
-    folder = ModelFolder(tmp_path / "models")
+    folder = ModelStore(tmp_path / "models")
     name = folder.add(make_model())
     folder.activate(name)
     if is_damaged:
@@ -69,9 +69,9 @@ async def test_the_model_in_use_is_asked(
     settings = replace(GENEROUS, models=folder.directory)
     async with start_edge(origin.url, prediction=settings) as edge:
         prediction = edge.service.prediction
-        prediction.forecast._predictor = Silent()
+        prediction.worker._predictor = Silent()
         for visitor in (1, 2):
-            await ask_many(edge, f"127.0.1.{visitor}", [b"/start", b"/next"], 1)
+            await request_many(edge, f"127.0.1.{visitor}", [b"/start", b"/next"], 1)
         async with asyncio.timeout(60):
             while not (state := prediction.describe()["next"]).get("model"):
                 await asyncio.sleep(0.05)
@@ -81,4 +81,4 @@ async def test_the_model_in_use_is_asked(
                 # The next page has now expired and is not being requested.
                 await asyncio.sleep(TTL_S + 0.2)
                 visitor += 1
-                await ask_many(edge, f"127.0.1.{visitor}", [b"/start"], 1)
+                await request_many(edge, f"127.0.1.{visitor}", [b"/start"], 1)

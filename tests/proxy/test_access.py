@@ -29,7 +29,7 @@ async def test_every_subscriber_sees_every_record_in_order() -> None:
     feed.stop()
 
 
-async def test_slow_subscriber_loses_the_oldest_and_is_told() -> None:
+async def test_slow_subscriber_loses_the_oldest_records_and_is_notified() -> None:
     blocks = [records(0, 4), records(4, 4), records(8, 4)]
     feed = AccessFeed(lambda _count: blocks.pop(0))
     slow, fast = feed.subscribe(8), feed.subscribe(100)

@@ -15,12 +15,12 @@ from neuro.config.sites.rules import AccessConfig
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from tests.nodes.node_process import read_nginx_log
-from tests.nodes.peer_cluster import run_group
+from tests.nodes.peer_cluster import run_cluster
 from tests.prefetch.test_prefetch import AGENT, GENEROUS
 from tests.programs import find_program
 from tests.proxy.test_nginx import Nginx, wait_for
 
-STAFF, STRANGER = "127.0.0.1", "127.0.0.50"
+STAFF, OUTSIDER = "127.0.0.1", "127.0.0.50"
 FRESH = b"Cache-Control: max-age=600"
 STALE = (b"Cache-Control: max-age=5, stale-while-revalidate=600", b"Age: 9")
 KEY = b"http://site.test/a"
@@ -66,7 +66,7 @@ def nginx(tmp_path: Path) -> Iterator[Nginx]:
         process.wait(10)
 
 
-async def ask_as(edge: Any, address: str, target: bytes, *lines: bytes) -> Any:
+async def request_from(edge: Any, address: str, target: bytes, *lines: bytes) -> Any:
     """Send a request from this client address and return the response."""
     client = await edge.connect(local_addr=(address, 0))
     try:
@@ -76,11 +76,11 @@ async def ask_as(edge: Any, address: str, target: bytes, *lines: bytes) -> Any:
         client.close()
 
 
-async def renew(edge: Any, key: bytes) -> Any:
+async def refresh(edge: Any, key: bytes) -> Any:
     """Run a refresh-ahead request and return its outcome."""
     ended: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     fetcher = edge.service.prediction._fetcher
-    assert fetcher.renew(key, lambda _own, result: ended.set_result(result))
+    assert fetcher.revalidate(key, lambda _own, result: ended.set_result(result))
     return await asyncio.wait_for(ended, 30)
 
 
@@ -89,42 +89,42 @@ async def settle(edge: Any, until: Any) -> None:
 
 
 @pytest.mark.needs("nginx")
-async def test_nobody_reads_what_a_page_names_and_only_this_machine_may_read(
+async def test_prefetch_cannot_expose_localhost_only_urls(
     start_edge: Any, nginx: Nginx, until: Any
 ) -> None:
     await wait_for(nginx.port)
     async with start_edge(nginx.url, prediction=GENEROUS) as edge:
-        parts = edge.service.prediction._parts
-        assert b"/intern/" in (await ask_as(edge, STRANGER, b"/page", AGENT)).body
+        parts = edge.service.prediction._subresources
+        assert b"/intern/" in (await request_from(edge, OUTSIDER, b"/page", AGENT)).body
         await until(lambda: parts.failed + parts.fetched > 0)
-        stolen = await ask_as(edge, STRANGER, b"/intern/report.txt", AGENT)
+        stolen = await request_from(edge, OUTSIDER, b"/intern/report.txt", AGENT)
     assert (stolen.status, b"secret" in stolen.body) == (403, False)
     log = read_nginx_log(nginx.folder / "access.log", nginx.port)
     assert not any(line.startswith(f"{STAFF} ") for line in log)
 
 
 @pytest.mark.needs("nginx")
-async def test_a_page_is_renewed_as_strangers_see_it(start_edge: Any, nginx: Nginx) -> None:
+async def test_page_is_refreshed_as_an_anonymous_client(start_edge: Any, nginx: Nginx) -> None:
     await wait_for(nginx.port)
     async with start_edge(nginx.url, prediction=GENEROUS) as edge:
-        assert (await ask_as(edge, STRANGER, b"/fresh")).body == b"public"
-        await renew(edge, b"http://site.test/fresh")
-        assert (await ask_as(edge, STRANGER, b"/fresh")).body == b"public"
+        assert (await request_from(edge, OUTSIDER, b"/fresh")).body == b"public"
+        await refresh(edge, b"http://site.test/fresh")
+        assert (await request_from(edge, OUTSIDER, b"/fresh")).body == b"public"
 
 
 @pytest.mark.needs("nginx")
-async def test_who_finds_a_page_stale_does_not_say_what_all_others_get(
+async def test_client_that_triggers_revalidation_cannot_shape_the_response(
     start_edge: Any, nginx: Nginx, until: Any
 ) -> None:
     await wait_for(nginx.port)
     async with start_edge(nginx.url) as edge:
-        assert (await ask_as(edge, STRANGER, b"/stale")).body == b"public"
-        assert (await ask_as(edge, STAFF, b"/stale")).body == b"public"
+        assert (await request_from(edge, OUTSIDER, b"/stale")).body == b"public"
+        assert (await request_from(edge, STAFF, b"/stale")).body == b"public"
         await settle(edge, until)
-        assert (await ask_as(edge, STRANGER, b"/stale")).body == b"public"
+        assert (await request_from(edge, OUTSIDER, b"/stale")).body == b"public"
 
 
-async def test_a_refresh_in_the_background_tells_nothing_of_who_found_it_stale(
+async def test_background_revalidation_leaks_nothing_about_its_client(
     start_edge: Any, origin: Any, until: Any
 ) -> None:
     origin.gives(b"/a", b"page", *STALE)
@@ -137,17 +137,17 @@ async def test_a_refresh_in_the_background_tells_nothing_of_who_found_it_stale(
         await edge.get(b"/a")
         await edge.get(b"/a", b"X-Forwarded-For: 10.0.0.1", *wanted, *told)
         await until(lambda: origin.counts[b"/a"] == 2)
-    asked = origin.requests[-1]
+    requested = origin.requests[-1]
     for line in told:
-        assert asked.get(line.partition(b":")[0]) is None
+        assert requested.get(line.partition(b":")[0]) is None
     for line in wanted:
         name, _, value = line.partition(b": ")
-        assert asked.get(name) == value
-    address = ip_address(asked.get(b"x-forwarded-for").decode())
+        assert requested.get(name) == value
+    address = ip_address(requested.get(b"x-forwarded-for").decode())
     assert address.is_global, "frameworks count all others as their own network"
 
 
-async def test_an_origin_that_knows_clients_by_another_field_finds_a_stranger_in_it(
+async def test_custom_client_address_header_is_anonymized(
     start_edge: Any, origin: Any, until: Any
 ) -> None:
     """With proxies in front of the node. nginx also accepts X-Real-IP, and other servers other
@@ -157,7 +157,7 @@ async def test_an_origin_that_knows_clients_by_another_field_finds_a_stranger_in
     origin.gives(b"/b", b"page", *STALE)
     async with start_edge(origin.url, prediction=GENEROUS, trusted_proxies=("127.0.0.1",)) as edge:
         await edge.get(b"/a", b"X-Real-IP: 10.0.0.1")
-        await renew(edge, KEY)
+        await refresh(edge, KEY)
         await edge.get(b"/b", b"X-Real-IP: 10.0.0.1")
         await edge.get(b"/b")  # A local client that bypasses the proxy.
         await until(lambda: origin.counts[b"/b"] == 2)
@@ -172,8 +172,8 @@ async def test_what_selects_a_response_selects_its_refresh_too(
     start_edge: Any, origin: Any, until: Any
 ) -> None:
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
-        await request.answer(request.get(b"cookie") or b"", *STALE, b"Vary: Cookie")
+    async def respond(request: Any) -> None:
+        await request.respond(request.get(b"cookie") or b"", *STALE, b"Vary: Cookie")
 
     async with start_edge(origin.url) as edge:
         for count in (1, 2):
@@ -198,7 +198,7 @@ async def test_of_many_cookies_a_refresh_has_those_that_are_in_the_key(
 
 
 @pytest.mark.parametrize("key", [KeyConfig(cookies=("Lang",)), KeyConfig(device=True)])
-async def test_what_only_a_visitor_can_say_is_not_renewed_without_one(
+async def test_client_dependent_response_is_not_refreshed_without_a_client(
     start_edge: Any, origin: Any, key: KeyConfig
 ) -> None:
     origin.gives(b"/a", b"page", FRESH)
@@ -207,7 +207,7 @@ async def test_what_only_a_visitor_can_say_is_not_renewed_without_one(
         await edge.get(b"/a", b"Cookie: Lang=de", b"User-Agent: iPhone")
         keys = [stored.key for stored in edge.service._store.scan()]
         (variant,) = set(keys) - {KEY}
-        assert not edge.service.prediction._fetcher.renew(variant, lambda *_: None)
+        assert not edge.service.prediction._fetcher.revalidate(variant, lambda *_: None)
 
 
 @pytest.mark.parametrize(
@@ -221,7 +221,7 @@ async def test_what_only_a_visitor_can_say_is_not_renewed_without_one(
     ],
 )
 @pytest.mark.parametrize("first", [(FRESH,), STALE])
-async def test_what_strangers_get_instead_is_no_renewal_for_visitors(
+async def test_anonymous_fallback_does_not_replace_the_users_response(
     start_edge: Any,
     origin: Any,
     until: Any,
@@ -232,16 +232,16 @@ async def test_what_strangers_get_instead_is_no_renewal_for_visitors(
     """The site identifies users by a cookie but marks the page as public."""
 
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"cookie"):
-            await request.answer(b"page", *first)
+            await request.respond(b"page", *first)
         else:
-            await request.answer(b"who are you?", *lines, status=status)
+            await request.respond(b"who are you?", *lines, status=status)
 
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         await edge.get(b"/a", b"Cookie: a=b")
         if first == (FRESH,):
-            await renew(edge, KEY)
+            await refresh(edge, KEY)
         for _ in range(3):
             reply = await edge.get(b"/a", b"Cookie: a=b")
             assert (reply.status, reply.body) == (200, b"page")
@@ -250,29 +250,29 @@ async def test_what_strangers_get_instead_is_no_renewal_for_visitors(
         assert origin.counts[b"/a"] == 2, "it stays until it expires"
 
 
-async def test_what_strangers_get_instead_is_no_renewal_for_another_nodes_visitors_either(
+async def test_anonymous_fallback_does_not_replace_it_on_a_peer_either(
     start_edge: Any, origin: Any, until: Any
 ) -> None:
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"x-forwarded-for") == b"127.0.0.1":
-            await request.answer(b"page", *STALE)
+            await request.respond(b"page", *STALE)
         else:
-            await request.answer(b"who are you?", FRESH, status=b"404 Not Found")
+            await request.respond(b"who are you?", FRESH, status=b"404 Not Found")
 
-    async with run_group(start_edge, origin.url, count=2) as group:
-        owner, other = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        owner, other = cluster.ranked(b"/a")
         for _ in range(2):
             await other.edge.get(b"/a")
         owner.edge.slab.delete(KEY)
         for _ in range(4):
             reply = await other.edge.get(b"/a")
             assert (reply.status, reply.body) == (200, b"page")
-            for member in group.members.values():
+            for member in cluster.members.values():
                 await settle(member.edge, until)
 
 
-async def test_a_page_that_is_gone_is_gone_for_the_next_visitor_but_one(
+async def test_deleted_page_is_gone_after_one_stale_hit(
     start_edge: Any, origin: Any, until: Any
 ) -> None:
     origin.gives(b"/a", b"page", *STALE)
@@ -296,17 +296,17 @@ async def test_an_origin_that_fails_leaves_a_stale_page_as_it_was(
             await settle(edge, until)
 
 
-async def test_a_node_that_asks_for_another_ones_refresh_names_neither(
+async def test_refresh_through_a_peer_identifies_no_client(
     start_edge: Any, origin: Any, until: Any
 ) -> None:
     origin.gives(b"/a", b"page", *STALE)
-    async with run_group(start_edge, origin.url, count=2) as group:
-        _, other = group.ranked(b"/a")
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        _, other = cluster.ranked(b"/a")
         for _ in range(2):  # An object requested only once is not copied.
             await other.edge.get(b"/a")
         for _ in range(3):
             assert b"; hit" in (await other.edge.get(b"/a")).cache_status
-            for member in group.members.values():
+            for member in cluster.members.values():
                 await settle(member.edge, until)
     first, *later = [request.get(b"x-forwarded-for") for request in origin.requests]
     assert first == b"127.0.0.1"
@@ -314,9 +314,7 @@ async def test_a_node_that_asks_for_another_ones_refresh_names_neither(
     assert b"127.0.0.1" not in later
 
 
-async def test_where_strangers_may_not_ask_nothing_is_fetched_ahead(
-    start_edge: Any, origin: Any
-) -> None:
+async def test_no_prefetch_if_anonymous_clients_are_denied(start_edge: Any, origin: Any) -> None:
     access = AccessConfig(allow=(ip_network("127.0.0.0/8"),))
     rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), access=access)
     async with start_edge(origin.url, rules=rules, prediction=GENEROUS) as edge:
@@ -331,7 +329,7 @@ async def test_where_strangers_may_not_ask_nothing_is_fetched_ahead(
         (b"200 OK", b"Cache-Control: private"),
     ],
 )
-async def test_what_visitors_were_refused_is_not_fetched_ahead(
+async def test_url_denied_to_clients_is_not_prefetched(
     start_edge: Any, origin: Any, status: bytes, line: bytes
 ) -> None:
     origin.gives(b"/a", b"no", line, status=status)
@@ -347,7 +345,7 @@ async def test_what_visitors_were_refused_is_not_fetched_ahead(
 @pytest.mark.parametrize(
     "url", [b"localhost/cache/a", b"site.test/.neurocache/next/a", b"site.test/x/../a"]
 )
-async def test_what_the_node_answers_by_itself_is_asked_of_no_origin(
+async def test_synthetic_responses_are_not_prefetched(
     start_edge: Any, origin: Any, url: bytes
 ) -> None:
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
@@ -359,11 +357,11 @@ async def test_a_page_that_no_client_has_yet_leads_to_nothing_new(
 ) -> None:
     origin.gives(b"/a", b"<img src=/b.png>", FRESH, b"Content-Type: text/html")
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        pages = edge.service.prediction.forecast.pages
+        pages = edge.service.prediction.worker.pages
         await edge.get(b"/a")  # A non-browser client, which does not count as a user.
         stored = edge.slab.acquire(KEY)
-        pages.read(stored.handle, is_given=False)
-        assert pages.take_new_parts() == []
+        pages.read(stored.handle, was_served=False)
+        assert pages.pop_new_subresources() == []
         pages.read(stored.handle)
-        assert pages.take_new_parts() == ["http://site.test/b.png"]
+        assert pages.pop_new_subresources() == ["http://site.test/b.png"]
         stored.release()

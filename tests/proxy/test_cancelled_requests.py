@@ -12,7 +12,7 @@ from neuro.config.sites.rules import LimitsConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.peers.selection import SharingRules
-from tests.nodes.peer_cluster import run_group
+from tests.nodes.peer_cluster import run_cluster
 
 SIZE = 1 << 20
 SLICE = 65_536
@@ -30,7 +30,7 @@ def site(in_flight_max: int, counts: str = "all") -> SiteConfig:
     return SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), limits=limits)
 
 
-async def ask_and_leave(edge: Any, target: bytes, *lines: bytes) -> None:
+async def request_and_cancel(edge: Any, target: bytes, *lines: bytes) -> None:
     """Send a request and disconnect after the response headers."""
     client = await edge.connect()
     client.send(b"GET", target, lines)
@@ -44,20 +44,20 @@ class Slow:
     def __init__(self, origin: Any, *, begins: bool = True) -> None:
         self.go_on = asyncio.Event()
         self.begins = begins
-        origin.on(b"/slow")(self.answer)
+        origin.on(b"/slow")(self.respond)
         origin.gives(b"/other", b"y", FRESH)
 
-    async def answer(self, request: Any) -> None:
+    async def respond(self, request: Any) -> None:
         head = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n%s\r\n\r\n" % (SIZE, FRESH)
-        answer = head + bytes(SIZE)
+        respond = head + bytes(SIZE)
         begun = len(head) + 1_000 if self.begins else 0
-        await request.send(answer[:begun])
+        await request.send(respond[:begun])
         await self.go_on.wait()
-        await request.send(answer[begun:])
+        await request.send(respond[begun:])
 
 
 @pytest.mark.parametrize("begins", [False, True], ids=["no-head-yet", "body-on-its-way"])
-async def test_a_request_that_is_taken_back_counts_until_its_fetch_is_over(
+async def test_cancelled_request_counts_until_its_fetch_ends(
     start_edge: Any, origin: Any, until: Any, begins: bool
 ) -> None:
     """Otherwise a client could occupy the origin with any number of cancelled requests."""
@@ -78,12 +78,14 @@ async def test_a_request_that_is_taken_back_counts_until_its_fetch_is_over(
         assert b"hit" in (await edge.get(b"/slow?1")).cache_status
 
 
-async def test_so_does_what_another_node_fetches(start_edge: Any, origin: Any, until: Any) -> None:
+async def test_cancelled_peer_fetch_counts_until_it_ends(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
     slow = Slow(origin)
     start = functools.partial(start_edge, rules=site(1))
-    async with run_group(start, origin.url, rules=SharingRules(copy_after=1)) as group:
-        other = group.ranked(b"/slow")[1].edge
-        await ask_and_leave(other, b"/slow")
+    async with run_cluster(start, origin.url, rules=SharingRules(copy_after=1)) as cluster:
+        other = cluster.ranked(b"/slow")[1].edge
+        await request_and_cancel(other, b"/slow")
         await until(lambda: other.service.stats()["requests_in_flight"] == 0)
         assert (await other.get(b"/other")).status == 429
         slow.go_on.set()
@@ -92,11 +94,13 @@ async def test_so_does_what_another_node_fetches(start_edge: Any, origin: Any, u
 
 
 @pytest.mark.parametrize("counts", ["all", "misses"])
-async def test_so_does_a_slice(start_edge: Any, origin: Any, until: Any, counts: str) -> None:
+async def test_cancelled_slice_fetch_counts_until_it_ends(
+    start_edge: Any, origin: Any, until: Any, counts: str
+) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/clip")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         first = int((request.get(b"range") or b"bytes=0-").partition(b"=")[2].partition(b"-")[0])
         lines = (FRESH, b'ETag: "1"', b"Content-Range: bytes %d-%d/%d")
         head = b"\r\n".join(lines) % (first, first + SLICE - 1, 40 * SLICE)
@@ -110,7 +114,7 @@ async def test_so_does_a_slice(start_edge: Any, origin: Any, until: Any, counts:
     origin.gives(b"/other", b"y", FRESH)
     async with start_edge(origin.url, rules=site(1, counts), slice_bytes=SLICE) as edge:
         assert (await edge.get(b"/clip", b"Range: bytes=0-9")).status == 206
-        await ask_and_leave(edge, b"/clip", b"Range: bytes=%d-%d" % (SLICE, SLICE + 9))
+        await request_and_cancel(edge, b"/clip", b"Range: bytes=%d-%d" % (SLICE, SLICE + 9))
         await until(lambda: edge.service.stats()["requests_in_flight"] == 0)
         assert (await edge.get(b"/other")).status == 429
         go_on.set()
@@ -118,13 +122,13 @@ async def test_so_does_a_slice(start_edge: Any, origin: Any, until: Any, counts:
         assert (await edge.get(b"/other")).status == 200
 
 
-async def test_what_cannot_be_stored_is_given_up_with_its_client(
+async def test_uncacheable_fetch_is_aborted_with_its_client(
     start_edge: Any, origin: Any, until: Any
 ) -> None:
     has_ended = asyncio.Event()
 
     @origin.on(b"/form")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.reader.read()
         has_ended.set()
 

@@ -21,7 +21,7 @@ def begin_and_read_on(origin: Any) -> asyncio.Future[Any]:
     begun: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 
     @origin.on(b"/early")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(HEAD + b"Content-Length: 6\r\n\r\nhel")
         begun.set_result(request)
         try:
@@ -124,7 +124,7 @@ async def test_a_client_that_leaves_is_noticed_while_the_origin_does_not_read(
         await ended.wait()
 
 
-async def test_a_client_that_stalls_is_cut_although_its_answer_has_begun(
+async def test_a_client_that_stalls_is_aborted_although_its_response_has_begun(
     start_edge: Any, origin: Any
 ) -> None:
     begun = begin_and_read_on(origin)
@@ -139,7 +139,7 @@ async def test_a_client_that_stalls_is_cut_although_its_answer_has_begun(
         await ends(await begun)
 
 
-async def test_an_origin_that_reads_no_further_still_gives_its_answer(
+async def test_an_origin_that_reads_no_further_still_gives_its_response(
     start_edge: Any, origin: Any
 ) -> None:
     @origin.on(b"/refused")
@@ -162,12 +162,12 @@ async def test_an_origin_that_reads_no_further_still_gives_its_answer(
         client.close()
 
 
-async def test_a_client_that_says_all_before_it_listens_gets_the_early_answer(
+async def test_client_that_sends_before_reading_gets_the_early_response(
     edge: Any, origin: Any
 ) -> None:
     @origin.on(b"/no")
     async def refuse(request: Any) -> None:
-        await request.answer(b"too large", status=b"413 Content Too Large")
+        await request.respond(b"too large", status=b"413 Content Too Large")
         request.cut()
 
     client = await edge.connect()
@@ -181,7 +181,7 @@ async def test_a_client_that_says_all_before_it_listens_gets_the_early_answer(
     assert (reply.status, reply.body) == (413, b"too large")
 
 
-async def test_an_answer_instead_of_the_permission_to_send_a_body_is_not_cut(
+async def test_final_response_instead_of_continue_is_not_aborted(
     start_edge: Any, origin: Any
 ) -> None:
     @origin.on(b"/expect")
@@ -192,5 +192,5 @@ async def test_an_answer_instead_of_the_permission_to_send_a_body_is_not_cut(
             await request.send(bytes([digit]))
 
     async with start_edge(origin.url, listen=listen_settings(port=0, body_timeout_ms=300)) as edge:
-        reply = await edge.ask(b"POST", b"/expect", LENGTH, b"Expect: 100-continue")
+        reply = await edge.request(b"POST", b"/expect", LENGTH, b"Expect: 100-continue")
         assert (reply.body, reply.informed) == (b"012", [])

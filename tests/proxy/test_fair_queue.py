@@ -28,7 +28,7 @@ CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
     ],
     ids=["one-byte", "a-tenth", "expect", "chunked"],
 )
-async def test_slow_uploads_leave_room_for_a_miss(
+async def test_slow_uploads_leave_space_for_a_miss(
     start_edge: Any, origin: Any, head: list[bytes], begun: bytes
 ) -> None:
     @origin.on(b"/up")
@@ -46,24 +46,24 @@ async def test_slow_uploads_leave_room_for_a_miss(
             client.close()
 
 
-async def test_slow_uploads_make_room_for_another_upload(start_edge: Any, origin: Any) -> None:
+async def test_slow_uploads_make_space_for_another_upload(start_edge: Any, origin: Any) -> None:
     @origin.on(b"/up")
     async def take(request: Any) -> None:
-        await request.answer(await request.read_body())
+        await request.respond(await request.read_body())
 
     async with start_edge(origin.url, connections_max=4) as edge:
         clients = [await edge.connect() for _ in range(4)]
         for client in clients:
             client.send(b"POST", b"/up", [b"Content-Length: 1000000"])
             client.writer.write(b"x" * 100_000)
-        reply = await edge.ask(b"POST", b"/up", body=b"mine")
+        reply = await edge.request(b"POST", b"/up", body=b"mine")
         assert (reply.status, reply.body) == (200, b"mine")
         for client in clients:
             client.close()
 
 
 @pytest.mark.slow
-async def test_slow_readers_make_room_when_others_wait(start_edge: Any, origin: Any) -> None:
+async def test_slow_readers_are_evicted_when_others_wait(start_edge: Any, origin: Any) -> None:
     body = b"z" * (24 << 20)  # This exceeds all socket buffers on the path.
     origin.gives(b"/large", body, b"Cache-Control: no-store")
     origin.gives(b"/miss", b"here", b"Cache-Control: no-store")
@@ -81,9 +81,9 @@ async def test_full_pool_is_a_503(start_edge: Any, origin: Any, until: Any) -> N
     go_on = asyncio.Event()
 
     @origin.on(b"/busy")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await go_on.wait()
-        await request.answer(b"x")
+        await request.respond(b"x")
 
     timeouts = replace(CALM, connect_ms=300)
     async with start_edge(origin.url, connections_max=1, timeouts=timeouts) as edge:
@@ -113,9 +113,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
     ids=["events", "events-with-a-tag", "endless-text", "drip"],
 )
-async def test_streams_that_nobody_reads_any_more_end(
-    start_edge: Any, origin: Any, lines: list[bytes]
-) -> None:
+async def test_unread_streams_end(start_edge: Any, origin: Any, lines: list[bytes]) -> None:
     @origin.on(b"/stream")
     async def drip(request: Any) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\n" + b"\r\n".join(lines) + b"\r\n\r\nevent\n\n")
@@ -133,7 +131,7 @@ async def test_streams_that_nobody_reads_any_more_end(
 
 
 @pytest.mark.usefixtures("impatient")
-async def test_a_slow_fill_that_somebody_reads_goes_on(start_edge: Any, origin: Any) -> None:
+async def test_slow_fill_with_a_reader_continues(start_edge: Any, origin: Any) -> None:
 
     @origin.on(b"/drip")
     async def drip(request: Any) -> None:
@@ -150,24 +148,24 @@ async def test_a_slow_fill_that_somebody_reads_goes_on(start_edge: Any, origin: 
         assert origin.counts[b"/drip"] == 1
 
 
-async def test_who_waits_for_an_answer_that_cannot_be_shared_does_not_queue(
+async def test_waiters_on_an_unshareable_response_do_not_serialize(
     edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The origin responds only after all three requests have arrived."""
     monkeypatch.setattr("neuro.cache.collapse.COLD_WAIT_MS", 300)
-    has_asked = asyncio.Barrier(3)
+    all_arrived = asyncio.Barrier(3)
 
     @origin.on(b"/slow")
-    async def answer(request: Any) -> None:
-        await has_asked.wait()
-        await request.answer(b"yours", b"Cache-Control: no-store")
+    async def respond(request: Any) -> None:
+        await all_arrived.wait()
+        await request.respond(b"yours", b"Cache-Control: no-store")
 
     async with asyncio.timeout(30):
         replies = await asyncio.gather(*(edge.get(b"/slow") for _ in range(3)))
     assert [reply.body for reply in replies] == [b"yours"] * 3
 
 
-async def test_live_streams_leave_room_for_the_pages_of_a_site(
+async def test_live_streams_leave_space_for_the_pages_of_a_site(
     start_edge: Any, origin: Any
 ) -> None:
     @origin.on(b"/events")
@@ -186,7 +184,7 @@ async def test_live_streams_leave_room_for_the_pages_of_a_site(
             client.close()
 
 
-async def test_slow_answers_that_nobody_waits_for_make_room(
+async def test_abandoned_slow_responses_are_evicted(
     start_edge: Any, origin: Any, until: Any
 ) -> None:
     @origin.on(b"/slow")
@@ -207,7 +205,9 @@ async def test_slow_answers_that_nobody_waits_for_make_room(
 EVENTS = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\nevent\n\n"
 
 
-async def test_a_live_stream_too_many_is_refused_and_no_page(start_edge: Any, origin: Any) -> None:
+async def test_excess_live_stream_is_rejected_but_pages_are_not(
+    start_edge: Any, origin: Any
+) -> None:
     @origin.on(b"/events")
     async def drip(request: Any) -> None:
         await request.send(EVENTS)
@@ -225,7 +225,7 @@ async def test_a_live_stream_too_many_is_refused_and_no_page(start_edge: Any, or
 
 
 @pytest.mark.slow
-async def test_hundreds_who_only_wait_or_listen_keep_nobody_out(
+async def test_hundreds_of_long_polls_and_streams_block_no_client(
     start_edge: Any, origin: Any, until: Any, tmp_path: Path
 ) -> None:
     count, go_on = BODIES_MAX + 44, asyncio.Event()
@@ -240,7 +240,7 @@ async def test_hundreds_who_only_wait_or_listen_keep_nobody_out(
     async def think(request: Any) -> None:
         await request.read_body()
         await go_on.wait()
-        await request.answer(b"item")
+        await request.respond(b"item")
 
     origin.gives(b"/long", b"x" * 1_000_000, b"Cache-Control: no-store")
     default = load_config({}, {}, directory=tmp_path).config.origin.connections_max
@@ -249,7 +249,7 @@ async def test_hundreds_who_only_wait_or_listen_keep_nobody_out(
         for index, client in enumerate(listeners):
             client.send(b"GET", b"/events?%d" % index)
             assert (await client.read_head()).status == 200
-        polls = asyncio.gather(*(edge.ask(b"POST", b"/poll", body=b"?") for _ in range(count)))
+        polls = asyncio.gather(*(edge.request(b"POST", b"/poll", body=b"?") for _ in range(count)))
         await until(lambda: origin.counts[b"/poll"] == count)
         assert len((await edge.get(b"/long")).body) == 1_000_000
         go_on.set()

@@ -11,7 +11,12 @@ from typing import Any
 import pytest
 
 from neuro.engine.settings import EdgeLimits
-from neuro.proxy.dispatcher import BUSY_TURN_COUNT_MAX, TURN_COUNT_MAX, TURN_S, Turns
+from neuro.proxy.dispatcher import (
+    BATCH_SIZE_MAX,
+    BUSY_BATCH_SIZE_MAX,
+    ITERATION_TARGET_S,
+    FairRequestQueue,
+)
 
 CROWD_COUNT = 200
 DEADLINE_S = 30
@@ -23,15 +28,15 @@ def exchange(client: bytes, number: int, network: bytes = b"") -> Any:
     return SimpleNamespace(request=SimpleNamespace(client_networks=networks, request=number))
 
 
-def take_all(turns: Turns) -> list[int]:
+def take_all(turns: FairRequestQueue) -> list[int]:
     taken = []
     while turns:
-        taken += [exchange.request.request for exchange in turns.take(0)]
+        taken += [exchange.request.request for exchange in turns.pop_batch(0)]
     return taken
 
 
-def test_each_client_gets_its_oldest_request_before_anybody_gets_a_second() -> None:
-    turns = Turns()
+def test_clients_are_served_round_robin() -> None:
+    turns = FairRequestQueue()
     for number in range(4):
         turns.add(exchange(b"many", number))
     turns.add(exchange(b"one", 10))
@@ -41,8 +46,8 @@ def test_each_client_gets_its_oldest_request_before_anybody_gets_a_second() -> N
     assert not turns
 
 
-def test_who_has_left_is_passed_over() -> None:
-    turns = Turns()
+def test_disconnected_client_is_skipped() -> None:
+    turns = FairRequestQueue()
     waiting = [exchange(b"many", number) for number in range(3)]
     one = exchange(b"one", 10)
     for item in (*waiting, one):
@@ -52,8 +57,8 @@ def test_who_has_left_is_passed_over() -> None:
     assert take_all(turns) == [1, 2]
 
 
-def test_the_clients_of_a_network_take_turns_in_its_place() -> None:
-    turns = Turns()
+def test_clients_of_one_network_share_its_turn() -> None:
+    turns = FairRequestQueue()
     for number in range(4):
         turns.add(exchange(b"many", number, b"network"))
     for item in (exchange(b"neighbour", 10, b"network"), exchange(b"one", 20)):
@@ -64,32 +69,34 @@ def test_the_clients_of_a_network_take_turns_in_its_place() -> None:
 
 def counts_of(request_s: float, other_s: float) -> list[int]:
     """Return how many requests start in each iteration of a loop that also has other work."""
-    turns = Turns()
+    turns = FairRequestQueue()
     for number in range(20_000):
         turns.add(exchange(b"many", number))
     now_s, counts = 100.0, []
     for _ in range(200):
-        counts.append(len(turns.take(now_s)))
+        counts.append(len(turns.pop_batch(now_s)))
         turns.begin(now_s + other_s)
         now_s += other_s + counts[-1] * request_s
     return counts[100:]
 
 
-def test_dear_requests_begin_one_by_one_and_cheap_ones_together() -> None:
-    assert set(counts_of(TURN_S * 2, 0)) == {1}
-    assert set(counts_of(TURN_S / 100, 0)) == {TURN_COUNT_MAX}
+def test_expensive_requests_begin_one_by_one_and_cheap_ones_together() -> None:
+    assert set(counts_of(ITERATION_TARGET_S * 2, 0)) == {1}
+    assert set(counts_of(ITERATION_TARGET_S / 100, 0)) == {BATCH_SIZE_MAX}
 
 
 def test_requests_begin_while_the_loop_has_other_work() -> None:
-    counts = counts_of(0.000_3, TURN_S * 1.5)
-    assert set(counts) == {BUSY_TURN_COUNT_MAX}
-    assert set(counts_of(TURN_S * 2, TURN_S * 1.5)) <= {1, 2}
+    counts = counts_of(0.000_3, ITERATION_TARGET_S * 1.5)
+    assert set(counts) == {BUSY_BATCH_SIZE_MAX}
+    assert set(counts_of(ITERATION_TARGET_S * 2, ITERATION_TARGET_S * 1.5)) <= {1, 2}
 
 
 # -- Requests that wait for the event loop are scheduled round-robin by client.
 
 
-def ask(edge: Any, target: bytes, *lines: bytes, address: str = "127.0.0.1") -> socket.socket:
+def send_request(
+    edge: Any, target: bytes, *lines: bytes, address: str = "127.0.0.1"
+) -> socket.socket:
     """Send a request without yielding to the loop, so that all wait for the next iteration."""
     client = socket.create_connection(("127.0.0.1", edge.service.port), source_address=(address, 0))
     head = (b"GET %b HTTP/1.1" % target, b"Host: site.test", *lines)
@@ -116,12 +123,12 @@ async def test_one_request_goes_ahead_of_the_hundredth_of_another_client(
         for number in range(CROWD_COUNT):
             # An IPv6 network counts as one client, however many addresses it uses.
             name = FORWARDED % (b"2001:db8:7:%x::1" % number)
-            clients.append(ask(edge, b"/page?%d" % number, name))
+            clients.append(send_request(edge, b"/page?%d" % number, name))
         wait_for(edge, "requests_in_flight", CROWD_COUNT)
         if is_behind_proxy:
-            clients.append(ask(edge, b"/page?other", FORWARDED % b"2001:db8:8::1"))
+            clients.append(send_request(edge, b"/page?other", FORWARDED % b"2001:db8:8::1"))
         else:
-            clients.append(ask(edge, b"/page?other", address="127.0.0.2"))
+            clients.append(send_request(edge, b"/page?other", address="127.0.0.2"))
         wait_for(edge, "requests_in_flight", CROWD_COUNT + 1)
         await until(lambda: origin.counts[b"/page?other"] == 1)
         assert len(origin.requests) < CROWD_COUNT / 4
@@ -134,7 +141,7 @@ async def test_a_request_whose_client_has_left_is_never_begun(
     edge: Any, origin: Any, until: Any
 ) -> None:
     origin.gives(b"/page", b"here", b"Cache-Control: no-store")
-    clients = [ask(edge, b"/page?%d" % number) for number in range(CROWD_COUNT)]
+    clients = [send_request(edge, b"/page?%d" % number) for number in range(CROWD_COUNT)]
     wait_for(edge, "requests_in_flight", CROWD_COUNT)
     for client in clients[1:]:
         client.close()
@@ -155,13 +162,13 @@ async def test_collapsed_requests_resume_in_turns(
     async def respond(request: Any) -> None:
         await all_wait.wait()
         # Each follower now fetches for itself, so the origin sees the order in which they resume.
-        await request.answer(b"here", b"Cache-Control: no-store")
+        await request.respond(b"here", b"Cache-Control: no-store")
 
     limits = EdgeLimits(collapse_wait_ms=60_000)
     async with start_edge(origin.url, limits=limits, check_every=0) as edge:
-        clients = [ask(edge, b"/page") for _ in range(CROWD_COUNT)]
+        clients = [send_request(edge, b"/page") for _ in range(CROWD_COUNT)]
         await until(lambda: edge.begun_count == CROWD_COUNT)
-        clients.append(ask(edge, b"/page", address="127.0.0.2"))
+        clients.append(send_request(edge, b"/page", address="127.0.0.2"))
         await until(lambda: edge.begun_count == CROWD_COUNT + 1)
         all_wait.set()
         await until(lambda: len(origin.requests) == CROWD_COUNT + 1)

@@ -37,7 +37,7 @@ async def test_two_hundred_clients_cause_one_request_and_read_while_it_fills(
     half, go_on = len(body) // 2, asyncio.Event()
 
     @origin.on(b"/big")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if is_chunked:
             await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n")
             await request.send(b"Transfer-Encoding: chunked\r\n\r\n%x\r\n" % half)
@@ -82,11 +82,11 @@ async def test_two_hundred_clients_cause_one_request_and_read_while_it_fills(
     assert origin.counts[b"/big"] == 1
 
 
-async def test_fill_goes_on_when_its_client_leaves(edge: Any, origin: Any, until: Any) -> None:
+async def test_fill_continues_when_its_client_leaves(edge: Any, origin: Any, until: Any) -> None:
     body, go_on = pattern(MIB), asyncio.Event()
 
     @origin.on(b"/left")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(
             b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nContent-Length: %d\r\n\r\n" % len(body)
         )
@@ -111,9 +111,9 @@ async def test_client_that_leaves_before_the_head_does_not_stop_the_fill(
     go_on = asyncio.Event()
 
     @origin.on(b"/early")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await go_on.wait()
-        await request.answer(b"late but stored", FRESH)
+        await request.respond(b"late but stored", FRESH)
 
     client = await edge.connect()
     client.send(b"GET", b"/early")
@@ -127,13 +127,13 @@ async def test_client_that_leaves_before_the_head_does_not_stop_the_fill(
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
-async def test_truncated_body_cuts_everybody_and_is_not_stored(
+async def test_truncated_body_aborts_all_readers_and_is_not_stored(
     edge: Any, origin: Any, until: Any, is_chunked: bool
 ) -> None:
     cut = asyncio.Event()
 
     @origin.on(b"/cut")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         framing = b"Transfer-Encoding: chunked" if is_chunked else b"Content-Length: 2000"
         data = b"3e8\r\n" + b"x" * 1000 + b"\r\n" if is_chunked else b"x" * 1000
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n" + framing + b"\r\n\r\n" + data)
@@ -158,7 +158,7 @@ async def test_truncated_body_cuts_everybody_and_is_not_stored(
 
 
 @pytest.mark.parametrize("size", [10, 3_000])
-async def test_a_body_that_is_cut_short_reaches_every_client_as_far_as_it_came(
+async def test_a_body_that_is_aborted_short_reaches_every_client_as_far_as_it_came(
     edge: Any, origin: Any, size: int
 ) -> None:
     @origin.on(b"/short")
@@ -167,16 +167,16 @@ async def test_a_body_that_is_cut_short_reaches_every_client_as_far_as_it_came(
         await request.send(head + b"x" * size)
         request.writer.close()
 
-    async def ask_often(client: int) -> None:
+    async def request_often(client: int) -> None:
         for number in range(25):
             reply = await edge.get(b"/short?%d-%d" % (client, number))
             assert (reply.status, len(reply.body), reply.is_whole) == (200, size, False)
 
-    await asyncio.gather(*(ask_often(client) for client in range(16)))
+    await asyncio.gather(*(request_often(client) for client in range(16)))
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         (
             b"HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 2\r\n"
@@ -188,12 +188,12 @@ async def test_a_body_that_is_cut_short_reaches_every_client_as_far_as_it_came(
         b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\n\r\n",
     ],
 )
-async def test_malformed_answer_is_a_502_and_is_not_stored(
-    edge: Any, origin: Any, answer: bytes
+async def test_malformed_response_is_a_502_and_is_not_stored(
+    edge: Any, origin: Any, response: bytes
 ) -> None:
     @origin.on(b"/bad")
     async def bad(request: Any) -> None:
-        await request.send(answer)
+        await request.send(response)
 
     reply = await edge.get(b"/bad")
     assert (reply.status, reply.is_whole) == (502, True)
@@ -204,11 +204,11 @@ async def test_malformed_answer_is_a_502_and_is_not_stored(
     assert origin.connection_count == 2
 
 
-async def test_extra_bytes_after_the_answer_are_neither_sent_nor_stored(
+async def test_extra_bytes_after_the_response_are_neither_sent_nor_stored(
     edge: Any, origin: Any
 ) -> None:
     @origin.on(b"/extra")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(
             b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nContent-Length: 5\r\n\r\nhello"
             b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\npoison"
@@ -228,9 +228,9 @@ async def test_uncacheable_key_is_fetched_in_parallel_from_the_second_round(
     go_on.set()
 
     @origin.on(b"/private")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await go_on.wait()
-        await request.answer(b"mine", b"Cache-Control: private")
+        await request.respond(b"mine", b"Cache-Control: private")
 
     assert (await edge.get(b"/private")).body == b"mine"
     go_on.clear()
@@ -241,16 +241,16 @@ async def test_uncacheable_key_is_fetched_in_parallel_from_the_second_round(
     assert edge.slab.stats()["objects_live"] == 0
 
 
-async def test_followers_of_an_uncacheable_answer_fetch_for_themselves(
+async def test_readers_of_an_uncacheable_response_fetch_for_themselves(
     edge: Any, origin: Any, until: Any
 ) -> None:
     go_on = asyncio.Event()
     number = iter(range(100))
 
     @origin.on(b"/mine")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await go_on.wait()
-        await request.answer(b"%d" % next(number), b"Cache-Control: no-store")
+        await request.respond(b"%d" % next(number), b"Cache-Control: no-store")
 
     tasks = [asyncio.create_task(edge.get(b"/mine")) for _ in range(20)]
     await until(lambda: edge.begun_count == 20)
@@ -265,7 +265,7 @@ async def test_unknown_length_beyond_the_limit_reaches_the_first_client_whole(
     body, go_on = pattern(3 * MIB), asyncio.Event()
 
     @origin.on(b"/endless")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n")
         await request.send(b"Transfer-Encoding: chunked\r\n\r\n")
         await request.send(b"5\r\n" + body[:5] + b"\r\n")
@@ -301,9 +301,9 @@ async def test_request_that_comes_after_the_overflow_fetches_for_itself(
     body, go_on = pattern(2 * MIB), asyncio.Event()
 
     @origin.on(b"/over")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if origin.counts[b"/over"] > 1:
-            await request.answer(b"mine", FRESH)
+            await request.respond(b"mine", FRESH)
             return
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n")
         await request.send(b"Transfer-Encoding: chunked\r\n\r\n")
@@ -332,7 +332,7 @@ async def test_body_larger_than_the_limit_is_streamed_and_not_stored(
         assert edge.slab.stats()["objects_live"] == 0
 
 
-async def test_full_slab_passes_through_and_hits_go_on(start_edge: Any, origin: Any) -> None:
+async def test_full_slab_passes_through_and_hits_continue(start_edge: Any, origin: Any) -> None:
     stop = asyncio.Event()
     origin.gives(b"/hot", b"hot", FRESH)
 
@@ -355,7 +355,7 @@ async def test_full_slab_passes_through_and_hits_go_on(start_edge: Any, origin: 
         client.close()
 
 
-async def test_a_response_that_came_whole_is_stored_before_its_client_is_answered(
+async def test_a_response_that_came_whole_is_stored_before_its_client_is_served(
     edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/small", b"hello", FRESH)
@@ -368,7 +368,7 @@ async def test_a_response_that_came_whole_is_stored_before_its_client_is_answere
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
-async def test_what_slow_origins_send_leaves_room_for_what_is_asked_for(
+async def test_slow_fills_leave_space_for_hot_objects(
     start_edge: Any, origin: Any, is_chunked: bool
 ) -> None:
     """Enough concurrent cold files to fill the cache, none of which completes."""
@@ -387,7 +387,7 @@ async def test_what_slow_origins_send_leaves_room_for_what_is_asked_for(
         for number in range(24):
 
             @origin.on(b"/cold%d" % number)
-            async def answer(request: Any) -> None:
+            async def respond(request: Any) -> None:
                 await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\n")
                 await request.send(framing + b"\r\n\r\n" + begin)
                 await go_on.wait()

@@ -99,9 +99,9 @@ def private_bytes(process_id: int) -> int:
 @pytest.mark.slow
 def test_large_body_is_joined_midway_stored_whole_and_costs_no_copy(tmp_path: Path) -> None:
     origin = SlowOrigin()
-    words = ("--memory", "256MiB", "--object-bytes-max", "120MiB", "--origin", origin.url)
+    args = ("--memory", "256MiB", "--object-bytes-max", "120MiB", "--origin", origin.url)
     try:
-        with served(tmp_path, *words) as node:
+        with served(tmp_path, *args) as node:
             address = (node.edge.host, node.edge.port)
             before = private_bytes(node.process.pid)
             first = Reader(address, "/large")

@@ -14,19 +14,19 @@ EVENT = b"9\r\ndata: 1\n\n\r\n"
 WAIT_S = 30
 
 
-def serve_events(origin: Origin, news: asyncio.Event) -> None:
+def serve_events(origin: Origin, event: asyncio.Event) -> None:
     @origin.on(b"/events")
-    async def answer(request: OriginRequest) -> None:
+    async def respond(request: OriginRequest) -> None:
         await request.send(HEAD % b"text/event-stream; charset=utf-8" + EVENT)
-        await news.wait()
+        await event.wait()
         await request.send(EVENT + b"0\r\n\r\n")
 
 
 async def test_an_event_stream_may_be_silent_for_longer_than_a_page(
     origin: Origin, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
 ) -> None:
-    news = asyncio.Event()
-    serve_events(origin, news)
+    event = asyncio.Event()
+    serve_events(origin, event)
 
     @origin.on(b"/page")
     async def stall(request: OriginRequest) -> None:
@@ -39,6 +39,6 @@ async def test_an_event_stream_may_be_silent_for_longer_than_a_page(
         client.send(b"GET", b"/events")
         assert (await client.read_head()).status == 200
         await edge.assert_cut(b"/page")  # This takes the idle timeout of a normal response.
-        news.set()
+        event.set()
         assert (await client.reader.readuntil(b"0\r\n\r\n")).count(b"data: 1") == 2
         client.close()

@@ -130,19 +130,21 @@ async def test_events_arrive_one_by_one_for_as_long_as_they_come(
     client.close()
 
 
-async def test_a_long_poll_gets_its_answer_when_there_is_one(chain: Chain, origin: Origin) -> None:
-    news: asyncio.Queue[bytes] = asyncio.Queue()
+async def test_a_long_poll_gets_its_response_when_there_is_one(
+    chain: Chain, origin: Origin
+) -> None:
+    events: asyncio.Queue[bytes] = asyncio.Queue()
 
     @origin.on(b"/poll")
     async def wait(request: OriginRequest) -> None:
-        await request.answer(await news.get(), b"Cache-Control: no-store")
+        await request.respond(await events.get(), b"Cache-Control: no-store")
 
     clients = [await chain.open(b"/poll") for _ in range(8)]
     async with asyncio.timeout(WAIT_S):
         for number in range(len(clients)):
             while origin.counts[b"/poll"] <= number:
                 await asyncio.sleep(0.01)
-            news.put_nowait(b"%d" % number)
+            events.put_nowait(b"%d" % number)
         bodies = {(await client.read()).body for client in clients}
     assert bodies == {b"%d" % number for number in range(len(clients))}
     for client in clients:

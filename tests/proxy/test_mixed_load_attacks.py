@@ -36,8 +36,8 @@ HOST = b"Host: localhost\r\n"
 
 def make_body(name: bytes, version: int) -> bytes:
     """Return a unique body that starts with its name, version and length."""
-    dice = random.Random(b"%b %d" % (name, version))
-    length = int(2 ** dice.uniform(0, 18))
+    rng = random.Random(b"%b %d" % (name, version))
+    length = int(2 ** rng.uniform(0, 18))
     digest = hashlib.sha256(b"%b %d" % (name, version)).digest()
     tail = (digest * (length // 32 + 1))[:length]
     return b"%b %d %d\n" % (name, version, length) + tail
@@ -54,7 +54,7 @@ class Origin:
     """Origin that responds according to the path and injects random faults."""
 
     def __init__(self, seed: int, is_honest: bool) -> None:
-        self.dice = random.Random(seed)
+        self.rng = random.Random(seed)
         self.is_honest = is_honest
         self.port = 0
         self._open_count = 0
@@ -67,7 +67,7 @@ class Origin:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._open_count += 1
         with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
-            while await self._answer(reader, writer):
+            while await self._respond(reader, writer):
                 pass
         writer.transport.abort()
         self._open_count -= 1
@@ -78,7 +78,7 @@ class Origin:
             while self._open_count:
                 await asyncio.sleep(0.01)
 
-    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
+    async def _respond(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
         head = await reader.readuntil(b"\r\n\r\n")
         method, target, _ = head.split(b"\r\n", 1)[0].split(b" ")
         upload = await self._read_upload(head.lower(), reader)
@@ -86,12 +86,12 @@ class Origin:
             body = hashlib.sha256(upload).hexdigest().encode()
             lines = b"Cache-Control: no-store\r\n"
         else:
-            body = make_body(target, self.dice.randrange(3))
-            age = 0 if target.startswith(b"/mine") else self.dice.choice((1, 60, 600))
+            body = make_body(target, self.rng.randrange(3))
+            age = 0 if target.startswith(b"/mine") else self.rng.choice((1, 60, 600))
             lines = (
                 b"Cache-Control: max-age=%d\r\n" % age if age else b"Cache-Control: no-store\r\n"
             )
-        fault = 1.0 if self.is_honest else self.dice.random()
+        fault = 1.0 if self.is_honest else self.rng.random()
         if fault < 0.01:
             return False
         if fault < 0.015:
@@ -103,7 +103,7 @@ class Origin:
         if method == b"HEAD":
             writer.write(start + b"Content-Length: %d\r\n\r\n" % len(body))
             return True
-        if self.dice.random() < 0.5:
+        if self.rng.random() < 0.5:
             writer.write(start + b"Content-Length: %d\r\n\r\n" % len(body))
             pieces = [body]
         else:
@@ -135,31 +135,31 @@ class Origin:
         return body
 
 
-class Ask:
+class CheckedRequest:
     """One request and the check of its response."""
 
-    def __init__(self, dice: random.Random) -> None:
+    def __init__(self, rng: random.Random) -> None:
         self.method = b"GET"
         self.extra = b""
         self.body = b""
-        kind = dice.random()
+        kind = rng.random()
         if kind < 0.55:
             # A few keys are very popular, and most are rarely requested.
-            self.name = b"/k%d" % int(KEY_COUNT * dice.random() ** 3)
-            self.method = b"HEAD" if dice.random() < 0.1 else b"GET"
+            self.name = b"/k%d" % int(KEY_COUNT * rng.random() ** 3)
+            self.method = b"HEAD" if rng.random() < 0.1 else b"GET"
         elif kind < 0.62:
-            self.name = b"/mine%d" % dice.randrange(20)
+            self.name = b"/mine%d" % rng.randrange(20)
         elif kind < 0.72:
-            self.name, self.method = b"/up%d" % dice.randrange(20), b"POST"
-            self.body = dice.randbytes(int(2 ** dice.uniform(0, 17)))
+            self.name, self.method = b"/up%d" % rng.randrange(20), b"POST"
+            self.body = rng.randbytes(int(2 ** rng.uniform(0, 17)))
         else:
-            self.name = b"/cache/o%d" % dice.randrange(OBJECT_COUNT)
-            self.method = dice.choice((b"GET", b"GET", b"GET", b"PUT", b"PUT", b"DELETE"))
+            self.name = b"/cache/o%d" % rng.randrange(OBJECT_COUNT)
+            self.method = rng.choice((b"GET", b"GET", b"GET", b"PUT", b"PUT", b"DELETE"))
             if self.method == b"PUT":
-                self.body = make_body(self.name, dice.randrange(3))
-        if self.method == b"GET" and dice.random() < 0.1:
+                self.body = make_body(self.name, rng.randrange(3))
+        if self.method == b"GET" and rng.random() < 0.1:
             self.extra = b'If-None-Match: "never"\r\n'
-        self.is_chunked = dice.random() < 0.4
+        self.is_chunked = rng.random() < 0.4
 
     def to_bytes(self) -> bytes:
         head = self.method + b" " + self.name + b" HTTP/1.1\r\n" + HOST + self.extra
@@ -187,12 +187,12 @@ class Ask:
             assert status in allowed, what
 
 
-async def read_answer(reader: asyncio.StreamReader, is_head: bool) -> tuple[int, bytes]:
+async def read_response(reader: asyncio.StreamReader, is_head: bool) -> tuple[int, bytes]:
     """Read status and body. Raises IncompleteReadError if the connection closes early."""
     head = (await reader.readuntil(b"\r\n\r\n")).lower()
     status = int(head[9:12])
     if status < 200:
-        return await read_answer(reader, is_head)
+        return await read_response(reader, is_head)
     if is_head or status in (204, 304):
         return status, b""
     if b"content-length: " in head:
@@ -218,55 +218,55 @@ class Load:
         self.cuts: list[str] = []
 
     async def run_client(self, number: int) -> None:
-        dice = random.Random(self.seed * 1000 + number)
+        rng = random.Random(self.seed * 1000 + number)
         while not self.is_over:
             reader, writer = await asyncio.open_connection("127.0.0.1", self.port, limit=1 << 20)
             try:
                 async with asyncio.timeout(60):
-                    await self._converse(dice, reader, writer)
+                    await self._converse(rng, reader, writer)
             finally:
                 writer.transport.abort()
 
     async def _converse(
-        self, dice: random.Random, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self, rng: random.Random, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        asks = [Ask(dice) for _ in range(dice.choice((1, 2, 5, 12)))]
-        data = b"".join(ask.to_bytes() for ask in asks)
-        is_leaving = dice.random() < 0.25
+        requests = [CheckedRequest(rng) for _ in range(rng.choice((1, 2, 5, 12)))]
+        data = b"".join(send_request.to_bytes() for send_request in requests)
+        is_leaving = rng.random() < 0.25
         if is_leaving:
-            data = data[: dice.randrange(len(data))]
-        sending = asyncio.create_task(self._send(dice, writer, data))
-        answered = 0
+            data = data[: rng.randrange(len(data))]
+        sending = asyncio.create_task(self._send(rng, writer, data))
+        response_count = 0
         try:
-            for ask in asks:
-                if is_leaving and dice.random() < 0.3:
+            for send_request in requests:
+                if is_leaving and rng.random() < 0.3:
                     break
-                reading = read_answer(reader, ask.method == b"HEAD")
+                reading = read_response(reader, send_request.method == b"HEAD")
                 status, body = await (asyncio.wait_for(reading, 0.05) if is_leaving else reading)
-                ask.check(status, body)
-                answered += 1
+                send_request.check(status, body)
+                response_count += 1
                 self.counts[str(status)] += 1
         except TimeoutError:
-            assert is_leaving, f"no answer to request {answered} of {len(asks)}"
+            assert is_leaving, f"no answer to request {response_count} of {len(requests)}"
         except (asyncio.IncompleteReadError, ConnectionError) as error:
             # The origin aborted a body that was already being forwarded.
             if not is_leaving:
                 self.counts["cut"] += 1
-                ask = asks[answered]
-                what = f"{ask.method!r} {ask.name!r}, {answered} of {len(asks)}: {error!r}"
+                send_request = requests[response_count]
+                what = f"{send_request.method!r} {send_request.name!r}, {response_count} of {len(requests)}: {error!r}"
                 self.cuts.append(what[:300])
         finally:
             sending.cancel()
             if is_leaving:
                 self.counts["left"] += 1
                 known = writer.get_extra_info("socket")
-                option = struct.pack("ii", dice.randrange(2), 0)  # A reset or a normal close.
+                option = struct.pack("ii", rng.randrange(2), 0)  # A reset or a normal close.
                 with contextlib.suppress(OSError):  # closed by the node already
                     known.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, option)
 
-    async def _send(self, dice: random.Random, writer: asyncio.StreamWriter, data: bytes) -> None:
-        pieces = dice.choice((1, 1, 3, 10))
-        cuts = sorted(dice.randrange(len(data) + 1) for _ in range(pieces - 1))
+    async def _send(self, rng: random.Random, writer: asyncio.StreamWriter, data: bytes) -> None:
+        pieces = rng.choice((1, 1, 3, 10))
+        cuts = sorted(rng.randrange(len(data) + 1) for _ in range(pieces - 1))
         with contextlib.suppress(ConnectionError):
             for start, end in zip([0, *cuts], [*cuts, len(data)], strict=True):
                 writer.write(data[start:end])
@@ -308,12 +308,12 @@ async def test_mixed_load_serves_every_body_right_in_bounded_memory(
     )
     origin = Origin(seed, is_honest)
     server = await origin.start()
-    words = ["--origin", f"http://127.0.0.1:{origin.port}", "--memory", memory]
-    words += ["--threads", threads, "--local-writes"]
+    args = ["--origin", f"http://127.0.0.1:{origin.port}", "--memory", memory]
+    args += ["--threads", threads, "--local-writes"]
     # A well-behaved client may stall on a busy host and must never be disconnected.
     if not is_honest:
-        words += ["--origin-between-bytes-timeout", "400ms", "--origin-first-byte-timeout", "2s"]
-    with served(tmp_path, *words) as node:
+        args += ["--origin-between-bytes-timeout", "400ms", "--origin-first-byte-timeout", "2s"]
+    with served(tmp_path, *args) as node:
         load = Load(node.edge.port, seed)
         clients = [asyncio.create_task(load.run_client(number)) for number in range(CLIENT_COUNT)]
         await asyncio.sleep(load_s / 3)  # Memory usage levels off after this warm-up.

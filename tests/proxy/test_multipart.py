@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.proxy.slices.test_slices import SLICE, Film
+from tests.proxy.slices.test_slices import SLICE, Video
 
 BODY = bytes(range(256)) * 400
 LINES = (b"Cache-Control: max-age=60", b'ETag: "a"', b"Content-Type: text/x")
@@ -30,10 +30,10 @@ def read_parts(reply: Any) -> list[tuple[bytes, bytes]]:
     parts = []
     for piece in pieces[1:-1]:
         head, _, content = piece.partition(b"\r\n\r\n")
-        fields = dict(line.split(b": ") for line in head.strip().split(b"\r\n"))
-        assert fields[b"Content-Type"] in (b"text/x", b"video/x")
+        headers = dict(line.split(b": ") for line in head.strip().split(b"\r\n"))
+        assert headers[b"Content-Type"] in (b"text/x", b"video/x")
         assert content.endswith(b"\r\n")
-        parts.append((fields[b"Content-Range"], content[:-2]))
+        parts.append((headers[b"Content-Range"], content[:-2]))
     assert len(message.get_payload()) == len(parts)
     return parts
 
@@ -70,7 +70,7 @@ async def test_section_15_3_7_2_several_ranges_are_parts_of_one_body(
         (b"0-,0-,-5", b"bytes 0-102399/102400"),
     ],
 )
-async def test_ranges_that_come_to_one_are_answered_as_one(
+async def test_ranges_that_come_to_one_are_served_as_one(
     origin: Any, edge: Any, value: bytes, content_range: bytes
 ) -> None:
     origin.gives(b"/a", BODY, *LINES)
@@ -113,24 +113,24 @@ async def test_if_range_guards_several_ranges_too(origin: Any, edge: Any) -> Non
 
 async def test_parts_of_a_cold_body_come_from_its_fill(origin: Any, edge: Any) -> None:
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
-        await request.answer(BODY, *LINES)
+    async def respond(request: Any) -> None:
+        await request.respond(BODY, *LINES)
 
     reply = await edge.get(b"/a", b"Range: bytes=0-9,90000-90009")
     assert read_parts(reply) == [part(BODY, 0, 9), part(BODY, 90_000, 90_009)]
 
 
-async def test_parts_of_a_film_come_from_slices(
+async def test_parts_of_a_video_come_from_slices(
     origin: Any, start_edge: Callable[..., Any]
 ) -> None:
-    film = Film(origin, 40 * SLICE)
+    video = Video(origin, 40 * SLICE)
     async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=1 << 20) as edge:
         for _ in range(2):
             reply = await edge.get(b"/clip", b"Range: bytes=65530-65540,1000000-1000099,-5")
-            end = film.length
+            end = video.length
             assert read_parts(reply) == [
-                part(film.body, 65_530, 65_540),
-                part(film.body, 1_000_000, 1_000_099),
-                part(film.body, end - 5, end - 1),
+                part(video.body, 65_530, 65_540),
+                part(video.body, 1_000_000, 1_000_099),
+                part(video.body, end - 5, end - 1),
             ]
-        assert film.sent_bytes <= 5 * SLICE
+        assert video.sent_bytes <= 5 * SLICE

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.nodes.attack_target import FRESH, HOST, Target, is_hit
-from tests.nodes.recording_origin import RecordedRequest, whole
+from tests.nodes.recording_origin import RecordedRequest, build_response
 
 
 def head(*lines: bytes, status: bytes = b"200 OK") -> bytes:
@@ -13,11 +13,11 @@ def head(*lines: bytes, status: bytes = b"200 OK") -> bytes:
 
 
 def say_and_close(data: bytes) -> object:
-    def answer(request: RecordedRequest) -> None:
+    def respond(request: RecordedRequest) -> None:
         request.send(data)
         raise ConnectionAbortedError
 
-    return answer
+    return respond
 
 
 def try_get(target: Target, path: bytes) -> tuple[int, bytes, bool]:
@@ -66,22 +66,24 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("name", BROKEN)
-def test_broken_answer_is_an_error_or_cut_and_never_stored(target: Target, name: str) -> None:
+def test_broken_response_is_an_error_or_cut_and_never_stored(target: Target, name: str) -> None:
     """Attack 11."""
     path = target.fresh_path("broken")
-    target.origin.answers[path] = say_and_close(BROKEN[name])  # type: ignore[assignment]
+    target.origin.responses[path] = say_and_close(BROKEN[name])  # type: ignore[assignment]
     for _ in range(2):
         status, body, is_whole = try_get(target, path)
         assert status in (502, 504) or not is_whole, (status, body)
-    target.origin.answers[path] = whole(b"right", FRESH)
+    target.origin.responses[path] = build_response(b"right", FRESH)
     assert target.get(path).body == b"right"
     assert is_hit(target.get(path))
 
 
-def test_folded_field_of_an_origin_is_sent_on_as_one_line(target: Target) -> None:
+def test_folded_header_of_an_origin_is_sent_on_as_one_line(target: Target) -> None:
     """Attack 11. Source: RFC 9112 section 5.2 (a proxy replaces the fold by a space)."""
     path = target.fresh_path("folded")
-    target.origin.answers[path] = head(b"A: b", b" Set-Cookie: c", b"Content-Length: 5") + b"hello"
+    target.origin.responses[path] = (
+        head(b"A: b", b" Set-Cookie: c", b"Content-Length: 5") + b"hello"
+    )
     for _ in range(2):
         response = target.get(path)
         assert (response.get(b"A"), response.body) == (b"b Set-Cookie: c", b"hello")
@@ -100,14 +102,12 @@ def test_folded_field_of_an_origin_is_sent_on_as_one_line(target: Target) -> Non
         (b"304 Not Modified", b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nevil"),
     ],
 )
-def test_bytes_behind_an_answer_belong_to_nobody(
-    target: Target, status: bytes, extra: bytes
-) -> None:
+def test_bytes_after_a_response_are_discarded(target: Target, status: bytes, extra: bytes) -> None:
     """Attack 11: the pooled connection is dropped, so no client gets the bytes as its response."""
     path, after = target.fresh_path("extra"), target.fresh_path("after")
     length = b"" if status[:3] in (b"204", b"304") else b"Content-Length: 5\r\n"
     body = b"hello" if length else b""
-    target.origin.answers[path] = (
+    target.origin.responses[path] = (
         b"HTTP/1.1 "
         + status
         + b"\r\nCache-Control: max-age=600\r\n"
@@ -149,20 +149,20 @@ def test_error_provoked_by_one_request_is_not_stored_for_others(
 ) -> None:
     """Attack 18: cache-poisoned denial of service."""
     path = target.fresh_path("cpdos")
-    target.origin.answers[path] = whole(b"provoked", FRESH, status=status)
+    target.origin.responses[path] = build_response(b"provoked", FRESH, status=status)
     target.get(path, line)
-    target.origin.answers[path] = whole(b"page", FRESH)
+    target.origin.responses[path] = build_response(b"page", FRESH)
     response = target.get(path)
     assert (response.status, response.body) == (200, b"page")
 
 
 @pytest.mark.parametrize("method", [b"FOO", b"get", b"PROPFIND", b"POST", b"DELETE"])
-def test_answer_to_another_method_is_not_stored_for_get(target: Target, method: bytes) -> None:
+def test_response_to_another_method_is_not_stored_for_get(target: Target, method: bytes) -> None:
     """Attack 18."""
     path = target.fresh_path("method")
-    target.origin.answers[path] = whole(b"provoked", FRESH)
+    target.origin.responses[path] = build_response(b"provoked", FRESH)
     target.get(path, method=method)
-    target.origin.answers[path] = whole(b"page", FRESH)
+    target.origin.responses[path] = build_response(b"page", FRESH)
     assert target.get(path).body == b"page"
 
 
@@ -172,7 +172,7 @@ def test_answer_to_another_method_is_not_stored_for_get(target: Target, method: 
 def test_extension_alone_never_makes_a_response_storable(target: Target, suffix: bytes) -> None:
     """Attack 22: cache deception."""
     path = target.fresh_path("account") + suffix
-    target.origin.answers[path.partition(b"?")[0]] = whole(
+    target.origin.responses[path.partition(b"?")[0]] = build_response(
         b"private page", b"Content-Type: text/html"
     )
     for _ in range(2):
@@ -190,14 +190,14 @@ def test_extension_alone_never_makes_a_response_storable(target: Target, suffix:
         (b"max-age=600, private", False),
     ],
 )
-def test_answer_for_one_user_is_reused_only_where_the_origin_says_so(
+def test_response_for_one_user_is_reused_only_where_the_origin_says_so(
     target: Target, control: bytes, is_shared: bool
 ) -> None:
     """Attack 23. Source: RFC 9111 section 3.5."""
     path = target.fresh_path("authorized")
-    target.origin.answers[path] = whole(b"secret", b"Cache-Control: " + control)
+    target.origin.responses[path] = build_response(b"secret", b"Cache-Control: " + control)
     target.get(path, b"Authorization: Bearer alice")
-    target.origin.answers[path] = whole(b"anonymous", b"Cache-Control: " + control)
+    target.origin.responses[path] = build_response(b"anonymous", b"Cache-Control: " + control)
     assert target.get(path).body == (b"secret" if is_shared else b"anonymous")
     other = target.get(path, b"Authorization: Bearer bob")
     if not is_shared:
@@ -217,12 +217,12 @@ def test_answer_for_one_user_is_reused_only_where_the_origin_says_so(
         (FRESH, b"CDN-Cache-Control: no-store"),
     ],
 )
-def test_what_is_not_for_everybody_is_not_stored(target: Target, lines: tuple[bytes, ...]) -> None:
+def test_private_responses_are_not_stored(target: Target, lines: tuple[bytes, ...]) -> None:
     """Attack 24."""
     path = target.fresh_path("personal")
-    target.origin.answers[path] = whole(b"alice", *lines)
+    target.origin.responses[path] = build_response(b"alice", *lines)
     assert target.get(path).body == b"alice"
-    target.origin.answers[path] = whole(b"bob", *lines)
+    target.origin.responses[path] = build_response(b"bob", *lines)
     assert target.get(path).body == b"bob"
 
 
@@ -231,11 +231,11 @@ def test_default_ttl_of_the_operator_never_overrules_the_origin(start_target: ob
     with start_target("--cache-default-ttl", "10m") as target:  # type: ignore[operator]
         for line in (b"Cache-Control: no-store", b"Cache-Control: private", b"Set-Cookie: a=b"):
             path = target.fresh_path("ttl")
-            target.origin.answers[path] = whole(b"x", line)
+            target.origin.responses[path] = build_response(b"x", line)
             for count in (1, 2):
                 target.get(path)
                 assert target.origin.count(path) == count, line
         path = target.fresh_path("ttl")
-        target.origin.answers[path] = whole(b"x")
+        target.origin.responses[path] = build_response(b"x")
         target.get(path)
         assert is_hit(target.get(path))

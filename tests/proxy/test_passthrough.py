@@ -45,7 +45,9 @@ ODD_LINES = (
 )
 
 
-async def test_forwarded_request_says_who_asked_and_drops_claims(edge: Any, origin: Any) -> None:
+async def test_forwarded_request_names_the_client_and_drops_spoofed_headers(
+    edge: Any, origin: Any
+) -> None:
     origin.gives(b"/f", b"x")
     await edge.get(
         b"/f?q=1%2F2&q=%26",
@@ -81,7 +83,7 @@ async def test_forwarded_request_says_who_asked_and_drops_claims(edge: Any, orig
         assert request.get(name) is None, name
 
 
-async def test_response_loses_hop_by_hop_fields_and_gains_via(edge: Any, origin: Any) -> None:
+async def test_response_loses_hop_by_hop_headers_and_gains_via(edge: Any, origin: Any) -> None:
     origin.gives(
         b"/g",
         b"x",
@@ -98,7 +100,7 @@ async def test_response_loses_hop_by_hop_fields_and_gains_via(edge: Any, origin:
     assert reply.get(b"date") is not None
 
 
-async def test_loop_is_answered_with_508(edge: Any, origin: Any) -> None:
+async def test_loop_is_served_with_508(edge: Any, origin: Any) -> None:
     origin.gives(b"/loop", b"x")
     reply = await edge.get(b"/loop", b"CDN-Loop: other, neurocache-1; x=1")
     assert reply.status == 508
@@ -115,12 +117,12 @@ async def test_node_without_a_site_says_what_to_do(start_edge: Any) -> None:
 @pytest.mark.parametrize("method", [b"TRACE", b"CONNECT"])
 async def test_methods_that_a_proxy_must_not_pass_on(edge: Any, origin: Any, method: bytes) -> None:
     target = b"site.test:443" if method == b"CONNECT" else b"/"
-    reply = await edge.ask(method, target)
+    reply = await edge.request(method, target)
     assert reply.status in (400, 405, 501)
     assert origin.requests == []
 
 
-async def test_upgrade_is_answered_without_switching(edge: Any, origin: Any) -> None:
+async def test_upgrade_is_served_without_switching(edge: Any, origin: Any) -> None:
     origin.gives(b"/ws", b"plain", b"Cache-Control: no-store")
     client = await edge.connect()
     client.send(b"GET", b"/ws", [b"Connection: Upgrade", b"Upgrade: websocket"])
@@ -137,9 +139,9 @@ async def test_request_body_is_streamed_whole(edge: Any, origin: Any, is_chunked
     received = []
 
     @origin.on(b"/up")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         received.append(await request.read_body())
-        await request.answer(b"thanks")
+        await request.respond(b"thanks")
 
     client = await edge.connect()
     if is_chunked:
@@ -161,17 +163,17 @@ async def test_request_body_is_streamed_whole(edge: Any, origin: Any, is_chunked
     client.close()
 
 
-async def test_continue_comes_from_the_origin_and_a_refusal_without_it(
+async def test_continue_comes_from_the_origin_and_a_rejection_without_it(
     edge: Any, origin: Any
 ) -> None:
     @origin.on(b"/yes")
     async def accept(request: Any) -> None:
         await request.send(b"HTTP/1.1 100 Continue\r\n\r\n")
-        await request.answer(await request.read_body())
+        await request.respond(await request.read_body())
 
     @origin.on(b"/no")
     async def refuse(request: Any) -> None:
-        await request.answer(b"no", b"Connection: close", status=b"417 Expectation Failed")
+        await request.respond(b"no", b"Connection: close", status=b"417 Expectation Failed")
 
     lines = [b"Expect: 100-continue", b"Content-Length: 4"]
     client = await edge.connect()
@@ -185,11 +187,11 @@ async def test_continue_comes_from_the_origin_and_a_refusal_without_it(
     client.close()
 
 
-async def test_early_hints_are_passed_on_before_the_answer(edge: Any, origin: Any) -> None:
+async def test_early_hints_are_passed_on_before_the_response(edge: Any, origin: Any) -> None:
     @origin.on(b"/hints")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n")
-        await request.answer(b"page")
+        await request.respond(b"page")
 
     reply = await edge.get(b"/hints")
     assert (reply.informed, reply.body) == ([103], b"page")
@@ -203,7 +205,7 @@ async def test_silent_origin_runs_into_its_deadlines(
     start_edge: Any, origin: Any, script: bytes, status: int
 ) -> None:
     @origin.on(b"/mute")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(script)
         await request.reader.read()
 
@@ -216,7 +218,7 @@ async def test_silent_origin_runs_into_its_deadlines(
         assert reply.is_whole == (status == 504)
 
 
-async def test_dead_origin_is_a_502_while_hits_go_on(edge: Any, origin: Any) -> None:
+async def test_dead_origin_is_a_502_while_hits_continue(edge: Any, origin: Any) -> None:
     origin.gives(b"/hit", b"still here", b"Cache-Control: max-age=600")
     await edge.get(b"/hit")
     await origin.stop()
@@ -232,7 +234,7 @@ async def test_large_uncacheable_body_passes_without_growth_at_the_readers_pace(
     block = b"z" * 65_536
 
     @origin.on(b"/huge")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         nonlocal sent
         await request.send(
             b"HTTP/1.1 200 OK\r\nCache-Control: no-store\r\nContent-Length: %d\r\n\r\n" % total
@@ -267,7 +269,7 @@ async def test_client_that_leaves_an_uncacheable_body_ends_the_origins_work(
     is_cut = asyncio.Event()
 
     @origin.on(b"/drip")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\nx")
         await request.reader.read()
         is_cut.set()
@@ -285,7 +287,7 @@ async def test_client_that_leaves_an_upload_ends_the_forwarded_one(edge: Any, or
     is_cut = asyncio.Event()
 
     @origin.on(b"/up")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.reader.read(1000)
         await request.reader.read()
         is_cut.set()
@@ -301,18 +303,18 @@ async def test_client_that_leaves_an_upload_ends_the_forwarded_one(edge: Any, or
         await is_cut.wait()
 
 
-async def test_handler_that_fails_answers_500_and_the_node_lives_on(
+async def test_handler_that_fails_responses_500_and_the_node_lives_on(
     edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from neuro.proxy.cache_storage import Shelf
+    from neuro.proxy.cache_storage import CacheStorage
 
     def explode(*_args: object) -> None:
         raise ZeroDivisionError
 
     origin.gives(b"/ok", b"fine")
     with monkeypatch.context() as patch:
-        patch.setattr(Shelf, "find", explode)
-        assert (await edge.ask(b"HEAD", b"/ok")).status == 500
+        patch.setattr(CacheStorage, "find", explode)
+        assert (await edge.request(b"HEAD", b"/ok")).status == 500
     assert (await edge.get(b"/ok")).body == b"fine"
     assert edge.service.stats()["handler_failures"] == 1
 
@@ -321,9 +323,9 @@ async def test_drain_finishes_what_is_in_flight(edge: Any, origin: Any, until: A
     go_on = asyncio.Event()
 
     @origin.on(b"/last")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await go_on.wait()
-        await request.answer(b"done")
+        await request.respond(b"done")
 
     reading = asyncio.create_task(edge.get(b"/last"))
     await until(lambda: origin.counts[b"/last"] == 1)
@@ -335,7 +337,7 @@ async def test_drain_finishes_what_is_in_flight(edge: Any, origin: Any, until: A
 
 
 @pytest.mark.parametrize("is_refused_by_object_api", [False, True])
-async def test_unread_body_of_a_refused_request_is_never_a_request(
+async def test_unread_body_of_a_rejected_request_is_never_a_request(
     start_edge: Any, is_refused_by_object_api: bool
 ) -> None:
     smuggled = b"PUT /cache/smuggled HTTP/1.1\r\nHost: site.test\r\nContent-Length: 1\r\n\r\nx"
@@ -362,9 +364,9 @@ async def test_thousand_clients_on_a_cold_url_cause_one_request(
     body = b"m" * 100_000
 
     @origin.on(b"/cold")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await go_on.wait()
-        await request.answer(body, b"Cache-Control: max-age=600")
+        await request.respond(body, b"Cache-Control: max-age=600")
 
     tasks = [asyncio.create_task(edge.get(b"/cold")) for _ in range(1_000)]
     await until(lambda: edge.begun_count == 1_000)
@@ -376,13 +378,13 @@ async def test_thousand_clients_on_a_cold_url_cause_one_request(
 # -- Invalid origin headers promptly give a response or a 502, and the node keeps running.
 
 
-async def test_odd_heads_are_answered_or_a_502_and_never_a_500(edge: Any, origin: Any) -> None:
+async def test_odd_heads_are_served_or_a_502_and_never_a_500(edge: Any, origin: Any) -> None:
     """A failure prints the response headers."""
     chance = random.Random(1)
     heads: dict[bytes, bytes] = {}
 
     @origin.on(b"/odd")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(heads[request.target])
         request.writer.close()
 
@@ -408,7 +410,7 @@ async def test_a_502_leaves_its_reason_in_the_log_a_few_times(
     edge: Any, origin: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     @origin.on(b"/bad")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\nContent-Length: 18446744073709551616\r\n\r\n")
 
     with caplog.at_level(logging.WARNING, "neuro.edge"):

@@ -17,12 +17,12 @@ FRESH = b"Cache-Control: max-age=3600"
 EXPIRED = (FRESH, b"Age: 3601")
 
 
-async def test_other_ports_of_the_origin_are_told_to_nobody(edge: Edge, origin: Origin) -> None:
+async def test_other_origin_ports_are_not_exposed(edge: Edge, origin: Origin) -> None:
     @origin.on(b"/a")
-    async def answer(request: OriginRequest) -> None:
+    async def respond(request: OriginRequest) -> None:
         other = b'Alt-Svc: h3=":8443"'
         await request.send(b"HTTP/1.1 103 Early Hints\r\n" + other + b"\r\n\r\n")
-        await request.answer(b"end", FRESH, other)
+        await request.respond(b"end", FRESH, other)
 
     client = await edge.connect()
     for method in (b"GET", b"GET", b"POST"):
@@ -46,8 +46,8 @@ async def test_what_expires_in_another_zone_than_gmt_has_expired(
 async def test_the_end_of_an_empty_file_is_all_of_it(edge: Edge, origin: Origin) -> None:
     origin.gives(b"/empty", b"", FRESH)
     await edge.get(b"/empty")
-    for asked, status in ((b"-5", 200), (b"-5,-7", 200), (b"-0", 416), (b"0-", 416)):
-        assert (await edge.get(b"/empty", b"Range: bytes=" + asked)).status == status
+    for requested, status in ((b"-5", 200), (b"-5,-7", 200), (b"-0", 416), (b"0-", 416)):
+        assert (await edge.get(b"/empty", b"Range: bytes=" + requested)).status == status
     assert origin.counts[b"/empty"] == 1
 
 
@@ -65,15 +65,15 @@ async def test_a_content_range_of_a_200_is_in_no_part_of_it(
     assert origin.counts[b"/a"] == 1
 
 
-async def test_a_part_that_calls_itself_200_is_not_kept_as_the_whole(
+async def test_partial_body_with_status_200_is_not_stored_as_complete(
     edge: Edge, origin: Origin
 ) -> None:
     @origin.on(b"/a")
-    async def answer(request: OriginRequest) -> None:
+    async def respond(request: OriginRequest) -> None:
         if request.get(b"range"):
-            await request.answer(b"01", FRESH, b"Content-Range: bytes 0-1/10")
+            await request.respond(b"01", FRESH, b"Content-Range: bytes 0-1/10")
         else:
-            await request.answer(b"0123456789", FRESH)
+            await request.respond(b"0123456789", FRESH)
 
     await edge.get(b"/a", b"Range: bytes=0-1")
     assert (await edge.get(b"/a")).body == b"0123456789"
@@ -84,15 +84,15 @@ async def test_a_part_that_calls_itself_200_is_not_kept_as_the_whole(
     [(b'"1-gzip"', b'"1"'), (b'"1-gzip"', b'"1-gzip"'), (b'W/"1"', b'W/"1"')],
     ids=["Apache", "Jetty", "nginx"],
 )
-async def test_a_304_renews_what_its_server_has_compressed_under_another_tag(
+async def test_304_revalidates_a_response_compressed_under_another_etag(
     edge: Edge, origin: Origin, stored: bytes, known: bytes
 ) -> None:
     @origin.on(b"/a")
-    async def answer(request: OriginRequest) -> None:
+    async def respond(request: OriginRequest) -> None:
         if known in (request.get(b"if-none-match") or b"").split(b", "):
-            await request.answer(b"", FRESH, b'ETag: "1"', status=b"304 Not Modified")
+            await request.respond(b"", FRESH, b'ETag: "1"', status=b"304 Not Modified")
         else:
-            await request.answer(b"zip", *EXPIRED, b"Content-Encoding: gzip", b"ETag: " + stored)
+            await request.respond(b"zip", *EXPIRED, b"Content-Encoding: gzip", b"ETag: " + stored)
 
     for _ in range(3):
         reply = await edge.get(b"/a", b"Accept-Encoding: gzip")
@@ -100,12 +100,12 @@ async def test_a_304_renews_what_its_server_has_compressed_under_another_tag(
     assert origin.counts[b"/a"] == 2
 
 
-async def test_many_variants_that_are_asked_for_in_turn_are_all_hits(
+async def test_many_variants_that_are_requested_in_turn_are_all_hits(
     edge: Edge, origin: Origin
 ) -> None:
     @origin.on(b"/a")
-    async def answer(request: OriginRequest) -> None:
-        await request.answer(request.get(b"x-town") or b"", FRESH, b"Vary: X-Town")
+    async def respond(request: OriginRequest) -> None:
+        await request.respond(request.get(b"x-town") or b"", FRESH, b"Vary: X-Town")
 
     client = await edge.connect()
     for town in [b"%040d" % number for number in range(300)] * 2:
@@ -125,7 +125,7 @@ async def test_many_variants_that_are_asked_for_in_turn_are_all_hits(
         (502, b"must-revalidate", False),
     ],
 )
-async def test_an_old_page_stands_in_for_a_dead_application_behind_a_living_proxy(
+async def test_stale_page_is_served_if_the_application_behind_a_proxy_is_down(
     edge: Edge, origin: Origin, status: int, allows: bytes, is_stale: bool
 ) -> None:
     origin.gives(b"/a", b"old", *EXPIRED, b"Cache-Control: " + allows, b'ETag: "1"')
@@ -137,7 +137,7 @@ async def test_an_old_page_stands_in_for_a_dead_application_behind_a_living_prox
 
 
 @pytest.mark.parametrize(("replaces", "replaced"), [(None, {502, 504}), (False, set())])
-async def test_the_error_page_stands_in_for_that_of_a_proxy_and_not_of_the_application(
+async def test_error_page_replaces_only_proxy_errors(
     start_edge: Any, origin: Origin, tmp_path: Path, replaces: bool | None, replaced: set[int]
 ) -> None:
     (tmp_path / "sorry.html").write_text("sorry")
@@ -155,16 +155,16 @@ async def test_the_error_page_stands_in_for_that_of_a_proxy_and_not_of_the_appli
 
 
 @pytest.mark.parametrize(("method", "body"), [(b"GET", b""), (b"POST", b"form")])
-async def test_a_client_that_has_shut_its_side_gets_its_answers(
+async def test_half_closed_client_gets_its_responses(
     edge: Edge, origin: Origin, method: bytes, body: bytes
 ) -> None:
     has_begun = asyncio.Event()
 
     @origin.on(b"/a")
-    async def answer(request: OriginRequest) -> None:
+    async def respond(request: OriginRequest) -> None:
         got = await request.read_body() if body else b""
         await has_begun.wait()
-        await request.answer(b"got " + got)
+        await request.respond(b"got " + got)
 
     client = await edge.connect()
     for _ in range(2):
@@ -173,7 +173,7 @@ async def test_a_client_that_has_shut_its_side_gets_its_answers(
     async with asyncio.timeout(60):
         first = await client.reader.readexactly(1)  # the node has seen the end
         has_begun.set()
-        before, *answers = (first + await client.reader.read()).split(b"HTTP/1.1 200 OK\r\n")
+        before, *responses = (first + await client.reader.read()).split(b"HTTP/1.1 200 OK\r\n")
     assert before == b""
-    assert [each.partition(b"\r\n\r\n")[2] for each in answers] == [b"got " + body] * 2
+    assert [each.partition(b"\r\n\r\n")[2] for each in responses] == [b"got " + body] * 2
     client.writer.close()

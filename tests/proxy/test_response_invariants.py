@@ -23,7 +23,7 @@ from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.http.content.ranges import Span
-from tests.nodes.peer_cluster import run_group
+from tests.nodes.peer_cluster import run_cluster
 from tests.ranges import parse_range
 
 BODY = b"".join(b"%d bottles of beer on the wall\n" % number for number in range(6_000))
@@ -53,7 +53,7 @@ class Path:
         return self.control != b"no-store"
 
     @property
-    def asked(self) -> list[bytes]:
+    def request_headers(self) -> list[bytes]:
         return [b"Accept-Encoding: " + (self.coding or b"identity"), b"Accept-Language: de"]
 
     @property
@@ -102,9 +102,9 @@ async def run_path(
     if path.is_sliced:
         options |= {"slice_bytes": SLICE, "object_bytes_max": SLICE}
     if path.is_peer:
-        async with run_group(start, origin.url, count=2, **options) as group:
+        async with run_cluster(start, origin.url, count=2, **options) as cluster:
             # This node fetches from the other one.
-            yield lambda target: group.ranked(target)[1].edge
+            yield lambda target: cluster.ranked(target)[1].edge
     else:
         async with start(origin.url, **options) as edge:
             yield lambda _target: edge
@@ -120,7 +120,7 @@ def give(origin: Any, path: Path, body: bytes, *lines: bytes, digest: bytes = b"
     digest = digest or digest_of(body)
 
     @origin.on(path.target)
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         own = [*path.lines, b"ETag: " + etag, b"Accept-Ranges: bytes", *lines]
         tags = request.get(b"if-none-match") or b""
         if etag in tags:
@@ -137,7 +137,7 @@ def give(origin: Any, path: Path, body: bytes, *lines: bytes, digest: bytes = b"
             own.append(b"Content-Range: " + span.content_range(len(body)))
         own.append(b"Repr-Digest: " + digest)
         own.append(b"Content-Digest: " + (digest_of(part) if part != body else digest))
-        await request.answer(part, *own, status=status)
+        await request.respond(part, *own, status=status)
 
 
 Promise = Callable[[Path, Any, Any], Any]
@@ -146,7 +146,7 @@ Promise = Callable[[Path, Any, Any], Any]
 async def keeps_the_body(path: Path, edge: Any, origin: Any) -> None:
     give(origin, path, BODY)
     for is_again in (False, True):
-        reply = await edge.get(path.target, *path.asked)
+        reply = await edge.get(path.target, *path.request_headers)
         assert reply.is_whole
         assert path.decode(reply) == BODY
         for name in (b"repr-digest", b"content-digest"):
@@ -160,7 +160,7 @@ async def streams_each_event(path: Path, edge: Any, origin: Any) -> None:
     heard = asyncio.Event()
 
     @origin.on(path.target)
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         head = [b"HTTP/1.1 200 OK", *path.lines, b"Transfer-Encoding: chunked"]
         text = b"\r\n".join(head).replace(b"text/plain", b"text/event-stream")
         await request.send(text + b"\r\n\r\n")
@@ -172,7 +172,7 @@ async def streams_each_event(path: Path, edge: Any, origin: Any) -> None:
         await request.send(b"0\r\n\r\n")
 
     client = await edge.connect()
-    client.send(b"GET", path.target, path.asked)
+    client.send(b"GET", path.target, path.request_headers)
     async with asyncio.timeout(30):
         reply = await client.read_head()
         decode = DECODERS[reply.get(b"content-encoding")]()
@@ -190,37 +190,39 @@ async def streams_each_event(path: Path, edge: Any, origin: Any) -> None:
 
 async def cuts_what_breaks_off(path: Path, edge: Any, origin: Any) -> None:
     @origin.on(path.target)
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         head = [b"HTTP/1.1 200 OK", *path.lines, b"Content-Length: %d" % len(BODY)]
         await request.send(b"\r\n".join(head) + b"\r\n\r\n" + BODY[:-1])
         request.cut()
 
     for _ in range(2):
-        await edge.assert_cut(path.target, *path.asked)
+        await edge.assert_cut(path.target, *path.request_headers)
     give(origin, path, BODY)
-    assert path.decode(await edge.get(path.target, *path.asked)) == BODY
+    assert path.decode(await edge.get(path.target, *path.request_headers)) == BODY
 
 
-async def tells_the_same_to_head_and_conditions(path: Path, edge: Any, origin: Any) -> None:
+async def is_consistent_for_head_and_conditionals(path: Path, edge: Any, origin: Any) -> None:
     give(origin, path, BODY)
     names = (b"etag", b"vary", b"content-encoding", b"content-type", b"cache-control")
-    early = await edge.ask(b"HEAD", path.target, *path.asked)
-    reply = await edge.get(path.target, *path.asked)
-    late = await edge.ask(b"HEAD", path.target, *path.asked)
+    early = await edge.request(b"HEAD", path.target, *path.request_headers)
+    reply = await edge.get(path.target, *path.request_headers)
+    late = await edge.request(b"HEAD", path.target, *path.request_headers)
     for head in (early, late):
         assert [head.get(name) for name in names] == [reply.get(name) for name in names]
         assert head.get(b"content-length") in (None, b"%d" % len(reply.body))
     for target in (path.target, path.target + b"?new", path.target + b"?new"):
-        same = await edge.get(target, *path.asked, b"If-None-Match: " + reply.get(b"etag"))
+        same = await edge.get(
+            target, *path.request_headers, b"If-None-Match: " + reply.get(b"etag")
+        )
         assert (same.status, same.get(b"etag")) == (304, reply.get(b"etag"))
         assert same.get(b"vary") == reply.get(b"vary")
 
 
-async def answers_ranges_of_what_it_sent(path: Path, edge: Any, origin: Any) -> None:
+async def serves_ranges_of_what_it_sent(path: Path, edge: Any, origin: Any) -> None:
     give(origin, path, BODY)
-    whole = await edge.get(path.target, *path.asked)
+    whole = await edge.get(path.target, *path.request_headers)
     for value in (b"bytes=10-19", b"bytes=10-19,30-39", b"bytes=%d-" % (1 << 30)):
-        part = await edge.get(path.target, *path.asked, b"Range: " + value)
+        part = await edge.get(path.target, *path.request_headers, b"Range: " + value)
         if part.status == 200:
             assert part.body == whole.body
         elif part.status == 206:
@@ -232,14 +234,16 @@ async def answers_ranges_of_what_it_sent(path: Path, edge: Any, origin: Any) -> 
             assert (part.status, value) == (416, b"bytes=%d-" % (1 << 30))
     # A client that has a prefix must never get the remainder of different bytes.
     tag = whole.get(b"etag")
-    rest = await edge.get(path.target, *path.asked, b"Range: bytes=100-", b"If-Range: " + tag)
+    rest = await edge.get(
+        path.target, *path.request_headers, b"Range: bytes=100-", b"If-Range: " + tag
+    )
     assert rest.body == (whole.body[100:] if rest.status == 206 else whole.body)
 
 
 async def joins_parts_and_the_whole(path: Path, edge: Any, origin: Any) -> None:
     give(origin, path, BODY)
     for value in (b"bytes=0-99999", b"bytes=100000-", b"bytes=-1", b"bytes=70000-130000"):
-        part = await edge.get(path.target, *path.asked, b"Range: " + value)
+        part = await edge.get(path.target, *path.request_headers, b"Range: " + value)
         assert part.is_whole
         span = parse_range(value, len(BODY))
         assert isinstance(span, Span)
@@ -248,7 +252,7 @@ async def joins_parts_and_the_whole(path: Path, edge: Any, origin: Any) -> None:
             assert part.get(b"content-digest") in (None, digest_of(part.body))
             assert part.get(b"repr-digest") in (None, digest_of(BODY))
     for _ in range(2):
-        whole = await edge.get(path.target, *path.asked)
+        whole = await edge.get(path.target, *path.request_headers)
         assert DECODERS[whole.get(b"content-encoding")]()(whole.body) == BODY
         assert whole.get(b"content-digest") in (None, digest_of(whole.body))
 
@@ -256,14 +260,14 @@ async def joins_parts_and_the_whole(path: Path, edge: Any, origin: Any) -> None:
 async def keeps_nothing_whose_digest_is_wrong(path: Path, edge: Any, origin: Any) -> None:
     give(origin, path, BODY[: SLICE // 2], digest=digest_of(b"other"))
     for count in (1, 2):
-        await edge.get(path.target, *path.asked)
+        await edge.get(path.target, *path.request_headers)
         assert origin.counts[path.target] >= count
 
 
 async def transforms_nothing_against_the_origins_will(path: Path, edge: Any, origin: Any) -> None:
     give(origin, path, BODY, b"Cache-Control: no-transform")
     for _ in range(2):
-        reply = await edge.get(path.target, *path.asked)
+        reply = await edge.get(path.target, *path.request_headers)
         assert (reply.body, reply.get(b"content-encoding")) == (BODY, None)
         assert reply.get(b"etag") == b'"v1"'
 
@@ -271,7 +275,7 @@ async def transforms_nothing_against_the_origins_will(path: Path, edge: Any, ori
 async def transforms_nothing_against_the_clients_will(path: Path, edge: Any, origin: Any) -> None:
     give(origin, path, BODY)
     for line in (b"Cache-Control: max-age=9", b"Cache-Control: no-transform") * 2:
-        reply = await edge.get(path.target, *path.asked, line)
+        reply = await edge.get(path.target, *path.request_headers, line)
         assert reply.get(b"content-encoding") == (None if b"no-t" in line else path.coding)
         assert DECODERS[reply.get(b"content-encoding")]()(reply.body) == BODY
 
@@ -279,7 +283,7 @@ async def transforms_nothing_against_the_clients_will(path: Path, edge: Any, ori
 async def sends_empty_bodies(path: Path, edge: Any, origin: Any) -> None:
     give(origin, path, b"")
     for _ in range(2):
-        reply = await edge.get(path.target, *path.asked)
+        reply = await edge.get(path.target, *path.request_headers)
         assert (reply.status, reply.body, reply.is_whole) == (200, b"", True)
 
 
@@ -287,8 +291,8 @@ PROMISES: tuple[Promise, ...] = (
     keeps_the_body,
     streams_each_event,
     cuts_what_breaks_off,
-    tells_the_same_to_head_and_conditions,
-    answers_ranges_of_what_it_sent,
+    is_consistent_for_head_and_conditionals,
+    serves_ranges_of_what_it_sent,
     joins_parts_and_the_whole,
     keeps_nothing_whose_digest_is_wrong,
     transforms_nothing_against_the_origins_will,
@@ -298,9 +302,7 @@ PROMISES: tuple[Promise, ...] = (
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.name)
-async def test_a_path_keeps_what_the_plain_path_promises(
-    path: Path, start_edge: Any, origin: Any
-) -> None:
+async def test_invariant_holds_on_every_path(path: Path, start_edge: Any, origin: Any) -> None:
     async with run_path(path, start_edge, origin) as edge_for:
         for promise in PROMISES:
             target = b"/" + promise.__name__.encode()

@@ -18,9 +18,9 @@ OLD = b"Last-Modified: " + format_date(int(time.time()) - 864_000)
 
 async def test_vary_keeps_variants_apart_and_hits_each(edge: Any, origin: Any) -> None:
     @origin.on(b"/v")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         language = request.get(b"accept-language") or b"none"
-        await request.answer(b"in " + language, FRESH, b"Vary: Accept-Language")
+        await request.respond(b"in " + language, FRESH, b"Vary: Accept-Language")
 
     for language in (b"de", b"en", b"de", b"en", b"de"):
         reply = await edge.get(b"/v", b"Accept-Language: " + language)
@@ -29,15 +29,13 @@ async def test_vary_keeps_variants_apart_and_hits_each(edge: Any, origin: Any) -
     assert origin.counts[b"/v"] == 3
 
 
-async def test_followers_of_another_variant_get_their_own(
-    edge: Any, origin: Any, until: Any
-) -> None:
+async def test_readers_of_another_variant_get_their_own(edge: Any, origin: Any, until: Any) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/v")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await go_on.wait()
-        await request.answer(request.get(b"x-kind") or b"", FRESH, b"Vary: X-Kind")
+        await request.respond(request.get(b"x-kind") or b"", FRESH, b"Vary: X-Kind")
 
     tasks = [
         asyncio.create_task(edge.get(b"/v", b"X-Kind: %d" % (index % 2))) for index in range(20)
@@ -63,12 +61,12 @@ async def test_stale_object_is_revalidated_and_a_304_freshens_it(
     body = b"b" * 300_000
 
     @origin.on(b"/r")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"if-none-match") == b'"1"':
             lines = [b"HTTP/1.1 304 Not Modified", b'ETag: "1"', FRESH, *extra, b"", b""]
             await request.send(b"\r\n".join(lines))
         else:
-            await request.answer(body, b"Cache-Control: max-age=0", b'ETag: "1"')
+            await request.respond(body, b"Cache-Control: max-age=0", b'ETag: "1"')
 
     assert (await edge.get(b"/r")).body == body
     second = await edge.get(b"/r")
@@ -84,16 +82,16 @@ async def test_validator_that_no_longer_holds_brings_the_new_body(edge: Any, ori
     version = iter((b"1", b"2"))
 
     @origin.on(b"/r")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         tag = next(version)
-        await request.answer(b"v" + tag, b"Cache-Control: max-age=0", b'ETag: "' + tag + b'"')
+        await request.respond(b"v" + tag, b"Cache-Control: max-age=0", b'ETag: "' + tag + b'"')
 
     assert (await edge.get(b"/r")).body == b"v1"
     assert (await edge.get(b"/r")).body == b"v2"
     assert origin.requests[1].get(b"if-none-match") == b'"1"'
 
 
-async def test_client_conditional_is_answered_on_miss_hit_and_revalidation(
+async def test_client_conditional_is_served_on_miss_hit_and_revalidation(
     edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/c", b"body", FRESH, b'ETag: "1"')
@@ -110,27 +108,27 @@ async def test_a_head_that_misses_fetches_and_stores_the_page(
     edge: Any, origin: Any, is_chunked: bool
 ) -> None:
     @origin.on(b"/h")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         assert request.method == b"GET"
         if is_chunked:
             await request.send(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n")
             await request.send(FRESH + b"\r\n\r\n4\r\nbody\r\n0\r\n\r\n")
         else:
-            await request.answer(b"body", FRESH)
+            await request.respond(b"body", FRESH)
 
-    miss = await edge.ask(b"HEAD", b"/h")
+    miss = await edge.request(b"HEAD", b"/h")
     assert (miss.status, miss.body) == (200, b"")
     assert miss.get(b"content-length") == (None if is_chunked else b"4")
     page = await edge.get(b"/h")
     assert (page.body, b"hit" in page.get(b"cache-status")) == (b"body", True)
-    hit = await edge.ask(b"HEAD", b"/h")
+    hit = await edge.request(b"HEAD", b"/h")
     assert (hit.get(b"content-length"), origin.counts[b"/h"]) == (b"4", 1)
 
 
-async def test_a_head_stays_one_where_nothing_can_be_kept(edge: Any, origin: Any) -> None:
+async def test_uncacheable_head_is_forwarded_as_head(edge: Any, origin: Any) -> None:
     origin.gives(b"/h", b"body", b"Cache-Control: no-store")
     for _ in range(3):
-        reply = await edge.ask(b"HEAD", b"/h")
+        reply = await edge.request(b"HEAD", b"/h")
         assert (reply.status, reply.get(b"content-length"), reply.body) == (200, b"4", b"")
     assert [request.method for request in origin.requests] == [b"GET", b"HEAD", b"HEAD"]
 
@@ -139,16 +137,16 @@ async def test_range_on_a_miss_is_forwarded_and_does_not_pull_the_whole(
     edge: Any, origin: Any
 ) -> None:
     @origin.on(b"/range")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"range") == b"bytes=2-3":
-            await request.answer(
+            await request.respond(
                 b"cd",
                 FRESH,
                 b"Content-Range: bytes 2-3/9000000000",
                 status=b"206 Partial Content",
             )
         else:
-            await request.answer(b"abcdef", FRESH)
+            await request.respond(b"abcdef", FRESH)
 
     part = await edge.get(b"/range", b"Range: bytes=2-3")
     assert (part.status, part.body) == (206, b"cd")
@@ -162,16 +160,16 @@ async def test_range_on_a_miss_is_forwarded_and_does_not_pull_the_whole(
     assert (await edge.get(b"/range", b"Range: bytes=9-")).status == 416
 
 
-async def test_stale_while_revalidate_serves_at_once_and_asks_once(
+async def test_stale_while_revalidate_serves_at_once_and_requests_once(
     edge: Any, origin: Any, until: Any
 ) -> None:
     go_on = asyncio.Event()
     go_on.set()
 
     @origin.on(b"/swr")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await go_on.wait()
-        await request.answer(
+        await request.respond(
             b"%d" % origin.counts[b"/swr"], b"Cache-Control: max-age=0, stale-while-revalidate=60"
         )
 
@@ -189,17 +187,17 @@ async def test_stale_while_revalidate_serves_at_once_and_asks_once(
 
 
 @pytest.mark.parametrize("failure", ["status", "cut", "down"])
-async def test_stale_if_error_answers_when_the_origin_fails(
+async def test_stale_if_error_responses_when_the_origin_fails(
     edge: Any, origin: Any, failure: str
 ) -> None:
     is_broken = False
 
     @origin.on(b"/sie")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if not is_broken:
-            await request.answer(b"good", b"Cache-Control: max-age=0, stale-if-error=60")
+            await request.respond(b"good", b"Cache-Control: max-age=0, stale-if-error=60")
         elif failure == "status":
-            await request.answer(b"oops", status=b"503 Service Unavailable")
+            await request.respond(b"oops", status=b"503 Service Unavailable")
         else:
             request.cut()
 
@@ -213,7 +211,7 @@ async def test_stale_if_error_answers_when_the_origin_fails(
     assert b"detail=" in reply.cache_status
 
 
-async def test_must_revalidate_forbids_the_stale_answer(edge: Any, origin: Any) -> None:
+async def test_must_revalidate_forbids_the_stale_response(edge: Any, origin: Any) -> None:
     origin.gives(
         b"/must",
         b"good",
@@ -225,13 +223,13 @@ async def test_must_revalidate_forbids_the_stale_answer(edge: Any, origin: Any) 
     assert (await edge.get(b"/must")).status == 504  # RFC 9111 section 5.2.2.2
 
 
-async def test_failed_leader_fails_its_followers_without_a_storm(
+async def test_failed_leader_fails_its_readers_without_a_storm(
     edge: Any, origin: Any, until: Any
 ) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/storm")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await go_on.wait()
         await request.send(b"nonsense\r\n\r\n")
 
@@ -248,19 +246,19 @@ async def test_unsafe_request_invalidates_what_is_stored(
 ) -> None:
     origin.gives(b"/u", b"x", FRESH)
     await edge.get(b"/u")
-    assert (await edge.ask(method, b"/u")).status == 200
+    assert (await edge.request(method, b"/u")).status == 200
     await edge.get(b"/u")
     assert origin.counts[b"/u"] == 3
 
 
 async def test_failed_unsafe_request_invalidates_nothing(edge: Any, origin: Any) -> None:
     @origin.on(b"/u")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         is_get = request.method == b"GET"
-        await request.answer(b"x", FRESH, status=b"200 OK" if is_get else b"403 Forbidden")
+        await request.respond(b"x", FRESH, status=b"200 OK" if is_get else b"403 Forbidden")
 
     await edge.get(b"/u")
-    assert (await edge.ask(b"POST", b"/u")).status == 403
+    assert (await edge.request(b"POST", b"/u")).status == 403
     await edge.get(b"/u")
     assert origin.counts[b"/u"] == 2
 
@@ -271,9 +269,9 @@ async def test_post_during_a_fill_keeps_the_fill_out_of_the_slab(
     go_on = asyncio.Event()
 
     @origin.on(b"/race")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.method == b"POST":
-            await request.answer(b"done")
+            await request.respond(b"done")
             return
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nContent-Length: 6\r\n\r\nold")
         await go_on.wait()
@@ -281,7 +279,7 @@ async def test_post_during_a_fill_keeps_the_fill_out_of_the_slab(
 
     reading = asyncio.create_task(edge.get(b"/race"))
     await until(lambda: edge.slab.stats()["objects_filling"] == 1)
-    assert (await edge.ask(b"POST", b"/race")).status == 200
+    assert (await edge.request(b"POST", b"/race")).status == 200
     go_on.set()
     assert (await reading).body == b"oldold"
     assert edge.slab.stats()["objects_live"] == 0
@@ -289,8 +287,8 @@ async def test_post_during_a_fill_keeps_the_fill_out_of_the_slab(
 
 async def test_authorized_response_is_not_given_to_others(edge: Any, origin: Any) -> None:
     @origin.on(b"/auth")
-    async def answer(request: Any) -> None:
-        await request.answer(request.get(b"authorization") or b"anonymous", FRESH)
+    async def respond(request: Any) -> None:
+        await request.respond(request.get(b"authorization") or b"anonymous", FRESH)
 
     secret = await edge.get(b"/auth", b"Authorization: Basic c2VjcmV0")
     assert secret.body == b"Basic c2VjcmV0"
@@ -307,7 +305,7 @@ async def test_set_cookie_is_passed_on_and_never_stored(edge: Any, origin: Any) 
 
 async def test_no_content_is_stored_and_hit(edge: Any, origin: Any) -> None:
     @origin.on(b"/empty")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(b"HTTP/1.1 204 No Content\r\n" + FRESH + b"\r\n\r\n")
 
     for _ in range(3):
@@ -317,7 +315,7 @@ async def test_no_content_is_stored_and_hit(edge: Any, origin: Any) -> None:
 
 async def test_empty_body_of_unknown_length_is_stored_and_hit(edge: Any, origin: Any) -> None:
     @origin.on(b"/zero")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(
             b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
         )
@@ -332,12 +330,12 @@ async def test_background_304_freshens_while_nobody_else_holds_the_object(
     edge: Any, origin: Any, until: Any
 ) -> None:
     @origin.on(b"/bg")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"if-none-match"):
             lines = [b"HTTP/1.1 304 Not Modified", b"Cache-Control: max-age=600", b"", b""]
             await request.send(b"\r\n".join(lines))
             return
-        await request.answer(
+        await request.respond(
             b"body", b"Cache-Control: max-age=0, stale-while-revalidate=60", b'ETag: "1"'
         )
 
@@ -351,19 +349,19 @@ async def test_background_304_freshens_while_nobody_else_holds_the_object(
     assert edge.service.stats()["handler_failures"] == 0
 
 
-async def test_followers_share_the_stale_answer_when_the_origin_errs(
+async def test_readers_share_the_stale_response_when_the_origin_errs(
     edge: Any, origin: Any, until: Any
 ) -> None:
     go_on = asyncio.Event()
     is_broken = False
 
     @origin.on(b"/weak")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if is_broken:
             await go_on.wait()
-            await request.answer(b"oops", status=b"503 Service Unavailable")
+            await request.respond(b"oops", status=b"503 Service Unavailable")
         else:
-            await request.answer(b"good", b"Cache-Control: max-age=0, stale-if-error=60")
+            await request.respond(b"good", b"Cache-Control: max-age=0, stale-if-error=60")
 
     assert (await edge.get(b"/weak")).body == b"good"
     is_broken = True
@@ -375,18 +373,18 @@ async def test_followers_share_the_stale_answer_when_the_origin_errs(
 
 
 @pytest.mark.parametrize("scheme", [b"NTLM", b"Negotiate", b"negotiate"])
-async def test_a_connection_on_which_somebody_logged_in_is_nobody_elses(
+async def test_authenticated_connection_is_not_shared(
     edge: Any, origin: Any, scheme: bytes
 ) -> None:
     """Windows authenticates connections, not requests (RFC 4559 section 6)."""
     names: dict[int, bytes] = {}
 
     @origin.on(b"/")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"authorization") is not None:
             names[id(request.writer)] = b"ann"
         name = names.get(id(request.writer), b"anonymous")
-        await request.answer(name, b"Cache-Control: no-store")
+        await request.respond(name, b"Cache-Control: no-store")
 
     credentials = b"Authorization: " + scheme + b" TlRMTVNTUAAD"
     assert (await edge.get(b"/", credentials)).body == b"ann"
@@ -406,9 +404,9 @@ class Dated:
         self.lifetime_s = lifetime_s
         self.expires = False
         self.control = b"max-age=%d" % lifetime_s
-        origin.on(b"/a")(self.answer)
+        origin.on(b"/a")(self.respond)
 
-    async def answer(self, request: Any) -> None:
+    async def respond(self, request: Any) -> None:
         lines = [b'ETag: "a"', b"Date: " + format_date(self.now_s)]
         lines.append(b"Cache-Control: " + self.control)
         if self.expires:
@@ -417,7 +415,7 @@ class Dated:
             head = b"".join(line + b"\r\n" for line in lines)
             await request.send(b"HTTP/1.1 304 Not Modified\r\n" + head + b"\r\n")
         else:
-            await request.answer(BODY, *lines)
+            await request.respond(BODY, *lines)
 
 
 def handle_of(edge: Any) -> int:
@@ -448,9 +446,7 @@ async def test_section_4_3_4_dates_move_and_the_body_stays(
     assert fresh.get(b"cache-control") == b"max-age=600"
 
 
-async def test_a_confirmed_head_says_when_it_was_confirmed_to_everybody(
-    origin: Any, edge: Any
-) -> None:
+async def test_revalidated_date_is_served_to_all_clients(origin: Any, edge: Any) -> None:
     now_s = edge.service._clock.wall_s()
     dated = Dated(origin, now_s - 600, lifetime_s=300)
     dated.expires = True
@@ -475,7 +471,7 @@ async def test_a_confirmed_head_says_when_it_was_confirmed_to_everybody(
 
 
 @pytest.mark.parametrize(
-    ("stated", "wish", "is_asked"),
+    ("stated", "wish", "is_requested"),
     [
         (None, b"Cache-Control: max-age=0", True),
         (None, b"Cache-Control: no-cache", True),
@@ -488,19 +484,19 @@ async def test_a_confirmed_head_says_when_it_was_confirmed_to_everybody(
         (b"Expires: Thu, 01 Jan 2099 00:00:00 GMT", b"Cache-Control: max-age=0", False),
     ],
 )
-async def test_a_guess_is_validated_when_a_client_asks_for_it(
-    edge: Any, origin: Any, stated: bytes | None, wish: bytes, is_asked: bool
+async def test_heuristically_fresh_response_is_revalidated_on_request(
+    edge: Any, origin: Any, stated: bytes | None, wish: bytes, is_requested: bool
 ) -> None:
     version = b'"1"'
 
     @origin.on(b"/dists/InRelease")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         lines = [OLD, b"ETag: " + version, *([] if stated is None else [stated])]
         if request.get(b"if-none-match") == version:
             head = b"".join(line + b"\r\n" for line in lines)
             await request.send(b"HTTP/1.1 304 Not Modified\r\n" + head + b"\r\n")
         else:
-            await request.answer(b"release " + version, *lines)
+            await request.respond(b"release " + version, *lines)
 
     await edge.get(b"/dists/InRelease")
     reply = await edge.get(b"/dists/InRelease")
@@ -508,7 +504,7 @@ async def test_a_guess_is_validated_when_a_client_asks_for_it(
     assert b"hit" in reply.cache_status
     reply = await edge.get(b"/dists/InRelease", wish)
     assert (reply.status, reply.body) == (200, b'release "1"')
-    assert origin.counts[b"/dists/InRelease"] == 1 + is_asked
+    assert origin.counts[b"/dists/InRelease"] == 1 + is_requested
     version = b'"2"'
     reply = await edge.get(b"/dists/InRelease", wish)
-    assert reply.body == (b'release "2"' if is_asked else b'release "1"')
+    assert reply.body == (b'release "2"' if is_requested else b'release "1"')

@@ -13,9 +13,9 @@ from tests.soak.cache_record import Record, Sample
 
 @pytest.mark.slow
 def test_a_short_soak_passes(capsys: pytest.CaptureFixture[str]) -> None:
-    words = ["--minutes", "0.06", "--clients", "8", "--seed", "5"]
+    args = ["--minutes", "0.06", "--clients", "8", "--seed", "5"]
     # How fast the slab fills depends on the host, so its pages must not count as a leak.
-    assert cache.main([*words, "--memory", "16MiB"]) == 0
+    assert cache.main([*args, "--memory", "16MiB"]) == 0
     assert "PASSED" in capsys.readouterr().out
 
 
@@ -34,12 +34,12 @@ def test_a_wrong_byte_is_found(
 
 @pytest.mark.slow
 def test_a_flood_of_unique_urls_fails_nothing(capsys: pytest.CaptureFixture[str]) -> None:
-    words = ["flood", "--seconds", "2", "--clients", "8", "--memory", "16MiB"]
-    assert stampede.main(words) == 0, capsys.readouterr().out
+    args = ["flood", "--seconds", "2", "--clients", "8", "--memory", "16MiB"]
+    assert stampede.main(args) == 0, capsys.readouterr().out
 
 
 @pytest.mark.slow
-def test_a_stampede_asks_the_origin_once(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_stampede_contacts_the_origin_once(capsys: pytest.CaptureFixture[str]) -> None:
     assert stampede.main(["stampede", "--clients", "200", "--delay", "1"]) == 0, (
         capsys.readouterr().out
     )

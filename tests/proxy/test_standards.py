@@ -16,14 +16,14 @@ FRESH = b"Cache-Control: max-age=60"
 
 
 @pytest.mark.parametrize("status", [b"102 Processing", b"103 Early Hints"])
-async def test_9110_15_2_an_interim_answer_is_passed_on_and_the_final_one_stored(
+async def test_9110_15_2_an_interim_response_is_passed_on_and_the_final_one_stored(
     edge: Any, origin: Any, status: bytes
 ) -> None:
     @origin.on(b"/i")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         link = b"Link: </a.css>; rel=preload"
         await request.send(b"HTTP/1.1 " + status + b"\r\n" + link + b"\r\n\r\n")
-        await request.answer(b"x", FAR)
+        await request.respond(b"x", FAR)
 
     first = await edge.get(b"/i")
     assert (first.informed, first.status, first.body) == ([int(status[:3])], 200, b"x")
@@ -49,7 +49,7 @@ async def test_9110_15_2_an_interim_answer_is_passed_on_and_the_final_one_stored
         ([b'CDN-Cache-Control: max-age="10000"', b"Cache-Control: no-store"], False),
     ],
 )
-async def test_9213_2_2_the_targeted_field_decides(
+async def test_9213_2_2_the_targeted_header_decides(
     edge: Any, origin: Any, lines: list[bytes], is_reused: bool
 ) -> None:
     origin.gives(b"/t", b"x", b"Date: " + format_date(int(time.time())), *lines)
@@ -63,13 +63,13 @@ async def test_9213_2_2_the_targeted_field_decides(
 @pytest.mark.parametrize(
     ("lifetime", "age"), [(2**31 - 1, 2**31 - 8), (2**32 - 1, 2**31 - 2), (2**32 - 1, 2**31 + 9)]
 )
-async def test_9111_5_1_an_age_from_before_1970_is_told_and_never_made_less(
+async def test_9111_5_1_age_from_before_1970_is_never_reduced(
     edge: Any, origin: Any, lifetime: int, age: int
 ) -> None:
     origin.gives(b"/old", b"x", b"Cache-Control: max-age=%d" % lifetime, b"Age: %d" % age)
     await edge.get(b"/old")
     for method in (b"GET", b"HEAD"):
-        reply = await edge.ask(method, b"/old")
+        reply = await edge.request(method, b"/old")
         assert age <= int(reply.get(b"age") or b"0") < age + 60
     assert origin.counts[b"/old"] == 1
 
@@ -88,14 +88,12 @@ async def test_9110_12_5_4_the_stored_language_that_a_request_likes_best_is_serv
         assert origin.counts[b"/l"] == count + 1, other
 
 
-async def test_9110_7_6_2_options_with_no_hops_left_are_answered_here(
-    edge: Any, origin: Any
-) -> None:
+async def test_9110_7_6_2_options_with_no_hops_left_are_served_here(edge: Any, origin: Any) -> None:
     origin.gives(b"/o", b"", status=b"200 OK")
-    reply = await edge.ask(b"OPTIONS", b"/o", b"Max-Forwards: 0")
+    reply = await edge.request(b"OPTIONS", b"/o", b"Max-Forwards: 0")
     assert (reply.status, origin.counts[b"/o"]) == (204, 0)
     assert b"GET" in (reply.get(b"allow") or b"")
-    await edge.ask(b"OPTIONS", b"/o", b"Max-Forwards: 1")
+    await edge.request(b"OPTIONS", b"/o", b"Max-Forwards: 1")
     assert origin.requests[-1].get(b"max-forwards") == b"0"
 
 
@@ -115,7 +113,7 @@ async def test_9112_6_3_an_unknown_transfer_coding_ends_with_the_connection(
     edge: Any, origin: Any
 ) -> None:
     @origin.on(b"/odd")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: identity\r\n" + FAR)
         await request.send(b"\r\n\r\nwhole")
         request.writer.close()
@@ -127,7 +125,7 @@ async def test_9112_6_3_an_unknown_transfer_coding_ends_with_the_connection(
     assert origin.counts[b"/odd"] == 1
 
 
-async def test_a_second_length_or_a_length_beside_a_coding_is_stored_by_nobody(
+async def test_a_second_length_or_a_length_alongside_a_coding_is_stored_by_nobody(
     edge: Any, origin: Any
 ) -> None:
     for path, head in (
@@ -137,7 +135,7 @@ async def test_a_second_length_or_a_length_beside_a_coding_is_stored_by_nobody(
     ):
 
         @origin.on(path)
-        async def answer(request: Any, head: bytes = head) -> None:
+        async def respond(request: Any, head: bytes = head) -> None:
             await request.send(b"HTTP/1.1 200 OK\r\n" + head + b"\r\n" + FAR + b"\r\n\r\nx")
             request.writer.close()
 
@@ -152,7 +150,7 @@ async def test_a_second_length_or_a_length_beside_a_coding_is_stored_by_nobody(
         (b"//other.example/\xff", b"//other.example/%FF"),
     ],
 )
-async def test_9112_3_a_url_with_letters_beyond_ascii_is_asked_for_again_encoded(
+async def test_9112_3_non_ascii_url_is_redirected_to_its_encoded_form(
     edge: Any, origin: Any, target: bytes, encoded: bytes
 ) -> None:
     origin.gives(encoded, b"x", FAR)
@@ -191,7 +189,7 @@ async def test_9530_content_with_another_digest_is_delivered_and_never_stored(
     assert origin.counts[b"/bad"] == 2
 
 
-async def test_9530_what_is_no_digest_field_is_no_reason_not_to_store(
+async def test_9530_what_is_no_digest_header_is_no_reason_not_to_store(
     edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/odd", b"body", FRESH, b"Content-Digest: sha-256=nonsense, md5=:AAAA:")
@@ -200,7 +198,7 @@ async def test_9530_what_is_no_digest_field_is_no_reason_not_to_store(
     assert origin.counts[b"/odd"] == 1
 
 
-async def test_9875_an_unsafe_request_invalidates_the_groups_that_its_answer_names(
+async def test_9875_an_unsafe_request_invalidates_the_groups_that_its_response_names(
     edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/one", b"1", FRESH, b'Cache-Groups: "cart", "all"')
@@ -209,7 +207,7 @@ async def test_9875_an_unsafe_request_invalidates_the_groups_that_its_answer_nam
     origin.gives(b"/change", b"", b'Cache-Group-Invalidation: "all";reason=x')
     for target in (b"/one", b"/two", b"/three"):
         await edge.get(target)
-    await edge.ask(b"POST", b"/change")
+    await edge.request(b"POST", b"/change")
     for target in (b"/one", b"/two", b"/three"):
         await edge.get(target)
     assert [origin.counts[target] for target in (b"/one", b"/two", b"/three")] == [2, 2, 1]
@@ -225,10 +223,10 @@ async def test_9875_3_safe_methods_and_errors_invalidate_no_group(
     await edge.get(b"/kept")
 
     @origin.on(b"/try")
-    async def answer(request: Any) -> None:
-        await request.answer(b"", b'Cache-Group-Invalidation: "g"', status=status)
+    async def respond(request: Any) -> None:
+        await request.respond(b"", b'Cache-Group-Invalidation: "g"', status=status)
 
-    await edge.ask(method, b"/try")
+    await edge.request(method, b"/try")
     await edge.get(b"/kept")
     assert origin.counts[b"/kept"] == 1
 

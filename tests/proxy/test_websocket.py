@@ -25,7 +25,7 @@ from tests.upstream import test_upstream_tls
 MIB = 1 << 20
 WAIT_S = 30
 certificate = test_upstream_tls.certificate
-ASKS = (b"Connection: Upgrade", b"Upgrade: websocket")
+UPGRADE_HEADERS = (b"Connection: Upgrade", b"Upgrade: websocket")
 ACCEPTS = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
 
 
@@ -118,13 +118,13 @@ async def test_messages_of_every_size_come_back(site: Edge, chat: Chat) -> None:
             await (await client.ping())
         assert site.service.stats()["tunnels_open"] == 1
         assert site.service.stats()["requests_in_flight"] == 0
-    fields = chat.requests[0].headers
-    assert fields["X-Forwarded-For"] == "127.0.0.1"
-    assert fields["CDN-Loop"] == "neurocache-1"
+    headers = chat.requests[0].headers
+    assert headers["X-Forwarded-For"] == "127.0.0.1"
+    assert headers["CDN-Loop"] == "neurocache-1"
     assert await chat.closed.get() == 1_000
 
 
-async def test_many_talk_at_once_and_ordinary_requests_go_on(
+async def test_many_talk_at_once_and_ordinary_requests_continue(
     chat: Chat, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
 ) -> None:
     async with (
@@ -148,7 +148,7 @@ async def test_codes_of_the_end_arrive_on_both_sides(site: Edge, chat: Chat) -> 
     assert [await chat.closed.get(), await chat.closed.get()] == [4_321, 4_567]
 
 
-async def test_a_refusal_reaches_the_client(site: Edge) -> None:
+async def test_a_rejection_reaches_the_client(site: Edge) -> None:
     with pytest.raises(InvalidStatus) as caught:
         async with enter(site, "/refused"):
             pass
@@ -172,7 +172,7 @@ async def test_the_death_of_one_end_is_seen_at_the_other(
     await until(lambda: site.service.stats()["tunnels_open"] == 0)
 
 
-async def test_silence_ends_a_connection_and_a_full_node_says_so(
+async def test_idle_connection_closes_and_a_full_node_returns_an_error(
     chat: Chat, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
 ) -> None:
     listen = listen_settings(tunnels_max=1, tunnel_idle_timeout_ms=1_000)
@@ -189,7 +189,7 @@ async def test_silence_ends_a_connection_and_a_full_node_says_so(
             await say(second, "again")
 
 
-async def test_who_has_most_gives_way_when_all_places_are_taken(
+async def test_largest_holder_is_evicted_when_all_slots_are_taken(
     chat: Chat, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
 ) -> None:
     """Otherwise one client could lock out all others for as long as it stays connected."""
@@ -255,9 +255,9 @@ async def test_an_origin_behind_tls_is_reached_the_same_way(
 # ------------------------------------------------------- invalid handshakes
 
 
-async def ask(edge: Edge, path: bytes, early: bytes = b"") -> Client:
+async def send_request(edge: Edge, path: bytes, early: bytes = b"") -> Client:
     client = await edge.connect()
-    client.send(b"GET", path, ASKS)
+    client.send(b"GET", path, UPGRADE_HEADERS)
     client.writer.write(early)
     return client
 
@@ -268,11 +268,11 @@ async def test_bytes_behind_a_request_that_is_not_upgraded_go_nowhere(
     """CVE-2026-2833: the origin would parse them as the next request, bypassing all rules."""
 
     @origin.on(b"/ws")
-    async def answer(request: OriginRequest) -> None:
-        await request.answer(b"no", b"Cache-Control: max-age=60")
+    async def respond(request: OriginRequest) -> None:
+        await request.respond(b"no", b"Cache-Control: max-age=60")
 
     for _ in range(2):
-        client = await ask(edge, b"/ws", b"GET /admin HTTP/1.1\r\nHost: site.test\r\n\r\n")
+        client = await send_request(edge, b"/ws", b"GET /admin HTTP/1.1\r\nHost: site.test\r\n\r\n")
         reply = await client.read()
         assert (reply.status, reply.body, reply.get(b"connection")) == (200, b"no", b"close")
         assert await client.reader.read() == b""
@@ -281,9 +281,9 @@ async def test_bytes_behind_a_request_that_is_not_upgraded_go_nowhere(
     assert origin.connection_count == 2
 
 
-async def test_early_bytes_wait_for_the_origins_agreement(edge: Edge, origin: Origin) -> None:
+async def test_early_bytes_wait_for_the_origins_101(edge: Edge, origin: Origin) -> None:
     @origin.on(b"/ws")
-    async def answer(request: OriginRequest) -> None:
+    async def respond(request: OriginRequest) -> None:
         assert request.get(b"connection") == b"Upgrade"
         assert request.get(b"upgrade") == b"websocket"
         with pytest.raises(TimeoutError):
@@ -293,7 +293,7 @@ async def test_early_bytes_wait_for_the_origins_agreement(edge: Edge, origin: Or
         await request.send(b"<" + await request.reader.readexactly(5) + b">")
         request.writer.close()
 
-    client = await ask(edge, b"/ws", b"early")
+    client = await send_request(edge, b"/ws", b"early")
     head = await client.reader.readuntil(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 101 Switching Protocols\r\n")
     assert await client.reader.read() == b"greeting<early>"
@@ -301,27 +301,27 @@ async def test_early_bytes_wait_for_the_origins_agreement(edge: Edge, origin: Or
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         ACCEPTS.replace(b"websocket", b"h2c"),
         ACCEPTS.replace(b"Upgrade: websocket\r\n", b""),
         b"HTTP/1.1 101 x\r\n\r\n",
     ],
 )
-async def test_an_agreement_to_something_else_is_the_origins_fault(
-    edge: Edge, origin: Origin, answer: bytes
+async def test_upgrade_to_another_protocol_is_an_origin_error(
+    edge: Edge, origin: Origin, response: bytes
 ) -> None:
     @origin.on(b"/ws")
     async def agree(request: OriginRequest) -> None:
-        await request.send(answer)
+        await request.send(response)
         await request.reader.read()
 
-    client = await ask(edge, b"/ws")
+    client = await send_request(edge, b"/ws")
     assert (await client.read()).status == 502
     client.writer.close()
 
 
-async def test_a_101_that_nobody_asked_for_is_the_origins_fault(edge: Edge, origin: Origin) -> None:
+async def test_unsolicited_101_is_an_origin_error(edge: Edge, origin: Origin) -> None:
     @origin.on(b"/page")
     async def agree(request: OriginRequest) -> None:
         await request.send(ACCEPTS)

@@ -59,12 +59,12 @@ def enter(node: ServedNode, path: str = "/chat") -> ClientConnection:
     return connect(url, compression=None, proxy=None, open_timeout=DEADLINE_S)
 
 
-def assert_answers(client: ClientConnection) -> None:
+def assert_echoes(client: ClientConnection) -> None:
     client.send("0123456789")
     assert client.recv(DEADLINE_S) == "0123456789"
 
 
-def refusal(node: ServedNode, path: str) -> int:
+def rejection_status(node: ServedNode, path: str) -> int:
     with pytest.raises(InvalidStatus) as caught, enter(node, path):
         pass
     return caught.value.response.status_code
@@ -77,13 +77,13 @@ def test_rules_hold_and_a_reload_keeps_what_a_stop_ends(tmp_path: Path, origin_p
     file.write_text(SITE.format(port=origin_port, in_flight_max=2))
     with served(tmp_path, "--config", str(file), "--no-cluster") as node, enter(node) as first:
         with enter(node):
-            assert refusal(node, "/chat") == 429
+            assert rejection_status(node, "/chat") == 429
         wait_until(lambda: node.get_json("/api/v1/status")[1]["edge"]["tunnels_open"] == 1, "one")
-        assert refusal(node, "/clip/chat") == 403
+        assert rejection_status(node, "/clip/chat") == 403
         file.write_text(SITE.format(port=origin_port, in_flight_max=9))
         node.signal(signal.SIGHUP)
         wait_until(lambda: node.find("configuration reloaded"), "the reload")
-        assert_answers(first)
+        assert_echoes(first)
         node.signal(signal.SIGTERM)
         with pytest.raises(ConnectionClosed):
             first.recv(DEADLINE_S)

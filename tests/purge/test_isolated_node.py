@@ -12,7 +12,7 @@ import pytest
 from neuro.cli.main import main
 from tests.nodes.etcd_server import EtcdServer
 from tests.nodes.node_process import ServedNode, request, wait_until
-from tests.peers.test_sharing import SharingGroup, found_group, purge_everywhere
+from tests.peers.test_sharing import SharingCluster, bootstrap_args, purge_everywhere
 from tests.purge.test_node import TaggingOrigin
 
 if TYPE_CHECKING:
@@ -31,10 +31,10 @@ def origin() -> Iterator[TaggingOrigin]:
     running.close()
 
 
-def start(group: SharingGroup, *nodes: int) -> None:
+def start(cluster: SharingCluster, *nodes: int) -> None:
     """Start the nodes in sequence, so that each has its own deadline on a busy host."""
     for node in nodes:
-        wait_until(functools.partial(group.spawn(node).find, "ready"), f"node {node} has started")
+        wait_until(functools.partial(cluster.spawn(node).find, "ready"), f"node {node} has started")
 
 
 def serves_without(node: ServedNode, fault: str) -> None:
@@ -47,109 +47,111 @@ def serves_without(node: ServedNode, fault: str) -> None:
 def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_away(
     origin: TaggingOrigin, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    group = SharingGroup(tmp_path, origin, *found_group(1, 2, 3))
+    cluster = SharingCluster(tmp_path, origin, *bootstrap_args(1, 2, 3))
     try:
-        start(group, 1, 2, 3)
+        start(cluster, 1, 2, 3)
         for node in (1, 2, 3):
-            group.nodes[node].wait_until_ready()
-        wait_until(lambda: len(group.shared(2)["nodes"]) == 3, "all nodes")
-        held = {group.get(2, path) for path in ("/a", "/b", "/c") for _ in "12"}
+            cluster.nodes[node].wait_until_ready()
+        wait_until(lambda: len(cluster.shared(2)["nodes"]) == 3, "all nodes")
+        held = {cluster.get(2, path) for path in ("/a", "/b", "/c") for _ in "12"}
         assert held == {"/a 1", "/b 1", "/c 1"}
-        group.kill(2)
-        purge_everywhere(group.nodes[1], [1, 3], tags=["page-a"])
-        group.kill(1)
-        group.kill(3)
-        start(group, 2)
-        serves_without(group.nodes[2], "store_no_leader")
-        main(["doctor", "--json", "--admin", str(group.nodes[2].admin)])
+        cluster.kill(2)
+        purge_everywhere(cluster.nodes[1], [1, 3], tags=["page-a"])
+        cluster.kill(1)
+        cluster.kill(3)
+        start(cluster, 2)
+        serves_without(cluster.nodes[2], "store_no_leader")
+        main(["doctor", "--json", "--admin", str(cluster.nodes[2].admin)])
         node = next(row for row in json.loads(capsys.readouterr().out) if row["subject"] == "node")
         assert (node["level"], "start the members" in node["fix"]) == ("warn", True), node
-        assert group.shared(2)["purge_catchup"]
-        assert group.get(2, "/a") == "/a 2"
-        assert group.get(2, "/b") == "/b 2", "it may have been purged without this node knowing"
-        start(group, 1)
-        wait_until(lambda: not group.shared(2)["purge_catchup"], "the purges are known")
-        assert group.nodes[2].get_json("/readyz") == (200, {"ready": True, "reasons": []})
-        assert group.get(2, "/b") == "/b 2"
-        assert group.get(2, "/c") == "/c 1", "unpurged objects are restored"
+        assert cluster.shared(2)["purge_catchup"]
+        assert cluster.get(2, "/a") == "/a 2"
+        assert cluster.get(2, "/b") == "/b 2", "it may have been purged without this node knowing"
+        start(cluster, 1)
+        wait_until(lambda: not cluster.shared(2)["purge_catchup"], "the purges are known")
+        assert cluster.nodes[2].get_json("/readyz") == (200, {"ready": True, "reasons": []})
+        assert cluster.get(2, "/b") == "/b 2"
+        assert cluster.get(2, "/c") == "/c 1", "unpurged objects are restored"
     finally:
-        for node in list(group.nodes):
-            group.kill(node)
+        for node in list(cluster.nodes):
+            cluster.kill(node)
 
 
-def test_a_rescued_member_serves_nothing_that_only_lost_ones_may_have_heard_purged(
+def test_rescued_member_serves_nothing_that_may_have_been_purged(
     origin: TaggingOrigin, tmp_path: Path
 ) -> None:
-    group = SharingGroup(tmp_path, origin, "--cluster-name", "rescued")
-    words = ["cluster", "force-new", str(tmp_path / "1" / "data" / "raft"), "--yes"]
+    cluster = SharingCluster(tmp_path, origin, "--cluster-name", "rescued")
+    args = ["cluster", "force-new", str(tmp_path / "1" / "data" / "raft"), "--yes"]
     try:
-        group.spawn(1).wait_until_ready()
-        assert {group.get(1, "/a") for _ in "12"} == {"/a 1"}
-        group.kill(1)
-        main(["ctl", *words, "--cluster-id", "other"])
-        main(["ctl", *words, "--cluster-id", "rescued"])
-        group.spawn(1).wait_until_ready()
-        assert group.get(1, "/a") == "/a 2"
+        cluster.spawn(1).wait_until_ready()
+        assert {cluster.get(1, "/a") for _ in "12"} == {"/a 1"}
+        cluster.kill(1)
+        main(["ctl", *args, "--cluster-id", "other"])
+        main(["ctl", *args, "--cluster-id", "rescued"])
+        cluster.spawn(1).wait_until_ready()
+        assert cluster.get(1, "/a") == "/a 2"
     finally:
-        for node in list(group.nodes):
-            group.kill(node)
+        for node in list(cluster.nodes):
+            cluster.kill(node)
 
 
 @pytest.mark.needs("etcd", "etcdctl")
 def test_a_node_starts_and_serves_while_etcd_is_down(origin: TaggingOrigin, tmp_path: Path) -> None:
     server = EtcdServer(tmp_path / "etcd")
-    words = ("--control-plane", server.url, "--client-bind", "127.0.0.1:0")
-    group = SharingGroup(tmp_path, origin, *words)
+    args = ("--control-plane", server.url, "--client-bind", "127.0.0.1:0")
+    cluster = SharingCluster(tmp_path, origin, *args)
     try:
-        start(group, 1)
-        serves_without(group.nodes[1], "etcd_unreachable")
-        assert group.get(1, "/a") == "/a 1"
+        start(cluster, 1)
+        serves_without(cluster.nodes[1], "etcd_unreachable")
+        assert cluster.get(1, "/a") == "/a 1"
         server.start()
-        wait_until(lambda: not group.shared(1)["purge_catchup"], "the purges are known")
-        assert group.get(1, "/a") == "/a 1"
+        wait_until(lambda: not cluster.shared(1)["purge_catchup"], "the purges are known")
+        assert cluster.get(1, "/a") == "/a 1"
     finally:
-        for node in list(group.nodes):
-            group.kill(node)
+        for node in list(cluster.nodes):
+            cluster.kill(node)
         server.kill()
 
 
 # -- A removed member is no longer awaited and reports its removal.
 
 
-def remove(group: SharingGroup, node: int, *, by: int) -> None:
-    token = (group.directory / str(by) / "data" / "token").read_text().strip()
+def remove(cluster: SharingCluster, node: int, *, by: int) -> None:
+    token = (cluster.directory / str(by) / "data" / "token").read_text().strip()
     order = json.dumps({"node": node}).encode()
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
     path = "/api/v1/members/remove"
 
     def is_done() -> bool:
-        return request(group.nodes[by].admin, "POST", path, order, headers)[0] == HTTPStatus.OK
+        return request(cluster.nodes[by].admin, "POST", path, order, headers)[0] == HTTPStatus.OK
 
     wait_until(is_done, f"node {node} is removed")
 
 
-def test_purges_name_no_removed_member_and_one_that_runs_sends_its_clients_away(
+def test_removed_member_is_not_awaited_and_reports_not_ready(
     origin: TaggingOrigin, tmp_path: Path
 ) -> None:
-    group = SharingGroup(tmp_path, origin, *found_group(1, 2, 3))
+    cluster = SharingCluster(tmp_path, origin, *bootstrap_args(1, 2, 3))
     try:
-        start(group, 1, 2, 3)
+        start(cluster, 1, 2, 3)
         for node in (1, 2, 3):
-            group.nodes[node].wait_until_ready()
-        wait_until(lambda: len(group.shared(1)["nodes"]) == 3, "all nodes")
-        group.kill(3)
-        assert purge_everywhere(group.nodes[1], [1, 2], all=True) != ([], [])
-        remove(group, 3, by=1)
-        assert purge_everywhere(group.nodes[1], [1, 2], all=True) == ([], [])
-        remove(group, 2, by=1)
-        assert purge_everywhere(group.nodes[1], [1], all=True) == ([], [])
-        left = group.nodes[2]
+            cluster.nodes[node].wait_until_ready()
+        wait_until(lambda: len(cluster.shared(1)["nodes"]) == 3, "all nodes")
+        cluster.kill(3)
+        assert purge_everywhere(cluster.nodes[1], [1, 2], all=True) != ([], [])
+        remove(cluster, 3, by=1)
+        assert purge_everywhere(cluster.nodes[1], [1, 2], all=True) == ([], [])
+        remove(cluster, 2, by=1)
+        assert purge_everywhere(cluster.nodes[1], [1], all=True) == ([], [])
+        left = cluster.nodes[2]
         wait_until(lambda: left.get_json("/readyz")[0] != HTTPStatus.OK, "node 2 is unready")
         assert left.get_json("/readyz")[1]["reasons"] == ["store_removed"]
-        wait_until(lambda: len(group.shared(1)["nodes"]) == 1, "node 2 is no longer a peer")
-        before = group.get(2, "/a")
-        assert purge_everywhere(group.nodes[1], [1], all=True) == ([], [])
-        wait_until(lambda: group.get(2, "/a") != before, "node 2 keeps nothing that may be purged")
+        wait_until(lambda: len(cluster.shared(1)["nodes"]) == 1, "node 2 is no longer a peer")
+        before = cluster.get(2, "/a")
+        assert purge_everywhere(cluster.nodes[1], [1], all=True) == ([], [])
+        wait_until(
+            lambda: cluster.get(2, "/a") != before, "node 2 keeps nothing that may be purged"
+        )
     finally:
-        for node in list(group.nodes):
-            group.kill(node)
+        for node in list(cluster.nodes):
+            cluster.kill(node)

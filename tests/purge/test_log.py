@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cache.purge_rule import Kind, Purge, PurgeInvalid, parse_selector
+from neuro.cache.purge_rule import Purge, PurgeInvalid, SelectorKind, parse_selector
 from neuro.errors import InvalidArgument, SlabFull
 from neuro.purge.log import LocalPurgeLog, LoggedPurge
 from neuro.storage import purge_journal
@@ -43,7 +43,7 @@ def test_purges_come_back_in_order_with_their_numbers(tmp_path: Path) -> None:
     last.close()
 
 
-def test_a_file_cut_anywhere_gives_a_beginning_of_what_was_written(tmp_path: Path) -> None:
+def test_truncated_file_gives_a_prefix_of_the_records(tmp_path: Path) -> None:
     file = tmp_path / "purges"
     log = LocalPurgeLog(file)
     log.append([entry(1)])
@@ -68,11 +68,11 @@ def test_damage_before_the_end_means_that_everything_is_purged(tmp_path: Path) -
         file.write_bytes(data[:at] + bytes((data[at] ^ 0x55,)) + data[at + 1 :])
         damaged = LocalPurgeLog(file)
         kinds = {item.kind for logged in damaged.replay(0) for item in logged.purge.selectors}
-        assert Kind.ALL in kinds or times(damaged) == [1, 2]
+        assert SelectorKind.ALL in kinds or times(damaged) == [1, 2]
         damaged.close()
 
 
-def test_a_message_of_another_version_is_refused() -> None:
+def test_a_message_of_another_version_is_rejected() -> None:
     data = entry(1).purge.to_bytes()
     assert Purge.from_bytes(data) == entry(1).purge
     for bad in (b"", b"\x90", data[:-1], data.replace(b"\x96\x01", b"\x96\x02"), b"\xc1" * 9):
@@ -80,7 +80,7 @@ def test_a_message_of_another_version_is_refused() -> None:
             Purge.from_bytes(bad)
 
 
-def test_a_new_file_takes_the_place_of_one_that_the_disk_refused(
+def test_a_new_file_takes_the_place_of_one_that_the_disk_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(_: int) -> None:
@@ -125,7 +125,7 @@ def reopen(path: Path) -> PurgeJournal:
     return journal
 
 
-def test_records_come_back_in_order_and_numbers_go_on(path: Path) -> None:
+def test_records_come_back_in_order_and_numbers_continue(path: Path) -> None:
     records = write_rules(path)
     assert [record.sequence for record in records] == [1, 2, 3, 4]
     journal = PurgeJournal.open(path)
@@ -161,7 +161,7 @@ def test_a_flipped_bit_loses_the_end_or_is_reported(path: Path) -> None:
             assert len(journal.records) < len(records)
 
 
-def test_compaction_keeps_what_it_is_told_and_every_number(path: Path) -> None:
+def test_compaction_keeps_given_records_and_the_sequence(path: Path) -> None:
     records = write_rules(path)
     journal = PurgeJournal.open(path)
     journal.compact(records[1:2])
@@ -175,7 +175,7 @@ def test_compaction_keeps_what_it_is_told_and_every_number(path: Path) -> None:
     journal.close()
 
 
-def test_a_damaged_journal_is_usable_after_compaction(path: Path) -> None:
+def test_a_corrupt_journal_is_usable_after_compaction(path: Path) -> None:
     path.write_bytes(b"something else entirely, and long enough")
     journal = PurgeJournal.open(path)
     states = [journal.is_damaged]
@@ -200,7 +200,7 @@ def test_bounds_are_kept(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     journal.close()
 
 
-def test_nothing_is_taken_after_the_disk_refused(
+def test_nothing_is_accepted_after_a_disk_error(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(_: int) -> None:

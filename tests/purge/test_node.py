@@ -28,7 +28,7 @@ class TaggingOrigin:
     """Origin with numbered responses. `/held` waits for `gate` before it responds."""
 
     def __init__(self) -> None:
-        self.asked: Counter[str] = Counter()
+        self.request_counts: Counter[str] = Counter()
         self.gate = threading.Event()
         self.held = threading.Event()
         origin = self
@@ -37,8 +37,8 @@ class TaggingOrigin:
             protocol_version = "HTTP/1.1"
 
             def do_GET(self) -> None:
-                origin.asked[self.path] += 1
-                number = origin.asked[self.path]
+                origin.request_counts[self.path] += 1
+                number = origin.request_counts[self.path]
                 if self.path == "/held" and number == 1:
                     origin.held.set()
                     origin.gate.wait(60)
@@ -97,12 +97,12 @@ def get(node: ServedNode, path: str, *more: str) -> str:
 def purge(node: ServedNode, token: str = TOKEN, **document: Any) -> tuple[int, dict[str, Any]]:
     """Send a purge request to the admin API."""
     url = f"http://{node.admin}/api/v1/purge"
-    fields = ("-H", f"Authorization: Bearer {token}", "--data-binary", json.dumps(document))
-    status, _, body = curl(url, *fields)
+    headers = ("-H", f"Authorization: Bearer {token}", "--data-binary", json.dumps(document))
+    status, _, body = curl(url, *headers)
     return status, json.loads(body)
 
 
-def test_a_purge_takes_out_what_programs_get_as_well(
+def test_purge_removes_implicit_vary_variants(
     origin: TaggingOrigin, words: list[str], tmp_path: Path
 ) -> None:
     ways = ((), ("-H", "Accept: application/json"), ("-H", "X-Requested-With: XMLHttpRequest"))
@@ -113,7 +113,7 @@ def test_a_purge_takes_out_what_programs_get_as_well(
         )
         for count, document in enumerate(kinds, 1):
             assert len({get(node, "/a", *way) for way in ways * 2}) == len(ways)
-            assert origin.asked["/a"] == count * len(ways)
+            assert origin.request_counts["/a"] == count * len(ways)
             assert purge(node, **document)[1]["objects"] == len(ways)
 
 
@@ -127,14 +127,16 @@ def test_each_kind_of_purge_takes_out_what_it_names_and_nothing_else(
             paths = ("/a/1", "/a/2", "/ab", "/b?x=.*")
             for path in paths:
                 get(node, path)
-            before = dict(origin.asked)
-            status, answer = purge(node, dry_run=True, **document)
-            assert (status, answer["objects"], answer["sequence"]) == (200, len(gone), None)
-            status, answer = purge(node, **document)
-            assert (status, answer["objects"]) == (200, len(gone))
+            before = dict(origin.request_counts)
+            status, response = purge(node, dry_run=True, **document)
+            assert (status, response["objects"], response["sequence"]) == (200, len(gone), None)
+            status, response = purge(node, **document)
+            assert (status, response["objects"]) == (200, len(gone))
             for path in paths:
                 get(node, path)
-            assert {path for path in paths if origin.asked[path] > before[path]} == set(gone)
+            assert {path for path in paths if origin.request_counts[path] > before[path]} == set(
+                gone
+            )
 
         purged("/a/1", urls=[f"{base}/a/1"])
         purged("/a/1", "/ab", urls=[f"{base}/a/1", f"{base}/ab"])
@@ -168,7 +170,7 @@ def test_a_url_is_purged_with_all_its_variants(
             assert not set(before) & set(after)
 
 
-def test_soft_purged_is_stale_and_renewed(
+def test_soft_purged_is_stale_and_revalidated(
     origin: TaggingOrigin, words: list[str], tmp_path: Path
 ) -> None:
     with served(tmp_path, *words) as node:
@@ -185,9 +187,7 @@ def test_soft_purged_is_stale_and_renewed(
 
 
 @pytest.mark.slow
-def test_only_who_has_the_token_purges(
-    origin: TaggingOrigin, words: list[str], tmp_path: Path
-) -> None:
+def test_purge_requires_the_token(origin: TaggingOrigin, words: list[str], tmp_path: Path) -> None:
     with served(tmp_path, *words) as node:
         get(node, "/x")
         assert purge(node, token="x" * 20, all=True)[0] == 401
@@ -204,13 +204,13 @@ def test_only_who_has_the_token_purges(
         assert curl(f"http://{node.edge}/x", "-X", "PURGE")[0] == 403
 
 
-def test_named_addresses_purge_without_a_token_and_nobody_does_in_their_name(
+def test_allowed_addresses_purge_without_a_token_and_cannot_be_spoofed(
     origin: TaggingOrigin, tmp_path: Path
 ) -> None:
-    application, stranger, proxy = "127.0.0.2", "127.0.0.3", "127.0.0.4"
+    application, outsider, proxy = "127.0.0.2", "127.0.0.3", "127.0.0.4"
     file = tmp_path / "neurocache.toml"
     file.write_text(f'[admin]\npurge_from = ["{application}", "{proxy}", "10.0.0.0/8"]\n')
-    words = ("--origin", origin.url, "--no-cluster", "--trusted-proxies", f"{proxy},10.9.9.9")
+    args = ("--origin", origin.url, "--no-cluster", "--trusted-proxies", f"{proxy},10.9.9.9")
     cases: tuple[tuple[str, dict[str, str], bool], ...] = (
         (application, {}, True),
         (application, {"NeuroCache-Purge": "prefix"}, True),
@@ -218,7 +218,7 @@ def test_named_addresses_purge_without_a_token_and_nobody_does_in_their_name(
         (proxy, {"X-Forwarded-For": "10.0.0.5"}, True),
         (proxy, {"Forwarded": "for=10.0.0.5"}, True),
         ("127.0.0.1", {}, False),
-        (stranger, {"X-Forwarded-For": application}, False),
+        (outsider, {"X-Forwarded-For": application}, False),
         (proxy, {"X-Forwarded-For": "192.0.2.1"}, False),
         (proxy, {"X-Forwarded-For": "10.0.0.5, 192.0.2.1"}, False),
         # Proxies that omit the client address, or whose header conflicts with a client's.
@@ -230,11 +230,11 @@ def test_named_addresses_purge_without_a_token_and_nobody_does_in_their_name(
         (application, {"Via": "1.1 proxy"}, False),
         (application, {"Origin": "http://evil.example"}, False),
     )
-    with served(tmp_path, *words, "--object-hosts", "127.0.0.1") as node:
-        for client, fields, may in cases:
+    with served(tmp_path, *args, "--object-hosts", "127.0.0.1") as node:
+        for client, headers, may in cases:
             before = get(node, "/x")
-            status, _, text = request(node.edge, "PURGE", "/x", headers=fields, client=client)
-            assert status == (200 if may else 403), (client, fields, text)
+            status, _, text = request(node.edge, "PURGE", "/x", headers=headers, client=client)
+            assert status == (200 if may else 403), (client, headers, text)
             assert (get(node, "/x") != before) == may
         assert b"`--purge-from 127.0.0.1`" in request(node.edge, "PURGE", "/x")[2]
         assert request(node.edge, "PUT", "/cache/a", b"a", client=application)[0] == 403
@@ -277,12 +277,12 @@ def test_the_method_purge_and_the_command_purge(
         assert told() == [1, 2, 3]
 
 
-def test_what_was_asked_for_before_a_purge_is_not_served_after_it(
+def test_fetch_started_before_a_purge_is_not_served_after_it(
     origin: TaggingOrigin, words: list[str], tmp_path: Path
 ) -> None:
     with served(tmp_path, *words) as node:
-        answers: list[str] = []
-        early = threading.Thread(target=lambda: answers.append(get(node, "/held")))
+        responses: list[str] = []
+        early = threading.Thread(target=lambda: responses.append(get(node, "/held")))
         early.start()
         assert origin.held.wait(60)
         assert purge(node, tags=["page-held"])[0] == 200
@@ -291,7 +291,7 @@ def test_what_was_asked_for_before_a_purge_is_not_served_after_it(
         assert get(node, "/held") == "/held 2"
         origin.gate.set()
         early.join()
-        assert answers in (["/held 1"], ["/held 2"])  # Its own response, or the one stored since.
+        assert responses in (["/held 1"], ["/held 2"])  # Its own response, or the one stored since.
         assert {get(node, "/held") for _ in range(20)} == {"/held 2"}
 
 
@@ -315,7 +315,7 @@ def test_purges_survive_kill_9(origin: TaggingOrigin, words: list[str], tmp_path
 
 
 @pytest.mark.slow
-def test_purges_go_on_once_a_full_disk_has_room_again(
+def test_purges_resume_once_the_disk_has_space(
     origin: TaggingOrigin, words: list[str], tmp_path: Path
 ) -> None:
     with served(tmp_path, *words) as node:
@@ -338,7 +338,7 @@ def test_purges_go_on_once_a_full_disk_has_room_again(
             fill_disk(False)
             assert purge(node, tags=["all-pages"])[0] == 200
             assert is_ready()
-        assert origin.asked["/a"] == 2
+        assert origin.request_counts["/a"] == 2
         fill_disk(True)
         assert purge(node, tags=["all-pages"])[0] == 500
         fill_disk(False)

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.cache.cache_group_index import GroupIndex
+from neuro.cache.cache_group_index import CacheGroupIndex
 from neuro.http.caching.invalidation import (
     CACHE_GROUP_INVALIDATION,
     GROUPS_MAX,
+    invalidated_groups,
     origin_of,
     parse_groups,
-    spoiled_groups,
 )
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 
-def fields(*values: str, name: str = "Cache-Groups") -> Fields:
-    return Fields((name.encode(), value.encode()) for value in values)
+def fields(*values: str, name: str = "Cache-Groups") -> Headers:
+    return Headers((name.encode(), value.encode()) for value in values)
 
 
 def test_2_the_value_is_a_list_of_strings_over_all_lines() -> None:
@@ -29,7 +29,7 @@ def test_2_members_that_are_no_string_are_ignored(value: str) -> None:
 
 
 @pytest.mark.parametrize("value", ['"a', '"a",', '"a" "b"', '"a", &'])
-def test_2_a_field_that_does_not_parse_counts_as_absent(value: str) -> None:
+def test_2_a_header_that_does_not_parse_counts_as_absent(value: str) -> None:
     assert parse_groups(fields(value)) == ()
 
 
@@ -54,30 +54,30 @@ def test_2_what_is_beyond_the_limits_is_left_out() -> None:
 
 
 def test_2_1_groups_belong_to_one_origin() -> None:
-    index = GroupIndex()
+    index = CacheGroupIndex()
     one, two = origin_of(b"http://one.example/a?b"), origin_of(b"http://one.example:81/a")
     index.add(b"k1", [(one, b"g")])
     index.add(b"k2", [(two, b"g")])
-    assert index.take([(one, b"g")]) == [b"k1"]
+    assert index.pop_keys([(one, b"g")]) == [b"k1"]
 
 
 @pytest.mark.parametrize("method", [b"GET", b"HEAD", b"OPTIONS", b"TRACE"])
-def test_3_the_field_is_ignored_on_responses_to_safe_methods(method: bytes) -> None:
-    answer = fields('"g"', name=CACHE_GROUP_INVALIDATION.decode())
-    assert spoiled_groups(method, 200, answer) == ()
+def test_3_the_header_is_ignored_on_responses_to_safe_methods(method: bytes) -> None:
+    response = fields('"g"', name=CACHE_GROUP_INVALIDATION.decode())
+    assert invalidated_groups(method, 200, response) == ()
 
 
 @pytest.mark.parametrize(("status", "expected"), [(200, (b"g",)), (303, (b"g",)), (404, ())])
 def test_3_an_unsafe_method_that_succeeded_invalidates(
     status: int, expected: tuple[bytes, ...]
 ) -> None:
-    answer = fields('"g"', name=CACHE_GROUP_INVALIDATION.decode())
-    assert spoiled_groups(b"POST", status, answer) == expected
+    response = fields('"g"', name=CACHE_GROUP_INVALIDATION.decode())
+    assert invalidated_groups(b"POST", status, response) == expected
 
 
 def test_the_index_is_bounded_in_groups_and_in_keys() -> None:
-    index = GroupIndex(groups_max=2, keys_per_group_max=2)
+    index = CacheGroupIndex(groups_max=2, keys_per_group_max=2)
     for number in range(5):
         index.add(b"%d" % number, [(b"o", b"many"), (b"o", b"own-%d" % number)])
     assert len(index) == 2
-    assert index.take([(b"o", b"many"), (b"o", b"own-4")]) == [b"3", b"4"]
+    assert index.pop_keys([(b"o", b"many"), (b"o", b"own-4")]) == [b"3", b"4"]

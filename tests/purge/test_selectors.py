@@ -6,13 +6,13 @@ import pytest
 
 from neuro.cache.key import primary_of, variant_key, variant_suffix
 from neuro.cache.purge_rule import PurgeInvalid, Selector, parse_selector
-from neuro.cache.recent_purges import PurgeWindow
+from neuro.cache.recent_purges import RecentPurges
 from neuro.cli.ctl.purge import _print_result
 from neuro.http.caching.surrogate import parse_tags
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.purge.request import parse_document, parse_method
 
-ANSWER = {"sequence": 7, "soft": False, "dry_run": False, "objects": 0, "bytes": 0, "sample": []}
+RESPONSE = {"sequence": 7, "soft": False, "dry_run": False, "objects": 0, "bytes": 0, "sample": []}
 
 
 @pytest.mark.parametrize(
@@ -50,7 +50,7 @@ def test_a_selector_is_the_key_that_the_engine_makes(kind: str, text: str, expec
         ("regex", ".*"),
     ],
 )
-def test_what_is_not_of_the_form_is_refused(kind: str, text: str) -> None:
+def test_malformed_selector_is_rejected(kind: str, text: str) -> None:
     with pytest.raises(PurgeInvalid):
         parse_selector(kind, text)
 
@@ -71,34 +71,34 @@ def test_primary_keys_are_found_in_variant_keys_that_imitate_separators() -> Non
         assert primary_of(key) == b"http://a/x"
 
 
-def test_tags_come_from_both_fields_and_are_bounded() -> None:
-    fields = Fields(
+def test_tags_come_from_both_headers_and_are_bounded() -> None:
+    headers = Headers(
         [(b"Surrogate-Key", b"a  b\tc"), (b"Cache-Tag", b"d,e, a"), (b"Cache-Tag", b"x" * 1_025)]
     )
-    assert parse_tags(fields) == (b"a", b"b", b"c", b"d", b"e")
-    many = Fields([(b"Cache-Tag", b",".join(b"t%d" % number for number in range(5_000)))])
+    assert parse_tags(headers) == (b"a", b"b", b"c", b"d", b"e")
+    many = Headers([(b"Cache-Tag", b",".join(b"t%d" % number for number in range(5_000)))])
     assert len(parse_tags(many)) == 1_000
 
 
 def test_the_window_forgets_only_to_the_safe_side() -> None:
-    window = PurgeWindow(selectors_max=3)
+    window = RecentPurges(selectors_max=3)
     start = window.mark
     window.add((parse_selector("tag", "a"),))
-    assert window.is_struck(start, b"http://h/", (b"a",))
-    assert not window.is_struck(start, b"http://h/", (b"b",))
-    assert not window.is_struck(window.mark, b"http://h/", (b"a",))
+    assert window.is_purged(start, b"http://h/", (b"a",))
+    assert not window.is_purged(start, b"http://h/", (b"b",))
+    assert not window.is_purged(window.mark, b"http://h/", (b"a",))
     for _ in range(3):
         window.add((parse_selector("tag", "c"),))
-    assert window.is_struck(start, b"http://h/", (b"b",))
+    assert window.is_purged(start, b"http://h/", (b"b",))
     window.add(tuple(Selector(parse_selector("tag", "d").kind, b"%d" % n) for n in range(9)))
-    assert window.is_struck(window.mark - 1, b"http://h/", ())
+    assert window.is_purged(window.mark - 1, b"http://h/", ())
 
 
 @pytest.mark.parametrize(
     "document",
     [[], {}, {"urls": "http://h/"}, {"urls": [1]}, {"soft": True}, {"all": 1}, {"nope": []}, None],
 )
-def test_documents_that_say_nothing_clear_are_refused(document: object) -> None:
+def test_ambiguous_purge_requests_are_rejected(document: object) -> None:
     with pytest.raises(PurgeInvalid):
         parse_document(document)
 
@@ -117,11 +117,11 @@ def test_documents_that_say_nothing_clear_are_refused(document: object) -> None:
         ),
     ],
 )
-def test_a_purge_in_a_group_is_not_taken_for_nothing(
+def test_cluster_purge_is_not_reported_as_empty(
     nodes: object, told: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Other nodes may have held objects that the queried node did not."""
-    _print_result("plain", ANSWER | {"nodes": nodes})
+    _print_result("plain", RESPONSE | {"nodes": nodes})
     assert capsys.readouterr().out == told
 
 
@@ -144,8 +144,8 @@ REGEX = ((b"X-Purge-Method", b"regex"),)
 def test_plugins_for_other_caches_purge_what_they_mean(
     target: str, lines: tuple[tuple[bytes, bytes], ...], kind: str, path: str
 ) -> None:
-    asked = parse_method(f"http://[::1]{target}", Fields(lines))
-    assert asked.selectors == (parse_selector(kind, f"http://[::1]{path}"),)
+    requested = parse_method(f"http://[::1]{target}", Headers(lines))
+    assert requested.selectors == (parse_selector(kind, f"http://[::1]{path}"),)
 
 
 @pytest.mark.parametrize(
@@ -166,4 +166,4 @@ def test_a_purge_that_is_not_understood_is_not_taken_for_one_of_its_url(
     target: str, lines: tuple[tuple[bytes, bytes], ...]
 ) -> None:
     with pytest.raises(PurgeInvalid, match="prefix"):
-        parse_method(f"http://h{target}", Fields(lines))
+        parse_method(f"http://h{target}", Headers(lines))

@@ -22,8 +22,8 @@ def put(slab: Slab, key: bytes, tags: tuple[bytes, ...] = ()) -> None:
     fill = slab.begin_fill(
         key,
         status=200,
-        fields=b"A: b\r\n",
-        fields_304=b"",
+        headers=b"A: b\r\n",
+        headers_304=b"",
         meta=EntryMeta(tags=tags).to_bytes(),
         body_length=4,
         born=1,
@@ -65,7 +65,7 @@ def some_selectors(chance: random.Random) -> list[Selector]:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_rules_and_sweep_strike_what_the_selectors_mean(seed: int) -> None:
+def test_rules_and_sweep_match_the_selectors(seed: int) -> None:
     chance = random.Random(seed)
     slab = Slab(32 * MIB)
     stored: dict[bytes, tuple[bytes, ...]] = {}
@@ -104,7 +104,7 @@ def _has(slab: Slab, key: bytes) -> bool:
     return True
 
 
-def test_what_is_stored_after_the_purge_is_not_meant() -> None:
+def test_object_stored_after_a_purge_is_not_matched() -> None:
     slab = Slab(32 * MIB)
     put(slab, b"http://h/old")
     rules = pack_rules([(purge_of(parse_selector("all", "")), slab.generation())])
@@ -137,7 +137,7 @@ def test_a_soft_purge_ends_freshness_and_a_refresh_ends_the_mark(is_swept: bool)
     slab.close()
 
 
-def test_a_sweep_beside_fills_takes_exactly_the_older_objects() -> None:
+def test_a_sweep_alongside_fills_takes_exactly_the_older_objects() -> None:
     slab = Slab(64 * MIB)
     for number in range(5_000):
         put(slab, b"http://h/%d" % number)
@@ -160,7 +160,7 @@ def test_a_sweep_beside_fills_takes_exactly_the_older_objects() -> None:
     slab.close()
 
 
-def test_rules_that_do_not_fit_their_text_are_refused() -> None:
+def test_rules_that_do_not_fit_their_text_are_rejected() -> None:
     slab = Slab(32 * MIB)
     good = pack_rules([(purge_of(parse_selector("tag", "t")), 1)])
     with pytest.raises(InvalidArgument):

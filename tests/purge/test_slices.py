@@ -20,16 +20,16 @@ SIZE = 1 << 30
 SLICE = 65_536
 
 
-class Film:
+class Video:
     """An origin path that serves ranges whose bytes all encode the version."""
 
     def __init__(self, origin: RecordingOrigin) -> None:
         self.version = b"a"
-        self.asked = 0
-        origin.answers[b"/v/clip"] = self.answer
+        self.request_count = 0
+        origin.responses[b"/v/clip"] = self.respond
 
-    def answer(self, request: RecordedRequest) -> None:
-        self.asked += 1
+    def respond(self, request: RecordedRequest) -> None:
+        self.request_count += 1
         if request.get(b"If-None-Match") == b'"same"':
             request.send(b'HTTP/1.1 304 Not Modified\r\nETag: "same"\r\n\r\n')
             return
@@ -69,8 +69,8 @@ def read(node: ServedNode, offset: int, *more: str) -> bytes:
 def test_a_purge_of_any_kind_takes_the_slices_with_their_manifest(
     origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
-    film = Film(origin)
-    places = (0, 10 * SLICE, SIZE - 10)
+    video = Video(origin)
+    offsets = (0, 10 * SLICE, SIZE - 10)
     with served(tmp_path, *words) as node:
         documents: tuple[dict[str, Any], ...] = (
             {"urls": [f"http://{node.edge}/v/clip"]},
@@ -80,36 +80,36 @@ def test_a_purge_of_any_kind_takes_the_slices_with_their_manifest(
             {"all": True},
         )
         for version, document in enumerate(documents):
-            film.version, film.asked = b"%d" % version, 0
-            assert {read(node, place) for place in places} == {film.version * 10}
-            film.version = b"x"
-            assert {read(node, place) for place in places} == {b"%d" % version * 10}
-            assert film.asked == len(places)
+            video.version, video.request_count = b"%d" % version, 0
+            assert {read(node, place) for place in offsets} == {video.version * 10}
+            video.version = b"x"
+            assert {read(node, place) for place in offsets} == {b"%d" % version * 10}
+            assert video.request_count == len(offsets)
             status, report = purge(node, **document)
-            assert (status, report["objects"]) == (200, 1 + len(places)), (document, report)
-            assert {read(node, place) for place in places} == {b"x" * 10}
+            assert (status, report["objects"]) == (200, 1 + len(offsets)), (document, report)
+            assert {read(node, place) for place in offsets} == {b"x" * 10}
             assert purge(node, all=True)[0] == 200
 
 
 def test_a_soft_purge_lets_the_manifest_be_validated_and_keeps_the_slices(
     origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
-    film = Film(origin)
+    video = Video(origin)
     with served(tmp_path, *words) as node:
         assert read(node, 0) == read(node, 10 * SLICE) == b"a" * 10
         assert purge(node, urls=[f"http://{node.edge}/v/clip"], soft=True)[0] == 200
-        assert (read(node, 0), film.asked) == (b"a" * 10, 3)
+        assert (read(node, 0), video.request_count) == (b"a" * 10, 3)
         assert origin.requests[-1].get(b"if-none-match") == b'"same"'
-        assert (read(node, 10 * SLICE), film.asked) == (b"a" * 10, 3)
+        assert (read(node, 10 * SLICE), video.request_count) == (b"a" * 10, 3)
 
 
 @pytest.mark.slow
 def test_slices_are_there_after_a_restart(
     origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
-    film = Film(origin)
+    video = Video(origin)
     for _ in range(2):
         with served(tmp_path, *words) as node:
             # The edge's port changes on each start, which would change the key.
             assert read(node, 5 * SLICE, "-H", "Host: site.test") == b"a" * 10
-    assert film.asked == 1
+    assert video.request_count == 1

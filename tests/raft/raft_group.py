@@ -25,7 +25,7 @@ from neuro.raft import (
     Ready,
     Role,
     SnapshotMeta,
-    found_group,
+    bootstrap_snapshot,
 )
 from tests.sim.disk import Image, ResetLog, SnapshotFile
 
@@ -45,7 +45,7 @@ class Member:
     proposals: list[ProposalState] = field(default_factory=list)
 
 
-class Group:
+class Cluster:
     """Members 1..n and any that join later."""
 
     def __init__(
@@ -64,7 +64,7 @@ class Group:
         configuration = Configuration(
             voters=tuple(voters), learners=tuple(learners), witnesses=tuple(witnesses)
         )
-        self.base = found_group(configuration)
+        self.base = bootstrap_snapshot(configuration)
         self.members: dict[int, Member] = {}
         for member in configuration.members():
             self.add(member, self.base)
@@ -222,10 +222,10 @@ class Group:
     def compact(self, member: int, index: int | None = None) -> None:
         """Takes a snapshot of everything applied and drops the log up to `index`."""
         node = self.node(member)
-        meta = node.note_snapshot(node.applied_index)
+        meta = node.make_snapshot_meta(node.applied_index)
         image = self.members[member].image
         image.apply(SnapshotFile(meta, b""))
-        node.keep_snapshot(meta)
+        node.set_snapshot(meta)
         base = node.compact(meta.index if index is None else index)
         del image.entries[: base.index - image.base.index]
         image.base = base

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from neuro.raft import Change, ChangeKind, EntryKind, Message, Options, RaftError
 from neuro.raft import messages as m
-from tests.raft.raft_group import Group
+from tests.raft.raft_group import Cluster
 
 _KINDS = {
     "voter": ChangeKind.ADD_VOTER,
@@ -31,11 +31,11 @@ _KINDS = {
 }
 
 
-class Story:
+class Scenario:
     """One cluster, driven by text commands."""
 
     def __init__(self) -> None:
-        self.group = Group()
+        self.group = Cluster()
         self.names: dict[int, str] = {}
         self._seen: dict[int, tuple[str, int, int, int, int]] = {}
 
@@ -45,10 +45,10 @@ class Story:
         self.group.sent.clear()
         act: Callable[..., str | None] = getattr(self, f"_do_{name}")
         try:
-            answer = act(*words)
+            response = act(*words)
         except RaftError as error:
-            answer = f"{error.code}: {error.message}"
-        lines = [answer] if answer else []
+            response = f"{error.code}: {error.message}"
+        lines = [response] if response else []
         if name != "settle":
             lines += [describe(message) for message in self.group.sent]
         lines += self._changes()
@@ -88,7 +88,7 @@ class Story:
             else:
                 numbers[key] = int(value)
         options = Options(**numbers)  # type: ignore[arg-type]
-        self.group = Group(
+        self.group = Cluster(
             sets.get("voters", (1, 2, 3)),
             learners=sets.get("learners", ()),
             witnesses=sets.get("witnesses", ()),
@@ -238,14 +238,14 @@ def describe(message: Message) -> str:
 
 def replay(text: str) -> str:
     """Run a scenario and return its text with the current output."""
-    story = Story()
+    story = Scenario()
     lines: list[str] = []
     for line in text.splitlines():
         if line.startswith("> "):
             lines.append(line)
-            answer = story.run(line[2:])
-            if answer:
-                lines.append(answer)
+            response = story.run(line[2:])
+            if response:
+                lines.append(response)
         elif line.startswith("#") or not line.strip():
             lines.append(line)
     return "\n".join(lines).strip() + "\n"

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from neuro.raft import Entry, EntryKind
 from neuro.raft import messages as m
-from tests.raft.raft_group import Group
+from tests.raft.raft_group import Cluster
 
 
-def sent(group: Group, kind: type[m.Message]) -> list[m.Message]:
+def sent(group: Cluster, kind: type[m.Message]) -> list[m.Message]:
     return [message for message in group.sent if type(message) is kind]
 
 
 def append(
-    group: Group,
+    group: Cluster,
     to: int,
     term: int,
     prev: tuple[int, int],

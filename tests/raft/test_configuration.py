@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from neuro.raft import Change, ChangeKind, Configuration, InvalidChange, Message
 from neuro.raft.configuration import change_configuration, leave_joint
-from neuro.raft.quorum import Tally, agreed_value, majority_count, quorum_value, tally_votes
-from tests.raft.raft_group import Group
+from neuro.raft.quorum import VoteResult, agreed_value, majority_count, quorum_value, tally_votes
+from tests.raft.raft_group import Cluster
 
 CHANGES = st.lists(
     st.builds(Change, st.sampled_from(ChangeKind), st.integers(1, 8), st.booleans(), st.just("")),
@@ -132,7 +132,7 @@ def test_addresses_travel_with_the_members() -> None:
         ),
     ],
 )
-def test_senseless_change_is_refused(
+def test_senseless_change_is_rejected(
     base: Configuration, changes: list[Change], reason: str
 ) -> None:
     with pytest.raises(InvalidChange, match=reason):
@@ -149,9 +149,11 @@ def test_foreign_bytes_are_not_a_configuration(data: bytes) -> None:
 
 
 @pytest.mark.parametrize(("way_ms", "is_promoted"), [(0, True), (100, True), (600, False)])
-def test_a_learner_is_judged_by_time_and_not_by_entries(way_ms: int, is_promoted: bool) -> None:
+def test_learner_promotion_depends_on_latency_not_entry_count(
+    way_ms: int, is_promoted: bool
+) -> None:
     """While 5,000 entries a second are written; a round trip must fit in an election timeout."""
-    group = Group()
+    group = Cluster()
     group.elect(1)
     group.add(4)
     group.change(1, Change(ChangeKind.ADD_LEARNER, 4, promote=True))
@@ -177,7 +179,7 @@ def test_a_witness_or_a_learner_learns_that_it_was_removed(member: int) -> None:
     """A removed non-voter gets no messages and cannot campaign, so it polls when it hears no
     leader.
     """
-    group = Group((1, 2, 3), witnesses=(3,), learners=(4,))
+    group = Cluster((1, 2, 3), witnesses=(3,), learners=(4,))
     group.elect(1)
     group.change(1, Change(ChangeKind.REMOVE, member))
     group.settle()
@@ -239,5 +241,5 @@ def test_election_is_decided_only_when_no_further_vote_can_change_it(
     missing = set(range(1, 10)) - votes.keys()
     worst = wins({**votes, **dict.fromkeys(missing, False)})
     best = wins({**votes, **dict.fromkeys(missing, True)})
-    expected = Tally.WON if worst else (Tally.PENDING if best else Tally.LOST)
+    expected = VoteResult.WON if worst else (VoteResult.PENDING if best else VoteResult.LOST)
     assert tally_votes(configuration, votes) is expected

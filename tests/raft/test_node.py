@@ -20,15 +20,15 @@ from neuro.raft import (
     PayloadTooLarge,
     RaftError,
     Role,
-    found_group,
+    bootstrap_snapshot,
 )
 from neuro.raft import messages as m
 from neuro.raft.progress import Inflight, Progress, ProgressState
-from tests.raft.raft_group import Group
+from tests.raft.raft_group import Cluster
 
 
 def test_ready_is_none_when_there_is_nothing_to_do() -> None:
-    group = Group()
+    group = Cluster()
     group.pass_time(0)
     node = group.node(1)
     node.tick(0)
@@ -36,7 +36,7 @@ def test_ready_is_none_when_there_is_nothing_to_do() -> None:
 
 
 def test_readies_are_advanced_in_order() -> None:
-    group = Group((1,))
+    group = Cluster((1,))
     group.members[1].is_disk_held = True
     group.pass_time(3_000)
     with pytest.raises(InvariantError, match="in order"):
@@ -44,7 +44,7 @@ def test_readies_are_advanced_in_order() -> None:
 
 
 def test_time_never_goes_back() -> None:
-    group = Group((1, 2))
+    group = Cluster((1, 2))
     group.elect(1)
     group.pass_time(0)
     node = group.node(1)
@@ -54,7 +54,7 @@ def test_time_never_goes_back() -> None:
 
 
 def test_commit_hint_alone_needs_no_sync() -> None:
-    group = Group((1, 2))
+    group = Cluster((1, 2))
     group.elect(1)
     group.propose(1, b"x")
     group.deliver_between(1, 2)
@@ -67,7 +67,7 @@ def test_commit_hint_alone_needs_no_sync() -> None:
 
 
 def test_leader_sends_while_its_disk_works() -> None:
-    group = Group((1, 2))
+    group = Cluster((1, 2))
     group.elect(1)
     group.members[1].is_disk_held = True
     for payload in (b"a", b"b"):
@@ -81,7 +81,7 @@ def test_leader_sends_while_its_disk_works() -> None:
 
 
 def test_uncommitted_tail_is_bounded() -> None:
-    group = Group((1, 2), options=Options(uncommitted_bytes_max=1_000, entry_bytes_max=500))
+    group = Cluster((1, 2), options=Options(uncommitted_bytes_max=1_000, entry_bytes_max=500))
     group.elect(1)
     group.isolate(2)
     with pytest.raises(Busy) as caught:
@@ -91,8 +91,8 @@ def test_uncommitted_tail_is_bounded() -> None:
     assert group.node(1).last_index < 12
 
 
-def test_too_large_payload_is_refused_before_it_travels() -> None:
-    group = Group((1, 2), options=Options(entry_bytes_max=10))
+def test_too_large_payload_is_rejected_before_it_travels() -> None:
+    group = Cluster((1, 2), options=Options(entry_bytes_max=10))
     group.elect(1)
     for member in (1, 2):
         with pytest.raises(PayloadTooLarge) as caught:
@@ -101,7 +101,7 @@ def test_too_large_payload_is_refused_before_it_travels() -> None:
 
 
 def test_reads_waiting_are_bounded() -> None:
-    group = Group(options=Options(reads_pending_max=3))
+    group = Cluster(options=Options(reads_pending_max=3))
     group.elect(1)
     group.isolate(1)
     for _ in range(3):
@@ -111,7 +111,7 @@ def test_reads_waiting_are_bounded() -> None:
 
 
 def test_without_a_leader_reads_and_proposals_say_so() -> None:
-    group = Group()
+    group = Cluster()
     with pytest.raises(NotLeader) as caught:
         group.propose(1, b"x")
     assert caught.value.leader == 0
@@ -119,8 +119,8 @@ def test_without_a_leader_reads_and_proposals_say_so() -> None:
         group.read(1)
 
 
-def test_forwarded_proposal_without_an_answer_has_an_unknown_outcome() -> None:
-    group = Group()
+def test_forwarded_proposal_without_a_reply_has_an_unknown_outcome() -> None:
+    group = Cluster()
     group.elect(1)
     request = group.propose(2, b"x")
     group.pending.clear()
@@ -130,7 +130,7 @@ def test_forwarded_proposal_without_an_answer_has_an_unknown_outcome() -> None:
 
 
 def test_forwarded_proposal_is_never_passed_on() -> None:
-    group = Group()
+    group = Cluster()
     group.elect(1)
     group.sent.clear()
     group.deliver(m.Propose(3, 2, 2, 5, (b"x",)))
@@ -138,7 +138,7 @@ def test_forwarded_proposal_is_never_passed_on() -> None:
 
 
 def test_read_of_a_follower_fails_when_its_leader_changes() -> None:
-    group = Group()
+    group = Cluster()
     group.elect(1)
     group.read(2)
     group.pending.clear()
@@ -148,7 +148,7 @@ def test_read_of_a_follower_fails_when_its_leader_changes() -> None:
 
 @pytest.mark.parametrize("target", [1, 4, 9])
 def test_leadership_is_offered_only_to_another_voter(target: int) -> None:
-    group = Group((1, 2, 3), learners=(4,))
+    group = Cluster((1, 2, 3), learners=(4,))
     group.elect(1)
     with pytest.raises(InvalidTransfer):
         group.node(1).transfer_leadership(target, group.now)
@@ -160,7 +160,7 @@ def test_every_error_has_a_code_of_its_own() -> None:
 
 
 def test_leader_with_a_hung_disk_hands_over() -> None:
-    group = Group(options=Options(disk_stall_ms_max=1_500))
+    group = Cluster(options=Options(disk_stall_ms_max=1_500))
     group.elect(1)
     group.members[1].is_disk_held = True
     group.propose(1, b"x")
@@ -172,14 +172,14 @@ def test_leader_with_a_hung_disk_hands_over() -> None:
 
 
 def test_compaction_keeps_a_tail_for_peers_that_catch_up() -> None:
-    group = Group()
+    group = Cluster()
     group.elect(1)
     group.isolate(3)
     for number in range(30):
         group.propose(1, b"%d" % number)
         group.settle()
     node = group.node(1)
-    node.keep_snapshot(node.note_snapshot(node.applied_index))
+    node.set_snapshot(node.make_snapshot_meta(node.applied_index))
     assert node.suggest_compaction(5, 0) == node.applied_index - 5
     group.node(1)._core.progress[3].match_index = node.applied_index - 8
     assert node.suggest_compaction(5, 0) == node.applied_index - 8
@@ -224,15 +224,15 @@ class TestProgress:
         assert (progress.next_index, progress.state) == (21, ProgressState.PROBE)
 
 
-def delayed_group() -> Group:
-    group = Group((1, 2, 3), options=Options(commit_delay_ms=10))
+def delayed_group() -> Cluster:
+    group = Cluster((1, 2, 3), options=Options(commit_delay_ms=10))
     group.elect(1)
     group.pass_time(100)
     group.settle()
     return group
 
 
-def test_news_of_a_commit_goes_with_the_next_append() -> None:
+def test_commit_index_is_sent_with_the_next_append() -> None:
     group = delayed_group()
     group.propose(1, b"first")
     group.settle()
@@ -244,7 +244,7 @@ def test_news_of_a_commit_goes_with_the_next_append() -> None:
     assert group.node(2).commit_index == told + 1
 
 
-def test_news_of_a_commit_waits_no_longer_than_its_delay() -> None:
+def test_commit_notification_waits_at_most_its_delay() -> None:
     group = delayed_group()
     group.propose(1, b"last")
     group.settle()
@@ -277,7 +277,7 @@ def test_a_forwarded_read_brings_the_commit_it_waits_for() -> None:
 
 def test_appends_that_overtake_each_other_do_not_multiply() -> None:
     """A stale rejection must not cause the whole window to be sent again."""
-    group = Group((1, 2), options=Options(append_bytes_max=20))
+    group = Cluster((1, 2), options=Options(append_bytes_max=20))
     group.elect(1)
     group.isolate(2)
     group.propose(1, *[b"x"] * 300)
@@ -293,9 +293,9 @@ def test_appends_that_overtake_each_other_do_not_multiply() -> None:
     assert len(appends) < 8 * 300
 
 
-def test_a_leaving_leader_gives_a_witness_only_what_an_heir_holds() -> None:
+def test_departing_leader_sends_a_witness_only_what_a_successor_holds() -> None:
     """Otherwise the witness could have the longest log, and no remaining member could win its vote."""
-    group = Group((1, 2, 3), witnesses=(2,))
+    group = Cluster((1, 2, 3), witnesses=(2,))
     group.elect(1)
     group.sent.clear()
     group.change(1, Change(ChangeKind.REMOVE, 1))
@@ -309,7 +309,7 @@ def test_a_leaving_leader_gives_a_witness_only_what_an_heir_holds() -> None:
 
 def test_a_witness_that_is_replaced_gets_no_data_and_never_leads() -> None:
     """Also when nothing in its log shows any more that data was withheld."""
-    group = Group((1, 2, 3), witnesses=(3,))
+    group = Cluster((1, 2, 3), witnesses=(3,))
     group.elect(1)
     group.propose(1, b"before")
     group.settle()
@@ -341,14 +341,14 @@ def test_a_witness_that_is_replaced_gets_no_data_and_never_leads() -> None:
 
 def test_a_member_whose_snapshot_has_no_data_never_campaigns() -> None:
     """Whatever its configuration says: it may have become a witness by a change that was lost."""
-    base = found_group(Configuration(voters=(1,)))
+    base = bootstrap_snapshot(Configuration(voters=(1,)))
     node = Node(1, base, Random(1), 0, has_withheld=True)
     node.campaign(10_000)
     assert node.role is Role.FOLLOWER
 
 
 def test_a_peer_whose_snapshot_became_too_old_on_the_way_gets_the_next_one() -> None:
-    group = Group()
+    group = Cluster()
     group.elect(1)
     group.isolate(3)
     node = group.node(1)
@@ -357,7 +357,7 @@ def test_a_peer_whose_snapshot_became_too_old_on_the_way_gets_the_next_one() -> 
         for number in range(5):
             group.propose(1, b"%d" % number)
             group.settle()
-        node.keep_snapshot(node.note_snapshot(node.applied_index))
+        node.set_snapshot(node.make_snapshot_meta(node.applied_index))
         node.compact(node.applied_index)
 
     compact_all()
@@ -393,7 +393,7 @@ def test_a_delivered_snapshot_that_the_peer_does_not_hold_is_looked_for_again() 
     assert not progress.is_snapshot_delivered
 
 
-def test_only_a_refusal_of_a_later_round_below_the_match_index_proves_a_lost_log() -> None:
+def test_only_a_rejection_of_a_later_round_below_the_match_index_proves_a_lost_log() -> None:
     progress = make_progress()
     progress.become_replicate()
     progress.acknowledge(30)
@@ -405,7 +405,7 @@ def test_only_a_refusal_of_a_later_round_below_the_match_index_proves_a_lost_log
 
 
 def test_a_sole_voter_does_not_elect_itself_while_campaigns_are_blocked() -> None:
-    group = Group((1,))
+    group = Cluster((1,))
     group.node(1).block_campaigns(is_blocked=True)
     group.pass_time(60_000)
     assert not group.leaders()

@@ -17,10 +17,10 @@ from neuro.raft import (
     Node,
     Role,
     SnapshotMeta,
-    found_group,
+    bootstrap_snapshot,
 )
 from neuro.raft import messages as m
-from tests.raft.raft_group import Group
+from tests.raft.raft_group import Cluster
 
 HIGHEST = 2**63 - 1
 FORGED = Entry(2, HIGHEST, EntryKind.COMMAND, b"forged")
@@ -49,10 +49,8 @@ def forge(term: int) -> list[Message]:
 
 @pytest.mark.parametrize("voters", [(1,), (1, 2), (1, 2, 3)])
 @pytest.mark.parametrize("is_early", [True, False])
-def test_nobody_from_outside_changes_a_term_or_the_log(
-    voters: tuple[int, ...], is_early: bool
-) -> None:
-    group = Group(voters)
+def test_non_member_cannot_change_the_term_or_log(voters: tuple[int, ...], is_early: bool) -> None:
+    group = Cluster(voters)
     if not is_early:
         group.elect(1)
     node = group.node(1)
@@ -70,8 +68,8 @@ def test_nobody_from_outside_changes_a_term_or_the_log(
     assert group.members[1].applied[-1].data == b"goes on"
 
 
-def test_a_member_believes_no_other_a_term_that_is_out_of_reach() -> None:
-    group = Group()
+def test_implausibly_high_term_is_ignored() -> None:
+    group = Cluster()
     group.elect(1)
     node = group.node(2)
     for message in (m.Heartbeat(1, 2, HIGHEST, 1, 1), m.RequestVote(3, 2, HIGHEST, 9, 9, True)):
@@ -79,8 +77,8 @@ def test_a_member_believes_no_other_a_term_that_is_out_of_reach() -> None:
         assert node.term < 9
 
 
-def test_who_is_known_to_be_removed_is_not_heard_while_nobody_leads() -> None:
-    group = Group((1, 2, 3, 9))
+def test_removed_member_is_ignored_without_a_leader() -> None:
+    group = Cluster((1, 2, 3, 9))
     group.elect(2)
     group.change(2, Change(ChangeKind.REMOVE, 9))
     group.propose(2, b"so that all know of the commit")
@@ -95,7 +93,7 @@ def test_who_is_known_to_be_removed_is_not_heard_while_nobody_leads() -> None:
 
 
 def test_a_member_that_missed_a_leaders_joining_follows_it() -> None:
-    group = Group()
+    group = Cluster()
     group.elect(1)
     group.crash(3)
     group.add(4)
@@ -112,9 +110,9 @@ def test_a_member_that_missed_a_leaders_joining_follows_it() -> None:
 
 
 @pytest.mark.parametrize("term", [HIGHEST, 2**63])
-def test_a_member_that_believed_the_highest_term_starts_and_leads(term: int) -> None:
+def test_member_with_the_maximum_term_on_disk_starts_and_leads(term: int) -> None:
     """As earlier versions left it on the disk: they ended with an overflow at each start."""
-    base = found_group(Configuration(voters=(1,)))
+    base = bootstrap_snapshot(Configuration(voters=(1,)))
     node = Node(1, base, Random(1), 0, hard_state=HardState(term, 0, 1), snapshot=base)
     for now in range(0, 10_000, 100):
         node.tick(now)

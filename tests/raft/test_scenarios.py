@@ -13,7 +13,7 @@ assert STORIES
 
 
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
-def test_story_goes_as_written(path: Path) -> None:
+def test_scenario_output_is_unchanged(path: Path) -> None:
     told = path.read_text()
     assert replay(told) == told
     assert any(not line.startswith((">", "#")) and line.strip() for line in told.splitlines())

@@ -8,7 +8,7 @@ from collections import Counter
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING, Any
 
-from neuro.cli.admin_client import ask
+from neuro.cli.admin_client import request_json
 from neuro.cli.main import main
 from tests.nodes.node_process import DEADLINE_S, ServedNode, request, wait_until
 from tests.ports import reserve_ports
@@ -28,14 +28,14 @@ class PathOrigin(ThreadingHTTPServer):
     daemon_threads = True
 
     def __init__(self) -> None:
-        self.asked = asked = Counter[str]()
+        self.requested = requested = Counter[str]()
 
         class Handler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
             wbufsize = -1
 
             def do_GET(self) -> None:
-                asked[self.path] += 1
+                requested[self.path] += 1
                 self.send_response(STATUSES.get(self.path[:6], 200))
                 self.send_header("Content-Length", str(len(self.path)))
                 self.send_header("Cache-Control", "max-age=3600")
@@ -67,7 +67,7 @@ def running_origin() -> Iterator[PathOrigin]:
             origin.shutdown()
 
 
-class RevisionGroup:
+class RevisionCluster:
     """Cluster in which node 1 supplies the first revision and the others have only a local file."""
 
     def __init__(self, directory: Path, origin: PathOrigin, count: int, *words: str) -> None:
@@ -82,7 +82,9 @@ class RevisionGroup:
         place = self.directory / str(node)
         place.mkdir(exist_ok=True)
         (place / "neurocache.toml").write_text(f"[cluster]\nshared_config = true\n{own}")
-        peers = ",".join(f"{n}=127.0.0.1:{raft}/{door}" for n, (raft, door) in self._ports.items())
+        peers = ",".join(
+            f"{n}=127.0.0.1:{raft}/{client_port}" for n, (raft, client_port) in self._ports.items()
+        )
         words += ("--id", str(node), "--threads", "1")
         self.nodes[node] = ServedNode(place, *words, *(self._words or ("--peers", peers)))
         return self.nodes[node]
@@ -105,7 +107,7 @@ class RevisionGroup:
                 f"revision {number} on all",
             )
 
-    def find_door(self, node: int) -> str:
+    def get_kv_address(self, node: int) -> str:
         """Return the node's KV client address."""
         return f"127.0.0.1:{self._ports[node][1]}"
 
@@ -115,14 +117,16 @@ class RevisionGroup:
         process.kill()
         process.wait()
 
-    def ask(self, node: int, path: str, body: bytes | None = None) -> dict[str, Any]:
+    def call_admin(self, node: int, path: str, body: bytes | None = None) -> dict[str, Any]:
         """Send a request to the node's admin API, below `/api/v1/config/`."""
         address, timeout_ms = self.nodes[node].admin, int(DEADLINE_S * 1_000)
-        return ask(address, f"/api/v1/config/{path}", timeout_ms=timeout_ms, body=body, token=None)
+        return request_json(
+            address, f"/api/v1/config/{path}", timeout_ms=timeout_ms, body=body, token=None
+        )
 
     def history(self, node: int) -> dict[str, Any]:
         """Return the revision history as this node sees it."""
-        return self.ask(node, "history")
+        return self.call_admin(node, "history")
 
     def ctl(self, node: int, *words: str) -> int:
         """`neurocache ctl config ...` at a node."""
@@ -142,10 +146,10 @@ class RevisionGroup:
 
 
 @contextlib.contextmanager
-def revision_group(directory: Path, count: int, *words: str) -> Iterator[RevisionGroup]:
+def revision_cluster(directory: Path, count: int, *words: str) -> Iterator[RevisionCluster]:
     """Yield a cluster that is not started yet, and stop it afterwards."""
     with running_origin() as origin:
-        group = RevisionGroup(directory, origin, count, *words)
+        group = RevisionCluster(directory, origin, count, *words)
         try:
             yield group
         finally:

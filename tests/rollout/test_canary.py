@@ -11,7 +11,7 @@ import pytest
 from neuro.cli import exit_codes
 from tests.nodes.node_process import wait_until
 from tests.ports import reserve_port
-from tests.rollout.cluster_fixture import HOST, RevisionGroup, revision_group
+from tests.rollout.cluster_fixture import HOST, RevisionCluster, revision_cluster
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -25,21 +25,21 @@ def make_site(host: str, url: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RevisionGroup]:
-    with revision_group(tmp_path_factory.mktemp("canary"), 2) as group:
+def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RevisionCluster]:
+    with revision_cluster(tmp_path_factory.mktemp("canary"), 2) as group:
         down = make_site("down.test", f"http://127.0.0.1:{reserve_port()}")
         group.start(down + group.origin.site(host=NOISY) + group.origin.site())
         yield group
 
 
-def read_text(group: RevisionGroup) -> str:
-    return str(group.ask(1, "revision")["text"])
+def read_text(group: RevisionCluster) -> str:
+    return str(group.call_admin(1, "revision")["text"])
 
 
 @pytest.mark.parametrize("words", [(), ("--dry-run",)])
 @pytest.mark.parametrize("is_tls", [False, True])
 def test_an_unreachable_new_origin_is_rejected(
-    group: RevisionGroup, capsys: pytest.CaptureFixture[str], words: tuple[str, ...], is_tls: bool
+    group: RevisionCluster, capsys: pytest.CaptureFixture[str], words: tuple[str, ...], is_tls: bool
 ) -> None:
     plain_port = group.nodes[2].admin.port
     url = f"https://127.0.0.1:{plain_port}" if is_tls else f"http://127.0.0.1:{reserve_port()}"
@@ -49,7 +49,7 @@ def test_an_unreachable_new_origin_is_rejected(
 
 
 def test_an_origin_that_is_down_blocks_neither_a_forced_push_nor_a_rollback(
-    group: RevisionGroup,
+    group: RevisionCluster,
 ) -> None:
     text = read_text(group)
     assert group.push(1, text + "# An unrelated change.\n", "--dry-run") == exit_codes.OK
@@ -60,7 +60,7 @@ def test_an_origin_that_is_down_blocks_neither_a_forced_push_nor_a_rollback(
 
 
 def test_a_broken_site_is_rolled_back_while_another_site_has_more_errors(
-    group: RevisionGroup,
+    group: RevisionCluster,
 ) -> None:
     def send_traffic() -> bool:
         for node in group.nodes:
@@ -71,7 +71,7 @@ def test_a_broken_site_is_rolled_back_while_another_site_has_more_errors(
 
     send_traffic()
     text = read_text(group) + '[[site.rewrite]]\npath = "/p*"\nto = "/crash"\n'
-    group.ask(1, "push", json.dumps({"text": text, "canary_s": 3_600}).encode())
+    group.call_admin(1, "push", json.dumps({"text": text, "canary_s": 3_600}).encode())
     wait_until(send_traffic, "the end of the canary phase")
     newest = group.history(1)["revisions"][0]
     assert newest["state"] == "aborted"

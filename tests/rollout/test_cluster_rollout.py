@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli import exit_codes
-from neuro.errors import AdminRefused
+from neuro.errors import AdminRejected
 from neuro.units import parse_address
 from tests.certificate_files import write
 from tests.nodes.etcd_server import EtcdServer
 from tests.nodes.node_process import wait_until
 from tests.nodes.pebble import PROGRAMS, running_pebble
 from tests.ports import reserve_port
-from tests.rollout.cluster_fixture import HOST, RevisionGroup, revision_group
+from tests.rollout.cluster_fixture import HOST, RevisionCluster, revision_cluster
 from tests.tls.test_acme_node import wait_for_certificate
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ Capture = pytest.CaptureFixture[str]
 
 
 @contextlib.contextmanager
-def visitors(group: RevisionGroup) -> Iterator[set[int]]:
+def clients(group: RevisionCluster) -> Iterator[set[int]]:
     """Send up to 50 requests/s to each node, and yield the nodes that served a wrong response."""
     wrong: set[int] = set()
     is_over = threading.Event()
@@ -57,28 +57,30 @@ def visitors(group: RevisionGroup) -> Iterator[set[int]]:
         list(visits)
 
 
-def find_wrong(group: RevisionGroup) -> list[tuple[int, str]]:
+def find_wrong(group: RevisionCluster) -> list[tuple[int, str]]:
     pairs = itertools.product(group.nodes, PAGES)
     return [(node, path) for node, path in pairs if group.get(node, path) != (200, path)]
 
 
-def order(group: RevisionGroup, node: int, text: str, **more: object) -> int:
-    return int(group.ask(node, "push", json.dumps({"text": text, **more}).encode())["number"])
+def push_revision(group: RevisionCluster, node: int, text: str, **more: object) -> int:
+    return int(
+        group.call_admin(node, "push", json.dumps({"text": text, **more}).encode())["number"]
+    )
 
 
 def test_three_nodes_run_one_configuration(tmp_path: Path, capsys: Capture) -> None:
-    with revision_group(tmp_path, 3) as group:
+    with revision_cluster(tmp_path, 3) as group:
         group.start(group.origin.site())
         assert not find_wrong(group) + find_wrong(group) + find_wrong(group)
         push_with_a_file(group, capsys)
         push_what_breaks_half_the_pages(group, capsys)
         push_twice_at_once(group)
         go_back_by_hand(group, capsys)
-        kill_the_taster(group)
+        kill_canary_node(group)
         lose_the_majority(group, capsys)
 
 
-def push_with_a_file(group: RevisionGroup, capsys: Capture) -> None:
+def push_with_a_file(group: RevisionCluster, capsys: Capture) -> None:
     (group.directory / "gone.html").write_text("so sorry")
     rules = '[[site.bypass]]\npath = ["/q*"]\n'
     rules += '[[site.error_page]]\nstatus = [404]\nfile = "gone.html"\nreplace_origin = true\n'
@@ -89,45 +91,47 @@ def push_with_a_file(group: RevisionGroup, capsys: Capture) -> None:
     assert "runs it as a canary for 1s" in said or "requests failed on node" in said
     assert "revision 2 is active on 3 of 3 nodes" in said
     assert {group.get(node, "/wrong-page") for node in group.nodes} == {(404, "so sorry")}
-    assert group.origin.asked["/wrong-page"] == 1, "they share, though each has the page elsewhere"
+    assert group.origin.requested["/wrong-page"] == 1, (
+        "they share, though each has the page elsewhere"
+    )
 
     assert group.push(3, "[edge]\nthreads = 2\n") == exit_codes.USAGE
     assert "site.toml:2: edge.threads: not allowed in the cluster" in capsys.readouterr().err
     assert group.push(3, group.origin.site(), "--canary", "0s") == exit_codes.OK
 
 
-def push_what_breaks_half_the_pages(group: RevisionGroup, capsys: Capture) -> None:
+def push_what_breaks_half_the_pages(group: RevisionCluster, capsys: Capture) -> None:
     """All of them are in every cache, and would be for an hour."""
-    with visitors(group) as wrong:
+    with clients(group) as wrong:
         code = group.push(1, group.origin.site(BREAKS_HALF), "--canary", "60s")
         group.wait_for(3)
     said = capsys.readouterr()
     assert code == exit_codes.FAILED
     assert "hits would request a different path from the origin" in said.out
     assert "revision 4 was aborted; revision 3 stays active" in said.err
-    (taster,) = wrong
-    assert f"requests failed on node {taster}, 0 of" in said.err
+    (canary,) = wrong
+    assert f"requests failed on node {canary}, 0 of" in said.err
     assert not find_wrong(group)
 
 
-def push_twice_at_once(group: RevisionGroup) -> None:
+def push_twice_at_once(group: RevisionCluster) -> None:
     def push(node: int) -> int | str:
         text = group.origin.site(f'[[site.rewrite]]\npath = "/p*"\nto = "/of-{node}"\n')
         try:
-            return order(group, node, text, base=3, canary_s=0)
-        except AdminRefused as error:
+            return push_revision(group, node, text, base=3, canary_s=0)
+        except AdminRejected as error:
             return error.message
 
     with ThreadPoolExecutor() as pool:
-        answers = dict(zip((2, 3), pool.map(push, (2, 3)), strict=True))
-    (winner,) = (node for node, answer in answers.items() if answer == 5)
-    refusal = str(answers[5 - winner])
-    assert "revision 5 was pushed first" in refusal and f'+to = "/of-{winner}"' in refusal
+        responses = dict(zip((2, 3), pool.map(push, (2, 3)), strict=True))
+    (winner,) = (node for node, response in responses.items() if response == 5)
+    rejection = str(responses[5 - winner])
+    assert "revision 5 was pushed first" in rejection and f'+to = "/of-{winner}"' in rejection
     group.wait_for(5)
     assert {group.get(node, "/p-new") for node in group.nodes} == {(200, f"/of-{winner}")}
 
 
-def go_back_by_hand(group: RevisionGroup, capsys: Capture) -> None:
+def go_back_by_hand(group: RevisionCluster, capsys: Capture) -> None:
     assert group.ctl(1, "rollback") == exit_codes.OK
     assert "revision 6 is active on 3 of 3 nodes" in capsys.readouterr().out
     assert {group.get(node, "/p-new") for node in group.nodes} == {(200, "/p-new")}
@@ -138,19 +142,19 @@ def go_back_by_hand(group: RevisionGroup, capsys: Capture) -> None:
     assert capsys.readouterr().out == group.origin.site()
 
 
-def kill_the_taster(group: RevisionGroup) -> None:
+def kill_canary_node(group: RevisionCluster) -> None:
     """Kill the canary node while it caches a wrong response that has a normal status."""
     assert not find_wrong(group)
     rule = '[[site.rewrite]]\npath = "/q*"\nto = "/other"\n'
-    number = order(group, 1, group.origin.site(rule), canary_s=3_600)
+    number = push_revision(group, 1, group.origin.site(rule), canary_s=3_600)
     wait_until(lambda: group.history(1)["canary_node"], "a canary node")
-    taster = group.history(1)["canary_node"]
-    wait_until(lambda: group.get(taster, "/q0") == (200, "/other"), "the new rule")
+    canary = group.history(1)["canary_node"]
+    wait_until(lambda: group.get(canary, "/q0") == (200, "/other"), "the new rule")
     # Reloading the local file keeps the canary revision.
-    assert not group.ask(taster, "reload", b"")["changes"]
-    assert {node for node, _ in find_wrong(group)} == {taster}
-    group.kill(taster)
-    group.spawn(taster).wait_until_ready()
+    assert not group.call_admin(canary, "reload", b"")["changes"]
+    assert {node for node, _ in find_wrong(group)} == {canary}
+    group.kill(canary)
+    group.spawn(canary).wait_until_ready()
     assert not find_wrong(group)
     group.wait_for(6)
     wait_until(lambda: not group.history(1)["next"], "the end of the roll-out")
@@ -158,7 +162,7 @@ def kill_the_taster(group: RevisionGroup) -> None:
     assert (row["number"], row["state"]) == (number, "aborted")
 
 
-def lose_the_majority(group: RevisionGroup, capsys: Capture) -> None:
+def lose_the_majority(group: RevisionCluster, capsys: Capture) -> None:
     for node in (1, 2, 3):
         group.kill(node)
     last = group.spawn(3)
@@ -179,7 +183,7 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
     words = ("--control-plane", etcd.url)
     with (
         running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble,
-        revision_group(tmp_path, 2, *words) as group,
+        revision_cluster(tmp_path, 2, *words) as group,
         contextlib.ExitStack() as stack,
     ):
         etcd.start()
@@ -212,4 +216,4 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
         group.kill(2)
         group.spawn(2).wait_until_ready()
         group.wait_for(1)
-        assert group.ask(2, "revision")["files"] == ["acme.pem"]
+        assert group.call_admin(2, "revision")["files"] == ["acme.pem"]

@@ -11,7 +11,7 @@ import pytest
 
 from neuro.dns.service import parse_report
 from neuro.dns.zone import node_health
-from neuro.rollout.revision_store import Ledger
+from neuro.rollout.revision_store import RevisionStore
 from neuro.rollout.rollout import Counts, Report, Sample, Statuses
 
 VALID = Report(
@@ -25,7 +25,7 @@ VALID = Report(
 def read_reports(name: str, data: bytes) -> dict[int, Report]:
     values = {"config/node/1": msgpack.packb(asdict(VALID)), f"config/node/{name}": data}
     secrets: Any = SimpleNamespace(items=lambda _prefix: values)
-    return Ledger(secrets).read_reports()
+    return RevisionStore(secrets).read_reports()
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 
 from neuro.config import OPTIONS, load_config
 from neuro.config.aliases import RENAMED_KEYS
-from neuro.config.diff import LINES_MAX, tell_difference
+from neuro.config.diff import LINES_MAX, diff_revisions
 from neuro.config.option import keys_of, subtables_of
 from neuro.config.revision import FILE_KEYS, Revision, complete_files, gather_files, is_shared
 from neuro.config.sites.schema import SiteConfig
@@ -29,7 +29,7 @@ def find_faults(directory: Path, own: str, text: str) -> tuple[str, ...]:
     (directory / "neurocache.toml").write_text(f"[cluster]\nshared_config = true\n{own}")
     loaded = load_config({"--data": str(directory)}, {}, directory=directory)
     with pytest.raises(ConfigError) as caught:
-        loaded.with_shared(Revision(text).place(directory, "revision 7"))
+        loaded.with_shared(Revision(text).to_shared_text(directory, "revision 7"))
     return caught.value.faults
 
 
@@ -45,7 +45,7 @@ def test_every_key_that_names_a_file_has_it_taken_along() -> None:
     assert set(FILE_KEYS) == current | deprecated
 
 
-def test_sites_in_both_places_are_an_error_that_names_both(tmp_path: Path) -> None:
+def test_sites_in_local_file_and_revision_are_an_error(tmp_path: Path) -> None:
     (fault,) = find_faults(tmp_path, site("a.test"), "\n" + site("b.test"))
     assert fault.startswith("revision 7:2: site: also set in neurocache.toml:3;")
 
@@ -75,12 +75,12 @@ def test_a_public_node_may_wait_for_its_certificates_but_not_do_without(tmp_path
     assert "reachable from other hosts without TLS" in fault
 
 
-def test_a_folder_comes_whole_and_nothing_of_it_lies_outside(tmp_path: Path) -> None:
+def test_directory_is_attached_completely_and_cannot_escape(tmp_path: Path) -> None:
     (tmp_path / "tls/a").mkdir(parents=True)
     (tmp_path / "tls/a/key.pem").write_bytes(b"key")
     revision = gather_files('[https]\ncertificates = ["./tls/"]\n', tmp_path)
     hostile = Revision(revision.text, {**revision.files, "tls/../../x": b"elsewhere"})
-    assert Revision.from_bytes(hostile.to_bytes()).find_inside("tls") == {"/a/key.pem": b"key"}
+    assert Revision.from_bytes(hostile.to_bytes()).files_under("tls") == {"/a/key.pem": b"key"}
 
 
 @pytest.mark.parametrize(
@@ -104,7 +104,7 @@ def test_reading_site_by_site_is_reading_the_whole(text: str) -> None:
     assert read(parse_text(text)[0]) == read(tomllib.loads(text))
 
 
-def test_a_fault_among_many_sites_has_its_line(tmp_path: Path) -> None:
+def test_error_among_many_sites_reports_its_line_number(tmp_path: Path) -> None:
     text = "".join(site(f"s{number}.test") for number in range(2_000))
     faults = find_faults(tmp_path, "", text + site("last.test", "wrong = 1\n[cache]\nwrong = 1\n"))
     assert [fault.partition(";")[0].split(": ") for fault in faults] == [
@@ -118,5 +118,5 @@ def test_a_difference_names_the_site_shows_no_file_and_has_an_end() -> None:
     old = Revision(site("a.test", rules) + many, {"key": b"old secret"})
     new = Revision(site("a.test", rules + "x_cache = true\n") + many, {"key": b"new secret"})
     lines = ["~file key", '@@ hosts = ["a.test"]', " # b", " # c", "+x_cache = true"]
-    assert tell_difference(old, new) == lines
-    assert len(tell_difference(old, Revision(many.replace(":1", ":2")))) == LINES_MAX + 1
+    assert diff_revisions(old, new) == lines
+    assert len(diff_revisions(old, Revision(many.replace(":1", ":2")))) == LINES_MAX + 1

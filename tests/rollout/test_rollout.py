@@ -12,11 +12,11 @@ from neuro.rollout.rollout import Counts, Entry, Report, Sample, State, Statuses
 
 
 def push(state: State, size_bytes: int = 1) -> State:
-    entry = Entry(digest="", size_bytes=size_bytes, taste_s=rollout.TASTE_S, before=state.stable)
+    entry = Entry(digest="", size_bytes=size_bytes, taste_s=rollout.CANARY_S, before=state.stable)
     return rollout.begin(state, entry)
 
 
-FIRST = rollout.end(push(State()), "", is_taken=True)
+FIRST = rollout.end(push(State()), "", is_accepted=True)
 
 
 def run(
@@ -46,7 +46,7 @@ def run(
 
 
 @pytest.mark.parametrize(("rate", "bad", "within_s"), [(50, 0.5, 2), (50, 0.1, 8), (5, 0.5, 10)])
-def test_what_fails_is_given_up_soon(rate: int, bad: float, within_s: int) -> None:
+def test_failing_revision_is_aborted_quickly(rate: int, bad: float, within_s: int) -> None:
     for seed in range(10):
         state, taken_s = run(dict.fromkeys((1, 2, 3), rate), bad=bad, seed=seed)
         assert state.stable == 1 and taken_s <= within_s, seed
@@ -61,12 +61,12 @@ def test_neither_chance_nor_a_scanner_nor_a_sick_origin_is_blamed_on_it(
 
 
 def test_an_origin_that_goes_down_meanwhile_fails_all_alike() -> None:
-    state = replace(push(FIRST), step=rollout.TASTE, taster=1)
+    state = replace(push(FIRST), step=rollout.CANARY, taster=1)
     report = Report(about=2, before=Counts(3_000, 0), during=Counts(500, 500), tasted_s=10)
     assert rollout.advance(state, {1: report, 2: report}, 10) == state
 
 
-def test_where_the_others_are_idle_the_taster_is_measured_by_its_own_past() -> None:
+def test_canary_is_compared_with_its_history_if_others_are_idle() -> None:
     assert run({1: 20, 2: 0}, bad=0.5)[0].stable == 1
     assert run({1: 20, 2: 0})[0].stable == 2
 
@@ -79,7 +79,7 @@ def test_no_traffic_is_called_neither_good_nor_bad() -> None:
     )
 
 
-def test_who_is_silent_is_waited_for_but_not_for_ever() -> None:
+def test_silent_node_is_awaited_until_a_timeout() -> None:
     state, late_s = push(FIRST), rollout.CHECK_S + 1
     live = {1: Report(about=2), 2: Report(about=1, fault="of the revision before")}
     assert rollout.advance(state, live, 1) == state
@@ -88,18 +88,18 @@ def test_who_is_silent_is_waited_for_but_not_for_ever() -> None:
     assert (unheard.stable, unheard.next) == (1, 0)
 
 
-def test_a_taster_that_dies_or_hangs_takes_the_revision_along() -> None:
-    state, good = replace(push(FIRST), step=rollout.TASTE, taster=1), Report(about=2, tasted_s=99)
+def test_dead_or_hung_canary_aborts_the_revision() -> None:
+    state, good = replace(push(FIRST), step=rollout.CANARY, taster=1), Report(about=2, tasted_s=99)
     hangs = {1: Report(about=2), 2: good}
-    assert rollout.advance(state, hangs, rollout.TASTE_S + 1) == state
+    assert rollout.advance(state, hangs, rollout.CANARY_S + 1) == state
     for live, age_s in (({2: good}, 1), (hangs, 99)):
         after = rollout.advance(state, live, age_s)
         assert (after.stable, after.next) == (1, 0)
 
 
 @pytest.mark.parametrize("size_bytes", [1, rollout.PACKED_BYTES_MAX])
-def test_the_way_back_outlasts_any_number_of_revisions_that_are_given_up(size_bytes: int) -> None:
-    state = rollout.end(push(FIRST, size_bytes), "", is_taken=True)
+def test_rollback_target_survives_any_number_of_aborted_revisions(size_bytes: int) -> None:
+    state = rollout.end(push(FIRST, size_bytes), "", is_accepted=True)
     for _ in range(50):
         state = rollout.end(push(state, size_bytes), "no")
         assert len(state.entries) <= rollout.KEPT_COUNT_MAX
@@ -111,7 +111,7 @@ NONE = Statuses()
 BUSY = Statuses(50_000, 15_000, 500)
 
 
-def judge_site(
+def check_site(
     before: Statuses, canary: Statuses, others: Statuses, *, is_old: bool = False
 ) -> int:
     """Return the stable revision after a canary phase in which a busy site was changed too."""
@@ -122,7 +122,7 @@ def judge_site(
         counts = Counts(*total.during[:2])
         return Report(about=2, before=counts, during=counts, tasted_s=30, samples=samples)
 
-    state = replace(push(FIRST), step=rollout.TASTE, taster=1)
+    state = replace(push(FIRST), step=rollout.CANARY, taster=1)
     other = replace(report(others), samples=None) if is_old else report(others)
     return rollout.advance(state, {1: report(canary), 2: other}, 30).stable
 
@@ -139,7 +139,7 @@ def judge_site(
     ],
 )
 def test_a_broken_site_is_rolled_back(before: Statuses, canary: Statuses, others: Statuses) -> None:
-    assert judge_site(before, canary, others) == 1
+    assert check_site(before, canary, others) == 1
 
 
 @pytest.mark.parametrize(
@@ -155,11 +155,11 @@ def test_a_broken_site_is_rolled_back(before: Statuses, canary: Statuses, others
 def test_unrelated_errors_do_not_cause_a_rollback(
     before: Statuses, canary: Statuses, others: Statuses
 ) -> None:
-    assert judge_site(before, canary, others) == 2
+    assert check_site(before, canary, others) == 2
 
 
 def test_whole_nodes_are_compared_while_one_runs_an_older_build() -> None:
-    assert judge_site(NONE, Statuses(5, 5, 5), NONE, is_old=True) == 2
+    assert check_site(NONE, Statuses(5, 5, 5), NONE, is_old=True) == 2
 
 
 def test_the_p_value_matches_the_hypergeometric_distribution() -> None:

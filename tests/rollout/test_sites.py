@@ -10,12 +10,12 @@ import pytest
 from neuro.config import load_config
 from neuro.config.revision import Revision
 from neuro.engine.settings import EdgeSettings
-from neuro.proxy.site_table import OPEN_AT_ONCE
+from neuro.proxy.site_table import EAGER_SITES_MAX
 from neuro.rollout import canary
-from neuro.rollout.commands import tell_replay
+from neuro.rollout.commands import summarize_replay
 from neuro.rollout.dry_run import RecentRequests, replay
 from neuro.rules.host_routing import ENGINE_SITES_MAX
-from neuro.server.edge_settings import SettingsMaker
+from neuro.server.edge_settings import EdgeSettingsBuilder
 from tests.nodes.edge import poll_until, run_edge
 from tests.rollout.cluster_fixture import PathOrigin, running_origin
 
@@ -28,22 +28,22 @@ def origin() -> Iterator[PathOrigin]:
         yield running
 
 
-def make(text: str, maker: SettingsMaker | None = None) -> EdgeSettings:
+def make(text: str, maker: EdgeSettingsBuilder | None = None) -> EdgeSettings:
     loaded = load_config({"--shared-config": "true", "--data": "/nowhere"}, {})
-    config = loaded.with_shared(Revision(text).place(Path("/nowhere"), "text")).config
-    return (maker or SettingsMaker("node")).make(config)
+    config = loaded.with_shared(Revision(text).to_shared_text(Path("/nowhere"), "text")).config
+    return (maker or EdgeSettingsBuilder("node")).make(config)
 
 
-async def test_of_thousands_of_sites_only_what_is_asked_for_or_changed_is_made(
+async def test_only_requested_or_changed_sites_are_compiled(
     origin: PathOrigin,
 ) -> None:
-    maker, rules = SettingsMaker("node"), '[site.key]\nquery = "none"\n'
+    maker, rules = EdgeSettingsBuilder("node"), '[site.key]\nquery = "none"\n'
     many = "".join(origin.site(host=f"s{number}.test") for number in range(ENGINE_SITES_MAX + 100))
     first = make(many + origin.site(rules, HOST), maker)
     async with run_edge(None) as edge:
         await edge.service.reload(first)
         sites = edge.service._handler.sites
-        assert len(sites.open()) == OPEN_AT_ONCE
+        assert len(sites.open()) == EAGER_SITES_MAX
         assert [(await edge.get(b"/a?%d" % n)).body for n in (1, 2)] == [b"/a", b"/a"]
         await poll_until(lambda: edge.service.stats()["hits_native"] == 1)
         other = sites.find(b"s4000.test")
@@ -55,18 +55,20 @@ async def test_of_thousands_of_sites_only_what_is_asked_for_or_changed_is_made(
         assert other is not None and edge.service._handler.sites.find(b"s4000.test") is other
 
 
-async def test_what_is_still_fetched_by_rules_that_were_taken_back_is_not_stored(
+async def test_fetch_under_rolled_back_rules_is_not_stored(
     origin: PathOrigin,
 ) -> None:
     old = make(origin.site(host=HOST) + origin.site(host="*"))
     new = make(origin.site(host="*"))
     async with run_edge(None) as edge:
         # The catch-all site is unchanged but now serves one more host.
-        await edge.service.reload(canary.mark_tasted(canary.pair_changed(old, new), b"t")(new))
+        await edge.service.reload(
+            canary.make_canary_marker(canary.pair_changed(old, new), b"t")(new)
+        )
         assert [(await edge.get(b"/before")).body for _ in "12"] == [b"/before"] * 2
-        edge.service._shelf.refused_rules = b"t"
+        edge.service._storage.refused_rules = b"t"
         assert [(await edge.get(b"/after")).body for _ in "12"] == [b"/after"] * 2
-    assert origin.asked == {"/before": 1, "/after": 2}
+    assert origin.requested == {"/before": 1, "/after": 2}
 
 
 async def test_a_replay_tells_what_changes_and_keeps_no_values(origin: PathOrigin) -> None:
@@ -75,7 +77,7 @@ async def test_a_replay_tells_what_changes_and_keeps_no_values(origin: PathOrigi
     async with run_edge(None) as edge:
         await edge.service.reload(old)
         recent = RecentRequests(edge.service._store.find_key)
-        edge.service.watch_answers(recent.note)
+        edge.service.watch_responses(recent.record)
         edge.service.access.subscribe(pick=recent.pick)
         for path in (b"/a", b"/a", b"/a", b"/c", b"/c"):
             await edge.get(path)
@@ -83,11 +85,11 @@ async def test_a_replay_tells_what_changes_and_keeps_no_values(origin: PathOrigi
         await poll_until(lambda: len(recent.gather()) == 6)
         seen = recent.gather()
     assert "secret" not in repr(seen) and "127.0.0.1" not in repr(seen)
-    assert sorted(tell_replay(replay(seen, old, new))) == [
+    assert sorted(summarize_replay(replay(seen, old, new))) == [
         "1 of 1 bypasses would become cacheable",
         "1 of 2 misses would be served with status 308",
         "2 of 3 hits would be served with status 308, for example site.test/a",
     ]
-    assert tell_replay(replay(seen, old, old)) == [
+    assert summarize_replay(replay(seen, old, old)) == [
         "none of the last 6 requests would be handled differently"
     ]

@@ -108,7 +108,7 @@ def write_configuration(
 def running(command: list[str], port: int) -> Iterator[None]:
     """Run a server, and enter the block once it responds."""
 
-    def answers() -> bool:
+    def is_responding() -> bool:
         assert process.poll() is None, command
         with contextlib.suppress(httpx.TransportError):
             httpx.get(f"http://127.0.0.1:{port}/", timeout=30)
@@ -117,7 +117,7 @@ def running(command: list[str], port: int) -> Iterator[None]:
 
     process = subprocess.Popen(command, env=clean_environment(), stderr=subprocess.DEVNULL)
     try:
-        wait_until(answers, f"{command[0]} responds")
+        wait_until(is_responding, f"{command[0]} responds")
         yield
     finally:
         process.terminate()
@@ -153,7 +153,7 @@ def test_a_login_works_behind_tls_and_the_node(tmp_path: Path) -> None:
             assert page.history[0].headers["cache-status"].startswith("NeuroCache; hit")
             token = re.search(r'name="csrfmiddlewaretoken" value="(\w+)"', page.text)
             assert token is not None
-            answer = alice.post(
+            response = alice.post(
                 page.url,
                 data={
                     "csrfmiddlewaretoken": token[1],
@@ -162,11 +162,9 @@ def test_a_login_works_behind_tls_and_the_node(tmp_path: Path) -> None:
                 },
                 headers={"Origin": site, "Referer": str(page.url)},
             )
-            assert answer.text == f"alice from 127.0.0.1 at {site}/account/"
-            with browser(tmp_path) as stranger:
-                assert stranger.get(f"{site}/account/").url.path == "/login/"
+            assert response.text == f"alice from 127.0.0.1 at {site}/account/"
+            with browser(tmp_path) as foreign:
+                assert foreign.get(f"{site}/account/").url.path == "/login/"
                 # A plain `proxy_pass` sends no forwarding headers.
-                stored = stranger.put(
-                    f"http://localhost:{plain_port}/cache/login.html", content="x"
-                )
+                stored = foreign.put(f"http://localhost:{plain_port}/cache/login.html", content="x")
                 assert stored.status_code == 403

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from neuro.config.sites.site_loader import read_sites
-from neuro.proxy.explain_request import parse_question
+from neuro.proxy.explain_request import parse_explain_query
 from neuro.rules.client_rules import BURST, GUESSES
 from tests.nodes.edge import Origin
-from tests.overload.overloaded_edge import Crowded, open_crowded
+from tests.overload.overloaded_edge import OverloadedSite, open_overloaded_site
 
 BOT = b"User-Agent: Mozilla/5.0 (compatible; GPTBot/1.2)"
 
@@ -21,9 +21,9 @@ def login(text: bytes) -> bytes:
     return b"Authorization: Basic " + base64.b64encode(text)
 
 
-def explain(site: Crowded, path: str, line: bytes) -> Any:
-    question = {"url": f"http://site.test{path}", "headers": [line.decode().split(": ")]}
-    return site.edge.service.explainer.explain(parse_question(question))["decision"]["reason"]
+def explain(site: OverloadedSite, path: str, line: bytes) -> Any:
+    query = {"url": f"http://site.test{path}", "headers": [line.decode().split(": ")]}
+    return site.edge.service.explainer.explain(parse_explain_query(query))["decision"]["reason"]
 
 
 @pytest.fixture
@@ -33,19 +33,19 @@ def password(tmp_path: Path) -> dict[str, str]:
     return {"password_file": "password"}
 
 
-async def test_a_name_is_refused_also_what_is_cached_but_for_robots_txt(
+async def test_denied_user_agent_gets_no_cached_response_except_robots_txt(
     origin: Origin, tmp_path: Path
 ) -> None:
     rules = [{"networks": ["192.0.2.0/24"], "action": "allow"}, {"user_agents": ["gptBOT"]}]
     origin.gives(b"/robots.txt", b"rules")
-    async with open_crowded(origin, tmp_path, client=rules) as site:
+    async with open_overloaded_site(origin, tmp_path, client=rules) as site:
         assert (await site.browse(b"/cached")).status == 200
-        reply = await site.ask(b"/cached", BOT)
+        reply = await site.start_request(b"/cached", BOT)
         assert (reply.status, reply.cache_status) == (403, b"NeuroCache; detail=client-denied")
         assert explain(site, "/cached", BOT) == "client-denied"
-        assert (await site.ask(b"/robots.txt", BOT)).status == 200
-        assert (await site.ask(b"/robots.txt", BOT, method=b"POST")).status == 403
-        assert (await site.ask(b"/cached", BOT, client="192.0.2.7")).status == 200
+        assert (await site.start_request(b"/robots.txt", BOT)).status == 200
+        assert (await site.start_request(b"/robots.txt", BOT, method=b"POST")).status == 403
+        assert (await site.start_request(b"/cached", BOT, client="192.0.2.7")).status == 200
 
 
 async def test_a_rule_for_paths_holds_for_each_spelling_and_leaves_other_hits_native(
@@ -53,12 +53,12 @@ async def test_a_rule_for_paths_holds_for_each_spelling_and_leaves_other_hits_na
 ) -> None:
     origin.gives(b"/blame/a", b"blame", b"Cache-Control: max-age=600")
     rules = [{"user_agents": ["GPTBot"], "path": ["/blame/*"]}]
-    async with open_crowded(origin, tmp_path, client=rules) as site:
+    async with open_overloaded_site(origin, tmp_path, client=rules) as site:
         for target in (b"/blame/a", b"/cached"):
             await site.browse(target)
         for target in (b"/blame/a", b"/%62lame/a", b"/x/../blame/a"):
-            assert (await site.ask(target, BOT)).status == 403
-        assert (await site.ask(b"/cached", BOT)).status == 200
+            assert (await site.start_request(target, BOT)).status == 403
+        assert (await site.start_request(b"/cached", BOT)).status == 200
         assert site.edge.service.stats()["hits_native"] == 1
 
 
@@ -70,66 +70,70 @@ async def test_no_detour_leads_through_a_milder_rule(
 ) -> None:
     rules = [{"user_agents": ["GPTBot"], "path": ["/git/*"], **milder}, {"user_agents": ["GPTBot"]}]
     detours = (b"/git/../private", b"/git/%2e%2e/private")
-    async with open_crowded(origin, tmp_path, client=rules) as site:
+    async with open_overloaded_site(origin, tmp_path, client=rules) as site:
         for target in (b"/git/a", *detours):
             origin.gives(target, b"page", b"Cache-Control: max-age=600")
             await site.browse(target)
-            assert (await site.ask(target, BOT)).status == (403 if target in detours else 200)
+            assert (await site.start_request(target, BOT)).status == (
+                403 if target in detours else 200
+            )
 
 
 async def test_a_rule_for_misses_costs_hits_nothing(origin: Origin, tmp_path: Path) -> None:
     rules = [{"user_agents": ["GPTBot"], "applies_to": "misses"}]
-    async with open_crowded(origin, tmp_path, client=rules) as site:
-        assert (await site.ask(b"/cached", BOT)).status == 403
+    async with open_overloaded_site(origin, tmp_path, client=rules) as site:
+        assert (await site.start_request(b"/cached", BOT)).status == 403
         assert explain(site, "/cached", BOT) == "client-denied"
         await site.browse(b"/cached")
-        assert (await site.ask(b"/cached", BOT)).status == 200
+        assert (await site.start_request(b"/cached", BOT)).status == 200
         assert explain(site, "/cached", BOT) == "fresh"
         assert site.edge.service.stats()["hits_native"] == 1
 
 
 @pytest.mark.parametrize("counts", ["all", "misses"])
-async def test_who_is_slowed_down_has_one_rate_for_all_its_addresses(
+async def test_throttled_client_shares_one_rate_across_addresses(
     origin: Origin, tmp_path: Path, counts: str
 ) -> None:
     rules = [
         {"networks": ["10.0.0.0/8"], "action": "throttle", "rate": "30/m", "applies_to": counts}
     ]
-    async with open_crowded(origin, tmp_path, client=rules) as site:
-        replies = [await site.ask(b"/page") for _ in range(BURST + 1)]
+    async with open_overloaded_site(origin, tmp_path, client=rules) as site:
+        replies = [await site.start_request(b"/page") for _ in range(BURST + 1)]
         assert [reply.status for reply in replies] == [200] * BURST + [429]
         assert replies[-1].get(b"retry-after") == b"2"
-        assert (await site.ask(b"/page", client="192.0.2.1")).status == 200
+        assert (await site.start_request(b"/page", client="192.0.2.1")).status == 200
         site.clock.pass_s(2)
-        assert (await site.ask(b"/page")).status == 200
+        assert (await site.start_request(b"/page")).status == 200
 
 
 async def test_a_password_guards_what_is_cached_and_reaches_no_origin(
     origin: Origin, tmp_path: Path, password: dict[str, str]
 ) -> None:
     right = login(b"team:open-sesame")
-    async with open_crowded(origin, tmp_path, access=password) as site:
-        assert (await site.ask(b"/cached", right)).body == b"cached"
+    async with open_overloaded_site(origin, tmp_path, access=password) as site:
+        assert (await site.start_request(b"/cached", right)).body == b"cached"
         assert origin.requests[0].get(b"authorization") is None
-        assert b"; hit" in (await site.ask(b"/cached", right)).cache_status
+        assert b"; hit" in (await site.start_request(b"/cached", right)).cache_status
         assert explain(site, "/cached", right) == "fresh"
         wrong = [[login(b"team:open")], [], [b"Authorization: Basic \xff"], [right, right]]
         for lines in wrong:
-            reply = await site.ask(b"/cached", *lines)
+            reply = await site.start_request(b"/cached", *lines)
             assert (reply.status, b"cached" in reply.body) == (401, False)
             assert (reply.get(b"www-authenticate") or b"").startswith(b"Basic ")
 
 
-async def test_who_guesses_passwords_is_not_told_when_he_is_right(
+async def test_throttled_password_guesser_cannot_detect_a_correct_guess(
     origin: Origin, tmp_path: Path, password: dict[str, str]
 ) -> None:
-    async with open_crowded(origin, tmp_path, access=password) as site:
+    async with open_overloaded_site(origin, tmp_path, access=password) as site:
         for index in range(GUESSES.events):
-            reply = await site.ask(b"/page", login(b"team:%d" % index), client="192.0.2.1")
+            reply = await site.start_request(
+                b"/page", login(b"team:%d" % index), client="192.0.2.1"
+            )
             assert reply.status == 401
         right = login(b"team:open-sesame")
-        assert (await site.ask(b"/page", right, client="192.0.2.1")).status == 429
-        assert (await site.ask(b"/page", right)).status == 200
+        assert (await site.start_request(b"/page", right, client="192.0.2.1")).status == 429
+        assert (await site.start_request(b"/page", right)).status == 200
 
 
 @pytest.mark.parametrize(

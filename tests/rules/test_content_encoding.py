@@ -31,11 +31,11 @@ def compresses(origin: Any, known: tuple[bytes, ...], *lines: bytes) -> None:
     """Make the origin echo the request's `Accept-Encoding` in the body."""
 
     @origin.on(b"/page")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         codings = request.get(b"accept-encoding") or b""
         coding = choose(codings, known)
         named = [] if coding is None else [b"Content-Encoding: " + coding]
-        await request.answer(codings, VARY, *named, *lines)
+        await request.respond(codings, VARY, *named, *lines)
 
 
 @pytest.mark.parametrize("known", [(b"gzip",), ()])
@@ -51,25 +51,27 @@ async def test_three_kinds_of_browsers_cost_one_request_and_hit_natively(
     assert edge.service.stats()["hits_native"] == 12
 
 
-async def test_browsers_that_come_together_wait_for_one_answer(
+async def test_concurrent_browsers_share_one_origin_fetch(
     edge: Any, origin: Any, until: Any
 ) -> None:
     go_on = asyncio.Event()
 
     @origin.on(b"/page")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await go_on.wait()
-        await request.answer(b"page", FRESH, VARY, b"Content-Encoding: gzip")
+        await request.respond(b"page", FRESH, VARY, b"Content-Encoding: gzip")
 
-    asking = [asyncio.create_task(edge.get(b"/page", accepts(each))) for each in (NEW, SAFARI, OLD)]
-    await until(lambda: edge.begun_count == len(asking))
+    pending = [
+        asyncio.create_task(edge.get(b"/page", accepts(each))) for each in (NEW, SAFARI, OLD)
+    ]
+    await until(lambda: edge.begun_count == len(pending))
     go_on.set()
-    assert {reply.body for reply in await asyncio.gather(*asking)} == {b"page"}
+    assert {reply.body for reply in await asyncio.gather(*pending)} == {b"page"}
     assert origin.counts[b"/page"] == 1
 
 
 @pytest.mark.parametrize("known", [(b"zstd", b"br", b"gzip"), (b"gzip", b"deflate")])
-async def test_whoever_came_first_each_gets_a_coding_that_he_accepts(
+async def test_each_client_gets_an_accepted_encoding_in_any_order(
     edge: Any, origin: Any, known: tuple[bytes, ...]
 ) -> None:
     compresses(origin, known, FRESH)
@@ -85,19 +87,19 @@ async def test_whoever_came_first_each_gets_a_coding_that_he_accepts(
             assert (b"evil" in reply.body) == (b"evil" in codings), "an odd list is in the key"
             # The engine leaves several ranges to Python, which finds the same copy.
             count = origin.counts[target]
-            twin = await edge.get(target, accepts(codings), b"Range: bytes=0-,0-")
-            assert (twin.get(b"content-encoding"), origin.counts[target]) == (coding, count)
+            reference = await edge.get(target, accepts(codings), b"Range: bytes=0-,0-")
+            assert (reference.get(b"content-encoding"), origin.counts[target]) == (coding, count)
 
 
-async def test_a_copy_is_confirmed_in_its_own_coding(edge: Any, origin: Any) -> None:
+async def test_variant_is_revalidated_in_its_own_encoding(edge: Any, origin: Any) -> None:
     compresses(origin, (b"br", b"gzip"), b"Cache-Control: no-cache", b'ETag: "1"')
     await edge.get(b"/page", accepts(OLD))
     await edge.get(b"/page", accepts(NEW))
-    asked = origin.requests[-1]
-    assert (asked.get(b"if-none-match"), asked.get(b"accept-encoding")) == (b'"1"', b"gzip")
+    requested = origin.requests[-1]
+    assert (requested.get(b"if-none-match"), requested.get(b"accept-encoding")) == (b'"1"', b"gzip")
 
 
-async def test_an_old_copy_in_a_better_coding_does_not_hide_its_successor(
+async def test_an_old_copy_in_a_better_encoding_does_not_hide_its_successor(
     edge: Any, origin: Any
 ) -> None:
     compresses(origin, (b"br",), b"Cache-Control: no-cache", b'ETag: "1"')
@@ -108,16 +110,18 @@ async def test_an_old_copy_in_a_better_coding_does_not_hide_its_successor(
     assert origin.counts[b"/page"] == 2
 
 
-async def test_slices_of_a_copy_are_asked_for_in_its_coding(start_edge: Any, origin: Any) -> None:
+async def test_slices_are_requested_in_the_encoding_of_their_variant(
+    start_edge: Any, origin: Any
+) -> None:
     size = 1 << 16
     body = random.Random(1).randbytes(4 * size)
 
     @origin.on(b"/file")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         first, last = map(int, request.get(b"range").removeprefix(b"bytes=").split(b"-"))
         span = b"Content-Range: bytes %d-%d/%d" % (first, last, len(body))
         lines = (FRESH, VARY, b'ETag: "1"', span)
-        await request.answer(body[first : last + 1], *lines, status=b"206 Partial Content")
+        await request.respond(body[first : last + 1], *lines, status=b"206 Partial Content")
 
     async with start_edge(origin.url, slice_bytes=size) as edge:
         await edge.get(b"/file", accepts(OLD), b"Range: bytes=0-9")

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.rules import BypassRule, HeaderEdit, TtlRule
+from neuro.config.sites.rules import BypassRule, HeaderRule, TtlRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from tests.nodes.peer_cluster import run_group
+from tests.nodes.peer_cluster import run_cluster
 
 HTML = b"Content-Type: text/html; charset=utf-8"
 DATED = b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT"
@@ -25,10 +25,10 @@ def greets(origin: Any, path: bytes, *lines: bytes) -> None:
     """A page that depends on a cookie and does not say so."""
 
     @origin.on(path)
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         cookie = request.get(b"cookie") or b""
         _, _, name = cookie.partition(b"session=")
-        await request.answer(b"hello " + (name or b"guest"), *lines)
+        await request.respond(b"hello " + (name or b"guest"), *lines)
 
 
 def ruled(mode: str = "default", **key: Any) -> SiteConfig:
@@ -52,7 +52,7 @@ WITHOUT_A_WORD = [
 
 
 @pytest.mark.parametrize(("options", "lines"), WITHOUT_A_WORD)
-async def test_a_lifetime_that_no_origin_stated_is_for_strangers(
+async def test_heuristic_ttl_applies_only_to_anonymous_requests(
     start_edge: Any, origin: Any, options: dict[str, Any], lines: tuple[bytes, ...]
 ) -> None:
     greets(origin, b"/", *lines)
@@ -80,15 +80,15 @@ async def test_a_lifetime_that_no_origin_stated_is_for_strangers(
         ({"rules": ruled("override")}, b"s-maxage=0"),
     ],
 )
-async def test_what_took_credentials_is_kept_for_no_longer_than_its_origin_says(
+async def test_what_took_credentials_is_kept_for_no_longer_than_the_origin_says(
     start_edge: Any, origin: Any, options: dict[str, Any], control: bytes
 ) -> None:
     @origin.on(b"/")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"authorization") is None:
-            await request.answer(b"who?", status=b"401 Unauthorized")
+            await request.respond(b"who?", status=b"401 Unauthorized")
         else:
-            await request.answer(b"account of bob", HTML, DATED, b"Cache-Control: " + control)
+            await request.respond(b"account of bob", HTML, DATED, b"Cache-Control: " + control)
 
     async with start_edge(origin.url, **options) as edge:
         assert (await edge.get(b"/", b"Authorization: Basic Ym9iOng=")).body == b"account of bob"
@@ -98,9 +98,7 @@ async def test_what_took_credentials_is_kept_for_no_longer_than_its_origin_says(
 OURS = b"Cookie: neurocache_ab12cd34=secret"
 
 
-async def test_nobody_is_sent_the_cookie_of_the_dashboard_beside_him(
-    start_edge: Any, origin: Any
-) -> None:
+async def test_dashboard_cookie_is_never_forwarded(start_edge: Any, origin: Any) -> None:
     """Browsers send the dashboard cookie to every port of a host. It is not a session cookie."""
     greets(origin, b"/", HTML)
     greets(origin, b"/own", HTML, b"Vary: Cookie", b"Cache-Control: max-age=60")
@@ -110,14 +108,16 @@ async def test_nobody_is_sent_the_cookie_of_the_dashboard_beside_him(
             assert b"; hit" in (await edge.get(path)).cache_status
             assert b"; hit" in (await edge.get(path, OURS)).cache_status
             assert (await edge.get(path, OURS + b"; session=bob")).body == b"hello bob"
-        await edge.ask(b"POST", b"/", b"Cookie: a=b; neurocache_1=secret; session=al", body=b"x")
+        await edge.request(
+            b"POST", b"/", b"Cookie: a=b; neurocache_1=secret; session=al", body=b"x"
+        )
         await edge.get(b"/", OURS, b"Connection: Upgrade", b"Upgrade: websocket")
     assert origin.requests[-2].get(b"cookie") == b"a=b; session=al"
     assert not any(b"secret" in value for request in origin.requests for _, value in request.lines)
     assert [request.get(b"cookie") for request in origin.requests].count(b"session=bob") == 2
 
 
-async def test_a_visitor_with_cookies_of_scripts_leaves_a_copy_for_all(
+async def test_request_with_ignored_cookies_stores_a_public_response(
     edge: Any, origin: Any
 ) -> None:
     greets(origin, b"/", HTML, DATED)
@@ -138,7 +138,7 @@ async def test_a_visitor_with_cookies_of_scripts_leaves_a_copy_for_all(
         (b"Content-Type: font/woff2",),
     ],
 )
-async def test_what_its_origin_calls_fresh_and_static_files_stay_shared(
+async def test_what_the_origin_calls_fresh_and_static_files_stay_shared(
     start_edge: Any, origin: Any, lines: tuple[bytes, ...]
 ) -> None:
     greets(origin, b"/a", *lines)
@@ -171,7 +171,7 @@ async def test_a_site_whose_server_sees_no_cookies_has_hits_for_who_sends_them(
     start_edge: Any, origin: Any
 ) -> None:
     greets(origin, b"/", HTML)
-    rules = replace(ruled(), request_headers=(HeaderEdit(remove=("Cookie",)),))
+    rules = replace(ruled(), request_headers=(HeaderRule(remove=("Cookie",)),))
     async with start_edge(origin.url, rules=rules) as edge:
         for name in (BOB, ALICE, BOB):
             assert (await edge.get(b"/", name)).body == b"hello guest"
@@ -184,7 +184,7 @@ async def test_other_nodes_know_what_is_for_all(
 ) -> None:
     greets(origin, b"/", *lines)
     start = functools.partial(start_edge, rules=ruled(mode))
-    async with run_group(start, origin.url, count=2) as group:
+    async with run_cluster(start, origin.url, count=2) as group:
         owner, other = group.ranked(b"/")
         await owner.edge.get(b"/")
         for _ in range(3):
@@ -192,11 +192,11 @@ async def test_other_nodes_know_what_is_for_all(
         assert origin.counts[b"/"] == 1
 
 
-async def test_another_nodes_copy_for_strangers_is_not_for_who_has_signed_in(
+async def test_peers_anonymous_copy_is_not_served_to_a_session(
     start_edge: Any, origin: Any
 ) -> None:
     greets(origin, b"/", HTML)
-    async with run_group(start_edge, origin.url, count=2, default_ttl_s=300) as group:
+    async with run_cluster(start_edge, origin.url, count=2, default_ttl_s=300) as group:
         owner, other = group.ranked(b"/")
         await owner.edge.get(b"/")
         for _ in range(3):
@@ -234,11 +234,11 @@ async def test_a_cookie_in_the_key_does_not_undo_an_origins_vary_for_who_has_sig
 
 
 @pytest.mark.parametrize("word", [b"private", b"no-store"])
-async def test_a_field_that_an_edit_takes_away_still_forbids_to_store(
+async def test_header_removed_by_a_rule_still_prevents_storing(
     start_edge: Any, origin: Any, word: bytes
 ) -> None:
     greets(origin, b"/", HTML, DATED, b"Cache-Control: " + word)
-    edit = HeaderEdit(remove=("Cache-Control",))
+    edit = HeaderRule(remove=("Cache-Control",))
     rules = SiteConfig(
         hosts=("site.test",), origins=(OriginEntry("http://unused"),), response_headers=(edit,)
     )
@@ -258,7 +258,7 @@ async def test_a_cap_leaves_the_origins_word_that_all_may_share(
         assert b"hit" in (await edge.get(b"/", BOB)).cache_status
 
 
-async def test_a_page_chosen_by_cookie_stays_for_strangers_whoever_signs_in(
+async def test_anonymous_variant_survives_any_number_of_sessions(
     start_edge: Any, origin: Any
 ) -> None:
     """As in Django, only responses that read the session send `Vary: Cookie`."""
@@ -272,7 +272,7 @@ async def test_a_page_chosen_by_cookie_stays_for_strangers_whoever_signs_in(
 
 
 @pytest.mark.parametrize("word", [b"max-age=0", b"no-cache"])
-async def test_a_page_that_must_be_asked_about_is_nobody_elses_when_the_origin_is_gone(
+async def test_no_cache_response_is_not_shared_when_the_origin_is_down(
     edge: Any, origin: Any, word: bytes
 ) -> None:
     greets(origin, b"/", HTML, DATED, b"Cache-Control: " + word)
@@ -282,7 +282,7 @@ async def test_a_page_that_must_be_asked_about_is_nobody_elses_when_the_origin_i
     assert (await edge.get(b"/", ALICE)).status in (502, 504)
 
 
-async def test_what_pages_are_made_of_is_kept_although_all_visitors_have_a_session(
+async def test_subresources_are_cached_even_if_all_clients_have_sessions(
     edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/a.css", b"a{}", b"Content-Type: text/css", DATED)
@@ -293,11 +293,11 @@ async def test_what_pages_are_made_of_is_kept_although_all_visitors_have_a_sessi
         assert origin.counts[path] == count
 
 
-async def test_a_lifetime_that_the_operator_writes_into_responses_is_his_word(
+async def test_ttl_from_a_header_rule_does_not_make_a_response_public(
     start_edge: Any, origin: Any
 ) -> None:
     """A browser TTL of one minute does not make a private response shareable."""
-    edit = HeaderEdit(set=(("Cache-Control", "max-age=60"),))
+    edit = HeaderRule(set=(("Cache-Control", "max-age=60"),))
     rules = SiteConfig(
         hosts=("site.test",), origins=(OriginEntry("http://unused"),), response_headers=(edit,)
     )
@@ -315,33 +315,33 @@ async def test_a_lifetime_that_the_operator_writes_into_responses_is_his_word(
             assert (b"; hit" in replies[-1].cache_status) == bool(hits)
 
 
-async def test_a_head_of_one_person_changes_nothing_that_others_get(edge: Any, origin: Any) -> None:
+async def test_head_request_with_a_session_does_not_affect_others(edge: Any, origin: Any) -> None:
     @origin.on(b"/")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"cookie") is None:
-            await request.answer(b"all", HTML, DATED)
+            await request.respond(b"all", HTML, DATED)
         else:
             length = request.get(b"x-requested-with") or b"all"
-            await request.answer(length, HTML, DATED, b"X-User: bob", b"Link: </bob>; rel=next")
+            await request.respond(length, HTML, DATED, b"X-User: bob", b"Link: </bob>; rel=next")
 
     await edge.get(b"/")
     for lines in ((), (), (b"X-Requested-With: longer",)):
         await edge.get(b"/", BOB)
-        assert (await edge.ask(b"HEAD", b"/", BOB, *lines)).get(b"x-user") == b"bob"
+        assert (await edge.request(b"HEAD", b"/", BOB, *lines)).get(b"x-user") == b"bob"
         reply = await edge.get(b"/")
         assert (reply.body, reply.get(b"x-user"), reply.get(b"link")) == (b"all", None, None)
         assert b"; hit" in reply.cache_status
 
 
 @pytest.mark.parametrize("word", [b"private", b"no-store"])
-async def test_what_is_said_to_one_person_takes_nothing_from_others(
+async def test_private_response_does_not_evict_the_shared_one(
     start_edge: Any, origin: Any, word: bytes
 ) -> None:
     @origin.on(b"/")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         is_bob = request.get(b"cookie") is not None
         lines = [HTML, *([b"Cache-Control: " + word] if is_bob else [])]
-        await request.answer(b"bob" if is_bob else b"all", *lines)
+        await request.respond(b"bob" if is_bob else b"all", *lines)
 
     async with start_edge(origin.url, default_ttl_s=300) as edge:
         await edge.get(b"/")
@@ -349,17 +349,17 @@ async def test_what_is_said_to_one_person_takes_nothing_from_others(
         assert b"hit" in (await edge.get(b"/")).cache_status
 
 
-async def test_his_browsers_conditions_reach_the_origin_and_ours_do_not(
+async def test_session_request_forwards_only_the_clients_conditions(
     start_edge: Any, origin: Any
 ) -> None:
     """A careless origin compares the ETag of the template, not of the personalized page."""
 
     @origin.on(b"/")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"if-none-match") is not None:
-            await request.answer(b"", b'ETag: "1"', status=b"304 Not Modified")
+            await request.respond(b"", b'ETag: "1"', status=b"304 Not Modified")
         else:
-            await request.answer(request.get(b"cookie") or b"all", HTML, b'ETag: "1"')
+            await request.respond(request.get(b"cookie") or b"all", HTML, b'ETag: "1"')
 
     async with start_edge(origin.url, default_ttl_s=300) as edge:
         await edge.get(b"/")
@@ -367,19 +367,17 @@ async def test_his_browsers_conditions_reach_the_origin_and_ours_do_not(
         assert (await edge.get(b"/", BOB, b'If-None-Match: "1"')).status == 304
 
 
-async def test_nobody_joins_the_page_of_somebody_else_while_it_arrives(
-    start_edge: Any, origin: Any
-) -> None:
+async def test_private_response_is_not_joined_while_streaming(start_edge: Any, origin: Any) -> None:
     release = asyncio.Event()
 
     @origin.on(b"/")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"cookie") is None:
             await request.send(b"HTTP/1.1 200 OK\r\n" + HTML + b"\r\nContent-Length: 8\r\n\r\nstra")
             await release.wait()
             await request.send(b"nger")
         else:
-            await request.answer(b"bob's", HTML)
+            await request.respond(b"bob's", HTML)
 
     async with start_edge(origin.url, default_ttl_s=300) as edge:
         clients = [await edge.connect() for _ in range(2)]
@@ -396,39 +394,39 @@ async def test_nobody_joins_the_page_of_somebody_else_while_it_arrives(
         assert origin.counts[b"/"] == 2
 
 
-async def test_people_wait_for_one_answer_where_all_may_share_it_and_for_none_where_not(
+async def test_session_requests_collapse_only_for_public_responses(
     start_edge: Any, origin: Any, until: Any
 ) -> None:
     release = asyncio.Event()
 
     def holds(path: bytes, *lines: bytes) -> None:
         @origin.on(path)
-        async def answer(request: Any) -> None:
+        async def respond(request: Any) -> None:
             await release.wait()
-            await request.answer(request.get(b"cookie") or b"", HTML, *lines)
+            await request.respond(request.get(b"cookie") or b"", HTML, *lines)
 
     holds(b"/shared", STATED)
     holds(b"/own")
     async with start_edge(origin.url, default_ttl_s=300) as edge:
         names = [b"Cookie: session=%d" % number for number in range(20)]
-        asked = [asyncio.create_task(edge.get(b"/shared", name)) for name in names]
-        asked += [asyncio.create_task(edge.get(b"/own", name)) for name in names]
+        requested = [asyncio.create_task(edge.get(b"/shared", name)) for name in names]
+        requested += [asyncio.create_task(edge.get(b"/own", name)) for name in names]
         await until(lambda: edge.begun_count == 40)
         release.set()
-        replies = [await task for task in asked]
+        replies = [await task for task in requested]
         assert len({reply.body for reply in replies[:20]}) == origin.counts[b"/shared"] == 1
         assert [b"Cookie: " + reply.body for reply in replies[20:]] == names
 
 
-async def test_who_has_signed_in_renews_a_stale_page_for_all_as_a_stranger(
+async def test_session_request_revalidates_a_public_response_anonymously(
     edge: Any, origin: Any, until: Any
 ) -> None:
     """If the origin stops sending a TTL when the response expires, the anonymous copy stays."""
     lines = [HTML, b"Cache-Control: max-age=5, stale-while-revalidate=600", b"Age: 9"]
 
     @origin.on(b"/")
-    async def answer(request: Any) -> None:
-        await request.answer(request.get(b"cookie") or b"guest", *lines)
+    async def respond(request: Any) -> None:
+        await request.respond(request.get(b"cookie") or b"guest", *lines)
 
     await edge.get(b"/")
     lines[1:] = [DATED]

@@ -15,7 +15,7 @@ async def survives(edge: Any, origin: Any, path: bytes, *request: bytes) -> bool
     """Whether the response stored for `path` is still a hit after `request`."""
     origin.gives(path, b"stored", FRESH)
     await edge.get(path)
-    await edge.ask(*request)
+    await edge.request(*request)
     return b"hit" in (await edge.get(path)).cache_status
 
 
@@ -57,7 +57,7 @@ async def test_redirect_to_https_does_not_invalidate_the_https_copy(
         origin.gives(b"/file", b"stored", FRESH)
         await edge.get(b"/file", https)
         origin.gives(b"/file", b"", b"Location: https://site.test/file", status=b"301 X")
-        await edge.ask(b"POST", b"/file")
+        await edge.request(b"POST", b"/file")
         assert (await edge.get(b"/file", https)).body == b"stored"
 
 
@@ -67,10 +67,10 @@ async def test_post_that_returns_the_stored_etag_does_not_invalidate(
 ) -> None:
     origin.gives(b"/file", b"old", FRESH, TAG, *vary)
     await edge.get(b"/file")
-    await edge.ask(b"POST", b"/file")
+    await edge.request(b"POST", b"/file")
     assert b"hit" in (await edge.get(b"/file")).cache_status
     origin.gives(b"/file", b"new", FRESH, b'ETag: "2"', *vary)
-    await edge.ask(b"POST", b"/file")
+    await edge.request(b"POST", b"/file")
     assert (await edge.get(b"/file")).body == b"new"
 
 

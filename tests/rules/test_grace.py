@@ -31,7 +31,7 @@ def rule(mode: str = "cap", **grace: Any) -> Any:
         (b"private, max-age=10", 503),
     ],
 )
-async def test_a_stale_answer_stands_in_unless_the_origin_forbids_it(
+async def test_stale_response_is_served_unless_the_origin_forbids_it(
     start_edge: Any, origin: Any, mode: str, control: bytes, status: int
 ) -> None:
     origin.gives(b"/a", b"page", b"Cache-Control: " + control, OLD)
@@ -43,7 +43,7 @@ async def test_a_stale_answer_stands_in_unless_the_origin_forbids_it(
     assert reply.get(b"neurocache-grace") is None
 
 
-async def test_nobody_waits_for_a_page_with_s_maxage_also_after_it_was_confirmed(
+async def test_s_maxage_response_is_served_stale_after_revalidation(
     start_edge: Any, origin: Any, until: Any
 ) -> None:
     lines = (b"Cache-Control: s-maxage=10", b'ETag: "1"', OLD)
@@ -59,7 +59,7 @@ async def test_nobody_waits_for_a_page_with_s_maxage_also_after_it_was_confirmed
         ]
 
 
-async def test_a_renewal_that_meets_a_dead_application_is_not_called_refused(
+async def test_revalidation_against_a_dead_application_is_not_reported_as_rejected(
     start_edge: Any, origin: Any, until: Any
 ) -> None:
     origin.gives(b"/a", b"page", b"Cache-Control: max-age=10", OLD)
@@ -79,7 +79,7 @@ async def test_a_rule_takes_grace_away_too(start_edge: Any, origin: Any) -> None
 
 
 @pytest.mark.parametrize("person", [b"Cookie: session=1", b"Authorization: Basic YTpi"])
-async def test_what_a_person_got_for_no_time_reaches_nobody_else(
+async def test_private_response_with_zero_ttl_is_not_shared(
     start_edge: Any, origin: Any, person: bytes
 ) -> None:
     lines = (b"Cache-Control: public, max-age=0", b"Content-Type: image/png")

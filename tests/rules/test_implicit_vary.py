@@ -9,10 +9,10 @@ import pytest
 from neuro.cache import variant_key
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.proxy.explain_request import parse_question
-from tests.nodes.peer_cluster import run_group
+from neuro.proxy.explain_request import parse_explain_query
+from tests.nodes.peer_cluster import run_cluster
 from tests.prefetch.test_prefetch import GENEROUS
-from tests.proxy.test_background_requests import renew
+from tests.proxy.test_background_requests import refresh
 
 SCRIPT = (b"Accept: application/json", b"X-Requested-With: XMLHttpRequest")
 PAGE = b"Accept: text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8"
@@ -83,12 +83,12 @@ OF_FRAMEWORKS = [
 """Requests whose responses are not shared unless the origin sends `Vary`."""
 
 
-def answers_by_request(origin: Any, path: bytes = b"/", *more: bytes) -> None:
+def echo_request_headers(origin: Any, path: bytes = b"/", *more: bytes) -> None:
     """Make the origin echo the request headers without sending `Vary`."""
 
     @origin.on(path)
-    async def answer(request: Any) -> None:
-        await request.answer(describe(request.lines), b"Content-Type: text/html", FRESH, *more)
+    async def respond(request: Any) -> None:
+        await request.respond(describe(request.lines), b"Content-Type: text/html", FRESH, *more)
 
 
 def describe(lines: Any) -> bytes:
@@ -101,10 +101,10 @@ def expected(lines: tuple[bytes, ...]) -> bytes:
 
 
 @pytest.mark.parametrize("lines", [*APART, *DISGUISED], ids=lambda lines: lines[0].decode())
-async def test_another_way_of_asking_has_a_copy_of_its_own(
+async def test_each_request_type_has_its_own_variant(
     edge: Any, origin: Any, lines: tuple[bytes, ...]
 ) -> None:
-    answers_by_request(origin)
+    echo_request_headers(origin)
     ahead = b"page" if b"prefetch" in lines[0] else None
     for _ in range(3):
         assert (await edge.get(b"/", *lines)).body in (expected(lines), ahead)
@@ -113,8 +113,8 @@ async def test_another_way_of_asking_has_a_copy_of_its_own(
     assert edge.service.stats()["hits_native"] == 4
 
 
-async def test_no_way_of_asking_shapes_the_answer_to_another(edge: Any, origin: Any) -> None:
-    answers_by_request(origin)
+async def test_request_types_do_not_affect_each_other(edge: Any, origin: Any) -> None:
+    echo_request_headers(origin)
     for _ in range(2):
         for lines in APART:
             assert (await edge.get(b"/", *lines)).body == expected(lines)
@@ -123,10 +123,10 @@ async def test_no_way_of_asking_shapes_the_answer_to_another(edge: Any, origin: 
 
 
 @pytest.mark.parametrize("rules", [None, KEYED], ids=["natively", "by Python"])
-async def test_a_prefetch_may_have_what_its_visitor_would_get(
+async def test_browser_prefetch_may_use_the_navigation_response(
     start_edge: Any, origin: Any, rules: SiteConfig | None
 ) -> None:
-    answers_by_request(origin)
+    echo_request_headers(origin)
     ahead = (b"Sec-Purpose: prefetch", PAGE)
     async with start_edge(origin.url, rules=rules) as edge:
         await edge.get(b"/")
@@ -136,26 +136,26 @@ async def test_a_prefetch_may_have_what_its_visitor_would_get(
 
 
 async def test_browsers_and_tools_share_one_copy(edge: Any, origin: Any) -> None:
-    answers_by_request(origin)
+    echo_request_headers(origin)
     assert {(await edge.get(b"/", *lines)).body for lines in ALIKE} == {b"page"}
     assert origin.counts[b"/"] == 1
 
 
 async def test_an_app_cannot_put_its_part_of_a_page_into_the_cache(edge: Any, origin: Any) -> None:
     @origin.on(b"/")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         is_part = request.get(b"x-requested-with") is not None
         lines = (FRESH, b"Content-Location: /") if request.method == b"POST" else (FRESH,)
-        await request.answer(b"part" if is_part else b"page", *lines)
+        await request.respond(b"part" if is_part else b"page", *lines)
 
     app = b"X-Requested-With: a.b"
     assert (await edge.get(b"/", app)).body == b"page"
-    assert (await edge.ask(b"POST", b"/", app, body=b"x")).body == b"part"
+    assert (await edge.request(b"POST", b"/", app, body=b"x")).body == b"part"
     assert (await edge.get(b"/")).body == b"page"
 
 
 async def test_a_site_that_knows_apps_by_name_still_can(start_edge: Any, origin: Any) -> None:
-    answers_by_request(origin)
+    echo_request_headers(origin)
     key = KeyConfig(headers=("X-Requested-With",))
     rules = SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), key=key)
     async with start_edge(origin.url, rules=rules) as edge:
@@ -165,10 +165,10 @@ async def test_a_site_that_knows_apps_by_name_still_can(start_edge: Any, origin:
 
 
 async def test_feed_readers_share_one_copy(edge: Any, origin: Any) -> None:
-    answers_by_request(origin)
-    answers = {(await edge.get(b"/", line)).body for line in READERS}
-    assert len(answers) == origin.counts[b"/"] == 1
-    assert answers.pop().startswith(b"application/rss+xml,application/atom+xml,")
+    echo_request_headers(origin)
+    responses = {(await edge.get(b"/", line)).body for line in READERS}
+    assert len(responses) == origin.counts[b"/"] == 1
+    assert responses.pop().startswith(b"application/rss+xml,application/atom+xml,")
     assert edge.service.stats()["hits_native"] == len(READERS) - 1
     assert (await edge.get(b"/")).body == b"page"
     only = (await edge.get(b"/", b"Accept: application/rss+xml")).body
@@ -176,18 +176,16 @@ async def test_feed_readers_share_one_copy(edge: Any, origin: Any) -> None:
     assert b"*/*" not in only
 
 
-async def test_made_up_ways_of_asking_push_out_neither_the_page_nor_its_data(
-    edge: Any, origin: Any
-) -> None:
-    answers_by_request(origin)
+async def test_arbitrary_request_types_do_not_evict_common_variants(edge: Any, origin: Any) -> None:
+    echo_request_headers(origin)
     await edge.get(b"/")
     await edge.get(b"/", *SCRIPT)
     for number in range(40):
         await edge.get(b"/", b"Accept: application/x%d" % number)
-    asked = origin.counts[b"/"]
+    requested = origin.counts[b"/"]
     assert (await edge.get(b"/")).body == b"page"
     assert (await edge.get(b"/", *SCRIPT)).body == expected(SCRIPT)
-    assert origin.counts[b"/"] == asked == 42
+    assert origin.counts[b"/"] == requested == 42
 
 
 @pytest.mark.parametrize("line", OF_FRAMEWORKS, ids=bytes.decode)
@@ -197,42 +195,40 @@ async def test_a_part_of_a_page_is_not_taken_for_the_page(
     name = line.partition(b":")[0]
 
     @origin.on(b"/")
-    async def answer(request: Any) -> None:
-        await request.answer(b"part" if request.get(name) else b"page", FRESH)
+    async def respond(request: Any) -> None:
+        await request.respond(b"part" if request.get(name) else b"page", FRESH)
 
     assert (await edge.get(b"/", line)).body == b"part"
     assert (await edge.get(b"/")).body == b"page"
     assert b"; hit" in (await edge.get(b"/")).cache_status
 
 
-async def test_whoever_changes_a_page_means_all_answers_of_its_url(edge: Any, origin: Any) -> None:
-    answers_by_request(origin)
+async def test_unsafe_method_invalidates_all_request_types(edge: Any, origin: Any) -> None:
+    echo_request_headers(origin)
 
-    async def ask_all() -> int:
+    async def send_all() -> int:
         for lines in (APART[-1], SCRIPT, ()):
             await edge.get(b"/", *lines)
         return int(origin.counts[b"/"])
 
-    assert await ask_all() == await ask_all() == 3
-    await edge.ask(b"POST", b"/", body=b"x")
-    assert await ask_all() == 3 + 1 + 3
+    assert await send_all() == await send_all() == 3
+    await edge.request(b"POST", b"/", body=b"x")
+    assert await send_all() == 3 + 1 + 3
 
 
-async def test_the_answer_to_a_scripts_post_is_not_taken_for_the_page(
-    edge: Any, origin: Any
-) -> None:
-    answers_by_request(origin, b"/", b"Content-Location: /")
-    await edge.ask(b"POST", b"/", *SCRIPT, body=b"x")
+async def test_xhr_post_response_is_not_stored_as_the_document(edge: Any, origin: Any) -> None:
+    echo_request_headers(origin, b"/", b"Content-Location: /")
+    await edge.request(b"POST", b"/", *SCRIPT, body=b"x")
     assert (await edge.get(b"/")).body == b"page"
 
 
-async def test_a_stale_answer_is_renewed_by_the_question_that_it_answers(
+async def test_stale_variant_is_revalidated_with_its_request_type(
     edge: Any, origin: Any, until: Any
 ) -> None:
     @origin.on(b"/")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         stale = b"Cache-Control: max-age=0, stale-while-revalidate=600"
-        await request.answer(describe(request.lines), stale)
+        await request.respond(describe(request.lines), stale)
 
     await edge.get(b"/", *SCRIPT)
     assert (await edge.get(b"/", *SCRIPT)).body == expected(SCRIPT)
@@ -240,38 +236,34 @@ async def test_a_stale_answer_is_renewed_by_the_question_that_it_answers(
     assert describe(origin.requests[-1].lines) == expected(SCRIPT)
 
 
-async def test_an_answer_is_renewed_ahead_by_the_question_that_it_answers(
-    start_edge: Any, origin: Any
-) -> None:
-    answers_by_request(origin)
+async def test_refresh_ahead_uses_the_variants_request_type(start_edge: Any, origin: Any) -> None:
+    echo_request_headers(origin)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         await edge.get(b"/", *SCRIPT)
-        found = edge.service._shelf.acquire(b"http://site.test/#", None)
+        found = edge.service._storage.acquire(b"http://site.test/#", None)
         found.release()
         meta = found.stored.meta
         key = variant_key(found.stored.key, meta.nonce, meta.variants[0])
         assert key is not None
-        await renew(edge, key)
+        await refresh(edge, key)
         assert origin.counts[b"/"] == 2
         assert describe(origin.requests[-1].lines) == expected(SCRIPT)
         assert (await edge.get(b"/", *SCRIPT)).body == expected(SCRIPT)
 
 
-async def test_nodes_give_each_other_the_answer_that_was_asked_for(
-    start_edge: Any, origin: Any
-) -> None:
-    answers_by_request(origin)
-    async with run_group(start_edge, origin.url, count=2) as group:
+async def test_peers_return_the_variant_of_the_request_type(start_edge: Any, origin: Any) -> None:
+    echo_request_headers(origin)
+    async with run_cluster(start_edge, origin.url, count=2) as group:
         for node in group.ranked(b"/") * 2:
             assert (await node.edge.get(b"/", *SCRIPT)).body == expected(SCRIPT)
             assert (await node.edge.get(b"/")).body == b"page"
         assert origin.counts[b"/"] == 2
 
 
-async def test_nodes_give_each_other_the_answer_to_a_prefetch(start_edge: Any, origin: Any) -> None:
-    answers_by_request(origin)
+async def test_peers_share_browser_prefetch_responses(start_edge: Any, origin: Any) -> None:
+    echo_request_headers(origin)
     ahead = (b"Sec-Purpose: prefetch", PAGE)
-    async with run_group(start_edge, origin.url, count=2) as group:
+    async with run_cluster(start_edge, origin.url, count=2) as group:
         key = b"http://site.test/#"
         owner, other = sorted(
             group.members.values(), key=lambda node: not node.sources.is_owner(key)
@@ -283,22 +275,22 @@ async def test_nodes_give_each_other_the_answer_to_a_prefetch(start_edge: Any, o
         assert origin.counts[b"/"] == 2
 
 
-async def test_a_site_whose_answers_are_all_alike_keeps_one(start_edge: Any, origin: Any) -> None:
-    answers_by_request(origin)
+async def test_disabling_implicit_vary_stores_one_variant(start_edge: Any, origin: Any) -> None:
+    echo_request_headers(origin)
     key = KeyConfig(ignored_headers=("accept", "Content-Type", "X-Requested-With", "Sec-*"))
     rules = SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), key=key)
     async with start_edge(origin.url, rules=rules) as edge:
         assert {(await edge.get(b"/", *lines)).body for lines in [(), *APART]} == {b"page"}
 
 
-async def test_explain_names_the_way_of_asking(edge: Any, origin: Any) -> None:
-    answers_by_request(origin)
+async def test_explain_reports_the_request_type(edge: Any, origin: Any) -> None:
+    echo_request_headers(origin)
     fields = [line.decode().split(": ", 1) for line in SCRIPT]
-    question = parse_question({"url": "http://site.test/", "headers": fields})
+    query = parse_explain_query({"url": "http://site.test/", "headers": fields})
     await edge.get(b"/")
-    assert edge.service.explainer.explain(question)["decision"]["cache_status"] == "MISS"
+    assert edge.service.explainer.explain(query)["decision"]["cache_status"] == "MISS"
     await edge.get(b"/", *SCRIPT)
-    told = edge.service.explainer.explain(question)
+    told = edge.service.explainer.explain(query)
     assert told["decision"]["cache_status"] == "HIT"
     assert told["key"]["has_implicit_vary"]
     assert {"name": "accept", "value": "application/json", "because": "implicit Vary"} in (

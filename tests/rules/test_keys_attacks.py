@@ -7,23 +7,23 @@ import itertools
 import pytest
 
 from tests.nodes.attack_target import FRESH, HOST, LOCAL, Target
-from tests.nodes.recording_origin import RecordedRequest, whole
+from tests.nodes.recording_origin import RecordedRequest, build_response
 
 
 def echo_everything(request: RecordedRequest) -> None:
     """Send a cacheable response that identifies the request."""
     host = request.get(b"X-Forwarded-Host") or b""
-    request.send(whole(host + b" " + request.target, FRESH))
+    request.send(build_response(host + b" " + request.target, FRESH))
 
 
 def host(name: bytes) -> bytes:
     return b"Host: " + name + b"\r\n"
 
 
-def test_hosts_and_queries_never_share_an_answer(target: Target) -> None:
+def test_different_hosts_and_queries_never_share_a_response(target: Target) -> None:
     """Scenario 13 (CVE-2026-2836)."""
     path = target.fresh_path("key")
-    target.origin.answers[path] = echo_everything
+    target.origin.responses[path] = echo_everything
     names = (b"a.test", b"b.test", b"a.test:81")
     for name, query in itertools.product(names, (b"", b"?", b"?a=1", b"?a=2")):
         for _ in range(2):
@@ -59,9 +59,9 @@ def test_get_with_a_body_neither_stores_nor_uses_a_hit_of_others(
     """Scenario 15: fat GET."""
     path = target.fresh_path("fat")
     body = b"evil" if b"Length" in framing else b"4\r\nevil\r\n0\r\n\r\n"
-    target.origin.answers[path] = whole(b"made for evil", FRESH)
-    target.ask(b"GET " + path + b" HTTP/1.1\r\n" + HOST + framing + b"\r\n\r\n" + body)
-    target.origin.answers[path] = whole(b"page", FRESH)
+    target.origin.responses[path] = build_response(b"made for evil", FRESH)
+    target.send_raw(b"GET " + path + b" HTTP/1.1\r\n" + HOST + framing + b"\r\n\r\n" + body)
+    target.origin.responses[path] = build_response(b"page", FRESH)
     assert target.get(path).body == b"page"
 
 
@@ -80,7 +80,7 @@ def test_get_with_a_body_neither_stores_nor_uses_a_hit_of_others(
 def test_query_reaches_the_origin_as_it_stands_in_the_key(target: Target, query: bytes) -> None:
     """Scenario 16: nothing is split, sorted or dropped on one side only."""
     path = b"/query"
-    target.origin.answers[path] = echo_everything
+    target.origin.responses[path] = echo_everything
     assert target.get(path + b"?" + query).body == b"site.test " + path + b"?" + query
     assert target.get(path + b"?" + query).body == b"site.test " + path + b"?" + query
 
@@ -135,7 +135,7 @@ def test_object_api_and_site_never_share_a_key(target: Target) -> None:
     target.origin.default, usual = echo_everything, target.origin.default
     try:
         put = b"PUT /cache/shared HTTP/1.1\r\n" + LOCAL + b"Content-Length: 6\r\n\r\nobject"
-        assert target.ask(put).status in (201, 204)
+        assert target.send_raw(put).status in (201, 204)
         for path in (
             b"/%63ache/shared",
             b"/cache%2fshared",
@@ -152,7 +152,7 @@ def test_object_api_and_site_never_share_a_key(target: Target) -> None:
 def test_flood_of_variants_is_bounded_and_the_node_goes_on(target: Target) -> None:
     """Scenario 19."""
     path = target.fresh_path("vary")
-    target.origin.answers[path] = whole(b"variant" * 100, FRESH, b"Vary: Accept")
+    target.origin.responses[path] = build_response(b"variant" * 100, FRESH, b"Vary: Accept")
     _, before = target.node.get_json("/api/v1/status")
     client = target.client()
     for number in range(1500):
@@ -181,10 +181,10 @@ def test_flood_of_variants_is_bounded_and_the_node_goes_on(target: Target) -> No
         b"site.test:080",
     ],
 )
-def test_spellings_of_one_host_share_an_answer(target: Target, name: bytes) -> None:
+def test_spellings_of_one_host_share_a_response(target: Target, name: bytes) -> None:
     """Scenario 20."""
     path = target.fresh_path("host")
-    target.origin.answers[path] = echo_everything
+    target.origin.responses[path] = echo_everything
     target.get(path)
     assert target.get(path, host=host(name)).body == b"site.test " + path
     assert target.origin.count(path) == 1
@@ -193,7 +193,7 @@ def test_spellings_of_one_host_share_an_answer(target: Target, name: bytes) -> N
 def test_absolute_form_is_the_same_resource_whatever_host_says(target: Target) -> None:
     """Scenario 20. Source: RFC 9112 section 3.2.2."""
     path = target.fresh_path("absolute")
-    target.origin.answers[path] = echo_everything
+    target.origin.responses[path] = echo_everything
     target.get(path)
     for prefix in (b"http://site.test", b"HTTP://SITE.TEST:80", b"http://site.test."):
         for name in (b"site.test", b"other.test"):
@@ -203,7 +203,7 @@ def test_absolute_form_is_the_same_resource_whatever_host_says(target: Target) -
         assert target.get(b"http://" + name + path).body == name + b" " + path
     assert target.origin.count(path) == 3
     for prefix in (b"https://site.test", b"http://u@site.test"):
-        target.assert_refused(b"GET " + prefix + path + b" HTTP/1.1\r\n" + HOST + b"\r\n", 400)
+        target.assert_rejected(b"GET " + prefix + path + b" HTTP/1.1\r\n" + HOST + b"\r\n", 400)
 
 
 @pytest.mark.parametrize(
@@ -224,6 +224,6 @@ def test_absolute_form_is_the_same_resource_whatever_host_says(target: Target) -
         b"::1",
     ],
 )
-def test_doubtful_host_is_refused(target: Target, name: bytes) -> None:
+def test_doubtful_host_is_rejected(target: Target, name: bytes) -> None:
     """Scenario 20. Source: RFC 9112 section 3.2."""
-    target.assert_refused(b"GET /a HTTP/1.1\r\n" + host(name) + b"\r\n", 400)
+    target.assert_rejected(b"GET /a HTTP/1.1\r\n" + host(name) + b"\r\n", 400)

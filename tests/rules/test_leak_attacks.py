@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 import pytest
 
 from tests.nodes.attack_target import FRESH, HOST, Target
-from tests.nodes.recording_origin import whole
+from tests.nodes.recording_origin import build_response
 
 Start = Callable[..., AbstractContextManager[Target]]
 
@@ -26,7 +26,7 @@ DEBUG_FIELDS = (
 def test_no_client_is_told_the_key(target: Target) -> None:
     """Scenario 21: no client is trusted, so none gets `key`, whatever headers it sends."""
     path = target.fresh_path("key")
-    target.origin.answers[path] = whole(b"page", FRESH)
+    target.origin.responses[path] = build_response(b"page", FRESH)
     for lines in ((), *((line,) for line in DEBUG_FIELDS)):
         response = target.get(path, *lines)
         status = response.get(b"Cache-Status") or b""
@@ -54,7 +54,7 @@ def test_type_that_the_path_does_not_promise_is_not_stored_where_told_so(
         for number, (tail, media_type, is_stored) in enumerate(PROMISES):
             path = b"/account/%d%b" % (number, tail)
             lines = (FRESH, b"Content-Type: " + media_type) if media_type else (FRESH,)
-            target.origin.answers[path.partition(b"?")[0]] = whole(b"page", *lines)
+            target.origin.responses[path.partition(b"?")[0]] = build_response(b"page", *lines)
             for _ in range(2):
                 assert target.get(path).body == b"page"
             assert target.origin.count(path) == (1 if is_stored else 2), (tail, media_type)
@@ -64,9 +64,9 @@ def test_type_that_the_path_does_not_promise_is_not_stored_where_told_so(
 def test_group_name_is_never_a_pattern(target: Target, name: bytes) -> None:
     """Scenario 35, for cache groups: exactly the named group goes."""
     stays, goes, change = (target.fresh_path(word) for word in ("stays", "goes", "change"))
-    target.origin.answers[stays] = whole(b"1", FRESH, b'Cache-Groups: "abc"')
-    target.origin.answers[goes] = whole(b"2", FRESH, b'Cache-Groups: "%b"' % name)
-    target.origin.answers[change] = whole(b"3", b'Cache-Group-Invalidation: "%b"' % name)
+    target.origin.responses[stays] = build_response(b"1", FRESH, b'Cache-Groups: "abc"')
+    target.origin.responses[goes] = build_response(b"2", FRESH, b'Cache-Groups: "%b"' % name)
+    target.origin.responses[change] = build_response(b"3", b'Cache-Group-Invalidation: "%b"' % name)
     target.get(stays)
     target.get(goes)
     target.get(change, b"Content-Length: 0", method=b"POST")
@@ -92,19 +92,19 @@ def test_public_port_speaks_neither_raft_nor_the_client_protocol(
         socket.create_connection(("127.0.0.1", target.node.edge.port), timeout=20) as connection,
     ):
         connection.sendall(data + b"\r\n\r\n")
-        answer = b""
+        response = b""
         while received := connection.recv(4096):
-            answer += received
-        assert answer == b"" or answer.startswith((b"HTTP/1.1 400 ", b"\x15\x03"))
+            response += received
+        assert response == b"" or response.startswith((b"HTTP/1.1 400 ", b"\x15\x03"))
 
 
 def test_encoded_body_is_never_decoded(target: Target) -> None:
     """Scenario 42: 32 MiB of zeros travel and are stored as the 32 KiB that came."""
     path = target.fresh_path("bomb")
     packed = gzip.compress(bytes(32 << 20), mtime=0)
-    target.origin.answers[path] = whole(packed, FRESH, b"Content-Encoding: gzip")
+    target.origin.responses[path] = build_response(packed, FRESH, b"Content-Encoding: gzip")
     for _ in range(2):
-        response = target.ask(
+        response = target.send_raw(
             b"GET " + path + b" HTTP/1.1\r\n" + HOST + b"Accept-Encoding: gzip\r\n\r\n"
         )
         assert response.body == packed

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from neuro.cache.purge_rule import PurgeInvalid
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.purge.request import parse_document, parse_method
 from tests.rules.site_toml import read_site
 
@@ -19,7 +19,7 @@ ENGINE_AND_PYTHON = pytest.mark.parametrize("check_every", [1, 0], ids=["engine"
 def echo(origin: Any, name: bytes, *lines: bytes) -> None:
     @origin.on(b"/")
     async def respond(request: Any) -> None:
-        await request.answer(request.get(name) or b"none", *lines)
+        await request.respond(request.get(name) or b"none", *lines)
 
 
 @pytest.mark.parametrize("pattern", ["cart_*", "*_id", "c*t_*", "*", "cart.*"])
@@ -78,7 +78,7 @@ async def test_request_header_pattern_is_removed(
         for user in (b"admin", b"root"):
             assert (await edge.get(b"/", b"X-Internal-User: " + user)).body == b"none"
         assert origin.counts[b"/"] == 1
-        assert (await edge.ask(b"POST", b"/", b"X-Internal-User: admin")).body == b"none"
+        assert (await edge.request(b"POST", b"/", b"X-Internal-User: admin")).body == b"none"
     assert all(request.get(b"host") for request in origin.requests)
 
 
@@ -108,7 +108,7 @@ async def test_cors_patterns_are_expanded_in_a_preflight(start_edge: Any, origin
         'methods = ["*"]\nheaders = ["Content-Type", "X-App-*"]'
     )
     async with start_edge(origin.url, rules=rules) as edge:
-        response = await edge.ask(
+        response = await edge.request(
             b"OPTIONS",
             b"/",
             b"Origin: https://a.test",
@@ -166,7 +166,7 @@ def test_purge_with_a_trailing_star_selects_the_prefix(member: str, ending: str)
     url = "http://a.test/blog/" + ending
     expected = parse_document({"prefixes": ["http://a.test/blog/"]})
     assert parse_document({member: [url]}) == expected
-    assert parse_method(url, Fields([(b"NeuroCache-Purge", b"prefix")])) == expected
+    assert parse_method(url, Headers([(b"NeuroCache-Purge", b"prefix")])) == expected
 
 
 @pytest.mark.parametrize(
@@ -191,7 +191,7 @@ def test_purge_method_with_any_other_star_is_rejected() -> None:
     tag = [(b"NeuroCache-Purge", b"tag"), (b"Surrogate-Key", b"product-*")]
     for url, lines in (("http://a.test/*.css", []), ("http://a.test/", tag)):
         with pytest.raises(PurgeInvalid):
-            parse_method(url, Fields(lines))
+            parse_method(url, Headers(lines))
 
 
 @pytest.mark.parametrize(

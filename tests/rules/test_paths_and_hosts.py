@@ -15,7 +15,7 @@ from neuro.http.dot_segments import remove_dot_segments
 from neuro.rules.signed_urls import sign
 from tests.nodes.attack_target import Target, is_hit
 from tests.nodes.node_process import DEADLINE_S, request, served
-from tests.nodes.peer_cluster import run_group
+from tests.nodes.peer_cluster import run_cluster
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin
 
 if TYPE_CHECKING:
@@ -216,7 +216,9 @@ def test_html_under_a_static_file_name_is_not_stored(node: Target, site: str) ->
         assert is_hit(responses[1]) == (suffix == b"html"), suffix
 
 
-def test_the_object_api_answers_only_on_listed_hosts_and_hosts_without_a_site(node: Target) -> None:
+def test_the_object_api_responses_only_on_listed_hosts_and_hosts_without_a_site(
+    node: Target,
+) -> None:
     put = request(node.node.edge, "PUT", "/cache/a", b"object", authorize(node))
     assert put[0] == 201
     for _ in range(2):
@@ -230,7 +232,7 @@ def test_the_object_api_answers_only_on_listed_hosts_and_hosts_without_a_site(no
 
 async def test_peers_share_a_site_path_below_cache(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/cache/a", b"page", b"Cache-Control: max-age=600")
-    async with run_group(start_edge, origin.url, object_api=ObjectApiSettings()) as group:
+    async with run_cluster(start_edge, origin.url, object_api=ObjectApiSettings()) as group:
         for member in group.members.values():
             assert (await member.edge.get(b"/cache/a")).body == b"page"
     assert [seen.target for seen in origin.requests] == [b"/cache/a"]

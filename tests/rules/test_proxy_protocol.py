@@ -55,7 +55,7 @@ listen secure
 """
 
 
-class Teller(BaseHTTPRequestHandler):
+class EchoClientHandler(BaseHTTPRequestHandler):
     """Origin handler that echoes the forwarded client information."""
 
     protocol_version = "HTTP/1.1"
@@ -74,7 +74,7 @@ class Teller(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def origin_port() -> Iterator[int]:
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Teller)
+    server = ThreadingHTTPServer(("127.0.0.1", 0), EchoClientHandler)
     server.daemon_threads = True
     thread = threading.Thread(target=server.serve_forever, args=(0.02,))
     thread.start()

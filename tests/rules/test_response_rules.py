@@ -35,7 +35,7 @@ async def run(start_edge: Any, origin: Any, request: Any) -> AsyncIterator[Calla
     yield lambda text: start_edge(origin.url, rules=read_site(text), check_every=request.param)
 
 
-async def test_lifetime_is_not_set_on_errors_or_temporary_redirects(run: Any, origin: Any) -> None:
+async def test_ttl_is_not_set_on_errors_or_temporary_redirects(run: Any, origin: Any) -> None:
     async with run(SET_YEAR) as edge:
         for status in (302, 303, 307, 400, 403, 404, 410, 429, 500, 502, 503):
             path = b"/%d" % status
@@ -50,7 +50,7 @@ async def test_lifetime_is_not_set_on_errors_or_temporary_redirects(run: Any, or
             assert origin.counts[path] == 2
 
 
-async def test_lifetime_is_not_set_on_personal_responses(run: Any, origin: Any) -> None:
+async def test_ttl_is_not_set_on_personal_responses(run: Any, origin: Any) -> None:
     cases = [
         (b"GET", (), b"Cache-Control: private"),
         (b"GET", (), b"Cache-Control: no-store"),
@@ -63,7 +63,7 @@ async def test_lifetime_is_not_set_on_personal_responses(run: Any, origin: Any) 
     async with run(SET_YEAR) as edge:
         for number, (method, sent, line) in enumerate(cases):
             origin.gives(b"/%d" % number, b"mine", HTML, line, b"Pragma: no-cache")
-            response = await edge.ask(method, b"/%d" % number, *sent)
+            response = await edge.request(method, b"/%d" % number, *sent)
             expected = line.partition(b"Cache-Control: ")[2] or None
             assert [response.get(name) for name in CACHING] == [expected, None, None], number
             assert response.get(b"pragma") == b"no-cache"
@@ -71,7 +71,7 @@ async def test_lifetime_is_not_set_on_personal_responses(run: Any, origin: Any) 
         assert (await edge.get(b"/a.css", b"Cookie: session=1")).get(b"cache-control") == YEAR
 
 
-async def test_lifetime_is_set_if_a_custom_header_is_keyed(run: Any, origin: Any) -> None:
+async def test_ttl_is_set_if_a_custom_header_is_keyed(run: Any, origin: Any) -> None:
     origin.gives(b"/", b"", HTML, b"Vary: X-Currency")
     async with run('key.headers = ["X-Tenant"]' + SET_YEAR) as edge:
         response = await edge.get(b"/", b"X-Currency: EUR", b"X-Tenant: 1")
@@ -98,7 +98,7 @@ async def test_restrictions_are_not_removed_from_errors_or_private_responses(
 
 
 @pytest.mark.parametrize("value", ["no-store", "max-age=60"])
-async def test_rule_that_shortens_a_lifetime_applies_to_errors(
+async def test_rule_that_shortens_a_ttl_applies_to_errors(
     run: Any, origin: Any, value: str
 ) -> None:
     origin.gives(b"/", b"", FRESH, status=b"404 X")
@@ -158,7 +158,7 @@ async def test_stale_if_error_does_not_strip_the_cookie_of_a_login(run: Any, ori
             assert (await edge.get(b"/")).get(b"set-cookie") == b"session=1"
 
 
-async def test_cookie_that_is_kept_does_not_get_a_public_lifetime(run: Any, origin: Any) -> None:
+async def test_cookie_that_is_kept_does_not_get_a_public_ttl(run: Any, origin: Any) -> None:
     origin.gives(b"/", b"", COOKIE)
     async with run(STRIP + SET_YEAR) as edge:
         own = await edge.get(b"/", b"X-Unkeyed: 1")
@@ -191,7 +191,7 @@ async def test_collapsed_requests_each_get_their_own_cookie(
     async def respond(request: Any) -> None:
         await release.wait()
         cookie = b"Set-Cookie: " + request.get(b"user-agent")
-        await request.answer(b"", cookie, b"Cache-Control: private")
+        await request.respond(b"", cookie, b"Cache-Control: private")
 
     names = [b"user=%d" % number for number in range(4)]
     async with run(STRIP) as edge:

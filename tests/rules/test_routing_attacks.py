@@ -11,7 +11,7 @@ import pytest
 
 from tests.nodes.attack_target import FRESH, HOST, Target
 from tests.nodes.node_process import request, served
-from tests.nodes.recording_origin import whole
+from tests.nodes.recording_origin import build_response
 from tests.ports import reserve_port
 
 OURS = [
@@ -25,7 +25,7 @@ def test_connection_cannot_drop_what_identifies_and_protects(target: Target) -> 
     path = target.fresh_path("hop")
     lines = [b"Connection: " + b", ".join(OURS), b"Authorization: Bearer x", b"Cookie: a=b"]
     lines += [b"Cache-Control: max-age=0", b"Origin: http://site.test", b"X-Private: 1"]
-    target.ask(
+    target.send_raw(
         b"POST " + path + b" HTTP/1.1\r\n" + HOST + b"\r\n".join(lines)
         + b"\r\nConnection: X-Private\r\nContent-Length: 2\r\n\r\nhi"
     )  # fmt: skip
@@ -42,11 +42,11 @@ def test_connection_of_the_origin_cannot_drop_the_caching_rules(target: Target) 
     for line in (b"Cache-Control: private", b"Set-Cookie: a=b"):
         path = target.fresh_path("hop")
         name = line.partition(b":")[0]
-        target.origin.answers[path] = whole(
+        target.origin.responses[path] = build_response(
             b"one", line, b"Expires: Tue, 01 Jan 2126 00:00:00 GMT", b"Connection: " + name
         )
         assert target.get(path).get(name) is not None
-        target.origin.answers[path] = whole(b"two", line)
+        target.origin.responses[path] = build_response(b"two", line)
         assert target.get(path).body == b"two"
 
 
@@ -68,8 +68,8 @@ def test_origin_is_never_chosen_by_a_request(target: Target) -> None:
         for name in (address, mapped, b"169.254.169.254", b"metadata.google.internal"):
             assert target.get(path, host=b"Host: " + name + b"\r\n").body == b"origin: " + path
             for other in (b"Host: " + name + b"\r\n", HOST):
-                answer = target.get(b"http://" + name + path, host=other)
-                assert answer.body == b"origin: " + path
+                response = target.get(b"http://" + name + path, host=other)
+                assert response.body == b"origin: " + path
         for line in (
             b"X-Forwarded-Host: ",
             b"X-Host: ",
@@ -78,7 +78,7 @@ def test_origin_is_never_chosen_by_a_request(target: Target) -> None:
         ):
             assert target.get(path, line + address).body == b"origin: " + path
         for bad in (b"CONNECT " + address, b"GET file:///etc/passwd"):
-            target.assert_refused(bad + b" HTTP/1.1\r\n" + HOST + b"\r\n", 400, 501)
+            target.assert_rejected(bad + b" HTTP/1.1\r\n" + HOST + b"\r\n", 400, 501)
         # `Host` is forwarded to the origin but does not select it.
         assert target.origin.requests[-1].get(b"Host") == b"site.test"
         with pytest.raises(TimeoutError):
@@ -96,7 +96,7 @@ def test_redirect_of_the_origin_goes_to_the_client(target: Target) -> None:
             b"//[::ffff:127.0.0.1]/",
         ):
             path = target.fresh_path("redirect")
-            target.origin.answers[path] = whole(
+            target.origin.responses[path] = build_response(
                 b"", b"Location: " + place, FRESH, status=b"302 Found"
             )
             response = target.get(path)

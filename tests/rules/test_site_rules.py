@@ -22,7 +22,7 @@ from neuro.config.sites.rules import (
     CompressionConfig,
     CorsConfig,
     ErrorPage,
-    HeaderEdit,
+    HeaderRule,
     LimitsConfig,
     RedirectRule,
     RewriteRule,
@@ -90,7 +90,7 @@ async def test_only_the_start_of_a_user_agent_decides_the_device_class(
 ) -> None:
     @origin.on(b"/a")
     async def respond(request: Any) -> None:
-        await request.answer(request.get(b"x-device-class"), b"Cache-Control: no-store")
+        await request.respond(request.get(b"x-device-class"), b"Cache-Control: no-store")
 
     async with start_edge(origin.url, rules=site(key=KeyConfig(device=True))) as edge:
         for agent, device in (
@@ -102,16 +102,16 @@ async def test_only_the_start_of_a_user_agent_decides_the_device_class(
             assert (await edge.get(b"/a", b"User-Agent: " + agent)).body == device
 
 
-async def test_key_headers_cookies_and_device_keep_answers_apart(
+async def test_key_headers_cookies_and_device_separate_responses(
     start_edge: Any, origin: Any
 ) -> None:
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         words = [
             request.get(name) or b"-" for name in (b"x-currency", b"cookie", b"x-device-class")
         ]
         assert not [name for name, _ in request.lines if b"neurocache" in name.lower()]
-        await request.answer(b" ".join(words), FRESH)
+        await request.respond(b" ".join(words), FRESH)
 
     key = KeyConfig(headers=("X-Currency",), cookies=("lang",), device=True)
     async with start_edge(origin.url, rules=site(key=key)) as edge:
@@ -191,7 +191,7 @@ async def reload_site(edge: Any, rules: SiteConfig) -> None:
         (TtlRule(ttl_ms=60_000, status=(StatusRange(400, 499),)), [], 400, False),
     ],
 )
-async def test_lifetime_rules(
+async def test_ttl_rules(
     start_edge: Any, origin: Any, rule: TtlRule, lines: list[bytes], status: int, is_hit: bool
 ) -> None:
     origin.gives(b"/a/x", b"body", *lines, status=b"%d x" % status)
@@ -212,7 +212,7 @@ async def test_no_spelling_of_a_private_path_becomes_a_stylesheet(
     for path in paths:
         origin.gives(path, b"private", TEXT)
     origin.gives(b"/site.css", b"a{}", b"Content-Type: text/css")
-    edit = HeaderEdit(path=("*.css",), set=(("Cache-Control", "public, max-age=60"),))
+    edit = HeaderRule(path=("*.css",), set=(("Cache-Control", "public, max-age=60"),))
     async with start_edge(origin.url, rules=site(response_headers=(edit,))) as edge:
         for path in paths[1:]:
             for _ in range(2):
@@ -232,10 +232,10 @@ async def test_no_spelling_of_a_private_path_becomes_a_stylesheet(
 async def test_headers_are_edited_both_ways_and_stored_so(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a", b"x", FRESH, b"Server: secret/1", b"X-Old: 1")
     rules = site(
-        request_headers=(HeaderEdit(remove=("X-Debug",), set=(("X-Real-IP", "edge"),)),),
+        request_headers=(HeaderRule(remove=("X-Debug",), set=(("X-Real-IP", "edge"),)),),
         response_headers=(
-            HeaderEdit(remove=("Server",), set=(("X-Old", "2"),)),
-            HeaderEdit(path=("/b",), set=(("X-B", "1"),)),
+            HeaderRule(remove=("Server",), set=(("X-Old", "2"),)),
+            HeaderRule(path=("/b",), set=(("X-B", "1"),)),
         ),
         x_cache=True,
     )
@@ -288,7 +288,7 @@ async def test_redirects_come_before_what_is_stored(start_edge: Any, origin: Any
             assert (await edge.get(path)).get(b"location") == location
 
 
-async def test_bypasses_hold_for_every_spelling_of_a_path(start_edge: Any, origin: Any) -> None:
+async def test_bypasses_hold_forevery_spelling_of_a_path(start_edge: Any, origin: Any) -> None:
     paths = (b"/account/a", b"/%61ccount/a", b"//account/a", b"/x/../account/a", b"/account;v/a")
     for path in paths:
         origin.gives(path, b"x", FRESH)
@@ -307,7 +307,7 @@ async def test_bypasses_hold_for_every_spelling_of_a_path(start_edge: Any, origi
         assert b"hit" in (await edge.get(b"/free", b"Cookie: a=1")).cache_status
 
 
-async def test_set_cookie_is_refused_or_stripped(start_edge: Any, origin: Any) -> None:
+async def test_set_cookie_is_rejected_or_stripped(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a", b"x", FRESH, b"Set-Cookie: id=1")
     for policy, is_hit in (("no-store", False), ("strip", True)):
         rules = site(cache=SiteCacheConfig(set_cookie=policy))
@@ -332,7 +332,7 @@ def decode(reply: Any) -> bytes:
     return bytes(reply.body)
 
 
-async def test_each_coding_becomes_a_stored_variant(start_edge: Any, origin: Any) -> None:
+async def test_each_encoding_becomes_a_stored_variant(start_edge: Any, origin: Any) -> None:
     body = b"all work and no play " * 5_000
     origin.gives(b"/a", body, FRESH, TEXT, b'ETag: "1"')
     rules = site(compression=CompressionConfig(encodings=("zstd", "br", "gzip")))
@@ -380,17 +380,17 @@ async def test_what_must_not_be_compressed_is_left_alone(
         assert reply.get(b"content-length") == b"%d" % len(body)
 
 
-async def test_a_compressed_variant_is_renewed_by_a_304(start_edge: Any, origin: Any) -> None:
+async def test_compressed_variant_is_revalidated_by_a_304(start_edge: Any, origin: Any) -> None:
     body = b"all work " * 5_000
 
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"if-none-match") is not None:
             assert request.get(b"if-none-match") == b'W/"1"'
             line = b'HTTP/1.1 304 Not Modified\r\nETag: "1"\r\nCache-Control: max-age=600\r\n\r\n'
             await request.send(line)
         else:
-            await request.answer(body, b"Cache-Control: max-age=0", TEXT, b'ETag: "1"')
+            await request.respond(body, b"Cache-Control: max-age=0", TEXT, b'ETag: "1"')
 
     rules = site(compression=CompressionConfig(encodings=("gzip",)))
     async with start_edge(origin.url, rules=rules) as edge:
@@ -405,7 +405,7 @@ async def test_a_body_that_breaks_off_is_cut_when_compressed_too(
     start_edge: Any, origin: Any
 ) -> None:
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await request.send(
             b"HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nCache-Control: max-age=60\r\n"
             b"Content-Length: 100000\r\n\r\n" + b"x" * 50_000
@@ -463,9 +463,9 @@ async def test_requests_in_flight_of_a_client_are_bounded_and_given_back(
     go_on = asyncio.Event()
 
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await go_on.wait()
-        await request.answer(b"x")
+        await request.respond(b"x")
 
     rules = site(limits=LimitsConfig(client_in_flight_max=2))
     async with start_edge(origin.url, rules=rules) as edge:
@@ -530,7 +530,7 @@ async def test_only_a_valid_signature_opens_a_signed_path(
     }
 
 
-async def test_cors_fields_fit_the_asking_origin(start_edge: Any, origin: Any) -> None:
+async def test_cors_headers_match_the_requesting_origin(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a", b"x", FRESH, b"Access-Control-Allow-Origin: https://wrong.test")
     cors = CorsConfig(
         origins=("https://a.test", "https://b.test"), headers=("X-Own",), credentials=True
@@ -548,8 +548,8 @@ async def test_cors_fields_fit_the_asking_origin(start_edge: Any, origin: Any) -
                 assert reply.get(allow) == allowed
                 assert reply.get(b"vary") == b"Origin"
         assert (await edge.get(b"/a")).get(allow) is None
-        asks = (b"Origin: https://a.test", b"Access-Control-Request-Method: PUT")
-        preflight = await edge.ask(b"OPTIONS", b"/a", *asks)
+        requests = (b"Origin: https://a.test", b"Access-Control-Request-Method: PUT")
+        preflight = await edge.request(b"OPTIONS", b"/a", *requests)
         assert preflight.status == 204
         assert preflight.get(b"access-control-allow-methods") == b"GET, HEAD, POST"
         assert preflight.get(b"access-control-allow-headers") == b"X-Own"
@@ -565,7 +565,7 @@ async def test_error_pages_stand_for_our_errors_and_for_the_origins(
     origin.gives(b"/gone", b"nginx", TEXT, b'ETag: "1"', status=b"404 x")
 
     @origin.on(b"/dead")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         request.cut()
 
     pages = (

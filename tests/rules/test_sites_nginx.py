@@ -68,7 +68,7 @@ class Shop:
         command = [str(find_program("nginx")), "-e", str(self.folder / "error.log")]
         command += ["-c", str(self.folder / "conf"), "-p", str(self.folder)]
         self.nginx = subprocess.Popen(command, stderr=subprocess.DEVNULL)
-        wait_until(self._answers, "nginx")
+        wait_until(self._responses, "nginx")
 
     def stop_nginx(self) -> None:
         if self.nginx is not None:
@@ -76,7 +76,7 @@ class Shop:
             self.nginx.wait(10)
             self.nginx = None
 
-    def _answers(self) -> bool:
+    def _responses(self) -> bool:
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), 1):
             return True
         return False
@@ -95,7 +95,7 @@ class Shop:
             fields[name.lower()] = value
         return int(first.split(" ")[1]), fields, body.decode("latin-1")
 
-    def asked(self) -> list[str]:
+    def read_requests(self) -> list[str]:
         """Return the requests that reached nginx."""
         return read_nginx_log(self.folder / "origin.log", self.port)
 
@@ -149,21 +149,21 @@ def test_tracking_parameters_and_order_do_not_count(shop: Shop) -> None:
     for query in ("a=2&b=1", "utm_source=x&a=2&b=1", "b=1&session=9&a=2&gclid="):
         _, fields, _ = shop.curl(f"{SHOP}/page.html?{query}")
         assert fields["x-cache"] == "HIT"
-    assert [line for line in shop.asked() if "/page.html?" in line] == [
+    assert [line for line in shop.read_requests() if "/page.html?" in line] == [
         "GET shop.example.org /page.html?a=2&b=1 - https"
     ]
 
 
-def test_wildcard_hosts_belong_to_the_site_and_unknown_ones_to_nobody(shop: Shop) -> None:
+def test_wildcard_hosts_match_the_site_and_unknown_hosts_do_not(shop: Shop) -> None:
     status, fields, _ = shop.curl("http://eu.shop.example.org/page.html")
     assert (status, fields["x-cache"]) == (200, "MISS")
-    assert "GET eu.shop.example.org /page.html - https" in shop.asked()
+    assert "GET eu.shop.example.org /page.html - https" in shop.read_requests()
     for host in ("example.org", "shop.example.org.evil.test", "xshop.example.org"):
         assert shop.curl(f"http://{host}/page.html")[0] == 404
 
 
 @pytest.mark.parametrize("coding", ["zstd", "br", "gzip"])
-def test_pages_are_compressed_once_for_each_coding(shop: Shop, coding: str) -> None:
+def test_pages_are_compressed_once_for_each_encoding(shop: Shop, coding: str) -> None:
     url = f"{SHOP}/page.html?compressed"
     words = ("-H", f"Accept-Encoding: {coding}")
     for word in ("MISS", "HIT"):
@@ -179,7 +179,7 @@ def test_pages_are_compressed_once_for_each_coding(shop: Shop, coding: str) -> N
         assert shop.curl(url, *words, "--compressed")[2] == FILES["page.html"]
 
 
-def test_headers_lifetimes_and_rewrites(shop: Shop) -> None:
+def test_headers_ttls_and_rewrites(shop: Shop) -> None:
     for word in ("MISS", "HIT"):
         _, fields, body = shop.curl(f"{SHOP}/assets/app.css", "-H", "X-Debug: 1")
         assert fields["x-cache"] == word
@@ -188,7 +188,7 @@ def test_headers_lifetimes_and_rewrites(shop: Shop) -> None:
     assert fields["strict-transport-security"] == "max-age=31536000"
     assert "server" not in fields
     assert "ttl=315" in fields["cache-status"]
-    assert "GET shop.example.org /public/assets/app.css - https" in shop.asked()
+    assert "GET shop.example.org /public/assets/app.css - https" in shop.read_requests()
     _, fields, _ = shop.curl(f"{SHOP}/page.html?headers")
     assert "x-powered-by" not in fields
     shop.curl(f"{SHOP}/api/list.html")
@@ -223,7 +223,7 @@ def test_redirects_bypasses_and_cors(shop: Shop) -> None:
     assert (status, fields["access-control-allow-methods"]) == (204, "GET, POST")
 
 
-def test_films_need_a_signature_that_the_program_makes(shop: Shop) -> None:
+def test_videos_need_a_signature_from_the_cli(shop: Shop) -> None:
     url = "http://videos.example.org/video/a.mp4"
     assert shop.curl(url)[0] == 403
     command = [
@@ -246,7 +246,7 @@ def test_films_need_a_signature_that_the_program_makes(shop: Shop) -> None:
     assert "hit" in fields["cache-status"]
     assert shop.curl(signed.replace("a.mp4", "b.mp4"))[0] == 403
     assert "GET videos.example.org /video/a.mp4 - http" in [
-        line.replace("127.0.0.1", "videos.example.org") for line in shop.asked()
+        line.replace("127.0.0.1", "videos.example.org") for line in shop.read_requests()
     ]
 
 
@@ -280,7 +280,7 @@ def test_clients_over_their_rate_wait_and_hits_do_not_count(shop: Shop) -> None:
     time.sleep(1.5)  # the bucket of this client fills for the tests that follow
 
 
-def test_a_broken_server_gets_the_page_and_stale_answers(shop: Shop) -> None:
+def test_failed_origin_yields_the_error_page_and_stale_responses(shop: Shop) -> None:
     shop.curl(f"{SHOP}/api/list.html?stale")
     shop.stop_nginx()
     try:

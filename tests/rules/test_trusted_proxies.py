@@ -12,10 +12,10 @@ from neuro.cache.purge_rule import Selector, parse_selector
 from neuro.config.sites.rules import AccessConfig, LimitsConfig, RedirectRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry, Rate
-from neuro.proxy.explain_request import parse_question
+from neuro.proxy.explain_request import parse_explain_query
 from neuro.rules.client_identity import networks_of
 from neuro.rules.rate_limit import Limits
-from neuro.upstream.fair_queue import Party, Shares
+from neuro.upstream.fair_queue import FairQueue, SlotHolder
 
 LIVE = b"Cache-Control: no-store"
 FRESH = b"Cache-Control: max-age=60"
@@ -29,12 +29,12 @@ def redirects_to_https(origin: Any) -> None:
     """Make the origin act like Django's SECURE_SSL_REDIRECT, with cacheable responses."""
 
     @origin.on(b"/page")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"x-forwarded-proto") == b"https":
-            await request.answer(b"page", FRESH)
+            await request.respond(b"page", FRESH)
         else:
             location = b"Location: https://" + request.get(b"x-forwarded-host") + b"/page"
-            await request.answer(b"", FRESH, location, status=b"301 Moved Permanently")
+            await request.respond(b"", FRESH, location, status=b"301 Moved Permanently")
 
 
 async def test_a_redirect_to_https_is_not_served_to_who_came_by_https(
@@ -50,7 +50,9 @@ async def test_a_redirect_to_https_is_not_served_to_who_came_by_https(
         assert edge.service.stats()["hits_native"] == 4
 
 
-async def test_who_is_not_trusted_says_nothing_about_itself(origin: Any, start_edge: Any) -> None:
+async def test_forwarding_headers_of_untrusted_clients_are_ignored(
+    origin: Any, start_edge: Any
+) -> None:
     redirects_to_https(origin)
     async with start_edge(origin.url, trusted_proxies=("10.0.0.0/8", "::1")) as edge:
         reply = await edge.get(b"/page", BY_TLS, b"X-Forwarded-Host: evil.example")
@@ -79,8 +81,8 @@ async def test_the_host_that_the_proxy_names_chooses_the_site_and_the_key(
     origin: Any, start_edge: Any
 ) -> None:
     @origin.on(b"/")
-    async def answer(request: Any) -> None:
-        await request.answer(request.get(b"x-forwarded-host"), FRESH)
+    async def respond(request: Any) -> None:
+        await request.respond(request.get(b"x-forwarded-host"), FRESH)
 
     async with start_edge(origin.url, **NAMES_HOST) as edge:
         for _ in range(2):
@@ -100,12 +102,12 @@ async def test_rules_and_limits_are_for_the_client_and_not_for_the_proxy(
     )
     async with start_edge(origin.url, rules=rules, **TRUSTED) as edge:
 
-        async def ask(client: bytes) -> int:
+        async def send(client: bytes) -> int:
             return int((await edge.get(b"/", b"X-Forwarded-For: " + client)).status)
 
-        assert await ask(b"192.0.2.1") == 403
-        assert [await ask(b"198.51.100.1"), await ask(b"198.51.100.1")] == [200, 429]
-        assert await ask(b"198.51.100.2") == 200
+        assert await send(b"192.0.2.1") == 403
+        assert [await send(b"198.51.100.1"), await send(b"198.51.100.1")] == [200, 429]
+        assert await send(b"198.51.100.2") == 200
 
 
 async def test_one_connection_of_a_proxy_carries_many_clients(origin: Any, start_edge: Any) -> None:
@@ -140,29 +142,27 @@ def test_a_purge_means_a_page_by_either_scheme(selector: Selector) -> None:
     assert not selector.matches(b"cache:/cache/a", ())
 
 
-async def test_a_change_spoils_the_page_by_either_scheme(origin: Any, start_edge: Any) -> None:
+async def test_unsafe_method_invalidates_both_schemes(origin: Any, start_edge: Any) -> None:
     origin.gives(b"/", b"body", FRESH)
     async with start_edge(origin.url, **TRUSTED) as edge:
         for lines in ((), (BY_TLS,)):
             await edge.get(b"/", *lines)
-        await edge.ask(b"POST", b"/", BY_TLS)
+        await edge.request(b"POST", b"/", BY_TLS)
         for lines in ((), (BY_TLS,)):
             assert (await edge.get(b"/", *lines)).cache_status.startswith(b"NeuroCache; fwd=")
 
 
-async def test_explain_speaks_of_the_scheme_that_was_asked_for(
-    origin: Any, start_edge: Any
-) -> None:
+async def test_explain_uses_the_requested_scheme(origin: Any, start_edge: Any) -> None:
     redirects_to_https(origin)
     for options, status in ((TRUSTED, 200), ({}, 301)):
         async with start_edge(origin.url, **options) as edge:
             await edge.get(b"/page")
             await edge.get(b"/page", BY_TLS)
-            question = parse_question({"url": "https://site.test/page"})
-            assert edge.service.explainer.explain(question)["decision"]["status"] == status
+            query = parse_explain_query({"url": "https://site.test/page"})
+            assert edge.service.explainer.explain(query)["decision"]["status"] == status
 
 
-async def test_a_rule_that_sends_everybody_to_https_lets_in_who_came_by_it(
+async def test_https_redirect_rule_admits_forwarded_https_requests(
     origin: Any, start_edge: Any
 ) -> None:
     origin.gives(b"/a", b"page", FRESH)
@@ -192,9 +192,7 @@ async def test_a_proxy_that_is_not_trusted_is_named_once(
 # -- An application behind the node sees the real host and client, not forged ones.
 
 
-async def test_an_origin_on_this_machine_is_told_the_host_that_the_client_asked_for(
-    origin: Any, start_edge: Any
-) -> None:
+async def test_local_origin_receives_the_requested_host(origin: Any, start_edge: Any) -> None:
     origin.gives(b"/", b"", LIVE)
     own = b"127.0.0.1:%d" % origin.port
     for pass_host, expected in ((None, b"site.test"), (True, b"site.test"), (False, own)):
@@ -204,7 +202,7 @@ async def test_an_origin_on_this_machine_is_told_the_host_that_the_client_asked_
         assert origin.requests[-1].get(b"host") == expected
 
 
-async def test_a_redirect_to_the_origin_leads_to_what_the_client_asked_for(
+async def test_redirect_to_the_origin_is_rewritten_to_the_requested_host(
     origin: Any, start_edge: Any
 ) -> None:
     location = b"Location: " + origin.url.encode() + b"/new"
@@ -274,7 +272,7 @@ def test_a_burst_is_as_long_as_it_is_said_to_be(events: int, client: str) -> Non
 
 
 @pytest.mark.parametrize(("step", "expected"), [(0x1, 4), (0x100, 16), (0x1_0000, 100)])
-def test_neighbours_may_ask_as_much_as_a_few_clients(step: int, expected: int) -> None:
+def test_network_shares_the_rate_of_a_few_clients(step: int, expected: int) -> None:
     """Within a /56, within a /48, and anywhere."""
     clients = [
         f"2001:db8:{step * index >> 16:x}:{step * index & 0xFFFF:x}::1" for index in range(100)
@@ -292,38 +290,38 @@ def test_neighbours_may_ask_as_much_as_a_few_clients(step: int, expected: int) -
     assert waiting.enter(-1, clients[entered[-1] // 4], 0) == 0
 
 
-def ask_all(shares: Shares, clients: list[str]) -> int:
-    return sum(shares.try_take(Party(client, is_upload=False)) for client in clients)
+def send_all(shares: FairQueue, clients: list[str]) -> int:
+    return sum(shares.try_acquire(SlotHolder(client, is_upload=False)) for client in clients)
 
 
 def test_a_network_with_many_addresses_leaves_connections_to_others() -> None:
-    shares = Shares(256)
-    assert ask_all(shares, [f"2001:db8::{index:x}:0:0:0:1" for index in range(300)]) == 228
-    assert ask_all(shares, [f"192.0.2.{index}" for index in range(20)]) == 20
+    shares = FairQueue(256)
+    assert send_all(shares, [f"2001:db8::{index:x}:0:0:0:1" for index in range(300)]) == 228
+    assert send_all(shares, [f"192.0.2.{index}" for index in range(20)]) == 20
 
 
 def test_one_neighbour_does_not_keep_the_others_out() -> None:
-    shares = Shares(256)
-    assert ask_all(shares, ["2001:db8::1"] * 300) == 205
-    assert ask_all(shares, [f"2001:db8::{index:x}:0:0:0:1" for index in range(1, 11)]) == 10
+    shares = FairQueue(256)
+    assert send_all(shares, ["2001:db8::1"] * 300) == 205
+    assert send_all(shares, [f"2001:db8::{index:x}:0:0:0:1" for index in range(1, 11)]) == 10
 
 
 async def test_neighbours_take_one_turn_among_others() -> None:
-    shares = Shares(1)
-    first = Party("192.0.2.1", is_upload=False)
-    assert shares.try_take(first)
+    shares = FairQueue(1)
+    first = SlotHolder("192.0.2.1", is_upload=False)
+    assert shares.try_acquire(first)
     served: list[str] = []
 
-    async def ask(client: str) -> None:
-        party = Party(client, is_upload=False)
+    async def send(client: str) -> None:
+        party = SlotHolder(client, is_upload=False)
         await shares.wait(party, 30)
         served.append(client)
-        shares.give_back(party)
+        shares.release(party)
 
     neighbours = [f"2001:db8::{index:x}:0:0:0:1" for index in range(9)]
-    asking = [asyncio.create_task(ask(client)) for client in (*neighbours, "192.0.2.2")]
+    pending = [asyncio.create_task(send(client)) for client in (*neighbours, "192.0.2.2")]
     await asyncio.sleep(0)
-    shares.give_back(first)
-    await asyncio.gather(*asking)
+    shares.release(first)
+    await asyncio.gather(*pending)
     assert served == [neighbours[0], "192.0.2.2", *neighbours[1:]]
     assert shares.waiting_count == 0

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.rules import HeaderEdit
+from neuro.config.sites.rules import HeaderRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.proxy.explain_request import parse_question
+from neuro.proxy.explain_request import parse_explain_query
 
 FRESH = b"Cache-Control: max-age=600"
 EVIL = b"X-Evil: <script>"
@@ -24,11 +24,11 @@ def reflects(origin: Any, path: bytes, *lines: bytes, name: bytes = b"x-evil") -
     """Make the origin reflect a request header into its response."""
 
     @origin.on(path)
-    async def answer(request: Any) -> None:
-        await request.answer(request.get(name) or b"clean", *lines)
+    async def respond(request: Any) -> None:
+        await request.respond(request.get(name) or b"clean", *lines)
 
 
-async def test_an_answer_to_an_unknown_field_is_not_kept_for_others(edge: Any, origin: Any) -> None:
+async def test_response_to_an_unkeyed_header_is_not_stored(edge: Any, origin: Any) -> None:
     reflects(origin, b"/a", FRESH)
     own = await edge.get(b"/a", EVIL)
     assert own.body == b"<script>"
@@ -39,7 +39,7 @@ async def test_an_answer_to_an_unknown_field_is_not_kept_for_others(edge: Any, o
     assert b"hit" in hit.cache_status
 
 
-async def test_nobody_takes_the_location_out_of_redirects_of_next_js(
+async def test_client_cannot_strip_location_from_cached_next_js_redirects(
     edge: Any, origin: Any
 ) -> None:
     """CVE-2026-44572; what its routers fetch by the same field may be stored."""
@@ -51,7 +51,7 @@ async def test_nobody_takes_the_location_out_of_redirects_of_next_js(
     assert b"unkeyed" in (await edge.get(b"/old?/_next/data/", data)).cache_status
 
 
-async def test_what_this_node_sends_keeps_no_answer_from_others_at_the_next_one(
+async def test_headers_added_by_a_node_do_not_prevent_caching_upstream(
     edge: Any, origin: Any
 ) -> None:
     """Two installations in a row, or a shield: both keep what they get."""
@@ -65,16 +65,16 @@ async def test_what_this_node_sends_keeps_no_answer_from_others_at_the_next_one(
     assert b"stored" in (await edge.get(b"/b", *lines)).cache_status
 
 
-async def test_nobody_waits_for_an_answer_to_an_unknown_field(
+async def test_requests_do_not_collapse_onto_one_with_an_unkeyed_header(
     edge: Any, origin: Any, until: Any
 ) -> None:
     release = asyncio.Event()
 
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"x-evil") is not None:
             await release.wait()
-        await request.answer(request.get(b"x-evil") or b"clean", FRESH)
+        await request.respond(request.get(b"x-evil") or b"clean", FRESH)
 
     attack = asyncio.create_task(edge.get(b"/a", EVIL))
     await until(lambda: origin.counts[b"/a"] == 1)
@@ -90,9 +90,9 @@ async def test_a_body_still_arriving_is_not_joined(edge: Any, origin: Any, until
     release = asyncio.Event()
 
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"x-evil") is None:
-            await request.answer(b"clean", FRESH)
+            await request.respond(b"clean", FRESH)
             return
         await request.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nContent-Length: 9\r\n\r\n<scr")
         await release.wait()
@@ -105,7 +105,7 @@ async def test_a_body_still_arriving_is_not_joined(edge: Any, origin: Any, until
     assert (await attack).body == b"<script>!"
 
 
-async def test_a_refresh_behind_a_clients_back_does_not_carry_his_fields(
+async def test_background_revalidation_omits_unkeyed_headers(
     edge: Any, origin: Any, until: Any
 ) -> None:
     reflects(origin, b"/a", b"Cache-Control: max-age=0, stale-while-revalidate=600")
@@ -117,14 +117,14 @@ async def test_a_refresh_behind_a_clients_back_does_not_carry_his_fields(
     assert (await edge.get(b"/a")).body == b"clean"
 
 
-async def test_a_304_to_an_unknown_field_renews_nothing(edge: Any, origin: Any) -> None:
+async def test_304_to_an_unkeyed_header_does_not_refresh(edge: Any, origin: Any) -> None:
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"if-none-match") is None:
-            await request.answer(b"clean", b"Cache-Control: max-age=0", b'ETag: "1"')
+            await request.respond(b"clean", b"Cache-Control: max-age=0", b'ETag: "1"')
             return
         link = b"Link: " + (request.get(b"x-evil") or b"clean")
-        await request.answer(b"", FRESH, b'ETag: "1"', link, status=b"304 Not Modified")
+        await request.respond(b"", FRESH, b'ETag: "1"', link, status=b"304 Not Modified")
 
     await edge.get(b"/a")
     own = await edge.get(b"/a", EVIL)
@@ -133,42 +133,40 @@ async def test_a_304_to_an_unknown_field_renews_nothing(edge: Any, origin: Any) 
     assert origin.counts[b"/a"] == 3
 
 
-async def test_an_answer_to_an_unknown_field_drops_nothing_that_is_stored(
-    edge: Any, origin: Any
-) -> None:
+async def test_response_to_an_unkeyed_header_evicts_nothing(edge: Any, origin: Any) -> None:
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if request.get(b"x-evil") is not None:
-            await request.answer(b"no", b"Cache-Control: no-store", status=b"404 Not Found")
+            await request.respond(b"no", b"Cache-Control: no-store", status=b"404 Not Found")
         elif request.get(b"if-none-match") is not None:
-            await request.answer(b"", FRESH, b'ETag: "1"', status=b"304 Not Modified")
+            await request.respond(b"", FRESH, b'ETag: "1"', status=b"304 Not Modified")
         else:
-            await request.answer(b"clean", b"Cache-Control: max-age=0", b'ETag: "1"')
+            await request.respond(b"clean", b"Cache-Control: max-age=0", b'ETag: "1"')
 
     await edge.get(b"/a")
     assert (await edge.get(b"/a", EVIL)).status == 404
     assert (await edge.get(b"/a")).body == b"clean"
     assert origin.requests[-1].get(b"if-none-match") == b'"1"'
-    client = await edge.ask(b"HEAD", b"/a", EVIL)
+    client = await edge.request(b"HEAD", b"/a", EVIL)
     assert client.status == 200
 
 
-async def test_slices_are_fetched_without_unknown_fields(start_edge: Any, origin: Any) -> None:
+async def test_slices_are_fetched_without_unknown_headers(start_edge: Any, origin: Any) -> None:
     body = bytes(range(256)) * 1024
     slice_bytes = 65_536
 
     @origin.on(b"/big")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         data = body if request.get(b"x-evil") is None else b"!" * len(body)
         wanted = (request.get(b"range") or b"").removeprefix(b"bytes=")
         if not wanted:
-            await request.answer(data, FRESH, b'ETag: "1"', b"Accept-Ranges: bytes")
+            await request.respond(data, FRESH, b'ETag: "1"', b"Accept-Ranges: bytes")
             return
         first, last = (int(part) for part in wanted.split(b"-"))
         last = min(last, len(data) - 1)
         place = b"Content-Range: bytes %d-%d/%d" % (first, last, len(data))
         piece = data[first : last + 1]
-        await request.answer(piece, FRESH, b'ETag: "1"', place, status=b"206 Partial Content")
+        await request.respond(piece, FRESH, b'ETag: "1"', place, status=b"206 Partial Content")
 
     async with start_edge(origin.url, slice_bytes=slice_bytes) as edge:
         own = await edge.get(b"/big", b"Range: bytes=0-9", EVIL)
@@ -178,7 +176,7 @@ async def test_slices_are_fetched_without_unknown_fields(start_edge: Any, origin
         assert (await edge.get(b"/big")).body == body
 
 
-async def test_a_field_in_vary_is_a_part_of_the_key(edge: Any, origin: Any) -> None:
+async def test_a_header_in_vary_is_a_part_of_the_key(edge: Any, origin: Any) -> None:
     reflects(origin, b"/a", FRESH, b"Vary: RSC", name=b"rsc")
     assert (await edge.get(b"/a", b"RSC: 1")).body == b"1"
     assert (await edge.get(b"/a")).body == b"clean"
@@ -194,11 +192,11 @@ async def test_a_field_in_vary_is_a_part_of_the_key(edge: Any, origin: Any) -> N
     [
         {"key": KeyConfig(headers=("X-Evil",))},
         {"key": KeyConfig(ignored_headers=("x-ev*",))},
-        {"request_headers": (HeaderEdit(remove=("X-Evil",)),)},
-        {"request_headers": (HeaderEdit(set=(("X-Evil", "ours"),)),)},
+        {"request_headers": (HeaderRule(remove=("X-Evil",)),)},
+        {"request_headers": (HeaderRule(set=(("X-Evil", "ours"),)),)},
     ],
 )
-async def test_the_operator_says_what_becomes_of_a_field(
+async def test_the_operator_says_what_becomes_of_a_header(
     start_edge: Any, origin: Any, rules: dict[str, Any]
 ) -> None:
     reflects(origin, b"/a", FRESH)
@@ -207,40 +205,38 @@ async def test_the_operator_says_what_becomes_of_a_field(
         assert b"hit" in (await edge.get(b"/a", EVIL)).cache_status
 
 
-async def test_an_answer_to_a_post_with_an_unknown_field_is_not_kept(
-    edge: Any, origin: Any
-) -> None:
+async def test_post_response_with_an_unkeyed_header_is_not_stored(edge: Any, origin: Any) -> None:
     reflects(origin, b"/a", FRESH, b"Content-Location: /a")
-    assert (await edge.ask(b"POST", b"/a", EVIL, body=b"x")).body == b"<script>"
+    assert (await edge.request(b"POST", b"/a", EVIL, body=b"x")).body == b"<script>"
     assert (await edge.get(b"/a")).body == b"clean"
 
 
-async def test_explain_names_the_fields_that_keep_an_answer_from_others(
-    edge: Any, origin: Any
-) -> None:
+async def test_explain_lists_unkeyed_headers(edge: Any, origin: Any) -> None:
     reflects(origin, b"/a", FRESH)
     await edge.get(b"/a", EVIL)
-    question = {"url": "http://site.test/a", "headers": [["X-Evil", "1"], ["Accept", "*/*"]]}
-    told = edge.service.explainer.explain(parse_question(question))
+    query = {"url": "http://site.test/a", "headers": [["X-Evil", "1"], ["Accept", "*/*"]]}
+    told = edge.service.explainer.explain(parse_explain_query(query))
     assert told["key"]["unkeyed"] == ["x-evil"]
     assert told["storability"]["reason"] == "unkeyed-header"
 
 
-async def test_a_stored_part_is_not_completed_with_an_unknown_field(edge: Any, origin: Any) -> None:
+async def test_a_stored_part_is_not_completed_with_an_unknown_header(
+    edge: Any, origin: Any
+) -> None:
     body = b"0123456789" * 10
 
     @origin.on(b"/p")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         data = body if request.get(b"x-evil") is None else b"!" * len(body)
         wanted = request.get(b"range")
         if wanted is None:
-            await request.answer(data, FRESH, b'ETag: "1"')
+            await request.respond(data, FRESH, b'ETag: "1"')
             return
         first, _, last = wanted.removeprefix(b"bytes=").partition(b"-")
         end = int(last or len(body) - 1)
         place = b"Content-Range: bytes %d-%d/%d" % (int(first), end, len(data))
         piece = data[int(first) : end + 1]
-        await request.answer(piece, FRESH, b'ETag: "1"', place, status=b"206 Partial Content")
+        await request.respond(piece, FRESH, b'ETag: "1"', place, status=b"206 Partial Content")
 
     await edge.get(b"/p", b"Range: bytes=0-49")
     assert (await edge.get(b"/p", EVIL)).body == b"!" * len(body)
@@ -248,13 +244,15 @@ async def test_a_stored_part_is_not_completed_with_an_unknown_field(edge: Any, o
     assert (await edge.get(b"/p")).body == body
 
 
-async def test_equal_unknown_fields_wait_for_one_answer(edge: Any, origin: Any, until: Any) -> None:
+async def test_requests_with_equal_unkeyed_headers_collapse(
+    edge: Any, origin: Any, until: Any
+) -> None:
     release = asyncio.Event()
 
     @origin.on(b"/a")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         await release.wait()
-        await request.answer(request.get(b"rsc") or b"page", FRESH, b"Vary: RSC")
+        await request.respond(request.get(b"rsc") or b"page", FRESH, b"Vary: RSC")
 
     tasks = [asyncio.create_task(edge.get(b"/a", b"RSC: 1")) for _ in range(10)]
     tasks += [asyncio.create_task(edge.get(b"/a")) for _ in range(10)]

@@ -16,7 +16,7 @@ WIDE, NARROW = b"Vary: Accept-Language, Cookie", b"Vary: Accept-Language"
 def echo_cookie(origin: Any, *lines: bytes) -> None:
     @origin.on(b"/")
     async def respond(request: Any) -> None:
-        await request.answer(request.get(b"cookie") or b"none", *lines)
+        await request.respond(request.get(b"cookie") or b"none", *lines)
 
 
 async def reload(edge: Any, text: str) -> None:

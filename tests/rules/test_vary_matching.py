@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.rules import CompressionConfig, HeaderEdit
+from neuro.config.sites.rules import CompressionConfig, HeaderRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 
@@ -22,12 +22,12 @@ def varies(origin: Any, path: bytes, name: bytes) -> None:
     """Make the origin select by a header and list it in `Vary`."""
 
     @origin.on(path)
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         value = request.get(name) or b"none"
-        await request.answer(value, FRESH, b"Vary: " + name, b"Content-Type: text/plain")
+        await request.respond(value, FRESH, b"Vary: " + name, b"Content-Type: text/plain")
 
 
-async def test_a_field_that_connection_lists_selects_nothing(edge: Any, origin: Any) -> None:
+async def test_a_header_that_connection_lists_selects_nothing(edge: Any, origin: Any) -> None:
     varies(origin, b"/n", b"RSC")
     assert (await edge.get(b"/n", b"RSC: 1", b"Connection: RSC")).body == b"none"
     assert (await edge.get(b"/n", b"RSC: 1")).body == b"1"
@@ -51,7 +51,7 @@ async def test_a_field_that_connection_lists_selects_nothing(edge: Any, origin: 
         (b"TE", b"none"),
     ],
 )
-async def test_a_field_that_this_node_writes_or_drops_selects_by_what_the_origin_saw(
+async def test_a_header_that_this_node_writes_or_drops_selects_by_what_the_origin_saw(
     edge: Any, origin: Any, name: bytes, expected: bytes | None
 ) -> None:
     varies(origin, b"/n", name)
@@ -74,12 +74,12 @@ async def test_accept_encoding_selects_by_its_normal_form(edge: Any, origin: Any
 @pytest.mark.parametrize(
     ("edit", "value"),
     [
-        (HeaderEdit(remove=("Cookie",)), b"none"),
-        (HeaderEdit(set=(("Cookie", "ours"),)), b"ours"),
+        (HeaderRule(remove=("Cookie",)), b"none"),
+        (HeaderRule(set=(("Cookie", "ours"),)), b"ours"),
     ],
 )
 async def test_edits_of_the_site_come_before_vary(
-    start_edge: Any, origin: Any, edit: HeaderEdit, value: bytes
+    start_edge: Any, origin: Any, edit: HeaderRule, value: bytes
 ) -> None:
     varies(origin, b"/n", b"Cookie")
     async with start_edge(origin.url, rules=site(request_headers=(edit,))) as edge:
@@ -89,9 +89,11 @@ async def test_edits_of_the_site_come_before_vary(
         assert b"hit" in second.cache_status
 
 
-async def test_credentials_that_the_site_adds_are_nobodys_own(start_edge: Any, origin: Any) -> None:
+async def test_credentials_added_by_the_site_do_not_make_a_response_private(
+    start_edge: Any, origin: Any
+) -> None:
     varies(origin, b"/n", b"Authorization")
-    edit = HeaderEdit(set=(("Authorization", "Basic b3Vycw=="),))
+    edit = HeaderRule(set=(("Authorization", "Basic b3Vycw=="),))
     async with start_edge(origin.url, rules=site(request_headers=(edit,))) as edge:
         await edge.get(b"/n", b"Authorization: Basic Ym9i")
         second = await edge.get(b"/n")
@@ -99,11 +101,11 @@ async def test_credentials_that_the_site_adds_are_nobodys_own(start_edge: Any, o
         assert b"hit" in second.cache_status
 
 
-async def test_a_site_may_ask_for_plain_bytes_and_compress_them(
+async def test_site_may_request_identity_and_compress_at_the_edge(
     start_edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/n", b"text " * 1_000, FRESH, b"Content-Type: text/plain")
-    edit = HeaderEdit(set=(("Accept-Encoding", "identity"),))
+    edit = HeaderRule(set=(("Accept-Encoding", "identity"),))
     rules = site(request_headers=(edit,), compression=CompressionConfig(encodings=("gzip",)))
     async with start_edge(origin.url, rules=rules) as edge:
         packed = await edge.get(b"/n", b"Accept-Encoding: gzip")
@@ -119,16 +121,16 @@ def changes_its_mind(origin: Any, *later: bytes, first: tuple[bytes, ...] = ()) 
     """Make the origin serve a public response, then send other headers on revalidation."""
 
     @origin.on(b"/n")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         who = request.get(b"cookie") or b"guest"
         tag = b'ETag: "v1"'
         if request.get(b"if-none-match") == b'"v1"' and who != b"carol":
-            await request.answer(b"", tag, *later, status=b"304 Not Modified")
+            await request.respond(b"", tag, *later, status=b"304 Not Modified")
         elif origin.counts[b"/n"] == 1:
             static = b"Content-Type: text/css"  # This type is stored for any client.
-            await request.answer(who, tag, b"Cache-Control: max-age=0", static, *first)
+            await request.respond(who, tag, b"Cache-Control: max-age=0", static, *first)
         else:
-            await request.answer(who, b'ETag: "%b"' % who, *later)
+            await request.respond(who, b'ETag: "%b"' % who, *later)
 
 
 async def test_a_304_may_add_what_selects(edge: Any, origin: Any) -> None:
@@ -149,8 +151,8 @@ async def test_a_304_may_add_to_what_selects_already(edge: Any, origin: Any) -> 
     changes_its_mind(origin, FRESH, b"Vary: Cookie", first=(encoding,))
     gzip = b"Accept-Encoding: gzip"
     await edge.get(b"/n", b"Cookie: bob", gzip)
-    renewed = await edge.get(b"/n", b"Cookie: bob", gzip)
-    assert renewed.get(b"vary") == b"Accept-Encoding, Cookie"
+    revalidated = await edge.get(b"/n", b"Cookie: bob", gzip)
+    assert revalidated.get(b"vary") == b"Accept-Encoding, Cookie"
     assert (await edge.get(b"/n", b"Cookie: carol", gzip)).body == b"carol"
     assert b"hit" in (await edge.get(b"/n", b"Cookie: bob", gzip)).cache_status
     assert b"hit" not in (await edge.get(b"/n", b"Cookie: bob")).cache_status
@@ -161,14 +163,14 @@ async def test_a_304_in_the_background_may_add_what_selects(
 ) -> None:
     stale = b"Cache-Control: max-age=0, stale-while-revalidate=60"
     changes_its_mind(origin, FRESH, b"Vary: Cookie", first=(stale,))
-    origin_answer = origin.paths[b"/n"]
+    origin_respond = origin.paths[b"/n"]
 
     @origin.on(b"/n")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if origin.counts[b"/n"] == 1:
-            await request.answer(b"bob", b'ETag: "v1"', stale)
+            await request.respond(b"bob", b'ETag: "v1"', stale)
         else:
-            await origin_answer(request)
+            await origin_respond(request)
 
     await edge.get(b"/n", b"Cookie: bob")
     assert (await edge.get(b"/n", b"Cookie: bob")).body == b"bob"
@@ -200,30 +202,32 @@ async def test_a_304_may_end_the_sharing(edge: Any, origin: Any, line: bytes) ->
 
 async def test_a_head_may_add_what_selects(edge: Any, origin: Any) -> None:
     @origin.on(b"/n")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         who = request.get(b"cookie") or b"bob"
         lines = [b'ETag: "v1"', FRESH, b"Vary: Cookie"]
         if origin.counts[b"/n"] == 1:
             lines = [b'ETag: "v1"', b"Cache-Control: max-age=0"]
-        await request.answer(who, *lines)
+        await request.respond(who, *lines)
 
     await edge.get(b"/n", b"Cookie: bob")
-    await edge.ask(b"HEAD", b"/n", b"Cookie: bob")
+    await edge.request(b"HEAD", b"/n", b"Cookie: bob")
     assert (await edge.get(b"/n", b"Cookie: eve")).body == b"eve"
 
 
 # ------------------------------------------------- what servers leave out of Vary
 
 
-async def test_a_coding_is_not_given_to_who_did_not_ask_for_it(edge: Any, origin: Any) -> None:
+async def test_encoding_is_not_served_to_a_client_that_did_not_accept_it(
+    edge: Any, origin: Any
+) -> None:
     """As nginx does by default: `gzip on` without `gzip_vary`."""
 
     @origin.on(b"/n")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         if b"gzip" in (request.get(b"accept-encoding") or b""):
-            await request.answer(b"packed", FRESH, b"Content-Encoding: gzip")
+            await request.respond(b"packed", FRESH, b"Content-Encoding: gzip")
         else:
-            await request.answer(b"plain", FRESH)
+            await request.respond(b"plain", FRESH)
 
     await edge.get(b"/n", b"Accept-Encoding: gzip")
     packed = await edge.get(b"/n", b"Accept-Encoding: gzip")
@@ -234,29 +238,27 @@ async def test_a_coding_is_not_given_to_who_did_not_ask_for_it(edge: Any, origin
 
 async def test_access_for_one_web_origin_is_not_given_to_another(edge: Any, origin: Any) -> None:
     @origin.on(b"/n")
-    async def answer(request: Any) -> None:
-        asker = request.get(b"origin") or b"https://own.test"
-        await request.answer(b"x", FRESH, b"Access-Control-Allow-Origin: " + asker)
+    async def respond(request: Any) -> None:
+        requester = request.get(b"origin") or b"https://own.test"
+        await request.respond(b"x", FRESH, b"Access-Control-Allow-Origin: " + requester)
 
-    for asker in (b"https://evil.test", b"https://app.test"):
-        await edge.get(b"/n", b"Origin: " + asker)
-        reply = await edge.get(b"/n", b"Origin: " + asker)
-        assert reply.get(b"access-control-allow-origin") == asker
+    for requester in (b"https://evil.test", b"https://app.test"):
+        await edge.get(b"/n", b"Origin: " + requester)
+        reply = await edge.get(b"/n", b"Origin: " + requester)
+        assert reply.get(b"access-control-allow-origin") == requester
         assert b"hit" in reply.cache_status
 
 
 @pytest.mark.parametrize(
     "status", [b"400 Bad Request", b"406 Not Acceptable", b"415 No", b"431 No"]
 )
-async def test_an_answer_that_blames_the_request_is_not_kept(
-    edge: Any, origin: Any, status: bytes
-) -> None:
+async def test_client_error_response_is_not_stored(edge: Any, origin: Any, status: bytes) -> None:
     """Cache-poisoned denial of service, through an ignored header with a bad value."""
 
     @origin.on(b"/n")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         is_odd = len(request.get(b"user-agent") or b"") > 8_000
-        await request.answer(b"x", FRESH, status=status if is_odd else b"200 OK")
+        await request.respond(b"x", FRESH, status=status if is_odd else b"200 OK")
 
     long = await edge.get(b"/n", b"User-Agent: " + b"a" * 9_000)
     assert long.status == int(status[:3])

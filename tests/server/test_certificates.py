@@ -11,7 +11,7 @@ import pytest
 
 from neuro.cluster.pki.ca import CertificateError
 from neuro.cluster.service import cert_expiry
-from neuro.cluster.service.cert_expiry import EndWarning, describe_life
+from neuro.cluster.service.cert_expiry import ExpiryWarner, describe_expiry
 from neuro.cluster.service.member_certificates import CertificateWatch
 from tests.certificate_files import issue, write
 
@@ -59,12 +59,12 @@ async def test_files_that_change_are_read_again_and_bad_ones_leave_things_as_the
     assert read == ["renewed"] * 3
 
 
-async def test_a_certificate_that_ends_is_told_with_the_command_that_renews_it(
+async def test_expiry_warning_includes_the_command_to_fix_it(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     file, key = write(tmp_path / "node-1.pem", issue("node-1", days=0.1).pem), tmp_path / "key"
     write(key, b"no certificate")
-    watch = CertificateWatch([file, key], [lambda: None], poll_s=0.005, remedy="renew it")
+    watch = CertificateWatch([file, key], [lambda: None], poll_s=0.005, fix="renew it")
     watch.start()
     (row,) = watch.describe()
     assert (row["file"], row["expiring_soon"], row["fix"]) == (str(file), True, "renew it")
@@ -90,19 +90,19 @@ def test_each_certificate_is_named_once_a_day_also_one_that_lives_no_longer(
 ) -> None:
     clock = SimpleNamespace(now_s=5.0)
     monkeypatch.setattr(cert_expiry, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
-    warning, told = EndWarning(), []
+    warning, told = ExpiryWarner(), []
 
     def describe() -> list[dict[str, object]]:
         now = START + timedelta(seconds=clock.now_s)
         ends = {file: START + timedelta(days=left) for file, (_, left) in ENDS.items()}
         return [
-            {"file": file, **describe_life(end - timedelta(days=ENDS[file][0]), end, now)}
+            {"file": file, **describe_expiry(end - timedelta(days=ENDS[file][0]), end, now)}
             for file, end in ends.items()
         ]
 
     for minute in range(0, 30 * 60, 5):
         clock.now_s = 5.0 + 60 * minute
-        warning.give(describe)
+        warning.check(describe)
         told += [(minute // 60, vars(each)["file"]) for each in caplog.records]
         caplog.clear()
     assert told == [(0, "year.pem"), (8, "day.pem"), (24, "year.pem")]

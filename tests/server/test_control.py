@@ -10,15 +10,15 @@ import pytest
 
 from neuro.clock import BootClock
 from neuro.cluster.log.disk import RealDisk
-from neuro.cluster.log.identity import name_group
+from neuro.cluster.log.identity import make_bootstrap_id
 from neuro.cluster.log.membership_record import MembershipRecord
 from neuro.cluster.log.recovery import force_new
 from neuro.cluster.replica import ReplicaTimeout
-from neuro.cluster.service.raft_control_plane import ControlPlane
+from neuro.cluster.service.raft_control_plane import RaftControlPlane
 from neuro.config import load_config
 from neuro.errors import StartError
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import Group
+from tests.cluster.member.in_memory_cluster import InMemoryCluster
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -33,7 +33,7 @@ async def start_member(directory: Path, **flags: str) -> tuple[Options, bool]:
     """The core's options in a node with these flags, and whether suspended time counts there."""
     given = {"--raft-bind": "127.0.0.1:0", "--client-bind": "127.0.0.1:0"}
     given |= {f"--{name.replace('_', '-')}": value for name, value in flags.items()}
-    plane = ControlPlane(load_config(given, {}, directory=directory).config)
+    plane = RaftControlPlane(load_config(given, {}, directory=directory).config)
     await plane.start()
     try:
         driver = plane._driver
@@ -44,20 +44,18 @@ async def start_member(directory: Path, **flags: str) -> tuple[Options, bool]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_asked", [False, True])
-async def test_reads_need_no_round_where_the_lease_is_asked_for(
-    tmp_path: Path, is_asked: bool
-) -> None:
-    flags = {"lease_reads": "true"} if is_asked else {}
+@pytest.mark.parametrize("is_requested", [False, True])
+async def test_lease_reads_are_enabled_by_their_flag(tmp_path: Path, is_requested: bool) -> None:
+    flags = {"lease_reads": "true"} if is_requested else {}
     options, counts_suspended = await start_member(tmp_path, data=str(tmp_path), **flags)
-    assert counts_suspended == is_asked
-    group = Group(3, lambda _: FaultDisk(), options=options)
+    assert counts_suspended == is_requested
+    group = InMemoryCluster(3, lambda _: FaultDisk(), options=options)
     await group.start_all()
     leader = await group.settled_leader()
     await leader.propose(b"one")
     group.network.isolate(leader.node.id)
     read = leader.read_barrier(timeout_ms=200)
-    if is_asked:
+    if is_requested:
         assert await read == leader.applier.applied_index
     else:
         with pytest.raises(ReplicaTimeout):
@@ -88,7 +86,7 @@ async def test_a_directory_of_another_member_is_led_to_its_flags(
     assert error.hint.startswith(f"start it with {remedy},")
 
 
-async def test_a_node_that_was_always_alone_does_not_pretend_to_found_a_group(
+async def test_former_single_node_does_not_bootstrap_a_cluster(
     tmp_path: Path,
 ) -> None:
     await start_member(tmp_path, data=str(tmp_path), id="1")
@@ -112,7 +110,7 @@ async def list_members_after_start(directory: Path, **flags: str) -> list[int]:
     """Start node 1 on the directory. No members means that it waits to rejoin its cluster."""
     given = {"--raft-bind": "127.0.0.1:0", "--client-bind": "127.0.0.1:0", "--id": "1"}
     given |= {f"--{name.replace('_', '-')}": value for name, value in flags.items()}
-    plane = ControlPlane(load_config(given | {"--data": str(directory)}, {}).config)
+    plane = RaftControlPlane(load_config(given | {"--data": str(directory)}, {}).config)
     await plane.start()
     try:
         return list(plane.list_members())
@@ -134,12 +132,14 @@ async def test_a_node_without_a_log_bootstraps_only_if_no_other_cluster_can_exis
     tmp_path: Path, former_peers: tuple[int, ...], flags: dict[str, str], members: list[int]
 ) -> None:
     peers = dict.fromkeys(former_peers, "127.0.0.1:1")
-    MembershipRecord("neurocache", 1, name_group("neurocache", (1, 2, 3)), peers).save(tmp_path)
+    MembershipRecord("neurocache", 1, make_bootstrap_id("neurocache", (1, 2, 3)), peers).save(
+        tmp_path
+    )
     for _ in range(2):  # The decision holds after a restart.
         assert await list_members_after_start(tmp_path, **flags) == members
 
 
-async def test_a_damaged_membership_record_matters_only_without_a_log(tmp_path: Path) -> None:
+async def test_a_corrupt_membership_record_matters_only_without_a_log(tmp_path: Path) -> None:
     assert await list_members_after_start(tmp_path) == [1]
     (tmp_path / "members.json").write_text("[")
     assert await list_members_after_start(tmp_path) == [1]

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from neuro.config import load_config
-from neuro.engine.background_tasks import Background
+from neuro.engine.background_tasks import BackgroundTasks
 from neuro.server.node import Node
-from neuro.server.reports.alerts import FAILURE_S, find_attention
+from neuro.server.reports.alerts import FAILURE_S, evaluate_alerts
 from neuro.tasks import keep_running
 from neuro.telemetry.logs import start_logs
 
@@ -32,8 +32,8 @@ async def test_failed_work_of_any_kind_is_counted_and_needs_attention(
         status = node.status
         assert status is not None
         assert status.describe_live()["alerts"] == []
-        Background().spawn(fail())
-        loop = keep_running(fail, "a loop", again_s=FAILURE_S)
+        BackgroundTasks().spawn(fail())
+        loop = keep_running(fail, "a loop", restart_delay_s=FAILURE_S)
         asyncio.get_running_loop().call_soon(lambda: flags["a callback"])
         await until(lambda: b"neurocache_unhandled_exceptions_total 3" in status.render_metrics())
         loop.cancel()
@@ -45,4 +45,4 @@ async def test_failed_work_of_any_kind_is_counted_and_needs_attention(
     assert "3, most recently `KeyError`" in row["text"]
     assert "secret" not in str(live)
     live["status"]["failures"]["last_ago_s"] = FAILURE_S
-    assert find_attention(live["status"], []) == []
+    assert evaluate_alerts(live["status"], []) == []

@@ -97,7 +97,7 @@ def test_an_idle_node_stops_without_waiting(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("flag", ["--edge", "--admin"])
-def test_a_port_in_use_is_named_with_the_way_out(tmp_path: Path, flag: str) -> None:
+def test_a_port_in_use_is_named_with_the_fix(tmp_path: Path, flag: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         node = ServedNode(tmp_path, flag, f"127.0.0.1:{port}")

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
-from neuro.cluster.secrets.local_store import FileVault
-from neuro.prefetch.erasure import Forgetting
-from neuro.prefetch.model_sync import MODELS_MAX, KnownModel, ModelKeeper, ModelRecord
-from neuro.prefetch.predictors.model_card import ModelInvalid, name_model
-from neuro.prefetch.predictors.model_store import ModelFolder
+from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.prefetch.erasure import ErasureSync
+from neuro.prefetch.model_sync import MODELS_MAX, KnownModel, ModelRegistry, ModelSync
+from neuro.prefetch.predictors.model_card import ModelInvalid, hash_model
+from neuro.prefetch.predictors.model_store import ModelStore
 from tests.prefetch.predictors.test_model_store import make_model
 
 
@@ -35,68 +35,75 @@ class Files:
         return None if self.lost else self.known.get(name)
 
 
-def make_keeper(directory: Path, vault: FileVault, files: Any, node: int) -> ModelKeeper:
-    return ModelKeeper(ModelFolder(directory / str(node)), vault, files, lambda _: [], node)
+def make_manager(directory: Path, vault: LocalSecretStore, files: Any, node: int) -> ModelSync:
+    return ModelSync(ModelStore(directory / str(node)), vault, files, lambda _: [], node)
 
 
-async def test_a_missing_or_damaged_file_changes_nothing_but_a_log_line(
+async def test_a_missing_or_corrupt_file_changes_nothing_but_a_log_line(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    vault, files, old, new = FileVault(tmp_path), Files(), make_model("/old"), make_model("/new")
-    giver = make_keeper(tmp_path, vault, files, 1)
-    taker, folder = make_keeper(tmp_path, vault, files, 2), ModelFolder(tmp_path / "2")
-    await giver.add(old, is_for_use=True)
+    vault, files, old, new = (
+        LocalSecretStore(tmp_path),
+        Files(),
+        make_model("/old"),
+        make_model("/new"),
+    )
+    giver = make_manager(tmp_path, vault, files, 1)
+    taker, folder = make_manager(tmp_path, vault, files, 2), ModelStore(tmp_path / "2")
+    await giver.add(old, should_activate=True)
     giver.start()
     taker.start()
     try:
         async with asyncio.timeout(30):
-            while folder.find_active() != name_model(old):
+            while folder.find_active() != hash_model(old):
                 await asyncio.sleep(0.01)
             await giver.stop()
             files.lost = True
-            await giver.add(new, is_for_use=True)  # The node leaves before any peer has the file.
+            await giver.add(
+                new, should_activate=True
+            )  # The node leaves before any peer has the file.
             while not caplog.records:
                 vault._on_change()
                 await asyncio.sleep(0.01)
             assert "cannot download model" in (await taker.describe())["error"]
-            assert folder.find_active() == name_model(old)
+            assert folder.find_active() == hash_model(old)
             files.lost = False
             vault._on_change()
-            while folder.find_active() != name_model(new):
+            while folder.find_active() != hash_model(new):
                 await asyncio.sleep(0.01)
     finally:
         await taker.stop()
 
 
-async def test_the_group_remembers_its_models_and_the_way_back(tmp_path: Path) -> None:
-    record = ModelRecord(FileVault(tmp_path))
+async def test_the_cluster_remembers_its_models_and_the_way_back(tmp_path: Path) -> None:
+    record = ModelRegistry(LocalSecretStore(tmp_path))
     with pytest.raises(ModelInvalid, match="no model was active"):
         await record.roll_back()
     names = [f"{number:064x}" for number in range(1, MODELS_MAX + 3)]
     for at, name in enumerate(names):
         await record.add(KnownModel(name, at, 1, 1, {}))
         if at == 0:
-            await record.put_in_use(name)
+            await record.activate(name)
     known = [model.name for model in record.list_all()]
     assert known == [*reversed(names[2:]), names[0]], "the one in use is not forgotten"
-    await record.put_in_use("")
-    assert record.in_use == ""
+    await record.activate("")
+    assert record.active_name == ""
     await record.roll_back()
-    assert record.in_use == names[0]
+    assert record.active_name == names[0]
     for start in ("x", "0"):
         with pytest.raises(ModelInvalid, match="expected exactly one match"):
             record.find(start)
 
 
 async def test_what_one_node_is_told_to_forget_all_forget_once(tmp_path: Path) -> None:
-    vault, forgotten = FileVault(tmp_path), dict[int, list[str]]()
+    vault, forgotten = LocalSecretStore(tmp_path), dict[int, list[str]]()
 
-    def make_node(number: int) -> Forgetting:
+    def make_node(number: int) -> ErasureSync:
         async def forget(prefix: str) -> dict[str, Any]:
             forgotten.setdefault(number, []).append(prefix)
             return {"forgotten": number}
 
-        return Forgetting(vault, forget)
+        return ErasureSync(vault, forget)
 
     nodes = [make_node(1), make_node(2)]
     for node in nodes:
@@ -117,8 +124,8 @@ async def test_long_urls_never_keep_later_ones_from_being_forgotten(tmp_path: Pa
     async def forget(_: str) -> dict[str, Any]:
         return {"forgotten": 0}
 
-    vault = FileVault(tmp_path)
-    forgetting = Forgetting(vault, forget)
+    vault = LocalSecretStore(tmp_path)
+    forgetting = ErasureSync(vault, forget)
     for letter in "abcd":
         await forgetting.forget_urls("http://site/" + letter * 25_000)
     (told,) = vault.items("models/forgotten").values()

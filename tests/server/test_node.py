@@ -70,7 +70,7 @@ def test_the_second_request_is_a_hit_that_the_metrics_count(
     node: ServedNode, origin: Origin
 ) -> None:
     before = metric(node, "neurocache_requests_total", cache="hit")
-    asked = origin.request_count
+    requested = origin.request_count
     status, fields, body = node.get("/fresh?metrics")
     assert (status, body) == (200, b"hello from the origin")
     assert "cache-status" in fields
@@ -78,7 +78,7 @@ def test_the_second_request_is_a_hit_that_the_metrics_count(
     assert (status, body) == (200, b"hello from the origin")
     assert "hit" in fields["cache-status"]
     assert int(fields["age"]) >= 0
-    assert origin.request_count == asked + 1
+    assert origin.request_count == requested + 1
     wait_until(
         lambda: metric(node, "neurocache_requests_total", cache="hit") == before + 1, "a hit"
     )
@@ -105,7 +105,7 @@ def test_the_object_api_stores_and_the_status_counts_it(node: ServedNode) -> Non
     assert any(row["slots_live"] for row in document["slab"]["size_classes"])
 
 
-def test_status_has_the_same_figures_in_every_format(node: ServedNode) -> None:
+def test_status_has_the_same_values_in_every_format(node: ServedNode) -> None:
     document = json.loads(ctl(node, "status", "-o", "json").stdout)
     plain = ctl(node, "status", "-o", "plain").stdout
     rows = dict(line.split(" ", 1) for line in plain.splitlines())

@@ -135,8 +135,8 @@ def test_what_needs_a_restart_is_named_and_stays_named(node: ServedNode, file: P
 def test_requests_in_flight_finish_by_the_old_rules(
     node: ServedNode, origin: Origin, file: Path
 ) -> None:
-    answers: list[tuple[int, dict[str, str], bytes]] = []
-    slow = threading.Thread(target=lambda: answers.append(request(node.edge, "GET", "/slow")))
+    responses: list[tuple[int, dict[str, str], bytes]] = []
+    slow = threading.Thread(target=lambda: responses.append(request(node.edge, "GET", "/slow")))
     slow.start()
     try:
         wait_until(origin.slow_started.is_set, "the slow response")
@@ -149,12 +149,12 @@ def test_requests_in_flight_finish_by_the_old_rules(
     finally:
         origin.gate.set()
         slow.join()
-    assert answers[0][0] == HTTPStatus.OK
-    assert answers[0][2] == b"first halfother half"
+    assert responses[0][0] == HTTPStatus.OK
+    assert responses[0][2] == b"first halfother half"
 
 
 @pytest.mark.slow
-def test_the_access_log_is_opened_anew_after_rotation(node: ServedNode, tmp_path: Path) -> None:
+def test_access_log_is_reopened_after_rotation(node: ServedNode, tmp_path: Path) -> None:
     log = tmp_path / "access.log"
 
     def lines(file: Path) -> list[dict[str, object]]:
@@ -172,31 +172,29 @@ def test_the_access_log_is_opened_anew_after_rotation(node: ServedNode, tmp_path
     log.rename(moved)
     node.signal(signal.SIGUSR1)
 
-    def ask_again() -> bool:
+    def send_again() -> bool:
         node.get("/fresh?2")
         return log.exists() and len(lines(log)) > 0
 
-    wait_until(ask_again, "a line in the new file")
+    wait_until(send_again, "a line in the new file")
     assert lines(log)[-1]["target"] == "/fresh?2"
 
 
 @pytest.mark.slow
-def test_another_eviction_policy_is_in_force_without_a_restart(
-    node: ServedNode, file: Path
-) -> None:
-    def policy_in_force() -> str:
+def test_eviction_policy_changes_without_a_restart(node: ServedNode, file: Path) -> None:
+    def active_policy() -> str:
         name: str = node.get_json("/api/v1/status")[1]["slab"]["policy"]["policy"]
         return name
 
     assert node.get("/fresh")[0] == HTTPStatus.OK
-    assert policy_in_force() == "adaptive"
+    assert active_policy() == "adaptive"
     good = file.read_text()
     file.write_text(good + '\n[cache]\neviction_policy = "gdsf"\n')
     assert ctl(node, "reload").returncode == 0
-    assert policy_in_force() == "gdsf"
+    assert active_policy() == "gdsf"
     file.write_text(good + '\n[cache]\neviction_policy = "fifo"\n')
     assert ctl(node, "reload").returncode == 2
-    assert policy_in_force() == "gdsf"
+    assert active_policy() == "gdsf"
     assert node.get("/fresh")[0] == HTTPStatus.OK
 
 
@@ -236,7 +234,7 @@ async def _apply_nothing(_: Config) -> None:
     return
 
 
-def test_what_origins_are_sent_is_not_told(tmp_path: Path) -> None:
+def test_origin_request_headers_are_redacted(tmp_path: Path) -> None:
     file = tmp_path / "neurocache.toml"
     file.write_text(
         "[[site]]\nhosts = ['shop.test']\norigins = ['http://127.0.0.1:9000']\n"

@@ -32,7 +32,7 @@ def test_a_data_directory_belongs_to_one_node(tmp_path: Path) -> None:
     second.close()
 
 
-def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path) -> None:
+def test_a_data_directory_that_is_a_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(StartError, match="cannot use"):
         DataDirectory(tmp_path / "file").open()

@@ -57,7 +57,7 @@ def test_hits_go_on_and_removed_objects_stay_away(tmp_path: Path, number: signal
                 assert request(node, "PUT", f"/cache/{name}", b"one")[0] == 201
             assert request(node, "DELETE", "/cache/removed")[0] == 204
             assert request(node, "PUT", "/cache/replaced", b"two")[0] == 204
-            asked = origin.request_count
+            requested = origin.request_count
             node.signal(number)
             node.wait()
         with running(tmp_path, origin, "second") as node:
@@ -65,7 +65,7 @@ def test_hits_go_on_and_removed_objects_stay_away(tmp_path: Path, number: signal
             assert line["objects"] == 3
             assert line["previous_shutdown"] == ("clean" if number == signal.SIGTERM else "killed")
             assert fetch(node) == (200, BODY)
-            assert origin.request_count == asked
+            assert origin.request_count == requested
             assert request(node, "GET", "/cache/kept") == (200, b"one")
             assert request(node, "GET", "/cache/replaced") == (200, b"two")
             assert request(node, "GET", "/cache/removed")[0] == 404
@@ -91,8 +91,8 @@ def test_a_longer_body_that_changed_in_memory_is_not_served_for_long(tmp_path: P
         assert request(node, "PUT", "/cache/long", body)[0] == 201
         assert request(node, "GET", "/cache/long") == (200, body)
         change_in_memory(tmp_path, body[:1_000])
-        answers = [request(node, "GET", "/cache/long")[0] for _ in range(64)]
-        assert set(answers[32:]) == {404}
+        responses = [request(node, "GET", "/cache/long")[0] for _ in range(64)]
+        assert set(responses[32:]) == {404}
 
 
 def change_in_memory(directory: Path, needle: bytes) -> None:

@@ -13,10 +13,10 @@ from neuro.server.shared_cache import StartWait
 @pytest.fixture(autouse=True)
 def _short(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_cache, "POLL_S", 0.001)
-    monkeypatch.setattr(shared_cache, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(shared_cache, "CLUSTER_TIMEOUT_S", 0.01)
 
 
-async def test_a_group_that_nobody_leads_is_waited_for_in_vain_and_not_for_long() -> None:
+async def test_wait_for_a_leaderless_cluster_times_out() -> None:
     wait = StartWait(lambda: ["store_no_leader"])
     wait.start()
     async with asyncio.timeout(20):
@@ -25,19 +25,19 @@ async def test_a_group_that_nobody_leads_is_waited_for_in_vain_and_not_for_long(
     await wait.stop()
 
 
-async def test_a_group_that_is_there_is_waited_for_until_the_node_has_caught_up() -> None:
-    asked = 0
+async def test_a_cluster_that_is_there_is_waited_for_until_the_node_has_caught_up() -> None:
+    requested = 0
     faults = ["store_no_leader"]
 
     def find_faults() -> list[str]:
-        nonlocal asked
-        asked += 1
-        return ["store_starting"] if asked % 5 else faults
+        nonlocal requested
+        requested += 1
+        return ["store_starting"] if requested % 5 else faults
 
     wait = StartWait(find_faults)
     wait.start()
     async with asyncio.timeout(20):
-        while asked < 50:
+        while requested < 50:
             assert not wait.is_over
             await asyncio.sleep(0.001)
         faults.clear()

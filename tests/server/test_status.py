@@ -6,19 +6,19 @@ import struct
 from pathlib import Path
 from typing import Any
 
-from neuro.cluster.service.member_certificates import RENEW
+from neuro.cluster.service.member_certificates import RENEW_HINT
 from neuro.config import Config, load_config
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.server.reload import Reloader
-from neuro.server.reports.alerts import find_attention
+from neuro.server.reports.alerts import evaluate_alerts
 from neuro.server.reports.object_search import ROWS_MAX, search_objects
 from neuro.server.reports.stats_sampler import (
     BLOCK_RECORDS_MAX,
-    KEPT,
+    NAMES_KEPT,
     WINDOW_SAMPLES,
-    NodeWatch,
     OriginHealth,
-    Traffic,
+    StatsSampler,
+    TopTraffic,
 )
 from neuro.server.reports.status import NodeStatus, describe_cache
 from neuro.storage import ObjectHead, ObjectStore
@@ -36,7 +36,7 @@ KEYS = {1: b"http://a.test/one", 2: b"http://b.test/two", 3: b"cache:/three"}
 
 
 def make_status(clock: ManualClock, origins: dict[str, dict[str, Any]]) -> NodeStatus:
-    watch = NodeWatch(Path("nowhere"), lambda _: None, clock)
+    watch = StatsSampler(Path("nowhere"), lambda _: None, clock)
     metrics = NodeMetrics(
         version="1",
         engine_stats=engine_stats,
@@ -50,7 +50,7 @@ def make_status(clock: ManualClock, origins: dict[str, dict[str, Any]]) -> NodeS
         version="1",
         clock=clock,
         metrics=metrics,
-        watch=watch,
+        sampler=watch,
         engine_stats=engine_stats,
         slab_stats=slab_stats,
         edge_explain=lambda _: {},
@@ -71,11 +71,11 @@ async def _apply_nothing(_: Config) -> None:
 
 def test_every_reason_against_readiness_is_named() -> None:
     status = make_status(ManualClock(), {})
-    assert list(status.find_unready_reasons()) == ["slab_closed", "edge_not_listening"]
+    assert list(status.get_unready_reasons()) == ["slab_closed", "edge_not_listening"]
     status.is_slab_open = status.is_edge_listening = True
-    assert not status.find_unready_reasons()
+    assert not status.get_unready_reasons()
     status.is_draining = True
-    assert list(status.find_unready_reasons()) == ["draining"]
+    assert list(status.get_unready_reasons()) == ["draining"]
 
 
 def test_the_document_has_text_ids_and_seconds() -> None:
@@ -100,18 +100,18 @@ def test_the_hit_ratio_counts_only_what_could_have_hit() -> None:
     assert describe_cache(engine_stats(), slab_stats())["hit_ratio"] is None
 
 
-def test_an_origin_is_judged_by_the_last_half_minute() -> None:
+def test_origin_health_uses_the_last_30_seconds() -> None:
     health = OriginHealth()
     stats = upstream_stats(errors={"upstream_timeout": 3})
-    assert health.judge("o", upstream_stats()) == "idle"
-    assert health.judge("o", stats) == "failing"
+    assert health.classify("o", upstream_stats()) == "idle"
+    assert health.classify("o", stats) == "failing"
     for _ in range(WINDOW_SAMPLES):
         health.sample({"o": stats})
-    assert health.judge("o", stats) == "idle"
+    assert health.classify("o", stats) == "idle"
     stats["status_class"][2] = 1
-    assert health.judge("o", stats) == "ok"
+    assert health.classify("o", stats) == "ok"
     stats["status_class"][5] = 1
-    assert health.judge("o", stats) == "degraded"
+    assert health.classify("o", stats) == "degraded"
 
 
 def test_slab_map_says_where_to_go_on() -> None:
@@ -151,11 +151,11 @@ def store(**changes: Any) -> dict[str, Any]:
 def test_a_healthy_node_needs_nothing() -> None:
     origin = {"url": "http://o", "state": "up", "health": "ok"}
     quiet = {"requests": 1000.0, "errors": 1.0}
-    assert not find_attention(status(origins=[origin], store=store(members=[member()])), [quiet])
+    assert not evaluate_alerts(status(origins=[origin], store=store(members=[member()])), [quiet])
 
 
 def test_errors_stand_first_and_every_command_can_be_given() -> None:
-    rows = find_attention(
+    rows = evaluate_alerts(
         status(
             reasons=["draining", "something_new"],
             origins=[
@@ -189,9 +189,9 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
             },
             shared={"control_plane": {"kind": "etcd", "error": "no answer"}},
             certificates=[
-                {"file": "node.pem", "days_left": 9.1, "expiring_soon": True, "fix": RENEW},
+                {"file": "node.pem", "days_left": 9.1, "expiring_soon": True, "fix": RENEW_HINT},
                 {"file": "etcd.pem", "days_left": -0.5, "expiring_soon": True, "fix": ""},
-                {"file": "ca.pem", "days_left": 900.0, "expiring_soon": False, "fix": RENEW},
+                {"file": "ca.pem", "days_left": 900.0, "expiring_soon": False, "fix": RENEW_HINT},
             ],
         ),
         [{"requests": 10.0, "errors": 1.0}, {"requests": 20.0, "errors": 2.0}],
@@ -208,14 +208,14 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
 
 
 def test_a_few_requests_prove_nothing() -> None:
-    assert not find_attention(status(), [{"requests": 2.0, "errors": 2.0}])
+    assert not evaluate_alerts(status(), [{"requests": 2.0, "errors": 2.0}])
 
 
 # -- Objects found by a part of their URL.
 
 
 def fill(store: ObjectStore, key: bytes, size: int) -> None:
-    head = ObjectHead(status=200, fields=Fields(), born=NOW_S - 5, expires=NOW_S + 60)
+    head = ObjectHead(status=200, headers=Headers(), born=NOW_S - 5, expires=NOW_S + 60)
     fill = store.begin(key, head, size)
     fill.write(bytes(size))
     fill.publish().release()
@@ -245,7 +245,7 @@ async def test_the_largest_matches_are_shown_and_all_are_counted() -> None:
 
 async def test_what_never_grows_stale_is_not_fresh_for_decades() -> None:
     store = ObjectStore.open(16 << 20)
-    head = ObjectHead(status=200, fields=Fields(), born=NOW_S, expires=SECONDS_MAX)
+    head = ObjectHead(status=200, headers=Headers(), born=NOW_S, expires=SECONDS_MAX)
     store.begin(b"http://a.test/empty", head, 0).publish().release()
     assert [row["ttl_s"] for row in (await search_objects(store, "", NOW_S))["rows"]] == [None]
     store.close()
@@ -259,10 +259,10 @@ def record(handle: int, outcome: str = "hit", size: int = 10) -> bytes:
 
 
 def test_urls_and_hosts_are_ranked_with_their_hits_and_bytes() -> None:
-    traffic = Traffic(KEYS.get)
-    traffic.turn(100.0)
+    traffic = TopTraffic(KEYS.get)
+    traffic.tick(100.0)
     traffic.pick(record(1) * 3 + record(2, "miss") + record(3) + record(0, "bypass") + record(9))
-    traffic.turn(107.0)
+    traffic.tick(107.0)
     found = traffic.describe(2)
     assert (found["seconds"], found["requests"], found["unnamed"]) == (7.0, 7, 2)
     assert found["urls"] == [
@@ -273,29 +273,29 @@ def test_urls_and_hosts_are_ranked_with_their_hits_and_bytes() -> None:
 
 
 def test_of_many_events_some_stand_for_all() -> None:
-    asked: list[int] = []
+    requested: list[int] = []
 
     def find_key(handle: int) -> bytes | None:
-        asked.append(handle)
+        requested.append(handle)
         return KEYS.get(handle)
 
-    traffic = Traffic(find_key)
+    traffic = TopTraffic(find_key)
     traffic.pick(record(1) * 10 * BLOCK_RECORDS_MAX)
     found = traffic.describe(1)
     assert found["requests"] == found["urls"][0]["requests"] == 10 * BLOCK_RECORDS_MAX
-    assert len(asked) == 1  # the name is known by then
+    assert len(requested) == 1  # the name is known by then
 
 
 def test_names_are_bounded_and_old_windows_leave() -> None:
-    traffic = Traffic(lambda handle: b"http://h%d.test/" % handle)
-    traffic.turn(1.0)
+    traffic = TopTraffic(lambda handle: b"http://h%d.test/" % handle)
+    traffic.tick(1.0)
     for start in range(1, 2 * NAMES_MAX, BLOCK_RECORDS_MAX):
         traffic.pick(b"".join(record(start + index) for index in range(BLOCK_RECORDS_MAX)))
     window = traffic._windows[-1]
     assert len(window.urls) <= NAMES_MAX + BLOCK_RECORDS_MAX
     assert len(window.hosts) <= NAMES_MAX + BLOCK_RECORDS_MAX
-    traffic.turn(1.0 + WINDOW_S)
-    assert len(window.urls) == KEPT
+    traffic.tick(1.0 + WINDOW_S)
+    assert len(window.urls) == NAMES_KEPT
     for index in range(2, WINDOWS + 2):
-        traffic.turn(1.0 + index * WINDOW_S)
+        traffic.tick(1.0 + index * WINDOW_S)
     assert traffic.describe(1)["requests"] == 0

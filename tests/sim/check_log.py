@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.kv import Outcome
+from neuro.cluster.kv import CommandResult
 from neuro.raft import Configuration, Entry, EntryKind, SnapshotMeta
 from neuro.raft.log import RaftLog
-from tests.sim.global_state import Ledger, Violation, require
+from tests.sim.global_state import GlobalState, Violation, require
 from tests.sim.oracle import Oracle, describe_rows
 
 if TYPE_CHECKING:
@@ -17,7 +17,9 @@ STATE_INTERVAL: Final = 8
 """How often the whole state is compared, and not only its hash."""
 
 
-def check_entries(ledger: Ledger, process: Shell, entries: tuple[Entry, ...], log: RaftLog) -> None:
+def check_entries(
+    ledger: GlobalState, process: Shell, entries: tuple[Entry, ...], log: RaftLog
+) -> None:
     """Check entries that are appended to a member's log."""
     previous = log.store.term_at(entries[0].index - 1)
     for entry in entries:
@@ -38,7 +40,7 @@ def check_entries(ledger: Ledger, process: Shell, entries: tuple[Entry, ...], lo
         previous = entry.term
 
 
-def _check_new_configuration(ledger: Ledger, entry: Entry, log: RaftLog) -> None:
+def _check_new_configuration(ledger: GlobalState, entry: Entry, log: RaftLog) -> None:
     new = Configuration.from_bytes(entry.data)
     old = log.configuration_at(entry.index - 1)
     at = max(index for index, _ in log._configurations if index < entry.index)
@@ -70,7 +72,7 @@ def _is_legal_step(old: Configuration, new: Configuration) -> bool:
     return len(set(old.voters) ^ set(new.voters)) <= 1
 
 
-def check_boot(ledger: Ledger, process: Shell) -> None:
+def check_boot(ledger: GlobalState, process: Shell) -> None:
     """Check that a starting member uses the configuration on its disk, and that the cluster had it."""
     node = process.node
     assert node is not None
@@ -93,7 +95,7 @@ def check_boot(ledger: Ledger, process: Shell) -> None:
         check_snapshot_configuration(ledger, process, meta)
 
 
-def check_snapshot_configuration(ledger: Ledger, process: Shell, meta: SnapshotMeta) -> None:
+def check_snapshot_configuration(ledger: GlobalState, process: Shell, meta: SnapshotMeta) -> None:
     """Check that a snapshot has the configuration that was committed at its position."""
     known = ledger.configuration_at(meta.index)
     if meta.index and known is not None:
@@ -108,7 +110,7 @@ def check_snapshot_configuration(ledger: Ledger, process: Shell, meta: SnapshotM
         )
 
 
-def check_configuration(ledger: Ledger, process: Shell, log: RaftLog) -> None:
+def check_configuration(ledger: GlobalState, process: Shell, log: RaftLog) -> None:
     """Check that the active configuration is the latest one in the log."""
     index = log.configuration_index
     require(
@@ -141,7 +143,7 @@ def check_configuration(ledger: Ledger, process: Shell, log: RaftLog) -> None:
 
 
 def check_applied(
-    ledger: Ledger, oracle: Oracle, process: Shell, entry: Entry, outcome: Outcome | None
+    ledger: GlobalState, oracle: Oracle, process: Shell, entry: Entry, outcome: CommandResult | None
 ) -> None:
     """Check an entry that a member applied."""
     machine = process.machine
@@ -160,7 +162,7 @@ def check_applied(
     known_chain = ledger.state_chain.get(entry.index)
     if known_chain is None:
         ledger.state_chain[entry.index] = chain
-        oracle.judge(ledger, entry, outcome)
+        oracle.check(ledger, entry, outcome)
         late = oracle.just_executed
         require(late not in ledger.refused, "refused_never_executes", "{} was refused", late)
         if entry.index % STATE_INTERVAL == 0:
@@ -174,7 +176,7 @@ def check_applied(
         require(is_same, "state_equality", "{} at {}", process.id, entry.index)
 
 
-def check_restored(ledger: Ledger, process: Shell, meta: SnapshotMeta) -> None:
+def check_restored(ledger: GlobalState, process: Shell, meta: SnapshotMeta) -> None:
     """Check a member's state after it restored a snapshot."""
     machine = process.machine
     require(

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from neuro.raft import NOBODY, Role
+from neuro.raft import NO_NODE, Role
 from neuro.raft.core import Core
 from neuro.raft.log import RaftLog
 from neuro.raft.messages import Append, InstallSnapshot
 from tests.sim.check_log import check_configuration
-from tests.sim.global_state import Ledger, MemberView, Violation, has_quorum, require
+from tests.sim.global_state import GlobalState, MemberView, Violation, has_quorum, require
 
 if TYPE_CHECKING:
     from tests.sim.shell import Shell
@@ -23,7 +23,7 @@ HEALED_LOSS_COUNT_MAX: Final = 5
 """Stale leaders that meet the new one, and members whose term ran ahead, count here."""
 
 
-def check_member(ledger: Ledger, process: Shell) -> None:
+def check_member(ledger: GlobalState, process: Shell) -> None:
     """Check all observable state of one member.
 
     Most events change none of the compared values, and then the checks are skipped.
@@ -54,7 +54,7 @@ def check_member(ledger: Ledger, process: Shell) -> None:
 
 
 def _check_change(
-    ledger: Ledger, process: Shell, core: Core, view: MemberView, *, has_merged: bool
+    ledger: GlobalState, process: Shell, core: Core, view: MemberView, *, has_merged: bool
 ) -> None:
     """Check a change of an index watermark, the term, the role or the configuration."""
     log = core.log
@@ -89,23 +89,23 @@ def _check_change(
         check_configuration(ledger, process, log)
 
 
-def check_ticked(ledger: Ledger, process: Shell) -> None:
+def check_ticked(ledger: GlobalState, process: Shell) -> None:
     """Check after a tick that a leader has a responsive quorum and disk."""
     node = process.node
     if node is None or not process.is_leader:
         return
     now = process.local_now
     options = process.options
-    patience_ms = 3 * options.election_timeout_ms_min
+    timeout_ms = 3 * options.election_timeout_ms_min
     since = node._core.became_leader_ms
     heard = {
         peer
         for peer in node.configuration.members()
         if peer == process.id
-        or now - max(ledger.heard.get((process.id, peer), 0), since) <= patience_ms
+        or now - max(ledger.heard.get((process.id, peer), 0), since) <= timeout_ms
     }
     require(
-        has_quorum(node.configuration, heard) or now - since <= patience_ms,
+        has_quorum(node.configuration, heard) or now - since <= timeout_ms,
         "leader_hears_quorum",
         "{} leads term {}, hears only {}",
         process.id,
@@ -113,7 +113,7 @@ def check_ticked(ledger: Ledger, process: Shell) -> None:
         heard,
     )
     view = ledger.views[process.id]
-    if node._core.transfer_target == NOBODY:
+    if node._core.transfer_target == NO_NODE:
         view.transfer_since = None
     elif view.transfer_since is None:
         view.transfer_since = now
@@ -133,7 +133,7 @@ def check_ticked(ledger: Ledger, process: Shell) -> None:
     )
 
 
-def _check_election(ledger: Ledger, process: Shell, view: MemberView) -> None:
+def _check_election(ledger: GlobalState, process: Shell, view: MemberView) -> None:
     core: Core = process.node._core  # type: ignore[union-attr]
     term = core.term
     first = ledger.leaders.setdefault(term, process.id)
@@ -161,7 +161,7 @@ def _check_election(ledger: Ledger, process: Shell, view: MemberView) -> None:
             )
 
 
-def _check_loss(ledger: Ledger, process: Shell, view: MemberView) -> None:
+def _check_loss(ledger: GlobalState, process: Shell, view: MemberView) -> None:
     simulation = process.simulation
     node = process.node
     assert node is not None
@@ -209,10 +209,10 @@ def _check_leader(process: Shell, core: Core, view: MemberView) -> None:
             raise Violation("known_round", f"{process.id}: {peer} is ahead of time")
     if last > log.commit_index + 1:
         limit = core.options.uncommitted_bytes_max + core.options.entry_bytes_max
-        require(log.size_after_commit() <= limit, "bounded_tail", "{}", process.id)
+        require(log.uncommitted_size_bytes() <= limit, "bounded_tail", "{}", process.id)
 
 
-def _check_commit(ledger: Ledger, process: Shell, before: int, commit: int) -> None:
+def _check_commit(ledger: GlobalState, process: Shell, before: int, commit: int) -> None:
     core: Core = process.node._core  # type: ignore[union-attr]
     store = core.log.store
     view = ledger.views[process.id]
@@ -239,12 +239,12 @@ def _check_commit(ledger: Ledger, process: Shell, before: int, commit: int) -> N
     _note_removed(ledger, core.log)
 
 
-def _note_removed(ledger: Ledger, log: RaftLog) -> None:
+def _note_removed(ledger: GlobalState, log: RaftLog) -> None:
     if log.configuration_index <= log.commit_index and not log.configuration.is_joint:
         ledger.removed.update(log.configuration.removed)
 
 
-def _check_quorum(ledger: Ledger, process: Shell, index: int, term: int) -> None:
+def _check_quorum(ledger: GlobalState, process: Shell, index: int, term: int) -> None:
     processes = process.simulation.processes
     # Use the configuration from the start of the event: the leader reacts to this commit later.
     configuration = ledger.views[process.id].configuration

@@ -18,7 +18,7 @@ from neuro.raft.messages import (
     TimeoutNow,
     VoteReply,
 )
-from tests.sim.global_state import Ledger, Violation, has_quorum, require
+from tests.sim.global_state import GlobalState, Violation, has_quorum, require
 
 if TYPE_CHECKING:
     from tests.sim.shell import Shell
@@ -37,26 +37,26 @@ _PROMISES: Final = frozenset(
 )
 
 _REQUESTS = (PreVote, RequestVote, Append, Heartbeat, InstallSnapshot)
-_ANSWERS = (PreVoteReply, VoteReply, AppendReply)
+_REPLIES = (PreVoteReply, VoteReply, AppendReply)
 
 
-def note_request(ledger: Ledger, process: Shell, message: Message) -> None:
+def record_request(ledger: GlobalState, process: Shell, message: Message) -> None:
     """Record an incoming request of an older term, which must get a reply."""
     node = process.node
     if node is not None and message.term < node._core.term and isinstance(message, _REQUESTS):
         ledger.behind[process.id] = message.sender
 
 
-def note_answers(ledger: Ledger, process: Shell, ready: Ready) -> None:
+def record_replies(ledger: GlobalState, process: Shell, ready: Ready) -> None:
     """Record the replies in a Ready, including those that wait for a disk sync."""
     sender = ledger.behind.get(process.id)
     for message in (*ready.messages, *ready.messages_after_persist):
-        if message.to == sender and isinstance(message, _ANSWERS):
+        if message.to == sender and isinstance(message, _REPLIES):
             del ledger.behind[process.id]
             return
 
 
-def check_answered(ledger: Ledger, process: Shell) -> None:
+def check_replied(ledger: GlobalState, process: Shell) -> None:
     """Check at the end of an event that every stale request got a reply."""
     sender = ledger.behind.get(process.id)
     require(
@@ -68,7 +68,7 @@ def check_answered(ledger: Ledger, process: Shell) -> None:
     )
 
 
-def check_sent(ledger: Ledger, process: Shell, message: Message) -> None:
+def check_sent(ledger: GlobalState, process: Shell, message: Message) -> None:
     """Check an outgoing message."""
     kind = type(message)
     if kind is Heartbeat or kind is HeartbeatReply:
@@ -102,7 +102,7 @@ def check_sent(ledger: Ledger, process: Shell, message: Message) -> None:
             ledger.promised_term[process.id] = term
 
 
-def _check_vote(ledger: Ledger, process: Shell, term: int, candidate: int) -> None:
+def _check_vote(ledger: GlobalState, process: Shell, term: int, candidate: int) -> None:
     hard_state = process.disk.image.hard_state
     require(
         hard_state.term > term or (hard_state.term, hard_state.vote) == (term, candidate),
@@ -125,7 +125,7 @@ def _check_vote(ledger: Ledger, process: Shell, term: int, candidate: int) -> No
     )
 
 
-def _check_restriction(ledger: Ledger, process: Shell, message: VoteReply) -> None:
+def _check_restriction(ledger: GlobalState, process: Shell, message: VoteReply) -> None:
     node = process.node
     assert node is not None
     log = node._core.log
@@ -139,17 +139,19 @@ def _check_restriction(ledger: Ledger, process: Shell, message: VoteReply) -> No
     )
 
 
-def _check_stickiness(ledger: Ledger, process: Shell, message: VoteReply | PreVoteReply) -> None:
+def _check_stickiness(
+    ledger: GlobalState, process: Shell, message: VoteReply | PreVoteReply
+) -> None:
     kind = RequestVote if isinstance(message, VoteReply) else PreVote
     key = (process.id, message.to, message.term, kind)
     require(
-        not ledger.asked_while_fresh.get(key, False),
+        not ledger.requested_while_fresh.get(key, False),
         "leader_stickiness",
         f"{process.id} votes for {message.to}, it had just heard a leader",
     )
 
 
-def _check_pre_vote(ledger: Ledger, process: Shell, message: RequestVote) -> None:
+def _check_pre_vote(ledger: GlobalState, process: Shell, message: RequestVote) -> None:
     node = process.node
     assert node is not None
     if message.transfer or not process.options.pre_vote or node.term != message.term:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from neuro.cluster.kv import Outcome
+from neuro.cluster.kv import CommandResult
 from neuro.raft import Code, Entry, Node, ProposalState, RaftError, ReadState, Role
 from tests.sim.machine import Command, Machine
 
@@ -18,26 +18,26 @@ if TYPE_CHECKING:
     from tests.sim.shell import Shell
 
 Reply: TypeAlias = Callable[[str, Any], None]
-"""Callback with a status ("ok", "refused", "unknown") and an `Outcome` or the value read."""
+"""Callback with a status ("ok", "refused", "unknown") and an `CommandResult` or the value read."""
 RECENT_COUNT_MAX: Final = 256
 
 
-class Desk:
+class ClientFrontend:
     """The pending client calls of one process, until it restarts."""
 
     def __init__(self, process: Shell, monitor: Monitor) -> None:
         self._process = process
         self._monitor = monitor
-        self._asked: dict[int, tuple[bool, Reply]] = {}
+        self._proposed: dict[int, tuple[bool, Reply]] = {}
         self._waiting: dict[int, list[tuple[int, bool, Reply]]] = {}
         self._reads: dict[int, tuple[str, int, Reply]] = {}
-        self._ripe: list[tuple[int, str, Reply]] = []
-        self._recent: dict[int, tuple[int, Outcome | None]] = {}
+        self._ready_reads: list[tuple[int, str, Reply]] = []
+        self._recent: dict[int, tuple[int, CommandResult | None]] = {}
 
     @property
-    def owes_answers(self) -> bool:
+    def has_pending_calls(self) -> bool:
         """Whether any client call is pending."""
-        return bool(self._asked or self._waiting or self._reads or self._ripe)
+        return bool(self._proposed or self._waiting or self._reads or self._ready_reads)
 
     def write(self, node: Node, command: Command, reply: Reply) -> None:
         """A client's command."""
@@ -51,11 +51,11 @@ class Desk:
         except RaftError:
             reply("refused", "")
             return
-        self._asked[request] = (is_local, reply)
+        self._proposed[request] = (is_local, reply)
 
     def expect_nothing(self, request: int) -> None:
         """Register an internal command whose result is ignored. Its proposer retries if needed."""
-        self._asked[request] = (False, _ignore)
+        self._proposed[request] = (False, _ignore)
 
     def read(self, node: Node, key: str, reply: Reply) -> None:
         """A client's linearizable read."""
@@ -68,7 +68,7 @@ class Desk:
 
     def on_proposal(self, state: ProposalState, machine: Machine) -> None:
         """Handle the result of a proposal: a log index or a rejection."""
-        is_local, reply = self._asked.pop(state.request)
+        is_local, reply = self._proposed.pop(state.request)
         if state.code is not Code.OK:
             # The outcome is unknown, because the network may have duplicated the forwarded command.
             reply("unknown", "")
@@ -81,7 +81,7 @@ class Desk:
         else:
             reply("unknown", "")
 
-    def on_applied(self, entry: Entry, result: Outcome | None) -> None:
+    def on_applied(self, entry: Entry, result: CommandResult | None) -> None:
         """An entry took effect."""
         self._recent[entry.index] = (entry.term, result)
         self._recent.pop(entry.index - RECENT_COUNT_MAX, None)
@@ -108,24 +108,24 @@ class Desk:
             reply("refused", "")
             return
         self._monitor.on_read(self._process, state.index, watermark)
-        self._ripe.append((state.index, key, reply))
+        self._ready_reads.append((state.index, key, reply))
 
     def serve_reads(self, machine: Machine) -> None:
         """Complete the reads whose index the state machine has reached."""
-        if not self._ripe:
+        if not self._ready_reads:
             return
         waiting = []
-        for index, key, reply in self._ripe:
+        for index, key, reply in self._ready_reads:
             if machine.is_blind:
                 reply("refused", "")
             elif machine.applied_index >= index:
                 reply("ok", machine.read(key))
             else:
                 waiting.append((index, key, reply))
-        self._ripe = waiting
+        self._ready_reads = waiting
 
     def _settle(
-        self, index: int, is_mine: bool, is_local: bool, result: Outcome | None, reply: Reply
+        self, index: int, is_mine: bool, is_local: bool, result: CommandResult | None, reply: Reply
     ) -> None:
         if not is_mine:
             reply("refused" if is_local else "unknown", "")

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.kv import Op, Outcome
+from neuro.cluster.kv import CommandResult, Op
 from neuro.testbed.linearizability import Operation
 from tests.sim.global_state import require
-from tests.sim.machine import Command, compare_and_set, delete, judge, put
+from tests.sim.machine import Command, classify, compare_and_set, delete, put
 
 if TYPE_CHECKING:
     from tests.sim.process import Process
@@ -26,7 +26,7 @@ OPENING = Command(Op.SESSION_OPEN, ())
 POLL_MS_MAX: Final = 400
 COUNTS = (1, 3, 100)
 TTLS_MS = (1_000, 1_500, 3_000)
-ANSWER_MS: Final = 1_200
+RESPONSE_MS: Final = 1_200
 
 
 class Client:
@@ -98,9 +98,9 @@ class Client:
             process.write(OPENING, self._opened)
         self.world.after(50 + self.random.randrange(ATTEMPT_MS), self._invoke)
 
-    def _opened(self, word: str, outcome: Outcome | str) -> None:
+    def _opened(self, word: str, outcome: CommandResult | str) -> None:
         if word == "ok" and not self.session and not isinstance(outcome, str):
-            self.session = outcome.facts["session"]
+            self.session = outcome.details["session"]
             self.sequence = 0
 
     def _try(self) -> None:
@@ -121,18 +121,18 @@ class Client:
         if process is not None and self.command is not None:
             command = self.command
             self.world.after(
-                delay, process.write, command, lambda o, v: self._answered(token, o, v)
+                delay, process.write, command, lambda o, v: self._on_response(token, o, v)
             )
         elif process is not None:
             self.world.after(
-                delay, process.read, operation.key, lambda o, v: self._answered(token, o, v)
+                delay, process.read, operation.key, lambda o, v: self._on_response(token, o, v)
             )
         self.world.after(ATTEMPT_MS, self._expire, token)
 
-    def _answered(self, token: int, outcome: str, value: Outcome | str) -> None:
+    def _on_response(self, token: int, outcome: str, value: CommandResult | str) -> None:
         self.world.after(1 + self.random.randrange(3), self._take, token, outcome, value)
 
-    def _take(self, token: int, outcome: str, value: Outcome | str) -> None:
+    def _take(self, token: int, outcome: str, value: CommandResult | str) -> None:
         operation = self.operation
         if token != self.token or operation is None:
             return
@@ -146,7 +146,7 @@ class Client:
             self.world.after(20 + self.random.randrange(150), self._try)
             return
         operation.end = self.simulation.tick_history()
-        operation.result = value if isinstance(value, str) else judge(value)
+        operation.result = value if isinstance(value, str) else classify(value)
         if operation.kind == "read":
             self.simulation.history.append(operation)
             self.seen[operation.key] = operation.result
@@ -212,7 +212,7 @@ class Watcher:
         if ids and (self.process is None or self.process.node is None or not self._stays()):
             self.process = self.simulation.processes[self.random.choice(ids)]
         if self.process is not None:
-            self.process.ask(self._take, self.process)
+            self.process.query(self._take, self.process)
         self.start()
 
     def _stays(self) -> bool:
@@ -224,7 +224,7 @@ class Watcher:
         if machine.is_blind:
             return
         watch = machine.keys.watch(self.prefix, is_prefix=True, next_revision=self.next_revision)
-        batch = watch.take(self.random.choice(COUNTS))
+        batch = watch.read_batch(self.random.choice(COUNTS))
         if batch is None:
             require(
                 self.next_revision <= oracle.compacted,
@@ -272,7 +272,7 @@ class Holder:
         """Plans the first lease."""
         self.world.after(self.random.randrange(2_000), self._grant)
 
-    def _ask(self, command: Command, then: Any) -> None:
+    def _submit(self, command: Command, then: Any) -> None:
         ids = self.simulation.running_ids()
         if ids:
             process = self.simulation.processes[self.random.choice(ids)]
@@ -282,30 +282,30 @@ class Holder:
         if not self.simulation.is_load_on:
             return
         self.lease = 0
-        self.world.after(ANSWER_MS, self._go_on)
-        self._ask(Command(Op.LEASE_GRANT, (self.random.choice(TTLS_MS),)), self._granted)
+        self.world.after(RESPONSE_MS, self._go_on)
+        self._submit(Command(Op.LEASE_GRANT, (self.random.choice(TTLS_MS),)), self._granted)
 
-    def _granted(self, word: str, outcome: Outcome | str) -> None:
+    def _granted(self, word: str, outcome: CommandResult | str) -> None:
         if word != "ok" or isinstance(outcome, str):
             return
-        self.lease = outcome.facts["lease"]
+        self.lease = outcome.details["lease"]
         self.renewals_left = self.random.randrange(4)
         for suffix in ("", "x")[: 1 + self.random.randrange(2)]:
-            self._ask(put(self.key + suffix, "held", self.lease), _ignore)
+            self._submit(put(self.key + suffix, "held", self.lease), _ignore)
 
     def _go_on(self) -> None:
         if self.renewals_left and self.lease and self.simulation.is_load_on:
             self.renewals_left -= 1
-            self._ask(Command(Op.LEASE_KEEPALIVE, (self.lease,)), _ignore)
+            self._submit(Command(Op.LEASE_KEEPALIVE, (self.lease,)), _ignore)
             self.world.after(200 + self.random.randrange(1_200), self._go_on)
             return
         if self.lease and self.random.randrange(3) == 0:
-            self._ask(Command(Op.LEASE_REVOKE, (self.lease,)), _ignore)
+            self._submit(Command(Op.LEASE_REVOKE, (self.lease,)), _ignore)
         elif self.random.randrange(5) == 0:
-            self._ask(delete(self.key), _ignore)
+            self._submit(delete(self.key), _ignore)
         elif self.random.randrange(2) == 0:
             revision = max(0, self.simulation.monitor.oracle.revision - self.random.randrange(20))
-            self._ask(Command(Op.COMPACT, (revision,)), _ignore)
+            self._submit(Command(Op.COMPACT, (revision,)), _ignore)
         self.world.after(200 + self.random.randrange(4_000), self._grant)
 
 

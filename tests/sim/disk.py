@@ -13,14 +13,14 @@ from typing import Final, TypeAlias
 
 from neuro.cluster.log import wal_format
 from neuro.cluster.log.disk import DiskFull
-from neuro.cluster.log.storage import Opened
+from neuro.cluster.log.storage import InitialState
 from neuro.cluster.log.wal import WalFailed
 from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import Entry, HardState, Ready, SnapshotMeta
 from tests.cluster.log.fault_disk import SECTOR_BYTES
 from tests.sim.global_state import Violation
-from tests.sim.rng import Chance
-from tests.sim.simulated_storage import BIG_SECTOR_COUNT, Platter, PowerCut
+from tests.sim.rng import Rng
+from tests.sim.simulated_storage import BIG_SECTOR_COUNT, PowerCut, SimulatedStorage
 
 STEP_COUNT: Final = 12
 """A commit takes two steps, with a new segment or a snapshot up to ten more."""
@@ -154,9 +154,9 @@ class Disk:
     must be that image, with or without the batch that was under way.
     """
 
-    def __init__(self, image: Image, platter: Platter) -> None:
+    def __init__(self, image: Image, sim_storage: SimulatedStorage) -> None:
         self.image = image
-        self.platter = platter
+        self.sim_storage = sim_storage
         self.batch = Batch()
         self.hung_until = 0
         self.slow_until = 0
@@ -188,50 +188,50 @@ class Disk:
         return stored
 
     def _write(self) -> list[SnapshotMeta]:
-        batch, platter = self.batch, self.platter
+        batch, sim_storage = self.batch, self.sim_storage
         stored = []
         for file in batch.snapshots:
             try:
-                platter.keep_snapshot(file.meta, file.control, file.data)
+                sim_storage.keep_snapshot(file.meta, file.control, file.data)
             except DiskFull:
                 continue
             stored.append(file.meta)
-        platter.commit(
+        sim_storage.commit(
             [_log_record(record) for record in batch.records],
             [offer for _, offer in batch.installs],
         )
         return stored
 
-    def lose_power(self, chance: Chance) -> Counter[str]:
+    def lose_power(self, chance: Rng) -> Counter[str]:
         """The power goes, perhaps in the middle of the commit under way.
 
         Returns:
             How many files lost, or were left with a torn part of, what was not synced.
         """
-        files = self.platter.files
+        files = self.sim_storage.files
         self._stop_within_commit(chance)
         before = files.counts.copy()
         files.lose_power(chance.source)
         return files.counts - before
 
-    def stop(self, chance: Chance) -> None:
+    def stop(self, chance: Rng) -> None:
         """The process is killed; the kernel keeps what it was given."""
         self._stop_within_commit(chance)
 
-    def _stop_within_commit(self, chance: Chance) -> None:
+    def _stop_within_commit(self, chance: Rng) -> None:
         self._hint = self._base = None
         self.is_full = False
         if not self.batch.is_empty and not self._has_failed:
-            files = self.platter.files
+            files = self.sim_storage.files
             if self.batch.has_big_entry and chance.randrange(2):
                 files.is_cut_at_big_sync = True
             else:
                 files.steps_left = chance.choice((0, 1, 1, 1, 2, chance.randrange(STEP_COUNT)))
             with suppress(PowerCut, OSError, DiskFull, WalFailed):
                 self._write()
-        self.platter.close()
+        self.sim_storage.close()
 
-    def boot(self) -> Opened:
+    def boot(self) -> InitialState:
         """Recovers, and settles what became of the batch that was under way.
 
         Raises:
@@ -239,8 +239,8 @@ class Disk:
             WalCorrupt, SnapshotCorrupt, IdentityError: the disk is damaged.
         """
         self._has_failed = False
-        opened = self.platter.open()
-        found = (opened.base, tuple(opened.entries), opened.hard_state, self.platter.latest)
+        opened = self.sim_storage.open()
+        found = (opened.base, tuple(opened.entries), opened.hard_state, self.sim_storage.latest)
         for image in self._possible_images():
             image.finish_install()
             if image.position() == found:

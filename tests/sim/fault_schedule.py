@@ -9,14 +9,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from tests.sim.rng import Chance
+from tests.sim.rng import Rng
 from tests.sim.swarm import Swarm
 
 FIRST_MS_MAX: Final = 2_000
 
 
 @dataclass(frozen=True)
-class Strike:
+class ScheduledFault:
     """One fault and its time. The number selects its random stream."""
 
     number: int
@@ -24,11 +24,11 @@ class Strike:
     fault: str
 
 
-def draw_strikes(chance: Chance, swarm: Swarm, fault_ms: int) -> tuple[Strike, ...]:
+def draw_faults(chance: Rng, swarm: Swarm, fault_ms: int) -> tuple[ScheduledFault, ...]:
     """Return all faults of a run whose fault phase ends at `fault_ms`."""
-    strikes: list[Strike] = []
+    strikes: list[ScheduledFault] = []
     at_ms = chance.randrange(FIRST_MS_MAX)
     while swarm.faults and at_ms < fault_ms:
-        strikes.append(Strike(len(strikes), at_ms, chance.choice(swarm.faults)))
+        strikes.append(ScheduledFault(len(strikes), at_ms, chance.choice(swarm.faults)))
         at_ms += 1 + chance.randrange(2 * swarm.fault_gap_ms)
     return tuple(strikes)

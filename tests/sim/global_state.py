@@ -49,15 +49,15 @@ class MemberView:
         self.applied_index = self.configuration_index = 0
 
 
-class Ledger:
+class GlobalState:
     """Everything that happened, as far as an invariant needs it."""
 
-    def __init__(self, world: World, founding: SnapshotMeta) -> None:
+    def __init__(self, world: World, bootstrap: SnapshotMeta) -> None:
         self.world = world
         self.check_count = 0
         self.leaders: dict[int, int] = {}
         self.entries: dict[tuple[int, int], tuple[int, Entry]] = {}
-        self.configurations = {(founding.index, founding.term): founding.configuration}
+        self.configurations = {(bootstrap.index, bootstrap.term): bootstrap.configuration}
         self.applied: dict[int, Entry] = {}
         self.state_chain: dict[int, tuple[object, ...]] = {}
         self.refused: set[tuple[int, int]] = set()
@@ -67,13 +67,13 @@ class Ledger:
         self.promised_term: dict[int, int] = {}
         self.behind: dict[int, int] = {}
         """Senders that a member must notify of their stale term while it handles their request."""
-        self.committed: dict[int, tuple[int, int]] = {founding.index: (founding.term, 0)}
+        self.committed: dict[int, tuple[int, int]] = {bootstrap.index: (bootstrap.term, 0)}
         self.commit_of_term: dict[int, tuple[int, int]] = {}
         self.acknowledged_index = 0
         self.healed_loss_count = 0
         self.removed: set[int] = set()
         self.heard_leader: dict[int, int] = {}
-        self.asked_while_fresh: dict[tuple[int, int, int, type], bool] = {}
+        self.requested_while_fresh: dict[tuple[int, int, int, type], bool] = {}
         self.heard: dict[tuple[int, int], int] = {}
         self.views: dict[int, MemberView] = {}
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from neuro.cluster.kv import KeyValueMachine, Op, Outcome, make_payload
+from neuro.cluster.kv import CommandResult, KvStateMachine, Op, make_payload
 from neuro.cluster.member.applier import Applier
 from neuro.raft import Entry
 
@@ -70,9 +70,9 @@ def compare_and_set(key: str, expected: str, value: str, *, as_transaction: bool
     return Command(Op.CAS, (key, revision, content, value.encode(), 0))
 
 
-def judge(outcome: Outcome) -> str:
+def classify(outcome: CommandResult) -> str:
     """Return the result for the client history: "ok", or "differs" if nothing changed."""
-    succeeded = outcome.is_ok and outcome.facts.get("succeeded", True)
+    succeeded = outcome.is_ok and outcome.details.get("succeeded", True)
     return "ok" if succeeded else "differs"
 
 
@@ -80,8 +80,8 @@ class Machine:
     """One member's machine, with the alarms and hashes that the driver keeps beside it."""
 
     def __init__(self) -> None:
-        self.keys = KeyValueMachine()
-        self.applier: Applier[Outcome] = Applier(self.keys)
+        self.keys = KvStateMachine()
+        self.applier: Applier[CommandResult] = Applier(self.keys)
 
     @property
     def applied_index(self) -> int:
@@ -91,7 +91,7 @@ class Machine:
     @property
     def is_blind(self) -> bool:
         """True on a witness."""
-        return self.applier.is_blind
+        return self.applier.lacks_data
 
     @property
     def chain(self) -> tuple[bytes, int, tuple[object, ...]]:
@@ -99,7 +99,7 @@ class Machine:
         control = self.applier.control
         return (self.keys.state_hash, self.keys.revision, tuple(sorted(control.alarms)))
 
-    def apply(self, entry: Entry) -> Outcome | None:
+    def apply(self, entry: Entry) -> CommandResult | None:
         """Applies the next entry; returns the command's result."""
         return self.applier.apply(entry)[0]
 

@@ -67,7 +67,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from neuro.cluster.kv import Outcome
+from neuro.cluster.kv import CommandResult
 from neuro.raft import Entry, Message, Ready, SnapshotMeta
 from neuro.raft.messages import (
     Append,
@@ -79,7 +79,7 @@ from neuro.raft.messages import (
     RequestVote,
 )
 from tests.sim import check_log, check_member, check_messages
-from tests.sim.global_state import Ledger, MemberView, require
+from tests.sim.global_state import GlobalState, MemberView, require
 from tests.sim.oracle import Oracle
 
 if TYPE_CHECKING:
@@ -90,8 +90,8 @@ if TYPE_CHECKING:
 class Monitor:
     """All invariants of one run."""
 
-    def __init__(self, world: World, founding: SnapshotMeta, *, has_jumps: bool) -> None:
-        self.ledger = Ledger(world, founding)
+    def __init__(self, world: World, bootstrap: SnapshotMeta, *, has_jumps: bool) -> None:
+        self.ledger = GlobalState(world, bootstrap)
         self.oracle = Oracle(has_jumps=has_jumps)
 
     def on_start(self, process: Shell) -> None:
@@ -119,7 +119,7 @@ class Monitor:
     def on_ready(self, process: Shell, ready: Ready) -> None:
         """Check the new entries and the stale-term replies in a Ready."""
         if self.ledger.behind:
-            check_messages.note_answers(self.ledger, process, ready)
+            check_messages.record_replies(self.ledger, process, ready)
         if ready.entries and process.node is not None:
             check_log.check_entries(self.ledger, process, ready.entries, process.node._core.log)
 
@@ -129,7 +129,7 @@ class Monitor:
 
     def on_receive(self, process: Shell, message: Message) -> None:
         """A message arrives, and is handled now."""
-        check_messages.note_request(self.ledger, process, message)
+        check_messages.record_request(self.ledger, process, message)
         if isinstance(message, (AppendReply, HeartbeatReply)):
             if process.node is not None and message.term == process.node.term:
                 self.ledger.heard[process.id, message.sender] = process.local_now
@@ -144,10 +144,10 @@ class Monitor:
             is_fresh = process.local_now - heard < process.options.election_timeout_ms_min
             key = (process.id, message.sender, message.term, type(message))
             # A correctly granted vote may wait for the disk while a leader is heard.
-            asked = self.ledger.asked_while_fresh
-            asked[key] = asked.get(key, True) and is_fresh and not is_forced
+            requested = self.ledger.requested_while_fresh
+            requested[key] = requested.get(key, True) and is_fresh and not is_forced
 
-    def on_apply(self, process: Shell, entry: Entry, outcome: Outcome | None) -> None:
+    def on_apply(self, process: Shell, entry: Entry, outcome: CommandResult | None) -> None:
         """A member applied an entry."""
         check_log.check_applied(self.ledger, self.oracle, process, entry, outcome)
 
@@ -185,5 +185,5 @@ class Monitor:
         """An event is handled, with all its effects."""
         self.ledger.check_count += 1
         if self.ledger.behind:
-            check_messages.check_answered(self.ledger, process)
+            check_messages.check_replied(self.ledger, process)
         check_member.check_member(self.ledger, process)

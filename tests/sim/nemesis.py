@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from neuro.raft import Change, ChangeKind
-from tests.sim.fault_schedule import Strike
-from tests.sim.network import Weather
+from tests.sim.fault_schedule import ScheduledFault
+from tests.sim.network import Conditions
 from tests.sim.operators import PROCESS_COUNT_MAX, Operators
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ LOSS_TRY_COUNT: Final = 12
 class Nemesis(Operators):
     """The faults of one run."""
 
-    def __init__(self, simulation: Simulation, strikes: Sequence[Strike]) -> None:
+    def __init__(self, simulation: Simulation, strikes: Sequence[ScheduledFault]) -> None:
         super().__init__(simulation)
         self._strikes = strikes
         self._faults: dict[str, Callable[[], bool]] = {
@@ -54,7 +54,7 @@ class Nemesis(Operators):
             process.start()
         self._clean_up()
 
-    def _strike(self, strike: Strike) -> None:
+    def _strike(self, strike: ScheduledFault) -> None:
         self._draw_for(f"strike {strike.number}")
         self._try_fault(strike.fault, LOSS_TRY_COUNT if strike.fault in LOSSES else 1)
 
@@ -222,7 +222,7 @@ class Nemesis(Operators):
 
     def _do_weather(self) -> bool:
         draw = self.random.randrange
-        self.simulation.network.weather = Weather(
+        self.simulation.network.weather = Conditions(
             drop=draw(25) * draw(2),
             duplicate=draw(25) * draw(2),
             delay=draw(25) * draw(2),
@@ -234,7 +234,7 @@ class Nemesis(Operators):
         return True
 
     def _clear_weather(self) -> None:
-        self.simulation.network.weather = Weather()
+        self.simulation.network.weather = Conditions()
 
     def _do_unreachable(self) -> bool:
         leader = self._leader()
@@ -270,7 +270,7 @@ class Nemesis(Operators):
 
     def _fail_next(self, victim: Process, operation: str) -> bool:
         """The next operation of that name fails, once; the process has to end."""
-        victim.disk.platter.files.fails_next = operation
+        victim.disk.sim_storage.files.fails_next = operation
         self._later(self._duration() + 500, self._restart_and_cut_power, victim)
         return True
 
@@ -290,10 +290,10 @@ class Nemesis(Operators):
     def _do_disk_full(self) -> bool:
         """Fill the disk with unrelated data, and free it later."""
         victim = self._victim()
-        if victim is None or not victim.disk.platter.has_room:
+        if victim is None or not victim.disk.sim_storage.has_space:
             return False
-        victim.disk.platter.fill_up(self.random.choice((0, 100, 2_000)))
-        self._later(self._duration(), victim.disk.platter.clear_up)
+        victim.disk.sim_storage.fill_up(self.random.choice((0, 100, 2_000)))
+        self._later(self._duration(), victim.disk.sim_storage.clear_up)
         if self.random.randrange(4) == 0:
             victim.crash()
             self._later(20, self._restart, victim)
@@ -304,7 +304,7 @@ class Nemesis(Operators):
         victim = self._damageable()
         if victim is None:
             return False
-        victim.disk.platter.flip_bit(self.random)
+        victim.disk.sim_storage.flip_bit(self.random)
         self._expose_damage(victim, self._duration())
         return True
 
@@ -313,7 +313,7 @@ class Nemesis(Operators):
         victim = self._damageable()
         if victim is None:
             return False
-        victim.disk.platter.remember()
+        victim.disk.sim_storage.remember()
         self._later(self._duration(), self._turn_back, victim)
         return True
 
@@ -323,7 +323,9 @@ class Nemesis(Operators):
     def _try_turn_back(self, victim: Process, tries_left: int) -> None:
         if not self.is_on or victim.node is None or tries_left == 0:
             return
-        returned = victim.disk.platter.turn_back(self.random) if self._may_damage(victim) else ""
+        returned = (
+            victim.disk.sim_storage.turn_back(self.random) if self._may_damage(victim) else ""
+        )
         if returned:
             self.world.counters[f"disk_stale_{returned}"] += 1
             self._expose_damage(victim, self._duration())

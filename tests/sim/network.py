@@ -6,12 +6,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from neuro.raft import Message
-from tests.sim.simulated_storage import Parcel
+from tests.sim.simulated_storage import SnapshotFileData
 from tests.sim.world import World
 
 
 @dataclass
-class Weather:
+class Conditions:
     """How bad the network is; probabilities in percent."""
 
     drop: int = 0
@@ -28,7 +28,7 @@ class Network:
     def __init__(
         self,
         world: World,
-        deliver: Callable[[Message, Parcel | None], None],
+        deliver: Callable[[Message, SnapshotFileData | None], None],
         report_unreachable: Callable[[int, int], None],
     ) -> None:
         self.world = world
@@ -36,12 +36,12 @@ class Network:
         self.report_unreachable = report_unreachable
         self._connections: dict[tuple[int, int], int] = {}
         self._last_due: dict[tuple[int, int], int] = {}
-        self.weather = Weather()
+        self.weather = Conditions()
         self.cut: set[tuple[int, int]] = set()
         self.clogged: dict[tuple[int, int], int] = {}
         self._random = world.random("network")
 
-    def send(self, message: Message, parcel: Parcel | None = None) -> None:
+    def send(self, message: Message, parcel: SnapshotFileData | None = None) -> None:
         """Puts a message on its link."""
         link = (message.sender, message.to)
         world, weather, chance = self.world, self.weather, self._random
@@ -78,7 +78,11 @@ class Network:
         self.world.after(1, self.report_unreachable, *link)
 
     def _arrive(
-        self, link: tuple[int, int], connection: int, message: Message, parcel: Parcel | None
+        self,
+        link: tuple[int, int],
+        connection: int,
+        message: Message,
+        parcel: SnapshotFileData | None,
     ) -> None:
         if not self._connections or connection == self._connections.get(link, 0):
             self.deliver(message, parcel)
@@ -89,7 +93,7 @@ class Network:
         """End all network faults."""
         self.cut.clear()
         self.clogged.clear()
-        self.weather = Weather()
+        self.weather = Conditions()
 
     def _latency_ms(self, link: tuple[int, int]) -> int:
         weather, chance = self.weather, self._random

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.raft import EMPTY_BASE, Change, ChangeKind, RaftError
 from tests.sim.machine import put
-from tests.sim.rng import Chance
+from tests.sim.rng import Rng
 
 if TYPE_CHECKING:
     from tests.sim.process import Process
@@ -47,7 +47,7 @@ class Operators:
         """Run the action after a delay, with the current random stream."""
         self.world.after(delay_ms, self._go_on, self.random, action, args)
 
-    def _go_on(self, chance: Chance, action: Callable[..., Any], args: tuple[Any, ...]) -> None:
+    def _go_on(self, chance: Rng, action: Callable[..., Any], args: tuple[Any, ...]) -> None:
         self.random = chance
         action(*args)
 
@@ -248,12 +248,12 @@ class Operators:
 
     def _do_member_learner(self) -> bool:
         promote = bool(self.random.randrange(3))
-        self._later(50 + self.random.randrange(500), self._ask_learners_to_lead)
+        self._later(50 + self.random.randrange(500), self._transfer_to_learners)
         return self._change(
             lambda: [Change(ChangeKind.ADD_LEARNER, self._new_process(), promote=promote)]
         )
 
-    def _ask_learners_to_lead(self) -> None:
+    def _transfer_to_learners(self) -> None:
         """Request transfers to learners, which must be rejected because they cannot win a vote."""
         leader = self._leader() if self.is_on else None
         if leader is not None and leader.node is not None:
@@ -261,10 +261,10 @@ class Operators:
                 self._transfer(leader, node)
 
     def _do_member_witness(self) -> bool:
-        self._ask_for_witness_majority()
+        self._send_for_witness_majority()
         return self._change(lambda: [Change(ChangeKind.ADD_WITNESS, self._new_process())])
 
-    def _ask_for_witness_majority(self) -> None:
+    def _send_for_witness_majority(self) -> None:
         """Request a witness majority, which must be rejected because witnesses store no data."""
         for leader in self._running():
             if leader.is_leader and not leader.is_paused and leader.node is not None:

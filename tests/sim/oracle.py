@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from neuro.cluster.kv import Op, Outcome
+from neuro.cluster.kv import CommandResult, Op
 from neuro.cluster.kv.commands import Command, parse_payload
 from neuro.cluster.replica import CONTROL_MARK
 from neuro.raft import Entry, EntryKind
 from tests.cluster.kv.reference_machine import NaiveMachine, Rows
-from tests.sim.global_state import Ledger, require
+from tests.sim.global_state import GlobalState, require
 
-Answer = tuple[str, int]
+Result = tuple[str, int]
 OP_NAMES: Final = {int(op): op.name.lower() for op in Op}
 DRIFT_RATE_MAX: Final = 1_050
 """The fastest clock shows that many milliseconds in a thousand."""
@@ -31,7 +31,7 @@ class Oracle:
         self.executed: dict[tuple[int, int], int] = {}
         self.just_executed = (0, 0)
         self._has_jumps = has_jumps
-        self._sessions: dict[int, dict[int, Answer]] = {}
+        self._sessions: dict[int, dict[int, Result]] = {}
         self._floors: dict[int, int] = {}
         self._lease_since: dict[int, tuple[int, int]] = {}
 
@@ -46,7 +46,7 @@ class Oracle:
         changed = {key: row[0] for key, row in after.items() if before.get(key) != row}
         return {**changed, **{key: None for key in before if key not in after}}
 
-    def judge(self, ledger: Ledger, entry: Entry, outcome: Outcome | None) -> None:
+    def check(self, ledger: GlobalState, entry: Entry, outcome: CommandResult | None) -> None:
         """Compare a member's result for a command with the expected result."""
         if entry.kind is not EntryKind.COMMAND or entry.data[0] == CONTROL_MARK:
             return
@@ -63,10 +63,10 @@ class Oracle:
             if command.op == Op.TICK:
                 self._check_expiry(ledger, lease)
         if command.op in (Op.LEASE_GRANT, Op.LEASE_KEEPALIVE) and outcome.is_ok:
-            lease = outcome.facts["lease"]
+            lease = outcome.details["lease"]
             self._lease_since[lease] = (ledger.world.now, self.naive.leases[lease][0])
 
-    def _check_expiry(self, ledger: Ledger, lease: int) -> None:
+    def _check_expiry(self, ledger: GlobalState, lease: int) -> None:
         """A lease lasts its time by true time, however leaders and their clocks changed."""
         since, ttl_ms = self._lease_since[lease]
         held_ms = ledger.world.now - since
@@ -77,7 +77,7 @@ class Oracle:
             f"lease {lease} of {ttl_ms} ms expired after {held_ms} ms",
         )
 
-    def _expect(self, index: int, command: Command, known: Answer | None) -> Answer:
+    def _expect(self, index: int, command: Command, known: Result | None) -> Result:
         session, sequence = command.session, command.sequence
         if not session:
             return self._run(index, command)
@@ -94,7 +94,7 @@ class Oracle:
         results[sequence] = self._run(index, command)
         return results[sequence]
 
-    def _run(self, index: int, command: Command) -> Answer:
+    def _run(self, index: int, command: Command) -> Result:
         if command.op == Op.SESSION_OPEN:
             self._sessions[index] = {}
             self._floors[index] = 1

@@ -18,13 +18,13 @@ from neuro.cluster.system_state import encode_alarm
 from neuro.invariants import check
 from neuro.raft import LogStore, Message, Node, RaftError
 from neuro.raft.messages import InstallSnapshot
-from tests.sim.client_frontend import Desk, Reply
+from tests.sim.client_frontend import ClientFrontend, Reply
 from tests.sim.clock import Clock
 from tests.sim.disk import SnapshotFile
 from tests.sim.global_state import require
 from tests.sim.machine import Command, Machine
 from tests.sim.shell import FULL_RETRY_MS, Shell
-from tests.sim.simulated_storage import DAMAGE, Parcel
+from tests.sim.simulated_storage import DAMAGE, SnapshotFileData
 
 HOUSE_MS: Final = 200
 
@@ -48,17 +48,17 @@ class Process(Shell):
         try:
             opened = self.disk.boot()
             self.machine = Machine()
-            self.disk.platter.load_into(self.machine)
+            self.disk.sim_storage.load_into(self.machine)
         except DAMAGE as error:
             self._refuse_to_start(error)
             return
         except DiskFull:
             self.world.counters["disk_full_start"] += 1
-            self.disk.platter.close()
+            self.disk.sim_storage.close()
             self.world.after(FULL_RETRY_MS, self.start)
             return
         self.is_damaged = False
-        latest = self.disk.platter.latest
+        latest = self.disk.sim_storage.latest
         self.node = Node(
             self.id,
             opened.base,
@@ -83,7 +83,7 @@ class Process(Shell):
         require(self.is_damaged, "recovery_refused", f"{self.id} can not start: {error}")
         self.world.counters["damage_refused"] += 1
         self.world.note(f"{self.id} refuses its disk")
-        self.disk.platter.close()
+        self.disk.sim_storage.close()
         self.is_wiped = True
 
     def crash(self, *, is_power_lost: bool | None = None) -> None:
@@ -110,7 +110,7 @@ class Process(Shell):
         for holder in (self._inbox, self._queue, self._writing):
             holder.clear()
         self._incoming, self._unsynced_since = {}, {}
-        self.desk = Desk(self, self.simulation.monitor)
+        self.frontend = ClientFrontend(self, self.simulation.monitor)
         self.simulation.monitor.on_stop(self)
 
     def wipe(self) -> None:
@@ -148,7 +148,7 @@ class Process(Shell):
             self._inbox.append((action, args))
         return self.is_paused or self.node is None
 
-    def receive(self, message: Message, parcel: Parcel | None) -> None:
+    def receive(self, message: Message, parcel: SnapshotFileData | None) -> None:
         """Handle a network message. This is an inlined `run` for the most frequent event."""
         if self.is_paused or self.node is None:
             self.hold_back(self._receive, message, parcel)
@@ -157,7 +157,7 @@ class Process(Shell):
         if self.is_running:
             self._pump()
 
-    def _receive(self, message: Message, parcel: Parcel | None) -> None:
+    def _receive(self, message: Message, parcel: SnapshotFileData | None) -> None:
         assert self.node is not None
         kind = type(message).__name__
         self.world.note_message(message.sender, message.to, kind, message.term)
@@ -169,13 +169,13 @@ class Process(Shell):
         check(not violation, f"a correct member's {kind} was rejected: {violation}")
         if isinstance(message, InstallSnapshot) and not self.node.is_installing:
             self._incoming.clear()
-            self.disk.platter.discard_verified()
+            self.disk.sim_storage.discard_verified()
 
-    def _store_incoming(self, message: InstallSnapshot, parcel: Parcel | None) -> bool:
+    def _store_incoming(self, message: InstallSnapshot, parcel: SnapshotFileData | None) -> bool:
         """The bytes come first; False when they are no use, and then nor is the message."""
         assert parcel is not None and self.node is not None
         try:
-            offer = self.disk.platter.receive(message, parcel)
+            offer = self.disk.sim_storage.receive(message, parcel)
         except SnapshotCorrupt:
             self.world.counters["snapshot_damaged"] += 1
         except DiskFull:
@@ -256,11 +256,11 @@ class Process(Shell):
     def _propose_own(self, payload: bytes) -> None:
         assert self.node is not None
         with suppress(RaftError):
-            self.desk.expect_nothing(self.node.propose((payload,), self.local_now))
+            self.frontend.expect_nothing(self.node.propose((payload,), self.local_now))
 
     # -- clients
 
-    def ask(self, action: Callable[..., None], *args: Any) -> None:
+    def query(self, action: Callable[..., None], *args: Any) -> None:
         """Run a client's read-only query against the local state."""
         if not self.is_paused and self.node is not None:
             action(*args)
@@ -271,7 +271,7 @@ class Process(Shell):
 
     def _write_command(self, command: Command, reply: Reply) -> None:
         if self.node is not None:
-            self.desk.write(self.node, command, reply)
+            self.frontend.write(self.node, command, reply)
 
     def read(self, key: str, reply: Reply) -> None:
         """A client's linearizable read."""
@@ -279,4 +279,4 @@ class Process(Shell):
 
     def _read_key(self, key: str, reply: Reply) -> None:
         if self.node is not None:
-            self.desk.read(self.node, key, reply)
+            self.frontend.read(self.node, key, reply)

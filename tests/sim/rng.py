@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 ItemT = TypeVar("ItemT")
 
 
-class Chance:
+class Rng:
     """An independent random stream, so that one consumer does not disturb another."""
 
     def __init__(self, seed: str | int) -> None:

@@ -25,13 +25,13 @@ from neuro.raft import (
     SnapshotMeta,
 )
 from neuro.raft.messages import InstallSnapshot
-from tests.sim.client_frontend import Desk
+from tests.sim.client_frontend import ClientFrontend
 from tests.sim.clock import Clock
 from tests.sim.disk import Batch, CompactLog, Disk, Image, SnapshotFile, TakeSnapshot
 from tests.sim.global_state import Violation
 from tests.sim.machine import Machine
-from tests.sim.rng import Chance
-from tests.sim.simulated_storage import Platter
+from tests.sim.rng import Rng
+from tests.sim.simulated_storage import SimulatedStorage
 
 if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
@@ -50,7 +50,7 @@ class Shell:
         self.world = simulation.world
         self.id = node_id
         self.options: Options = simulation.swarm.options
-        self.random: Chance = self.world.random(f"process {node_id}")
+        self.random: Rng = self.world.random(f"process {node_id}")
         self.disk = self._make_disk(base)
         self.clock = Clock(0, 0)
         self.node: Node | None = None
@@ -72,17 +72,17 @@ class Shell:
         self._unsynced_since: dict[int, int] = {}
         self._write_id = 0
         self.handled: Message | None = None
-        self.desk = Desk(self, simulation.monitor)
+        self.frontend = ClientFrontend(self, simulation.monitor)
 
     def _make_disk(self, base: SnapshotMeta = EMPTY_BASE) -> Disk:
         """Create an empty disk, or that of an initial member."""
-        founding: SnapshotFile | None = None
+        bootstrap: SnapshotFile | None = None
         if base is not EMPTY_BASE:
-            founding = SnapshotFile(base, Machine().to_bytes())
-        platter = Platter(
-            self.id, base, founding.data if founding else b"", self.simulation.swarm.segment_bytes
+            bootstrap = SnapshotFile(base, Machine().to_bytes())
+        sim_storage = SimulatedStorage(
+            self.id, base, bootstrap.data if bootstrap else b"", self.simulation.swarm.segment_bytes
         )
-        return Disk(Image(base, snapshot=founding), platter)
+        return Disk(Image(base, snapshot=bootstrap), sim_storage)
 
     # -- for the process
 
@@ -144,18 +144,18 @@ class Shell:
         if ready.leadership is not None:
             self._ticker.stop()
         if ready.leadership is not None and not ready.leadership.is_leader:
-            self.desk.on_leadership_lost()
+            self.frontend.on_leadership_lost()
         elif ready.leadership is not None:
             self.simulation.on_new_leader(self.id)
         for proposal in ready.proposals:
-            self.desk.on_proposal(proposal, self.machine)
+            self.frontend.on_proposal(proposal, self.machine)
         for entry in ready.committed:
             self._apply(entry)
         if ready.committed and self.is_leader:
             self._ticker.observe(self.machine.keys.time_ms, self.local_now)
         for read in ready.reads:
-            self.desk.on_read(read)
-        self.desk.serve_reads(self.machine)
+            self.frontend.on_read(read)
+        self.frontend.serve_reads(self.machine)
         if ready.must_sync:
             self._unsynced_since[ready.number] = self.local_now
         elif not self._writing and not self._queue and self.node is not None:
@@ -172,7 +172,7 @@ class Shell:
         self.simulation.monitor.on_send(self, message)
         parcel = None
         if isinstance(message, InstallSnapshot):
-            parcel = self.disk.platter.pack(message)
+            parcel = self.disk.sim_storage.pack(message)
             if parcel is None:
                 self.world.counters["snapshot_unreadable"] += 1
                 self.run(self.report_snapshot_failed, message.to)
@@ -220,8 +220,8 @@ class Shell:
     def heal_disk(self) -> None:
         """The disk is fast and whole again; what it was busy with ends now."""
         self.disk.hung_until = self.disk.slow_until = 0
-        self.disk.platter.files.fails_next = ""
-        self.disk.platter.clear_up()
+        self.disk.sim_storage.files.fails_next = ""
+        self.disk.sim_storage.clear_up()
         if self._writing:
             self.world.after(1, self._end_sync, self.epoch, self._write_id)
 
@@ -255,7 +255,7 @@ class Shell:
             return
         was_short = self._is_short
         try:
-            self._is_short = not self.disk.platter.prepare_spare()
+            self._is_short = not self.disk.sim_storage.prepare_spare()
         except OSError as error:
             self._end_by_disk(error)
         if self._is_short and not was_short:
@@ -284,7 +284,7 @@ class Shell:
             if isinstance(item, Ready):
                 number = item.number
                 self._unsynced_since.pop(number, None)
-                if item.snapshot is not None and item.snapshot == self.disk.platter.latest:
+                if item.snapshot is not None and item.snapshot == self.disk.sim_storage.latest:
                     # Of several installed with one sync, the last takes the others' place.
                     self._restore(item.snapshot)
                 for message in item.messages_after_persist:
@@ -297,17 +297,17 @@ class Shell:
     # -- state machine
 
     def _restore(self, meta: SnapshotMeta) -> None:
-        self.disk.platter.load_into(self.machine)
+        self.disk.sim_storage.load_into(self.machine)
         self.world.counters["snapshot_installed"] += 1
         self.world.note(f"{self.id} restores snapshot {meta.index}")
         self.simulation.monitor.on_restore(self, meta)
-        self.desk.on_restored(meta.index)
-        self.desk.serve_reads(self.machine)
+        self.frontend.on_restored(meta.index)
+        self.frontend.serve_reads(self.machine)
 
     def _apply(self, entry: Entry) -> None:
         result = self.machine.apply(entry)
         self.simulation.monitor.on_apply(self, entry, result)
-        self.desk.on_applied(entry, result)
+        self.frontend.on_applied(entry, result)
         every = self.simulation.swarm.snapshot_every
         snapshot = self.disk.image.snapshot
         since = entry.index - (snapshot.meta.index if snapshot else 0)
@@ -323,7 +323,7 @@ class Shell:
         assert self.node is not None
         if self.machine.applied_index == 0 or self.node.is_installing:
             return
-        meta = self.node.note_snapshot(self.machine.applied_index)
+        meta = self.node.make_snapshot_meta(self.machine.applied_index)
         self.world.counters["snapshot_taken"] += 1
         control, data = self.machine.freeze()
         self._queue.append(TakeSnapshot(SnapshotFile(meta, data, control)))
@@ -331,7 +331,7 @@ class Shell:
 
     def _compact(self, file: SnapshotFile) -> None:
         assert self.node is not None
-        self.node.keep_snapshot(file.meta)
+        self.node.set_snapshot(file.meta)
         entry_count_kept = self.simulation.swarm.entry_count_kept
         index = self.node.suggest_compaction(entry_count_kept, len(file.data))
         base = self.node.compact(index)

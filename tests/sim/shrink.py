@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from tests.sim.fault_schedule import Strike, draw_strikes
+from tests.sim.fault_schedule import ScheduledFault, draw_faults
 from tests.sim.simulation import FAULT_MS, Report, Simulation
 from tests.sim.swarm import Swarm, draw_swarm
 from tests.sim.world import World
@@ -24,7 +24,7 @@ class Shape:
     """A run that can be made smaller."""
 
     swarm: Swarm
-    strikes: tuple[Strike, ...]
+    strikes: tuple[ScheduledFault, ...]
     fault_ms: int = FAULT_MS
 
 
@@ -36,7 +36,7 @@ class Search:
         self._runs_left = RUN_COUNT_MAX
         world = World(seed)
         swarm = draw_swarm(world.random("swarm"))
-        strikes = draw_strikes(world.random("strikes"), swarm, FAULT_MS)
+        strikes = draw_faults(world.random("strikes"), swarm, FAULT_MS)
         self.shape = Shape(swarm, strikes)
         self.report = self._run(self.shape)
         self._forget_what_came_later()

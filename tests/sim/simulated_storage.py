@@ -17,7 +17,7 @@ from unittest.mock import patch
 from neuro.cluster.log.disk import DiskFull
 from neuro.cluster.log.identity import IdentityError
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
-from neuro.cluster.log.storage import Founding, Opened, Storage
+from neuro.cluster.log.storage import BootstrapOptions, InitialState, Storage
 from neuro.cluster.log.wal import segment_name, segment_sequences
 from neuro.cluster.log.wal_format import (
     Record,
@@ -32,10 +32,10 @@ from neuro.raft import EMPTY_BASE, Entry, EntryKind, SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
 from tests.cluster.log.fault_disk import SECTOR_BYTES, FaultDisk
 from tests.sim.machine import Machine
-from tests.sim.rng import Chance
+from tests.sim.rng import Rng
 
 CLUSTER_ID = "simulated"
-ROOM_BYTES: Final = 1 << 40
+SPACE_BYTES: Final = 1 << 40
 BIG_SECTOR_COUNT: Final = 5
 """A write of that many sectors has some in its middle, which may be missing from it."""
 PART_BYTES: Final = 1_000
@@ -45,7 +45,7 @@ DAMAGE = (WalCorrupt, SnapshotCorrupt, IdentityError)
 
 
 @contextmanager
-def known_secrets(chance: Chance) -> Iterator[None]:
+def known_secrets(chance: Rng) -> Iterator[None]:
     """Derive nonces and IDs from the seed within the block, so that a run writes the same bytes."""
     with patch.multiple(
         secrets,
@@ -57,7 +57,7 @@ def known_secrets(chance: Chance) -> Iterator[None]:
 
 
 @dataclass(frozen=True)
-class Parcel:
+class SnapshotFileData:
     """A snapshot file on its way to a peer; no bytes for a witness."""
 
     digest: bytes
@@ -72,7 +72,7 @@ class Files(FaultDisk):
     """A fault disk whose power can go in the middle of a commit."""
 
     def __init__(self) -> None:
-        super().__init__(ROOM_BYTES)
+        super().__init__(SPACE_BYTES)
         self.steps_left = -1
         self.is_cut_at_big_sync = False
         self.fails_next = ""
@@ -107,14 +107,16 @@ class Files(FaultDisk):
         inode.durable[offset : offset + len(data)] = data
 
 
-class Platter:
+class SimulatedStorage:
     """One member's storage; `storage` is None while the process is down."""
 
     def __init__(self, node_id: int, base: SnapshotMeta, data: bytes, segment_bytes: int) -> None:
         self.files = Files()
-        founders = None if base is EMPTY_BASE else base.configuration
+        initial_members = None if base is EMPTY_BASE else base.configuration
         empty_state = (data,) if data else ()
-        self._founding = Founding(CLUSTER_ID, node_id, founders, lambda: empty_state)
+        self._bootstrap = BootstrapOptions(
+            CLUSTER_ID, node_id, initial_members, lambda: empty_state
+        )
         self._segment_bytes = segment_bytes
         self.storage: Storage | None = None
         self._past: dict[str, bytes] = {}
@@ -128,14 +130,14 @@ class Platter:
         assert self.storage is not None
         return self.storage
 
-    def open(self) -> Opened:
+    def open(self) -> InitialState:
         """Recovers.
 
         Raises:
             WalCorrupt, SnapshotCorrupt, IdentityError: the disk is damaged.
         """
         self.files.plug_in()
-        self.storage, opened = Storage.open(self.files, self._founding, self._segment_bytes)
+        self.storage, opened = Storage.open(self.files, self._bootstrap, self._segment_bytes)
         return opened
 
     def close(self) -> None:
@@ -187,15 +189,15 @@ class Platter:
 
     # -- snapshots between members
 
-    def pack(self, message: InstallSnapshot) -> Parcel | None:
+    def pack(self, message: InstallSnapshot) -> SnapshotFileData | None:
         """The file that belongs to the message, None when this disk has another."""
         source = self._opened.snapshots.open_source(message)
         if source is None:
             return None
         offer = source.offer
-        return Parcel(offer.digest, source.read(0, offer.size_bytes))
+        return SnapshotFileData(offer.digest, source.read(0, offer.size_bytes))
 
-    def receive(self, message: InstallSnapshot, parcel: Parcel) -> SnapshotOffer:
+    def receive(self, message: InstallSnapshot, parcel: SnapshotFileData) -> SnapshotOffer:
         """Stores what arrived, and checks every byte of it.
 
         Raises:
@@ -223,12 +225,14 @@ class Platter:
 
     def used_bytes(self) -> int:
         """What the files take."""
-        return ROOM_BYTES - self.files.free_bytes() if self.has_room else self.files.capacity_bytes
+        return (
+            SPACE_BYTES - self.files.free_bytes() if self.has_space else self.files.capacity_bytes
+        )
 
     @property
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """False while the disk is made small."""
-        return self.files.capacity_bytes == ROOM_BYTES
+        return self.files.capacity_bytes == SPACE_BYTES
 
     def fill_up(self, left_bytes: int) -> None:
         """Leave only `left_bytes` free."""
@@ -236,9 +240,9 @@ class Platter:
 
     def clear_up(self) -> None:
         """Restore the disk's full capacity."""
-        self.files.capacity_bytes = ROOM_BYTES
+        self.files.capacity_bytes = SPACE_BYTES
 
-    def flip_bit(self, chance: Chance) -> str:
+    def flip_bit(self, chance: Rng) -> str:
         """Changes one bit of a file that matters; says which file."""
         names = [name for name in self.files.names() if self._matters(name)]
         name = chance.choice(names)
@@ -255,13 +259,13 @@ class Platter:
             for sequence in segment_sequences(self.files)
         }
 
-    def turn_back(self, chance: Chance) -> str:
+    def turn_back(self, chance: Rng) -> str:
         """Something older comes back: says what, or nothing where there is nothing older."""
         if self.turn_back_sector(chance):
             return "sector"
         return "batch" if self.turn_back_batch(chance) else ""
 
-    def turn_back_batch(self, chance: Chance) -> bool:
+    def turn_back_batch(self, chance: Rng) -> bool:
         """Bring back a batch that a crash had truncated and another of equal length replaced.
 
         It follows the previous batch and its checksums are valid, so only the chain from the next
@@ -285,7 +289,7 @@ class Platter:
         self.files.damage(*chance.choice(found))
         return True
 
-    def turn_back_sector(self, chance: Chance) -> bool:
+    def turn_back_sector(self, chance: Rng) -> bool:
         """An older sector comes back, before the last batch, where the chain must notice.
 
         In the last batch it would look like a write that never was: no log can tell.

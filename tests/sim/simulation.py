@@ -11,18 +11,18 @@ from traceback import format_exception
 from typing import Final
 
 from neuro.invariants import InvariantError
-from neuro.raft import Configuration, SnapshotMeta, found_group
+from neuro.raft import Configuration, SnapshotMeta, bootstrap_snapshot
 from neuro.raft.messages import InstallSnapshot, Message
 from neuro.testbed.linearizability import Operation, find_violation
 from tests.sim.clients import Client, Holder, Watcher
-from tests.sim.fault_schedule import Strike, draw_strikes
+from tests.sim.fault_schedule import ScheduledFault, draw_faults
 from tests.sim.global_state import Violation, require
 from tests.sim.monitor import Monitor
 from tests.sim.nemesis import Nemesis
 from tests.sim.network import Network
 from tests.sim.oracle import describe_rows
 from tests.sim.process import Process
-from tests.sim.simulated_storage import Parcel, known_secrets
+from tests.sim.simulated_storage import SnapshotFileData, known_secrets
 from tests.sim.swarm import Swarm, draw_swarm
 from tests.sim.world import World
 
@@ -73,15 +73,15 @@ class Simulation:
         keep_trace: bool = False,
         swarm: Swarm | None = None,
         fault_ms: int = FAULT_MS,
-        strikes: tuple[Strike, ...] | None = None,
+        strikes: tuple[ScheduledFault, ...] | None = None,
     ) -> None:
         self.world = World(seed, keep_trace)
         self.swarm = swarm or draw_swarm(self.world.random("swarm"))
         self.fault_ms = fault_ms
         voters = tuple(range(1, self.swarm.voter_count + 1))
-        founding = found_group(Configuration(voters=voters))
+        bootstrap = bootstrap_snapshot(Configuration(voters=voters))
         has_jumps = "clock_jump" in self.swarm.faults
-        self.monitor = Monitor(self.world, founding, has_jumps=has_jumps)
+        self.monitor = Monitor(self.world, bootstrap, has_jumps=has_jumps)
         self.network = Network(self.world, self._deliver, self._report_unreachable)
         self.processes: dict[int, Process] = {}
         self.history: list[Operation] = []
@@ -96,12 +96,12 @@ class Simulation:
         self._secrets = self.world.random("secrets")
         with known_secrets(self._secrets):
             for _ in voters:
-                self.add_process(founding)
+                self.add_process(bootstrap)
         self.clients = [Client(self, n + 1) for n in range(self.swarm.client_count)]
         self.watchers = [Watcher(self, n + 1) for n in range(self.swarm.watcher_count)]
         self.holders = [Holder(self, n + 1) for n in range(self.swarm.holder_count)]
         if strikes is None:
-            strikes = draw_strikes(self.world.random("strikes"), self.swarm, fault_ms)
+            strikes = draw_faults(self.world.random("strikes"), self.swarm, fault_ms)
         self.nemesis = Nemesis(self, strikes)
 
     def run(self) -> Report:
@@ -110,7 +110,7 @@ class Simulation:
         try:
             with known_secrets(self._secrets), _no_collections():
                 self._run_phases()
-            self._judge()
+            self._check_final_state()
         except Violation as error:
             report.violation, report.detail = error.name, str(error)
         except InvariantError as failure:
@@ -126,7 +126,7 @@ class Simulation:
         report.operation_count = len(self.history)
         for process in self.processes.values():
             for name in ("write", "sync"):
-                failed = process.disk.platter.files.counts[f"failed {name}"]
+                failed = process.disk.sim_storage.files.counts[f"failed {name}"]
                 world.counters[f"disk_failed_{name}"] += failed
         report.counters = world.counters
         report.trace = world.trace or []
@@ -206,9 +206,9 @@ class Simulation:
         target = self.world.random("exercise").choice(targets)
         leader.node.transfer_leadership(target, leader.local_now)
         leader.run(lambda: None)
-        self.world.after(self.swarm.options.election_timeout_ms_min, self._judge_transfer, target)
+        self.world.after(self.swarm.options.election_timeout_ms_min, self._check_transfer, target)
 
-    def _judge_transfer(self, target: int) -> None:
+    def _check_transfer(self, target: int) -> None:
         require(
             self.processes[target].is_leader,
             "transfer_completes",
@@ -226,9 +226,9 @@ class Simulation:
         configuration = leader.node.configuration
         if configuration.is_joint:
             return "joint configuration"
-        has_room = len(configuration.voters) < self.swarm.options.voter_count_max
+        has_space = len(configuration.voters) < self.swarm.options.voter_count_max
         waiting = [n for n in configuration.promotable if self.processes[n].node is not None]
-        if has_room and waiting:
+        if has_space and waiting:
             return f"learners {configuration.promotable} are not promoted"
         if leader.machine.keys.lease_count:
             return f"leases {leader.machine.keys.lease_ids()} are left"
@@ -247,11 +247,11 @@ class Simulation:
                 return f"member {node_id} is down"
             if process.machine.applied_index != leader.node.last_index:
                 return f"member {node_id} applied {process.machine.applied_index}"
-            if process.desk.owes_answers:
+            if process.frontend.has_pending_calls:
                 return f"member {node_id} has pending calls"
         return ""
 
-    def _judge(self) -> None:
+    def _check_final_state(self) -> None:
         """Run the checks that need the complete history."""
         machines = [
             self.processes[node].machine
@@ -365,7 +365,7 @@ class Simulation:
         how = sender.report_snapshot_delivered if is_delivered else sender.report_snapshot_failed
         self.world.after(2, sender.run, how, message.to)
 
-    def _deliver(self, message: Message, parcel: Parcel | None) -> None:
+    def _deliver(self, message: Message, parcel: SnapshotFileData | None) -> None:
         process = self.processes.get(message.to)
         if process is not None:
             process.receive(message, parcel)

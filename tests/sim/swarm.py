@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from neuro.raft import Options
-from tests.sim.rng import Chance
+from tests.sim.rng import Rng
 
 FAULTS = (
     "crash",
@@ -109,7 +109,7 @@ class Swarm:
     holder_count: int
 
 
-def draw_swarm(chance: Chance) -> Swarm:
+def draw_swarm(chance: Rng) -> Swarm:
     """Draw the parameters of a run from its random stream."""
     lease_reads = chance.randrange(4) == 0
     early = [name for name in FAULTS if name not in LATE_FAULTS]

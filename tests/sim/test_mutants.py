@@ -25,7 +25,7 @@ every_bug = pytest.mark.parametrize(
 
 
 @every_bug
-def test_planted_bug_fits_the_source(mutant: Mutant) -> None:
+def test_mutant_applies_to_the_source(mutant: Mutant) -> None:
     for edit in mutant.edits:
         spec = importlib.util.find_spec(edit.module)
         assert spec is not None
@@ -35,7 +35,7 @@ def test_planted_bug_fits_the_source(mutant: Mutant) -> None:
 
 
 @pytest.fixture(scope="module")
-def grounds() -> Iterator[Pool]:
+def pool() -> Iterator[Pool]:
     with open_grounds(1) as pool:
         yield pool
         pool.close()
@@ -43,9 +43,9 @@ def grounds() -> Iterator[Pool]:
 
 
 @every_bug
-def test_planted_bug_is_caught(mutant: Mutant, grounds: Pool) -> None:
+def test_mutant_is_caught(mutant: Mutant, pool: Pool) -> None:
     kept_seed, _ = read_catches().get(mutant.name, (0, ""))
-    seed, _ = grounds.apply(hunt, (mutant, kept_seed, FURTHER_SEED_COUNT))
+    seed, _ = pool.apply(hunt, (mutant, kept_seed, FURTHER_SEED_COUNT))
     assert seed, f"find it a new seed: python -m tests.sim.mutants {mutant.line} --write"
 
 

@@ -16,17 +16,17 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.kv import Op, Outcome
+from neuro.cluster.kv import CommandResult, Op
 from neuro.raft import EMPTY_BASE, Entry, EntryKind, HardState
 from neuro.testbed.linearizability import UNKNOWN_END, Operation, find_violation, is_linearizable
 from tests.sim.clock import Clock
 from tests.sim.disk import Batch, Disk, Image, Record
-from tests.sim.global_state import Ledger, Violation
+from tests.sim.global_state import GlobalState, Violation
 from tests.sim.machine import Command, Machine, put
 from tests.sim.oracle import Oracle
-from tests.sim.rng import Chance
+from tests.sim.rng import Rng
 from tests.sim.shrink import chart
-from tests.sim.simulated_storage import DAMAGE, Platter
+from tests.sim.simulated_storage import DAMAGE, SimulatedStorage
 from tests.sim.simulation import Simulation
 from tests.sim.swarm import EFFECTS, FAULTS, draw_swarm
 from tests.sim.world import World
@@ -74,10 +74,10 @@ def test_a_write_that_is_gone_at_the_end_is_noticed() -> None:
     write = Operation("k0", "put", acknowledged, simulation.tick_history(), "lost", result="ok")
     simulation.history.append(write)
     with pytest.raises(Violation, match="linearizability"):
-        simulation._judge()
+        simulation._check_final_state()
     simulation.monitor.oracle.naive.states[-1]["lost"] = (b"value", 1, 1, 1, 0)
     with pytest.raises(Violation, match="durable_writes"):
-        simulation._judge()
+        simulation._check_final_state()
 
 
 @pytest.mark.slow
@@ -106,12 +106,12 @@ def test_checker_accepts_overlapping_calls_in_either_order() -> None:
         assert is_linearizable([write, op("read", 2, 3, result=seen)])
 
 
-def test_checker_refuses_a_stale_read() -> None:
+def test_checker_rejects_a_stale_read() -> None:
     history = [op("put", 1, 2, "a"), op("put", 3, 4, "b"), op("read", 5, 6, result="a")]
     assert find_violation(history) == "k"
 
 
-def test_checker_refuses_a_value_that_vanishes() -> None:
+def test_checker_rejects_a_value_that_vanishes() -> None:
     reads = [op("read", 3, 4, result="a"), op("read", 5, 6, result="")]
     assert not is_linearizable([op("put", 1, UNKNOWN_END, "a"), *reads])
 
@@ -123,7 +123,7 @@ def test_checker_lets_an_unknown_write_happen_late_or_never() -> None:
         assert is_linearizable(history)
 
 
-def test_checker_judges_compare_and_set() -> None:
+def test_checker_handles_compare_and_set() -> None:
     first = op("cas", 1, 2, "a", expected="", result="ok")
     assert is_linearizable([first, op("cas", 3, 4, "b", expected="a", result="ok")])
     assert is_linearizable([first, op("cas", 3, 4, "b", expected="", result="differs")])
@@ -150,7 +150,7 @@ def _some_order_fits(left: list[Operation], state: str) -> bool:
         return True
     horizon = min(operation.end for operation in left)
     for operation in left:
-        after = operation.take_effect(state)
+        after = operation.apply(state)
         if operation.start < horizon and after is not None:
             rest = [other for other in left if other is not operation]
             if _some_order_fits(rest, after):
@@ -169,7 +169,7 @@ def test_chart_points_from_sender_to_receiver() -> None:
 
 
 def make_disk(segment_bytes: int = 1_024) -> Disk:
-    return Disk(Image(EMPTY_BASE), Platter(1, EMPTY_BASE, b"", segment_bytes))
+    return Disk(Image(EMPTY_BASE), SimulatedStorage(1, EMPTY_BASE, b"", segment_bytes))
 
 
 BATCH: list[Record] = [
@@ -183,9 +183,9 @@ def test_power_loss_keeps_all_of_a_batch_or_nothing() -> None:
     lost = Counter[str]()
     for seed in range(60):
         disk = make_disk(16_384)
-        disk.platter.open()
+        disk.sim_storage.open()
         disk.batch = Batch(records=list(BATCH))
-        lost += disk.lose_power(Chance(seed))
+        lost += disk.lose_power(Rng(seed))
         opened = disk.boot()
         assert (opened.hard_state.vote == 2) == (len(opened.entries) == 3)
         kept[len(opened.entries)] += 1
@@ -196,24 +196,24 @@ def test_power_loss_keeps_all_of_a_batch_or_nothing() -> None:
 
 def test_a_recovered_log_that_differs_is_noticed() -> None:
     disk = make_disk()
-    disk.platter.open()
+    disk.sim_storage.open()
     disk.batch = Batch(records=list(BATCH))
     disk.sync()
-    disk.platter.close()
+    disk.sim_storage.close()
     disk.image.entries.pop()
     with pytest.raises(Violation, match="recovery_exact"):
         disk.boot()
 
 
-def test_a_changed_bit_is_refused_or_does_not_matter() -> None:
+def test_a_changed_bit_is_rejected_or_does_not_matter() -> None:
     refused = 0
     for seed in range(60):
         disk = make_disk()
-        disk.platter.open()
+        disk.sim_storage.open()
         disk.batch = Batch(records=list(BATCH))
         disk.sync()
-        disk.platter.close()
-        disk.platter.flip_bit(Chance(seed))
+        disk.sim_storage.close()
+        disk.sim_storage.flip_bit(Rng(seed))
         try:
             disk.boot()
         except DAMAGE:
@@ -222,28 +222,28 @@ def test_a_changed_bit_is_refused_or_does_not_matter() -> None:
     assert refused > 20
 
 
-def test_an_old_sector_before_the_last_batch_is_refused() -> None:
+def test_an_old_sector_before_the_last_batch_is_rejected() -> None:
     disk = make_disk(16_384)
-    disk.platter.open()
+    disk.sim_storage.open()
     for entry in BATCH[:3]:
-        disk.platter.remember()
+        disk.sim_storage.remember()
         disk.batch = Batch(records=[entry])
         disk.sync()
-    disk.platter.close()
-    disk.platter._past = {name: bytes(len(old)) for name, old in disk.platter._past.items()}
-    assert disk.platter.turn_back_sector(Chance(1))
+    disk.sim_storage.close()
+    disk.sim_storage._past = {name: bytes(len(old)) for name, old in disk.sim_storage._past.items()}
+    assert disk.sim_storage.turn_back_sector(Rng(1))
     with pytest.raises(DAMAGE):
         disk.boot()
 
 
-def test_a_batch_that_another_one_replaced_is_refused_when_it_comes_back() -> None:
+def test_a_batch_that_another_one_replaced_is_rejected_when_it_comes_back() -> None:
     disk = make_disk(16_384)
-    disk.platter.open()
+    disk.sim_storage.open()
     for entry in BATCH[:3]:
         disk.batch = Batch(records=[entry])
         disk.sync()
-    disk.platter.close()
-    assert disk.platter.turn_back(Chance(1)) == "batch"
+    disk.sim_storage.close()
+    assert disk.sim_storage.turn_back(Rng(1)) == "batch"
     with pytest.raises(DAMAGE, match="checksum chain broken"):
         disk.boot()
 
@@ -263,8 +263,8 @@ def test_clock_never_goes_back() -> None:
     assert clock.read(due - 1) < 200 <= clock.read(due)
 
 
-def test_oracle_notices_a_wrong_answer_and_a_repetition_that_acts() -> None:
-    ledger = Ledger(World(1), EMPTY_BASE)
+def test_oracle_detects_a_wrong_result_and_a_reapplied_retry() -> None:
+    ledger = GlobalState(World(1), EMPTY_BASE)
     machine, oracle = Machine(), Oracle(has_jumps=False)
     opening = Command(Op.SESSION_OPEN, ())
     command = put("k", "v").within(1, 1)
@@ -274,23 +274,23 @@ def test_oracle_notices_a_wrong_answer_and_a_repetition_that_acts() -> None:
         assert outcome is not None
         if index == 3:
             with pytest.raises(Violation, match="exactly_once"):
-                oracle.judge(ledger, entry, outcome._replace(revision=2))
-        oracle.judge(ledger, entry, outcome)
+                oracle.check(ledger, entry, outcome._replace(revision=2))
+        oracle.check(ledger, entry, outcome)
     assert oracle.executed == {(1, 1): 2}
     other = Entry(4, 1, EntryKind.COMMAND, put("k", "w").to_bytes())
     with pytest.raises(Violation, match="meaning_of_commands"):
-        oracle.judge(ledger, other, Outcome("not_found", 1, {}))
+        oracle.check(ledger, other, CommandResult("not_found", 1, {}))
 
 
 def test_oracle_notices_a_lease_that_expires_early() -> None:
     world = World(1)
-    ledger = Ledger(world, EMPTY_BASE)
+    ledger = GlobalState(world, EMPTY_BASE)
     machine, oracle = Machine(), Oracle(has_jumps=False)
 
     def take(command: Command) -> None:
         index = machine.applied_index + 1
         entry = Entry(index, 1, EntryKind.COMMAND, command.to_bytes())
-        oracle.judge(ledger, entry, machine.apply(entry))
+        oracle.check(ledger, entry, machine.apply(entry))
 
     take(Command(Op.LEASE_GRANT, (1_000,)))
     take(Command(Op.TICK, (0, 500)))

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 from zlib import crc32
 
-from tests.sim.rng import Chance
+from tests.sim.rng import Rng
 
 MASK: Final = (1 << 32) - 1
 DIGEST_PRIME: Final = 16_777_619
@@ -37,9 +37,9 @@ class World:
         self._cursor = self._place = 0
         """The moment of the next event, or one before it, and how many of its events are over."""
 
-    def random(self, name: str) -> Chance:
+    def random(self, name: str) -> Rng:
         """Return the random stream with this name."""
-        return Chance(f"{self.seed}/{name}")
+        return Rng(f"{self.seed}/{name}")
 
     def at(self, time: int, action: Callable[..., None], *args: Any) -> None:
         """Runs the action at that true time, after whatever was planned for it before."""

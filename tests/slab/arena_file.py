@@ -17,7 +17,7 @@ LENGTHS = (0, 1, 700, 9_000, 100_000, 300_000, 1_500_000)
 def open_slab(path: str, mib: int = 16, scrub_bytes_per_s: int = 0) -> Slab:
     """Open a slab and wait for its recovery scan."""
     slab = Slab(mib * MIB, path=path, hash_key=(3, 4), scrub_bytes_per_s=scrub_bytes_per_s)
-    wait_until(lambda: not slab.attachment()["is_scanning"], "the scan ends")
+    wait_until(lambda: not slab.recovery()["is_scanning"], "the scan ends")
     return slab
 
 

@@ -16,7 +16,7 @@ RESOLUTION_BITS = 13
 REMEMBERED_MIN = 64
 
 
-class Twin:
+class ReferencePolicy:
     """Base class with a capacity in bytes, the `sizes` of stored objects and unprocessed hits."""
 
     def __init__(self, capacity: int) -> None:
@@ -59,7 +59,7 @@ class Twin:
         raise NotImplementedError
 
 
-class LruTwin(Twin):
+class ReferenceLru(ReferencePolicy):
     """Second chance: the oldest goes unless it was hit; then it becomes the newest."""
 
     def __init__(self, capacity: int) -> None:
@@ -78,7 +78,7 @@ class LruTwin(Twin):
         return self.queue[0]
 
 
-class S3FifoTwin(Twin):
+class ReferenceS3Fifo(ReferencePolicy):
     """Small queue, main queue, and the keys of those that left the small one."""
 
     def __init__(self, capacity: int) -> None:
@@ -128,7 +128,7 @@ class S3FifoTwin(Twin):
 
 
 @dataclass
-class Place:
+class Position:
     """The queue position of a ranked object."""
 
     queue: int
@@ -152,7 +152,7 @@ def worth_of(queue: int) -> int:
 
 
 @dataclass
-class RankedTwin(Twin):
+class ReferenceGdsf(ReferencePolicy):
     """GDSF with its knobs: the lowest rank goes; a newcomer may be the one."""
 
     capacity: int
@@ -161,7 +161,7 @@ class RankedTwin(Twin):
     history: int = 0
     floor: int = 0
     clock: int = 0
-    places: dict[int, Place] = field(default_factory=dict)
+    positions: dict[int, Position] = field(default_factory=dict)
     frequency: dict[int, int] = field(default_factory=dict)
     ghost: OrderedDict[int, int] = field(default_factory=OrderedDict)
 
@@ -179,7 +179,7 @@ class RankedTwin(Twin):
     def worth(self, key: int, sixteenths: int) -> int:
         density = WORTH_UNIT // max(1, self.sizes[key])
         if self.object_weight < 1000:
-            stored = [self.sizes[other] for other in self.places]
+            stored = [self.sizes[other] for other in self.positions]
             mean = max(1, sum(stored) // max(1, len(stored)))
             by_bytes = WORTH_UNIT // mean // 1000 * (1000 - self.object_weight)
             density = density // 1000 * self.object_weight + by_bytes
@@ -190,7 +190,7 @@ class RankedTwin(Twin):
         shift = max(0, queue // STEPS + STEP_BITS - 1 - RESOLUTION_BITS)
         rank = ((self.floor >> shift) + (worth_of(queue) >> shift)) << shift
         self.clock += 1
-        self.places[key] = Place(queue, rank, self.clock)
+        self.positions[key] = Position(queue, rank, self.clock)
 
     def insert(self, key: int) -> None:
         before = self.ghost.pop(key, None) if self.history else None
@@ -202,26 +202,26 @@ class RankedTwin(Twin):
 
     def victim(self) -> int:
         while True:
-            key = min(self.places, key=self.order_of)
-            self.floor = max(self.floor, self.places[key].rank)
+            key = min(self.positions, key=self.order_of)
+            self.floor = max(self.floor, self.positions[key].rank)
             hits = self.take_marks(key)
             if not hits:
                 return key
             self.frequency[key] += hits
-            del self.places[key]
+            del self.positions[key]
             self.place(key, self.worth(key, self.frequency[key] * 16))
 
     def order_of(self, key: int) -> tuple[int, int, int]:
-        place = self.places[key]
+        place = self.positions[key]
         return place.rank, place.queue, place.order
 
     def evicted(self, key: int) -> None:
         if self.history:
-            room = max(REMEMBERED_MIN, len(self.places) * self.history // 1000)
-            while len(self.ghost) > room:
+            capacity = max(REMEMBERED_MIN, len(self.positions) * self.history // 1000)
+            while len(self.ghost) > capacity:
                 self.ghost.popitem(last=False)
             if key not in self.ghost:
-                while len(self.ghost) + 1 > room:
+                while len(self.ghost) + 1 > capacity:
                     self.ghost.popitem(last=False)
                 self.ghost[key] = self.frequency[key]
-        del self.places[key], self.frequency[key]
+        del self.positions[key], self.frequency[key]

@@ -20,8 +20,8 @@ def begin(slab: Slab, key: bytes, length: int | None, meta: bytes = b"") -> Fill
     return slab.begin_fill(
         key,
         status=200,
-        fields=FIELDS,
-        fields_304=b'ETag: "v1"\r\n',
+        headers=FIELDS,
+        headers_304=b'ETag: "v1"\r\n',
         meta=meta,
         body_length=length,
         etag_offset=ETAG_OFFSET,

@@ -108,7 +108,7 @@ def test_an_object_is_pinned_by_its_handle_while_it_is_there(slab: Slab) -> None
     assert slab.pin(1 << 40) is None
 
 
-def test_nothing_is_kept_before_somebody_watches(slab: Slab) -> None:
+def test_no_changes_are_recorded_before_subscribing(slab: Slab) -> None:
     put(slab, b"k", b"x").release()
     assert drain(slab) == []
     watch_changes(slab, 4)

@@ -53,7 +53,7 @@ def test_bodies_are_checked_before_they_are_served_after_a_crash(crashed: str) -
 
     edit(crashed, change)
     slab = open_slab(crashed)
-    assert slab.attachment()["previous"] == "crashed"
+    assert slab.recovery()["previous"] == "crashed"
     assert read(slab, b"known-700") is None
     assert read(slab, b"known-9000") == body_of(b"k", 1, 9_000)
     # Long bodies are checked in the background, and missed until then.
@@ -64,7 +64,7 @@ def test_bodies_are_checked_before_they_are_served_after_a_crash(crashed: str) -
     slab.close()
 
 
-def test_doubt_outlives_an_early_end(crashed: str) -> None:
+def test_unverified_objects_stay_unverified_across_an_early_stop(crashed: str) -> None:
     """Objects that were not verified before the stop are still verified before they are served."""
     slab = Slab(16 * MIB, path=crashed)
     slab.close()
@@ -77,7 +77,7 @@ def test_doubt_outlives_an_early_end(crashed: str) -> None:
     edit(crashed, change)
     slab = open_slab(crashed)
     # Whether the first process had checked them is chance; what is served is whole or was whole then.
-    state = slab.attachment()["previous"]
+    state = slab.recovery()["previous"]
     assert state in ("crashed", "clean")
     if state == "crashed":
         assert read(slab, b"unknown-700") is None
@@ -88,7 +88,7 @@ def test_a_flipped_bit_in_a_header_drops_the_object(path: str) -> None:
     die_after(path, fill)
     edit(path, lambda content: flip(content, content.index(b"known-700", MIB)))
     slab = open_slab(path)
-    assert slab.attachment()["torn"] == 1
+    assert slab.recovery()["torn"] == 1
     assert read(slab, b"known-700") is None
     assert slab.stats()["objects_live"] == 2 * len(LENGTHS) - 1
     slab.close()
@@ -117,7 +117,7 @@ def test_no_single_bit_brings_a_removed_object_back(path: str) -> None:
 
 
 @pytest.mark.parametrize("part", ["body", "key"])
-def test_the_scrubber_finds_damage_and_nobody_serves_it(path: str, part: str) -> None:
+def test_scrubber_detects_corruption_and_it_is_not_served(path: str, part: str) -> None:
     slab = open_slab(path, scrub_bytes_per_s=1 << 30)
     fill(slab)
     needle = body_of(b"k", 1, 9_000) if part == "body" else b"known-9000"
@@ -132,7 +132,7 @@ def test_the_scrubber_finds_damage_and_nobody_serves_it(path: str, part: str) ->
     slab.close()
 
 
-def test_a_small_body_is_compared_each_time_it_is_asked_for(path: str) -> None:
+def test_small_body_is_verified_on_every_lookup(path: str) -> None:
     slab = open_slab(path)
     fill(slab)
     assert read(slab, b"known-9000") == body_of(b"k", 1, 9_000)
@@ -154,14 +154,14 @@ def test_longer_bodies_are_compared_now_and_then(path: str) -> None:
     slab.close()
 
 
-def test_what_changed_on_the_disk_is_not_served_after_an_orderly_end(path: str) -> None:
+def test_what_changed_on_the_disk_is_not_served_after_a_clean_stop(path: str) -> None:
     slab = open_slab(path)
     fill(slab)
     slab.close()
     for length in LENGTHS[2:]:
         change_in_memory(path, body_of(b"k", 1, length)[:600])
     slab = open_slab(path)
-    assert slab.attachment()["previous"] == "clean"
+    assert slab.recovery()["previous"] == "clean"
     for length in LENGTHS[2:-1]:
         assert read(slab, b"known-%d" % length) is None
         assert read(slab, b"unknown-%d" % length) == body_of(b"u", 1, length)
@@ -171,7 +171,7 @@ def test_what_changed_on_the_disk_is_not_served_after_an_orderly_end(path: str) 
 
 
 @pytest.mark.parametrize("place", [None, 0, -1])
-def test_a_damaged_journal_lets_nothing_come_back(path: str, place: int | None) -> None:
+def test_a_corrupt_journal_lets_nothing_come_back(path: str, place: int | None) -> None:
     """The header on the disk still says live, and the record of the removal can not be read."""
     slab = open_slab(path)
     put(slab, b"gone", b"body").release()
@@ -242,6 +242,6 @@ def test_large_buffers_release_the_lock_and_agree() -> None:
     assert crc32c(data) == crc32c_portable(memoryview(data))
 
 
-def test_anything_but_bytes_is_refused() -> None:
+def test_anything_but_bytes_is_rejected() -> None:
     with pytest.raises(TypeError):
         crc32c("text")  # type: ignore[arg-type]

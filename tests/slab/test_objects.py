@@ -32,8 +32,8 @@ def test_object_gives_back_its_whole_head(slab: Slab) -> None:
     fill = slab.begin_fill(
         b"http://a/b",
         status=203,
-        fields=FIELDS,
-        fields_304=b'ETag: "v1"\r\n',
+        headers=FIELDS,
+        headers_304=b'ETag: "v1"\r\n',
         meta=b"\x93meta",
         body_length=5,
         etag_offset=FIELDS.index(b'"v1"'),
@@ -50,7 +50,7 @@ def test_object_gives_back_its_whole_head(slab: Slab) -> None:
     stored = slab.acquire(b"http://a/b")
     assert stored is not None
     assert stored.handle == with_handle.handle == fill.handle
-    assert (stored.status, stored.fields, stored.fields_304) == (203, FIELDS, b'ETag: "v1"\r\n')
+    assert (stored.status, stored.headers, stored.headers_304) == (203, FIELDS, b'ETag: "v1"\r\n')
     assert (stored.key, stored.meta, stored.etag) == (b"http://a/b", b"\x93meta", b'"v1"')
     assert (stored.born, stored.expires, stored.last_modified) == (1000, TIME_NEVER, 77)
     assert (stored.stale_while_revalidate_s, stored.stale_if_error_s) == (30, 40)
@@ -139,7 +139,7 @@ def test_newer_object_of_a_key_takes_its_place_while_the_old_is_read(slab: Slab)
     old.release()
 
 
-def test_deleted_object_is_finished_by_who_holds_it(slab: Slab) -> None:
+def test_deleted_object_stays_readable_while_pinned(slab: Slab) -> None:
     held = put(slab, b"k", b"bytes")
     assert slab.delete(b"k") is True
     assert slab.delete(b"k") is False
@@ -249,7 +249,7 @@ def test_states_and_promises_are_enforced(slab: Slab) -> None:
     assert slab.stats()["fills_aborted"] == 1
 
 
-def test_arguments_outside_their_range_are_refused(slab: Slab) -> None:
+def test_arguments_outside_their_range_are_rejected(slab: Slab) -> None:
     with pytest.raises(InvalidArgument):
         begin(slab, b"", 1)
     with pytest.raises(InvalidArgument):

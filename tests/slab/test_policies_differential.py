@@ -10,7 +10,12 @@ import pytest
 
 from neuro._core.slab import POLICIES, Simulator, Slab, policy_defaults
 from neuro.errors import InvalidArgument
-from tests.slab.reference_policies import LruTwin, RankedTwin, S3FifoTwin, Twin
+from tests.slab.reference_policies import (
+    ReferenceGdsf,
+    ReferenceLru,
+    ReferencePolicy,
+    ReferenceS3Fifo,
+)
 from tests.slab.slab_driver import MIB, put
 
 MASK = (1 << 64) - 1
@@ -40,36 +45,40 @@ def hits_of(
     return [now > before for before, now in zip([0, *hits], hits, strict=False)]
 
 
-TWINS: list[tuple[str, dict[str, int], Callable[[int], Twin]]] = [
-    ("lru", {}, LruTwin),
-    ("s3-fifo", {}, S3FifoTwin),
-    ("gdsf", {}, RankedTwin),
+REFERENCES: list[tuple[str, dict[str, int], Callable[[int], ReferencePolicy]]] = [
+    ("lru", {}, ReferenceLru),
+    ("s3-fifo", {}, ReferenceS3Fifo),
+    ("gdsf", {}, ReferenceGdsf),
     (
         "gdsf",
         {"object_weight_permille": 700, "newcomer_permille": 500, "history_permille": 2000},
-        lambda capacity: RankedTwin(capacity, 700, 500, 2000),
+        lambda capacity: ReferenceGdsf(capacity, 700, 500, 2000),
     ),
-    ("gdsf", {"history_permille": 9000}, lambda capacity: RankedTwin(capacity, 1000, 1000, 9000)),
+    (
+        "gdsf",
+        {"history_permille": 9000},
+        lambda capacity: ReferenceGdsf(capacity, 1000, 1000, 9000),
+    ),
 ]
 
 
 @pytest.mark.parametrize("capacity", [1, 7, 64, 700])
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("sized", [False, True])
-@pytest.mark.parametrize(("policy", "settings", "twin_of"), TWINS)
-def test_every_request_ends_as_in_the_twin(
+@pytest.mark.parametrize(("policy", "settings", "make_reference"), REFERENCES)
+def test_every_request_matches_the_reference(
     policy: str,
     settings: dict[str, int],
-    twin_of: Callable[[int], Twin],
+    make_reference: Callable[[int], ReferencePolicy],
     sized: bool,
     seed: int,
     capacity: int,
 ) -> None:
     keys, sizes = requests_of(seed, 1200, sized=sized)
-    twin = twin_of(capacity)
+    reference = make_reference(capacity)
     if policy == "lru":
-        twin.mark_max = 1
-    expected = [twin.access(key, size) for key, size in zip(keys, sizes, strict=True)]
+        reference.mark_max = 1
+    expected = [reference.access(key, size) for key, size in zip(keys, sizes, strict=True)]
     actual = hits_of(policy, capacity, keys, sizes, **settings)
     differs = [at for at in range(len(keys)) if actual[at] != expected[at]]
     assert not differs, f"first at request {differs[0]} of seed {seed}"
@@ -77,16 +86,16 @@ def test_every_request_ends_as_in_the_twin(
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_lanes_do_not_disturb_each_other_and_hold_what_they_say(policy: str) -> None:
+def test_simulated_caches_are_independent_and_report_their_contents(policy: str) -> None:
     keys, sizes = requests_of(5, 4000, sized=True)
     alone = hits_of(policy, 500, keys, sizes)
     lanes: list[tuple[dict[str, int | str], int]] = [({"policy": name}, 500) for name in POLICIES]
     simulator = Simulator(lanes, object_count=len(keys))
-    figures = simulator.run(keys, sizes)[-1][POLICIES.index(policy)]
-    assert figures["hits"] == sum(alone)
-    assert figures["requests"] == len(keys)
-    assert figures["used_bytes"] <= 500
-    assert 0 < figures["objects"] <= figures["requests"] - figures["hits"] - figures["evictions"]
+    stats = simulator.run(keys, sizes)[-1][POLICIES.index(policy)]
+    assert stats["hits"] == sum(alone)
+    assert stats["requests"] == len(keys)
+    assert stats["used_bytes"] <= 500
+    assert 0 < stats["objects"] <= stats["requests"] - stats["hits"] - stats["evictions"]
 
 
 @pytest.mark.parametrize("old", POLICIES)
@@ -101,18 +110,18 @@ def test_a_change_of_policy_keeps_the_contents(old: str, new: str) -> None:
     assert after["hits"] > before["hits"]
     for other in (*POLICIES, old):
         simulator.change(0, {"policy": other})
-        figures = simulator.run(keys[:300], sizes[:300])[-1][0]
-        assert figures["used_bytes"] <= 900
+        stats = simulator.run(keys[:300], sizes[:300])[-1][0]
+        assert stats["used_bytes"] <= 900
         # All that was stored and not evicted or refused is still accounted for.
-        assert figures["objects"] > 0
+        assert stats["objects"] > 0
 
 
-def test_expired_objects_are_misses_and_are_stored_anew() -> None:
+def test_expired_objects_are_misses_and_are_stored_again() -> None:
     keys, sizes = array("Q", [1, 1, 1, 1]), array("Q", [5, 5, 5, 5])
     times, ttls = array("Q", [100, 109, 110, 119]), array("Q", [10, 10, 10, 0])
     simulator = Simulator([({"policy": "lru"}, 100)], object_count=4)
-    figures = simulator.run(keys, sizes, times=times, ttls=ttls)[-1][0]
-    assert (figures["hits"], figures["expirations"], figures["objects"]) == (2, 1, 1)
+    stats = simulator.run(keys, sizes, times=times, ttls=ttls)[-1][0]
+    assert (stats["hits"], stats["expirations"], stats["objects"]) == (2, 1, 1)
 
 
 def test_the_adaptive_policy_follows_its_goal() -> None:
@@ -142,8 +151,8 @@ def test_the_adaptive_policy_learns_to_remember_where_popularity_stays(count: in
     sizes = array("Q", [1]) * len(keys)
     names = ("adaptive", "gdsf", "lru", "s3-fifo")
     lanes: list[tuple[dict[str, int | str], int]] = [({"policy": name}, count) for name in names]
-    figures = Simulator(lanes, object_count=2000).run(keys, sizes)[-1]
-    own, *fixed = [one["hits"] / one["requests"] for one in figures]
+    stats = Simulator(lanes, object_count=2000).run(keys, sizes)[-1]
+    own, *fixed = [one["hits"] / one["requests"] for one in stats]
     assert own > max(fixed) - 0.005
 
 
@@ -159,7 +168,7 @@ def test_the_adaptive_policy_learns_to_remember_where_popularity_stays(count: in
         {"policy": "adaptive", "flags": 4},
     ],
 )
-def test_settings_out_of_range_are_refused(settings: dict[str, int | str]) -> None:
+def test_settings_out_of_range_are_rejected(settings: dict[str, int | str]) -> None:
     with pytest.raises(InvalidArgument):
         Simulator([(settings, 100)], object_count=10)
     simulator = Simulator([({"policy": "lru"}, 100)], object_count=10)
@@ -167,7 +176,7 @@ def test_settings_out_of_range_are_refused(settings: dict[str, int | str]) -> No
         simulator.change(0, settings)
 
 
-def test_a_simulator_needs_lanes_room_and_arrays_of_one_length() -> None:
+def test_simulator_rejects_no_caches_no_capacity_and_unequal_arrays() -> None:
     lane = (policy_defaults("lru"), 10)
     for lanes, count in (([], 5), ([lane] * 65, 5), ([lane], 0), ([(lane[0], 0)], 5)):
         with pytest.raises(InvalidArgument):
@@ -203,6 +212,6 @@ def test_a_slab_of_one_size_class_hits_as_its_simulation(policy: str) -> None:
     hashes = array("Q", (key * 0x9E3779B97F4A7C15 + 1 & MASK for key in keys))
     sizes = array("Q", [row["slot_bytes"]] * len(keys))
     lanes = [({"policy": policy}, row["slots_total"] * row["slot_bytes"])]
-    figures = Simulator(lanes, object_count=len(keys)).run(hashes, sizes)[-1][0]
-    assert figures["hits"] > 5000
-    assert abs(hits - figures["hits"]) / len(keys) < 0.01
+    stats = Simulator(lanes, object_count=len(keys)).run(hashes, sizes)[-1][0]
+    assert stats["hits"] > 5000
+    assert abs(hits - stats["hits"]) / len(keys) < 0.01

@@ -16,13 +16,13 @@ LENGTHS = (0, 1, 100, 1000, 4000, 15_000, 60_000, 250_000, 270_000, 900_000, 2_0
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("arena_mib", [8, 16, 64])
-def test_slab_agrees_with_a_naive_twin(seed: int, arena_mib: int) -> None:
+def test_slab_matches_a_dictionary(seed: int, arena_mib: int) -> None:
     """A dict that never forgets: what the slab still has must be the newest of its key."""
     rng = random.Random(seed)
     slab = Slab(arena_mib * MIB, hash_key=(seed, seed))
-    twin: dict[bytes, bytes] = {}
+    reference: dict[bytes, bytes] = {}
     held: list[tuple[Object, bytes]] = []
-    hits = refusals = 0
+    hits = rejections = 0
     for version in range(4000):
         key = b"key%d" % rng.randrange(150)
         match rng.randrange(10):
@@ -32,13 +32,13 @@ def test_slab_agrees_with_a_naive_twin(seed: int, arena_mib: int) -> None:
                 try:
                     put(slab, key, body, is_length_known=rng.random() < 0.5).release()
                 except SlabFull:
-                    refusals += 1
+                    rejections += 1
                 else:
-                    twin[key] = body
+                    reference[key] = body
             case 4:
                 was_there = slab.delete(key)
-                assert not was_there or key in twin
-                twin.pop(key, None)
+                assert not was_there or key in reference
+                reference.pop(key, None)
             case 5:
                 fill = begin(slab, key, None)
                 fill.write(b"never seen" * rng.randrange(2000))
@@ -46,7 +46,7 @@ def test_slab_agrees_with_a_naive_twin(seed: int, arena_mib: int) -> None:
             case 6:
                 found = slab.acquire(key)
                 if found is not None:
-                    held.append((found, twin[key]))
+                    held.append((found, reference[key]))
                 if len(held) > 5:
                     found, body = held.pop(rng.randrange(len(held)))
                     assert found.read() == body
@@ -55,15 +55,15 @@ def test_slab_agrees_with_a_naive_twin(seed: int, arena_mib: int) -> None:
                 body_now = read(slab, key)
                 if body_now is not None:
                     hits += 1
-                    assert body_now == twin[key]
+                    assert body_now == reference[key]
     assert hits > 60
     # Six pinned objects can stand on each page of the smallest arena, never on those of the others.
-    assert refusals < 60 if arena_mib == 8 else refusals == 0
+    assert rejections < 60 if arena_mib == 8 else rejections == 0
     for found, body in held:
         assert found.read() == body
         found.release()
-    assert_figures_agree(slab, twin)
-    for key in list(twin):
+    assert_stats_agree(slab, reference)
+    for key in list(reference):
         slab.delete(key)
     slab.reclaim()
     slab.reclaim()
@@ -74,16 +74,16 @@ def test_slab_agrees_with_a_naive_twin(seed: int, arena_mib: int) -> None:
     slab.close()
 
 
-def assert_figures_agree(slab: Slab, twin: dict[bytes, bytes]) -> None:
+def assert_stats_agree(slab: Slab, reference: dict[bytes, bytes]) -> None:
     stats = slab.stats()
-    present = [body for key, body in twin.items() if read(slab, key) is not None]
+    present = [body for key, body in reference.items() if read(slab, key) is not None]
     assert stats["objects_live"] == stats["index_used"] == len(present)
     assert stats["body_bytes_live"] == sum(map(len, present))
     owned = sum(row["page_count"] for row in stats["size_classes"])  # type: ignore[attr-defined]
     assert owned + stats["pages_free"] <= stats["pages_total"]  # type: ignore[operator]
 
 
-def test_large_objects_find_room_among_small_ones_and_the_other_way_round() -> None:
+def test_space_moves_between_small_and_large_objects() -> None:
     slab = Slab(32 * MIB)
     for turn in range(3):
         for i in range(12_000):
@@ -98,7 +98,7 @@ def test_large_objects_find_room_among_small_ones_and_the_other_way_round() -> N
     slab.close()
 
 
-def test_everything_pinned_is_answered_with_full_and_recovers() -> None:
+def test_fully_pinned_arena_reports_full_and_recovers() -> None:
     slab = Slab(8 * MIB)
     held: list[Object] = []
     with pytest.raises(SlabFull):
@@ -181,29 +181,29 @@ def test_every_allocation_may_fail_once() -> None:
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_each_policy_prefers_what_is_asked_for_again(policy: str) -> None:
+def test_each_policy_keeps_popular_objects(policy: str) -> None:
     """A set of popular keys among a stream of keys that come once: the popular ones stay."""
     slab = Slab(16 * MIB)
     slab.set_policy({"policy": policy})
     rng = random.Random(1)
-    hits = asked = 0
+    hits = requested = 0
     for turn in range(12_000):
         is_popular = rng.random() < 0.5
         key = b"p%d" % rng.randrange(1000) if is_popular else b"once%d" % turn
         found = slab.acquire(key)
         if turn > 4000 and is_popular:
-            asked += 1
+            requested += 1
             hits += found is not None
         if found is not None:
             found.release()
         else:
             put(slab, key, body_of(key, turn, 6000)).release()
     assert slab.stats()["evictions"] > 1000  # type: ignore[operator]
-    assert hits / asked > 0.6
+    assert hits / requested > 0.6
     slab.close()
 
 
-def test_policy_changes_under_load_lose_nothing_that_room_did_not_cost() -> None:
+def test_policy_changes_under_load_lose_only_evicted_objects() -> None:
     slab = Slab(16 * MIB)
     rng = random.Random(2)
     for turn in range(6000):
@@ -224,7 +224,7 @@ def test_policy_changes_under_load_lose_nothing_that_room_did_not_cost() -> None
     slab.close()
 
 
-def test_expired_objects_make_room_before_fresh_ones() -> None:
+def test_expired_objects_are_evicted_before_fresh_ones() -> None:
     """Only those past their stale windows and past the time in which a 304 could revive them."""
     slab = Slab(8 * MIB)
     slab.tick(1_000_000)
@@ -235,8 +235,8 @@ def test_expired_objects_make_room_before_fresh_ones() -> None:
         fill = slab.begin_fill(
             b"new%d" % at,
             status=200,
-            fields=b"",
-            fields_304=b"",
+            headers=b"",
+            headers_304=b"",
             meta=b"",
             body_length=10_000,
             born=999_000,
@@ -250,7 +250,7 @@ def test_expired_objects_make_room_before_fresh_ones() -> None:
     slab.close()
 
 
-def test_a_policy_out_of_range_is_refused_and_the_old_one_stays() -> None:
+def test_a_policy_out_of_range_is_rejected_and_the_old_one_stays() -> None:
     slab = Slab(8 * MIB)
     assert slab.policy()["policy"] == "adaptive"
     slab.set_policy({"policy": "gdsf", "object_weight_permille": 300})

@@ -29,13 +29,13 @@ def path(tmp_path: Path) -> str:
     return str(tmp_path / "arena")
 
 
-def test_everything_is_there_after_an_orderly_end(path: str) -> None:
+def test_everything_is_there_after_a_clean_stop(path: str) -> None:
     slab = open_slab(path)
-    assert slab.attachment()["previous"] == "none"
+    assert slab.recovery()["previous"] == "none"
     fill(slab)
     slab.close()
     slab = open_slab(path)
-    attachment = slab.attachment()
+    attachment = slab.recovery()
     assert (attachment["previous"], attachment["objects"]) == ("clean", 2 * len(LENGTHS))
     check(slab)
     slab.close()
@@ -44,7 +44,7 @@ def test_everything_is_there_after_an_orderly_end(path: str) -> None:
 def test_everything_is_there_after_the_process_died(path: str) -> None:
     die_after(path, fill)
     slab = open_slab(path)
-    assert slab.attachment()["previous"] == "killed"
+    assert slab.recovery()["previous"] == "killed"
     check(slab)
     live = slab.stats()
     slab.close()
@@ -88,7 +88,7 @@ def test_deleted_and_replaced_objects_do_not_come_back(path: str) -> None:
     slab.close()
 
 
-def test_a_second_process_is_refused_while_the_first_lives(path: str) -> None:
+def test_a_second_process_is_rejected_while_the_first_lives(path: str) -> None:
     slab = open_slab(path)
     with pytest.raises(SlabBusy, match="in use by another process"):
         Slab(16 * MIB, path=path)
@@ -112,7 +112,7 @@ def test_a_file_that_means_something_else_is_emptied(
     die_after(path, fill)
     edit_superblock(path, offset, value)
     slab = open_slab(path)
-    assert slab.attachment()["previous"] == previous
+    assert slab.recovery()["previous"] == previous
     assert slab.stats()["objects_live"] == 0
     fill(slab)
     check(slab)
@@ -122,7 +122,7 @@ def test_a_file_that_means_something_else_is_emptied(
 def test_another_size_empties_the_file(path: str) -> None:
     die_after(path, fill)
     slab = open_slab(path, mib=24)
-    assert slab.attachment()["previous"] == "other_size"
+    assert slab.recovery()["previous"] == "other_size"
     assert slab.stats()["objects_live"] == 0
     slab.close()
     assert Path(path).stat().st_size == 24 * MIB
@@ -139,7 +139,7 @@ def test_one_copy_of_the_superblock_is_enough(path: str, start: int) -> None:
     edit(path, change)
     slab = open_slab(path)
     # Both copies say that a process had the file: neither is left from the orderly end before.
-    assert slab.attachment()["previous"] == "killed"
+    assert slab.recovery()["previous"] == "killed"
     check(slab)
     slab.close()
 
@@ -149,7 +149,7 @@ def test_an_object_that_is_fetched_before_the_scan_finds_it_is_not_there_twice(p
     slab = Slab(16 * MIB, path=path)
     put(slab, b"known-700", b"new").release()
     slab.delete(b"known-9000")
-    wait_until(lambda: not slab.attachment()["is_scanning"], "the scan ends")
+    wait_until(lambda: not slab.recovery()["is_scanning"], "the scan ends")
     assert read(slab, b"known-700") == b"new"
     assert read(slab, b"known-9000") is None
     assert slab.stats()["objects_live"] == 2 * len(LENGTHS) - 1
@@ -184,7 +184,7 @@ def test_every_failing_allocation_leaves_the_file_as_it_was(path: str) -> None:
             slab = Slab(16 * MIB, path=path, fail_allocation=number)
         except MemoryError:
             continue
-        wait_until(lambda: not slab.attachment()["is_scanning"], "the scan ends")  # noqa: B023
+        wait_until(lambda: not slab.recovery()["is_scanning"], "the scan ends")  # noqa: B023
         check(slab)
         slab.close()
         break

@@ -15,7 +15,7 @@ from pathlib import Path
 from neuro.testbed.checks.faults import HistoryImpossible
 from tests.nodes.program import SOURCES
 from tests.soak.cluster import Cluster, can_mount
-from tests.soak.networks import lay_cables
+from tests.soak.networks import create_network
 from tests.soak.rounds import Report, read_all, run_round
 
 ROUND_S = 20.0
@@ -52,7 +52,7 @@ async def soak(options: argparse.Namespace, directory: Path) -> int:
     """The whole run."""
     nodes = tuple(range(1, options.members + 1))
     is_udp = options.transport == "quic"
-    network, why_not = await lay_cables(nodes, is_udp=is_udp, kind=options.network)
+    network, why_not = await create_network(nodes, is_udp=is_udp, kind=options.network)
     why_no_disks = can_mount(directory)
     cluster = Cluster(
         directory,

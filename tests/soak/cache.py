@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from neuro.testbed.load.traces import read_trace
-from tests.soak.cache_client import Visitor
+from tests.soak.cache_client import CheckingClient
 from tests.soak.cache_node import CacheNode
 from tests.soak.cache_origin import FaultyOrigin
 from tests.soak.cache_record import PAGE, Record, Sample, add_up, render, tell
@@ -61,10 +61,10 @@ def read_targets(path: Path | None, seed: int) -> tuple[list[bytes], list[str]]:
     targets: dict[str, bytes] = {}
     found = []
     for log in logs:
-        for asked in read_trace(log):
-            target = targets.get(asked.path)
+        for recorded in read_trace(log):
+            target = targets.get(recorded.path)
             if target is None:
-                target = targets[asked.path] = b"/%d%b" % (len(targets), asked.path.encode())
+                target = targets[recorded.path] = b"/%d%b" % (len(targets), recorded.path.encode())
             found.append(target)
     return found, [log.name for log in logs]
 
@@ -77,7 +77,7 @@ class Soak:
         self._options = options
         self._targets, names = read_targets(options.traces, seed)
         self._position = 0
-        self._may_ask = asyncio.Event()
+        self._may_send = asyncio.Event()
         self._is_over = self._is_stopped = False
         self.origin = FaultyOrigin(seed, options.faults)
         self.record = Record(names, options.memory, options.faults, seed, options.clients)
@@ -94,7 +94,9 @@ class Soak:
         await self.origin.start()
         node = CacheNode(self._directory, self.origin.port, self._options.memory)
         seed = self.record.seed
-        visitors = [Visitor(node, self.origin, seed + at) for at in range(self._options.clients)]
+        visitors = [
+            CheckingClient(node, self.origin, seed + at) for at in range(self._options.clients)
+        ]
         try:
             await node.start()
             async with asyncio.TaskGroup() as group:
@@ -126,41 +128,43 @@ class Soak:
     def _stop(self) -> None:
         self._is_stopped = True
 
-    async def _visit(self, visitor: Visitor) -> None:
+    async def _visit(self, visitor: CheckingClient) -> None:
         while not self._is_over:
-            if not self._may_ask.is_set():
+            if not self._may_send.is_set():
                 await visitor.close()
-                await self._may_ask.wait()
+                await self._may_send.wait()
                 continue
             self._position += 1
-            await visitor.ask(self._targets[self._position % len(self._targets)])
+            await visitor.send(self._targets[self._position % len(self._targets)])
 
-    async def _watch(self, node: CacheNode, visitors: list[Visitor]) -> None:
+    async def _watch(self, node: CacheNode, visitors: list[CheckingClient]) -> None:
         """Run the clients until time is up. Take ten samples, or one a minute in a long run."""
         run_s = 60 * self._options.minutes
         period_s = min(60.0, run_s / 10)
-        asked_s, last_s = 0.0, time.monotonic()
-        while asked_s < run_s and not self._is_stopped:
+        requested_s, last_s = 0.0, time.monotonic()
+        while requested_s < run_s and not self._is_stopped:
             file = self._options.rest_while
             is_resting = file is not None and file.exists()
-            if is_resting and self._may_ask.is_set():
-                self._may_ask.clear()
+            if is_resting and self._may_send.is_set():
+                self._may_send.clear()
                 self.record.bouts += 1
             elif not is_resting:
-                self._may_ask.set()
+                self._may_send.set()
             await asyncio.sleep(min(_TICK_S, period_s))
             now_s = time.monotonic()
-            asked_s += 0 if is_resting else now_s - last_s
+            requested_s += 0 if is_resting else now_s - last_s
             last_s = now_s
-            if asked_s >= period_s * (len(self.record.samples) + 1):
-                self.record.samples.append(Sample(asked_s, self._position, node.resident_bytes()))
+            if requested_s >= period_s * (len(self.record.samples) + 1):
+                self.record.samples.append(
+                    Sample(requested_s, self._position, node.resident_bytes())
+                )
                 words = tell(add_up(visitor.words for visitor in visitors))
                 told = f"{node.resident_bytes() >> 20} MiB; {words}"
-                print(f"{int(asked_s // 60)}:{int(asked_s % 60):02d} {told}", flush=True)
+                print(f"{int(requested_s // 60)}:{int(requested_s % 60):02d} {told}", flush=True)
         if self._is_stopped:
-            self.record.samples.append(Sample(asked_s, self._position, node.resident_bytes()))
+            self.record.samples.append(Sample(requested_s, self._position, node.resident_bytes()))
         self._is_over = True
-        self._may_ask.set()
+        self._may_send.set()
 
 
 async def soak(options: argparse.Namespace, directory: Path) -> int:

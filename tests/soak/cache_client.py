@@ -19,7 +19,7 @@ from tests.soak.cache_origin import (
     content,
     etag_of,
     hang_up,
-    is_film,
+    is_video,
     length_of,
     page_of,
 )
@@ -30,11 +30,11 @@ _PROXY_ERROR: Final = re.compile(rb"error=([a-z_]+)")
 _ERRORS: Final = (500, 502, 503, 504)
 
 
-class Broken(Exception):
+class Truncated(Exception):
     """The response ended before its framing did, which is how a node signals truncation."""
 
 
-class Visitor:
+class CheckingClient:
     """One client with one connection, which it reopens after a failure."""
 
     def __init__(self, node: CacheNode, origin: FaultyOrigin, seed: int) -> None:
@@ -44,12 +44,12 @@ class Visitor:
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self.words: Counter[str] = Counter()
         """Response counts by `X-Cache` value."""
-        self.answers: Counter[str] = Counter()
+        self.responses: Counter[str] = Counter()
         """Counts of statuses, multipart responses, truncations and purges."""
         self.errors: Counter[str] = Counter()
         """Counts of 5xx responses, by status and `Proxy-Status` reason."""
 
-    async def ask(self, target: bytes) -> None:
+    async def send(self, target: bytes) -> None:
         """Send one request and check the response.
 
         Raises:
@@ -60,8 +60,8 @@ class Visitor:
         if kind < 0.01:
             await self._purge(target)
             return
-        if kind < 0.1 or (is_film(page) and kind < 0.4):
-            reach = length_of(page) if is_film(page) else 4_000
+        if kind < 0.1 or (is_video(page) and kind < 0.4):
+            reach = length_of(page) if is_video(page) else 4_000
             count = 1 if kind < 0.08 else self._chance.randrange(1, 4)
             firsts = [self._chance.randrange(reach) for _ in range(count)]
             spans = [f"{first}-{first + self._chance.randrange(3_000)}" for first in firsts]
@@ -80,8 +80,8 @@ class Visitor:
         try:
             async with asyncio.timeout(30):
                 await self._exchange(request.encode() + b"\r\n", page, method, lines)
-        except (Broken, ConnectionError, asyncio.IncompleteReadError):
-            self.answers["cut"] += 1
+        except (Truncated, ConnectionError, asyncio.IncompleteReadError):
+            self.responses["cut"] += 1
             await self.close()
         except TimeoutError:
             raise AssertionError(f"no end within 30 s: {request!r}") from None
@@ -97,7 +97,7 @@ class Visitor:
                 writer.write(request + line + b"\r\n")
                 head = await reader.readuntil(b"\r\n\r\n")
             assert head.startswith(b"HTTP/1.1 200 "), head
-            self.answers["purge"] += 1
+            self.responses["purge"] += 1
         finally:
             await hang_up([writer])
 
@@ -124,9 +124,9 @@ class Visitor:
             body = await read_body(reader, fields)
         if fields.get(b"connection") == b"close":
             await self.close()
-        self._judge(page, method, lines, status, fields, body)
+        self._check_response(page, method, lines, status, fields, body)
 
-    def _judge(
+    def _check_response(
         self,
         page: int,
         method: str,
@@ -138,7 +138,7 @@ class Visitor:
         told = f"page {page}, {method} {lines}: {status} {fields}"
         word = fields.get(b"x-cache", b"none").decode()
         self.words[word] += 1
-        self.answers[str(status)] += 1
+        self.responses[str(status)] += 1
         if status in _ERRORS:
             why = _PROXY_ERROR.search(fields.get(b"proxy-status", b""))
             self.errors[f"{status} {why[1].decode() if why else 'from the origin'}"] += 1
@@ -183,7 +183,7 @@ class Visitor:
             return
         if total == 10 and body == b"pa":
             # A client that sent a range request trusts the origin.
-            self.answers["unasked part"] += 1
+            self.responses["unasked part"] += 1
             return
         # While a body streams, its length is the announced one, which a faulty origin overstates by
         # 10.
@@ -197,7 +197,7 @@ class Visitor:
         first, *parts, last = body.split(b"--" + boundary)
         assert (first, last) == (b"", b"--\r\n"), told
         assert len(parts) > 1, told
-        self.answers["multipart"] += 1
+        self.responses["multipart"] += 1
         for part in parts:
             head, _, content_of_part = part.partition(b"\r\n\r\n")
             span = _RANGE.search(head)
@@ -220,7 +220,7 @@ async def read_body(reader: asyncio.StreamReader, fields: dict[bytes, bytes]) ->
     if b"content-length" in fields:
         return await reader.readexactly(int(fields[b"content-length"]))
     if fields.get(b"transfer-encoding") != b"chunked":
-        raise Broken
+        raise Truncated
     parts = []
     while size := int((await reader.readuntil(b"\r\n")).strip(), 16):
         parts.append(await reader.readexactly(size))

@@ -27,7 +27,7 @@ def page_of(target: bytes) -> int:
     return int(target.split(b"/", 2)[1])
 
 
-def is_film(page: int) -> bool:
+def is_video(page: int) -> bool:
     """Whether the origin serves ranges of this object, so that the node may store it in slices."""
     return page % 5 == 2 and page % 17 != 0
 
@@ -35,7 +35,7 @@ def is_film(page: int) -> bool:
 def length_of(page: int) -> int:
     """Most pages are small, some exceed what the engine copies, a few take several slots."""
     seed = int.from_bytes(hashlib.blake2b(b"%d" % page, digest_size=4).digest(), "little")
-    if is_film(page):
+    if is_video(page):
         return 70_000 + seed % 400_000
     return (seed % 4_000, seed % 40_000, seed % BODY_BYTES_MAX)[
         0 if seed % 10 < 7 else 1 + seed % 2
@@ -89,7 +89,7 @@ class FaultyOrigin:
         self._tasks.add(task)
         self._writers.add(writer)
         try:
-            while await self._answer(await reader.readuntil(b"\r\n\r\n"), writer):
+            while await self._respond(await reader.readuntil(b"\r\n\r\n"), writer):
                 await writer.drain()
         except (asyncio.IncompleteReadError, ConnectionError, asyncio.CancelledError):
             pass
@@ -100,11 +100,13 @@ class FaultyOrigin:
                 await writer.wait_closed()
                 self._writers.discard(writer)
 
-    async def _answer(self, head: bytes, writer: asyncio.StreamWriter) -> bool:
+    async def _respond(self, head: bytes, writer: asyncio.StreamWriter) -> bool:
         """Send one response. Return False if the connection must close."""
         first, *rest = head[:-4].split(b"\r\n")
         method, target, _ = first.split(b" ")
-        asked = {name.lower(): value for name, _, value in (line.partition(b": ") for line in rest)}
+        requested = {
+            name.lower(): value for name, _, value in (line.partition(b": ") for line in rest)
+        }
         page = page_of(target)
         if self._chance.random() < 0.2:
             self._versions[page] += 1
@@ -119,9 +121,9 @@ class FaultyOrigin:
             body = b"no page %d\n" % page
             writer.write(b"HTTP/1.1 404 Not Found\r\nCache-Control: max-age=2\r\n")
             writer.write(b"Content-Length: %d\r\n\r\n" % len(body) + body)
-        elif asked.get(b"if-none-match", b"").removeprefix(b"W/") == etag:
+        elif requested.get(b"if-none-match", b"").removeprefix(b"W/") == etag:
             writer.write(b"HTTP/1.1 304 Not Modified\r\n" + self._lines(page, etag) + b"\r\n")
-        elif is_film(page) and (span := asked_span(asked, etag, length_of(page))) is not None:
+        elif is_video(page) and (span := parse_span(requested, etag, length_of(page))) is not None:
             return self._send_part(page, version, span, writer)
         else:
             body = content(page, version)
@@ -217,11 +219,11 @@ FAULTS: Final = (
 )  # fmt: skip
 
 
-def asked_span(asked: dict[bytes, bytes], etag: bytes, total: int) -> Span | None:
+def parse_span(requested: dict[bytes, bytes], etag: bytes, total: int) -> Span | None:
     """Return the range to serve, or None for a full response."""
-    if asked.get(b"if-range", etag) != etag or b"range" not in asked:
+    if requested.get(b"if-range", etag) != etag or b"range" not in requested:
         return None
-    span = parse_range(asked[b"range"], total)
+    span = parse_range(requested[b"range"], total)
     return span if isinstance(span, Span) else None
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from tests.soak.cache_client import Visitor
+from tests.soak.cache_client import CheckingClient
 
 PAGE: Final = Path(__file__).parents[2] / "docs" / "benchmarks" / "soak.md"
 _GROWTH_BYTES_MAX: Final = 24 << 20
@@ -92,7 +92,7 @@ def tell(counts: Counter[str]) -> str:
     return ", ".join(f"{name} {count:,}" for name, count in counts.most_common())
 
 
-def render(record: Record, visitors: list[Visitor], met: Counter[str]) -> str:
+def render(record: Record, visitors: list[CheckingClient], met: Counter[str]) -> str:
     """Return the report of a successful run."""
     last = record.samples[-1]
     step = -(-len(record.samples) // _ROWS_MAX)
@@ -108,7 +108,7 @@ def render(record: Record, visitors: list[Visitor], met: Counter[str]) -> str:
         seed=record.seed,
         requests=last.request_count,
         words=tell(add_up(one.words for one in visitors)),
-        answers=tell(add_up(one.answers for one in visitors)),
+        answers=tell(add_up(one.responses for one in visitors)),
         errors=tell(add_up(one.errors for one in visitors)),
         met=tell(met),
         growth=_GROWTH_BYTES_MAX >> 20,

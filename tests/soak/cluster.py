@@ -22,7 +22,7 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.cluster.protocol.errors import ClientError
-from tests.nodes.failure_report import describe_group, find_ended
+from tests.nodes.failure_report import describe_cluster, find_ended
 from tests.nodes.node_process import clean_environment
 from tests.nodes.program import SOURCES
 from tests.soak.networks import Network
@@ -57,7 +57,7 @@ class Cluster:
         self._transport = transport
         self._mounts: list[Path] = []
         authority = directory / "ca"
-        ca.init_authority(authority)
+        ca.init_ca(authority)
         self._tls: dict[int, TlsFiles] = {
             node: ca.issue_node(authority, node, hosts=network.hosts(node)) for node in self.nodes
         }
@@ -170,7 +170,7 @@ class Cluster:
 
     def heal(self) -> None:
         """End all network and disk faults, resume paused members and restart dead ones."""
-        self.network.mend()
+        self.network.heal()
         for node in self.nodes:
             if self.has_small_disks:
                 self.free_disk(node)
@@ -219,9 +219,9 @@ class Cluster:
         present = [node for node in self.processes if node not in self.paused]
         statuses = {node: await self.status(node) for node in present}
         logs = {node: self._home(node) / "log.jsonl" for node in self.processes}
-        raise AssertionError(f"no leader\n{describe_group(self.processes, logs, statuses)}")
+        raise AssertionError(f"no leader\n{describe_cluster(self.processes, logs, statuses)}")
 
-    async def wait_until_level(self) -> list[dict[str, Any]]:
+    async def wait_until_caught_up(self) -> list[dict[str, Any]]:
         """Wait until all members have applied the same log, check equal states and return statuses."""
         found: list[dict[str, Any] | None] = []
         try:
@@ -236,14 +236,17 @@ class Cluster:
         except TimeoutError:
             raise AssertionError(f"not level within {SETTLE_S:.0f} s: {found}") from None
 
-    async def wait_until_level_enough(self) -> None:
+    async def wait_until_nearly_caught_up(self) -> None:
         """Wait until all members respond, may vote and are nearly caught up. Writes may continue."""
         async with asyncio.timeout(SETTLE_S):
             while True:
                 found = [await self.status(node) for node in self.nodes]
                 present = [s for s in found if s is not None and not s["voteless"]]
-                places = [status["applied_index"] for status in present]
-                if len(places) == len(self.nodes) and max(places) - min(places) < 1_000:
+                applied_indexes = [status["applied_index"] for status in present]
+                if (
+                    len(applied_indexes) == len(self.nodes)
+                    and max(applied_indexes) - min(applied_indexes) < 1_000
+                ):
                     return
                 await asyncio.sleep(0.1)
 

@@ -24,12 +24,12 @@ from typing import Final
 
 from neuro.units import Address
 from tests.disk import kernel
-from tests.disk.cgroup import MemoryGroup, limit_memory, why_no_groups
+from tests.disk.cgroup import MemoryCgroup, cgroup_skip_reason, limit_memory
 from tests.nodes.node_process import ServedNode, wait_until
 from tests.nodes.recording_origin import RecordingOrigin
 from tests.ports import reserve_port
 from tests.soak.cache_node import PURGE_TOKEN, is_fault
-from tests.soak.disk_client import BROKEN, Visitor, Wrong
+from tests.soak.disk_client import BROKEN, CheckingClient, WrongResponse
 from tests.soak.disk_site import MIB, PICTURE, File, Site
 
 FIRST_HIT_S_MAX: Final = 5.0
@@ -58,14 +58,20 @@ class Soak:
     """One run, with a node that is restarted, the site and the clients."""
 
     def __init__(
-        self, options: argparse.Namespace, folder: Path, group: MemoryGroup, origin: RecordingOrigin
+        self,
+        options: argparse.Namespace,
+        folder: Path,
+        group: MemoryCgroup,
+        origin: RecordingOrigin,
     ) -> None:
         self._options, self._folder, self._group, self._origin = options, folder, group, origin
         self._site = Site(options.cache_mib * MIB, options.seed)
-        origin.default = self._site.answer
+        origin.default = self._site.respond
         (folder / "purge.token").write_text(PURGE_TOKEN)
         self._edge = Address("127.0.0.1", reserve_port())
-        self._visitors = [Visitor(self._site, self._edge, options.seed + n) for n in range(CLIENTS)]
+        self._visitors = [
+            CheckingClient(self._site, self._edge, options.seed + n) for n in range(CLIENTS)
+        ]
         self._is_up, self._is_over = threading.Event(), threading.Event()
         self._kill_count = 0
         self._errors: list[Exception] = []
@@ -111,7 +117,7 @@ class Soak:
         files = [file for files in self._site.files.values() for file in files]
         random.Random(self._options.seed).shuffle(files)
 
-        def read(visitor: Visitor, some: list[File]) -> None:
+        def read(visitor: CheckingClient, some: list[File]) -> None:
             for file in some:
                 visitor.read(file, 0, file.length)
             visitor.close()
@@ -195,8 +201,8 @@ class Soak:
 
     def _wait_for_hit(self) -> int:
         """Request the latest images once each, since a miss is stored. Return the number of misses."""
-        pictures = [file for file in self._site.files[PICTURE] if file.asked_count]
-        with contextlib.closing(Visitor(self._site, self._edge, 0)) as visitor:
+        pictures = [file for file in self._site.files[PICTURE] if file.requested_count]
+        with contextlib.closing(CheckingClient(self._site, self._edge, 0)) as visitor:
 
             def is_hit() -> bool:
                 assert self.node.process.poll() is None, "the node has ended"
@@ -257,7 +263,7 @@ def main(words: list[str] | None = None) -> int:
     """Runs; exit code 1 when a promise was broken."""
     options = parse(words)
     options.seed = options.seed or random.SystemRandom().randrange(1, 1 << 31)
-    if why := why_no_groups():
+    if why := cgroup_skip_reason():
         raise SystemExit(why)
     print(f"{options.cache_mib:,} MiB in {options.memory_mib:,} of memory, seed {options.seed}")
     with (
@@ -268,7 +274,7 @@ def main(words: list[str] | None = None) -> int:
         soak = Soak(options, Path(folder), group, origin)
         try:
             soak.run()
-        except (Wrong, *BROKEN) as error:
+        except (WrongResponse, *BROKEN) as error:
             traceback.print_exception(error, file=sys.stdout)
             print("\n".join(soak.node.log_file.read_text().splitlines()[-20:]))
             print(f"FAILED: {error!r}; the node's exit code: {soak.node.process.poll()}")

@@ -19,7 +19,7 @@ from tests.engine.engine_driver import HOST
 from tests.engine.protocols.http2_client import Http2Client
 from tests.nodes.node_process import DEADLINE_S, request
 from tests.soak.cache_node import PURGE_TOKEN
-from tests.soak.disk_site import FILM, KIB, KINDS, MIB, File, Site
+from tests.soak.disk_site import KIB, KINDS, MIB, VIDEO, File, Site
 
 BROKEN: Final = (OSError, http.client.HTTPException, AssertionError)
 """How a connection ends before its time; the client of HTTP/2 asserts."""
@@ -29,11 +29,11 @@ _HTTP2_BYTES_MAX: Final = 2 * MIB  # that client copies a body with each frame
 _SLOW_PAUSE_S: Final = 0.1
 
 
-class Wrong(Exception):
+class WrongResponse(Exception):
     """An incorrect response that no injected fault explains."""
 
 
-class Visitor:
+class CheckingClient:
     def __init__(self, site: Site, edge: Address, seed: int) -> None:
         self._site, self._edge = site, edge
         self._chance = random.Random(seed)
@@ -55,13 +55,13 @@ class Visitor:
             self._purge(self.unpurged or file)
             return
         first, length = 0, file.length
-        if kind is FILM:
+        if kind is VIDEO:
             first = chance.randrange(file.length)
             length = chance.randint(1, min(_RANGE_BYTES_MAX, file.length - first))
         way = "slowly" if luck < 0.05 else "leaving" if luck < 0.1 else "HTTP/1.1"
         way = "HTTP/2" if luck > 0.75 and length <= _HTTP2_BYTES_MAX else way
         with file.lock:
-            if kind is FILM and file.is_changing:
+            if kind is VIDEO and file.is_changing:
                 return
             file.reader_count += 1
         try:
@@ -72,18 +72,18 @@ class Visitor:
 
     def read(self, file: File, first: int, length: int, way: str = "HTTP/1.1") -> None:
         """Read a range, which must come from one version that was not purged at request time."""
-        version_min, asked_count, at = file.version_min, file.asked_count, first
+        version_min, requested_count, at = file.version_min, file.requested_count, first
         told = f"{file.path}, {length} bytes from {first}, {way}"
-        fields = {"range": f"bytes={first}-{first + length - 1}"} if file.kind is FILM else {}
-        ask = self._ask_http2 if way == "HTTP/2" else self._ask
+        fields = {"range": f"bytes={first}-{first + length - 1}"} if file.kind is VIDEO else {}
+        fetch = self._fetch_http2 if way == "HTTP/2" else self._fetch
         leaves_at = first + self._chance.randrange(length) if way == "leaving" else None
-        places = None
+        offsets = None
         try:
-            for piece in ask(file.path, fields):
-                places = file.places[version_min:] if places is None else places
-                places = [one for one in places if self._site.pool.startswith(piece, one + at)]
-                if not places or at + len(piece) > first + length:
-                    raise Wrong(self._explain(file, piece, at, version_min))
+            for piece in fetch(file.path, fields):
+                offsets = file.offsets[version_min:] if offsets is None else offsets
+                offsets = [one for one in offsets if self._site.pool.startswith(piece, one + at)]
+                if not offsets or at + len(piece) > first + length:
+                    raise WrongResponse(self._explain(file, piece, at, version_min))
                 at += len(piece)
                 if leaves_at is not None and at > leaves_at:
                     self.close()
@@ -92,33 +92,35 @@ class Visitor:
                     time.sleep(_SLOW_PAUSE_S)
             else:
                 assert at == first + length, f"it ended after {at - first} bytes"
-        except (Wrong, *BROKEN) as error:
+        except (WrongResponse, *BROKEN) as error:
             error.add_note(told)
             raise
-        is_hit = file.asked_count == asked_count
+        is_hit = file.requested_count == requested_count
         self.counts.update({"requests": 1, "bytes": at - first, "hits": int(is_hit), way: 1})
 
     def _explain(self, file: File, piece: bytes, at: int, version_min: int) -> str:
         found = [self._site.pool.find(end) for end in (piece[:32], piece[-32:])]
         return (
             f"wrong bytes among {len(piece)} from {at}: their ends lie at {found} of the pool; "
-            f"versions begin at {file.places}, and {version_min} of them are purged"
+            f"versions begin at {file.offsets}, and {version_min} of them are purged"
         )
 
-    def _ask(self, path: str, fields: dict[str, str]) -> Iterator[bytes]:
+    def _fetch(self, path: str, fields: dict[str, str]) -> Iterator[bytes]:
         self._connection.request("GET", path, headers={"Host": HOST, **fields})
-        with self._connection.getresponse() as answer:
-            if answer.status != (206 if fields else 200):
-                raise Wrong(f"status {answer.status}: {answer.getheaders()}")
-            while piece := answer.read(_PIECE_BYTES):
+        with self._connection.getresponse() as response:
+            if response.status != (206 if fields else 200):
+                raise WrongResponse(f"status {response.status}: {response.getheaders()}")
+            while piece := response.read(_PIECE_BYTES):
                 yield piece
 
-    def _ask_http2(self, path: str, fields: dict[str, str]) -> Iterator[bytes]:
+    def _fetch_http2(self, path: str, fields: dict[str, str]) -> Iterator[bytes]:
         with contextlib.closing(Http2Client(self._edge.port)) as client:
-            answer = client.fetch(path, *fields.items())
-        if answer.status != (206 if fields else 200) or answer.reset is not None:
-            raise Wrong(f"status {answer.status}, reset {answer.reset}: {answer.heads}")
-        yield answer.body
+            response = client.fetch(path, *fields.items())
+        if response.status != (206 if fields else 200) or response.reset is not None:
+            raise WrongResponse(
+                f"status {response.status}, reset {response.reset}: {response.heads}"
+            )
+        yield response.body
 
     def _purge(self, file: File) -> None:
         """Change and purge a file. A video changes only while unread, since a node aborts mixed
@@ -126,7 +128,7 @@ class Visitor:
         """
         if self.unpurged is None:
             with file.lock:
-                if file.is_changing or (file.kind is FILM and file.reader_count):
+                if file.is_changing or (file.kind is VIDEO and file.reader_count):
                     return
                 file.is_changing = True
             self._site.change(file)
@@ -134,7 +136,7 @@ class Visitor:
         fields = {"Host": HOST, "Authorization": f"Bearer {PURGE_TOKEN}"}
         status, _, body = request(self._edge, "PURGE", file.path, headers=fields)
         if status != 200:
-            raise Wrong(f"the purge of {file.path} returned {status}: {body!r}")
-        file.version_min = len(file.places) - 1
+            raise WrongResponse(f"the purge of {file.path} returned {status}: {body!r}")
+        file.version_min = len(file.offsets) - 1
         self.unpurged, file.is_changing = None, False
         self.counts["purges"] += 1

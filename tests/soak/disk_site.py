@@ -17,7 +17,7 @@ from tests.nodes.recording_origin import RecordedRequest
 from tests.soak.range_files import find_span
 
 KIB, MIB = 1 << 10, 1 << 20
-_PLACES: Final = 1 << 24
+_OFFSETS: Final = 1 << 24
 _STRIDE: Final = 10_368_889  # odd: it comes to every place once
 _CHUNK_BYTES: Final = 50_000
 
@@ -37,9 +37,9 @@ PICTURE: Final = Kind("picture", b"image/jpeg", 20 * KIB, 400 * KIB, 0.18, 0.40)
 STREAM: Final = Kind("stream", b"application/x-tar", 10 * KIB, 2 * MIB, 0.05, 0.08)
 """Sent without a Content-Length."""
 DOWNLOAD: Final = Kind("download", b"application/zip", MIB, 12 * MIB, 0.40, 0.05)
-FILM: Final = Kind("clip", b"video/mp4", 16 * MIB, 80 * MIB, 0.35, 0.12)
+VIDEO: Final = Kind("clip", b"video/mp4", 16 * MIB, 80 * MIB, 0.35, 0.12)
 """Requested in ranges."""
-KINDS: Final = (PAGE, PICTURE, STREAM, DOWNLOAD, FILM)
+KINDS: Final = (PAGE, PICTURE, STREAM, DOWNLOAD, VIDEO)
 
 
 @dataclass(eq=False)
@@ -47,9 +47,9 @@ class File:
     kind: Kind
     path: str
     length: int
-    places: list[int]  # in the pool, by version
+    offsets: list[int]  # in the pool, by version
     version_min: int = 0  # those before it are purged
-    asked_count: int = 0  # at the origin
+    requested_count: int = 0  # at the origin
     reader_count: int = 0
     is_changing: bool = False
     lock: threading.Lock = field(default_factory=threading.Lock)
@@ -61,8 +61,8 @@ class Site:
     def __init__(self, cache_bytes: int, seed: int) -> None:
         self._chance = random.Random(seed)
         self._length_max = cache_bytes // 16
-        self.pool = self._chance.randbytes(_PLACES + min(FILM.bytes_max, self._length_max))
-        self._places = (number * _STRIDE for number in range(_PLACES))
+        self.pool = self._chance.randbytes(_OFFSETS + min(VIDEO.bytes_max, self._length_max))
+        self._offsets = (number * _STRIDE for number in range(_OFFSETS))
         self._numbers = itertools.count()
         self._lock = threading.Lock()
         self._by_path: dict[bytes, File] = {}
@@ -86,7 +86,7 @@ class Site:
     def change(self, file: File) -> None:
         """The origin has its next version."""
         with self._lock:
-            file.places.append(next(self._places) % _PLACES)
+            file.offsets.append(next(self._offsets) % _OFFSETS)
 
     def choose(self, kind: Kind, chance: random.Random) -> File:
         """A new one, one of the popular hundredth, or any of the latest that would fill the cache."""
@@ -97,27 +97,27 @@ class Site:
             return self.files[kind][chance.randrange(1 + count // 100)]
         return self.files[kind][-1 - chance.randrange(count)]
 
-    def answer(self, asked: RecordedRequest) -> None:
+    def respond(self, recorded: RecordedRequest) -> None:
         """Respond to a request as the origin."""
-        file = self._by_path[asked.target]
-        file.asked_count += 1
-        version = len(file.places) - 1
-        body = memoryview(self.pool)[file.places[version] :][: file.length]
+        file = self._by_path[recorded.target]
+        file.requested_count += 1
+        version = len(file.offsets) - 1
+        body = memoryview(self.pool)[file.offsets[version] :][: file.length]
         etag, status = b'"%d"' % version, b"200 OK"
         lines = [b"Cache-Control: max-age=864000", b"Content-Type: " + file.kind.media_type]
         lines += [b"ETag: " + etag, *([b"Vary: Accept-Encoding"] if file.kind is PAGE else [])]
-        span = find_span(asked, etag, None, file.length)
-        if file.kind is FILM and isinstance(span, Span):
+        span = find_span(recorded, etag, None, file.length)
+        if file.kind is VIDEO and isinstance(span, Span):
             status, body = b"206 Partial Content", body[span.offset : span.end]
             lines.append(b"Content-Range: " + span.content_range(file.length))
         length = b"Content-Length: %d" % len(body)
         lines.append(b"Transfer-Encoding: chunked" if file.kind is STREAM else length)
-        asked.send(b"\r\n".join((b"HTTP/1.1 " + status, *lines, b"\r\n")))
+        recorded.send(b"\r\n".join((b"HTTP/1.1 " + status, *lines, b"\r\n")))
         if file.kind is not STREAM:
-            assert asked.socket is not None
-            asked.socket.sendall(body)
+            assert recorded.socket is not None
+            recorded.socket.sendall(body)
             return
         for at in range(0, len(body), _CHUNK_BYTES):
             piece = bytes(body[at : at + _CHUNK_BYTES])
-            asked.send(b"%x\r\n%b\r\n" % (len(piece), piece))
-        asked.send(b"0\r\n\r\n")
+            recorded.send(b"%x\r\n%b\r\n" % (len(piece), piece))
+        recorded.send(b"0\r\n\r\n")

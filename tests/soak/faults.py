@@ -72,7 +72,7 @@ async def isolate_one(cluster: Cluster, chance: random.Random) -> None:
             cluster.network.block(node, other)
             cluster.network.block(other, node)
     await _last(chance, 0.5, 8.0)
-    cluster.network.mend()
+    cluster.network.heal()
 
 
 async def deafen_one(cluster: Cluster, chance: random.Random) -> None:
@@ -82,7 +82,7 @@ async def deafen_one(cluster: Cluster, chance: random.Random) -> None:
         if other != node:
             cluster.network.block(node, other)
     await _last(chance, 0.5, 8.0)
-    cluster.network.mend()
+    cluster.network.heal()
 
 
 async def silence_one(cluster: Cluster, chance: random.Random) -> None:
@@ -92,14 +92,14 @@ async def silence_one(cluster: Cluster, chance: random.Random) -> None:
         if other != node:
             cluster.network.block(other, node)
     await _last(chance, 0.5, 8.0)
-    cluster.network.mend()
+    cluster.network.heal()
 
 
 async def cut_one_direction(cluster: Cluster, chance: random.Random) -> None:
     hearer, speaker = chance.sample(cluster.nodes, 2)
     cluster.network.block(hearer, speaker)
     await _last(chance, 0.5, 8.0)
-    cluster.network.mend()
+    cluster.network.heal()
 
 
 async def bridge(cluster: Cluster, chance: random.Random) -> None:
@@ -108,14 +108,14 @@ async def bridge(cluster: Cluster, chance: random.Random) -> None:
     cluster.network.block(one, other)
     cluster.network.block(other, one)
     await _last(chance, 0.5, 8.0)
-    cluster.network.mend()
+    cluster.network.heal()
 
 
 async def lose_packets(cluster: Cluster, chance: random.Random) -> None:
     for node in chance.sample(cluster.nodes, chance.randint(1, len(cluster.nodes))):
         cluster.network.lose(node, chance.choice((5, 20, 40)))
     await _last(chance, 1.0, 6.0)
-    cluster.network.mend()
+    cluster.network.heal()
 
 
 async def fill_disks(cluster: Cluster, chance: random.Random) -> None:
@@ -156,7 +156,7 @@ async def fail_sync(cluster: Cluster, chance: random.Random) -> None:
 async def wipe_one(cluster: Cluster, chance: random.Random) -> None:
     """Replace one member's disk while all others are healthy."""
     cluster.heal()
-    await cluster.wait_until_level_enough()
+    await cluster.wait_until_nearly_caught_up()
     node = await _pick_victim(cluster, chance)
     cluster.wipe(node)
     cluster.spawn(node)

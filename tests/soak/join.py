@@ -24,7 +24,7 @@ from pathlib import Path
 from threading import Thread
 from typing import Any
 
-from neuro.testbed.process import find_strays
+from neuro.testbed.process import find_orphans
 from tests.lint.repository import ROOT
 from tests.nodes.node_process import clean_environment, wait_until
 from tests.nodes.pebble import running_pebble
@@ -89,10 +89,10 @@ class Machines:
                 certificate = tls.getpeercert(binary_form=True) or b""
                 tls.sendall(f"GET {path} HTTP/1.0\r\nHost: {NAME}\r\n\r\n".encode())
                 with tls.makefile("rb") as stream:
-                    answer = stream.read().decode()
+                    response = stream.read().decode()
         except OSError:
             return None
-        return (certificate, answer) if " 200 " in answer[:15] else None
+        return (certificate, response) if " 200 " in response[:15] else None
 
     def read(self, machine: int, path: str) -> str:
         found = self.visit(machine, path)
@@ -100,7 +100,7 @@ class Machines:
         return found[1].rpartition("\n")[2]
 
     def kill(self, machine: int | str = "") -> None:
-        for process in find_strays(self._place / str(machine), "serve"):
+        for process in find_orphans(self._place / str(machine), "serve"):
             process.kill()
 
 
@@ -125,7 +125,7 @@ def begin(machines: Machines, origin: str, authority: dict[str, str]) -> tuple[s
 
 def drill(machines: Machines, third: str) -> dict[str, Any]:
     """A machine dies and is replaced; the majority is lost; two machines and a witness."""
-    figures: dict[str, Any] = {}
+    stats: dict[str, Any] = {}
     pages = [f"/page/{number}" for number in range(200)]
     for page in pages * 4:  # passed on, copied, and then the hits that make it popular
         machines.read(2, page)
@@ -133,10 +133,10 @@ def drill(machines: Machines, third: str) -> dict[str, Any]:
     began_s = time.monotonic()
     (line,) = find_lines(machines.type(2, "neurocache ctl members replace 1 --timeout 30s"))
     machines.type(4, line)
-    figures["replaced_s"] = round(time.monotonic() - began_s, 1)
-    answers = [machines.visit(4, page) for page in pages]
-    figures["first_hits_of_200"] = sum("; hit" in each[1] for each in answers if each)
-    assert figures["first_hits_of_200"] > len(pages) // 2
+    stats["replaced_s"] = round(time.monotonic() - began_s, 1)
+    responses = [machines.visit(4, page) for page in pages]
+    stats["first_hits_of_200"] = sum("; hit" in each[1] for each in responses if each)
+    assert stats["first_hits_of_200"] > len(pages) // 2
 
     machines.kill(3)
     machines.kill(4)
@@ -149,9 +149,9 @@ def drill(machines: Machines, third: str) -> dict[str, Any]:
     machines.kill(2)
     began_s = time.monotonic()
     machines.type(3, "neurocache ctl purge --all --timeout 30s")
-    figures["purged_beside_a_witness_s"] = round(time.monotonic() - began_s, 1)
+    stats["purged_beside_a_witness_s"] = round(time.monotonic() - began_s, 1)
     assert machines.read(3, "/page/1") != before
-    return figures
+    return stats
 
 
 def main() -> int:
@@ -181,13 +181,13 @@ def main() -> int:
         try:
             third, taken_s = begin(machines, f"http://{outside}:{site.server_port}", authority)
             orders = pebble.log_file.read_text().count("Issued certificate")
-            figures = {"https_s": round(taken_s, 1), "certificates": orders}
-            figures |= drill(machines, third)
+            stats = {"https_s": round(taken_s, 1), "certificates": orders}
+            stats |= drill(machines, third)
         except AssertionError:
             for log in sorted(place.rglob("node.log")):
                 print(f"\n{log}:\n{log.read_text()[-4_000:]}")
             raise
-    print(f"\n{json.dumps(figures)}")
+    print(f"\n{json.dumps(stats)}")
     return 0 if taken_s <= HTTPS_S_MAX and orders == 1 else 1
 
 

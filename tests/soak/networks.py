@@ -51,7 +51,7 @@ class Network(Protocol):
     def lose(self, hearer: int, percent: int) -> None:
         """A member loses a share of what its peers send it."""
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """End all partitions and packet loss."""
 
     @property
@@ -144,7 +144,7 @@ class NamespaceNetwork:
         """Where clients and an origin are: never cut off."""
         return f"{self._net}.254"
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         touched = {hearer for hearer, _ in self._blocked} | set(self._lossy)
         self._blocked.clear()
         self._lossy.clear()
@@ -214,12 +214,12 @@ class RelayNetwork:
     def lose(self, hearer: int, percent: int) -> None:
         self._relays[hearer].cut()
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         for relay in self._relays.values():
-            relay.mend()
+            relay.heal()
 
 
-async def lay_cables(
+async def create_network(
     nodes: tuple[int, ...], *, is_udp: bool, kind: str = "auto"
 ) -> tuple[Network, str]:
     """Start the best available network, and return it with the reason for any fallback.

@@ -65,14 +65,14 @@ class File:
     number: int
     validator: str
     has_own_tags: bool  # each server calls the same bytes by a tag and a date of its own
-    answers_ranges: tuple[bool, ...]  # by server
+    supports_ranges: tuple[bool, ...]  # by server
     cache_control: bytes
     coding: str  # "": plain; "streamed": gzip without a length; "stored": gzip with ranges of it
     media_type: bytes
     lengths: list[int]  # by version
     versions: list[int]  # by server
     served: set[Copy] = field(default_factory=set)
-    answer_count: int = 0
+    respond_count: int = 0
 
     @classmethod
     def draw(cls, number: int, server_count: int) -> File:
@@ -83,7 +83,7 @@ class File:
             number=number,
             validator=chance.choice((STRONG, STRONG, STRONG, STRONG, WEAK, DATE, NONE, FICKLE)),
             has_own_tags=chance.random() < 0.7,
-            answers_ranges=tuple(chance.random() < 0.9 for _ in servers),
+            supports_ranges=tuple(chance.random() < 0.9 for _ in servers),
             cache_control=chance.choice(_CONTROLS),
             coding=chance.choice(("", "", "", "streamed", "stored")),
             media_type=chance.choice((b"text/plain", b"video/x")),
@@ -135,17 +135,17 @@ class File:
 
     # ------------------------------------------------------------------- the servers
 
-    async def answer(self, request: Any, server: int) -> None:
+    async def respond(self, request: Any, server: int) -> None:
         """Respond to a request as one of the servers."""
-        self.answer_count += 1
+        self.respond_count += 1
         if request.method == b"POST":
-            await request.answer(b"", status=b"204 No Content")
+            await request.respond(b"", status=b"204 No Content")
             return
         copy = self.copy_of(server)
         is_packed = bool(self.coding) and b"gzip" in (request.get(b"accept-encoding") or b"")
         etag, modified = self.etag(copy, is_packed=is_packed), self.modified(copy)
         if etag is not None and self.validator == FICKLE:
-            etag = etag[:-1] + b'.%d"' % self.answer_count
+            etag = etag[:-1] + b'.%d"' % self.respond_count
         lines = [b"Cache-Control: " + self.cache_control, b"Content-Type: " + self.media_type]
         lines += [] if etag is None else [b"ETag: " + etag]
         lines += [] if modified is None else [b"Last-Modified: " + modified]
@@ -157,11 +157,11 @@ class File:
             await request.send(b"HTTP/1.1 304 Not Modified\r\n" + head + b"\r\n")
         elif is_packed and self.coding == "streamed":
             await send_in_chunks(request, lines, body)
-        elif self.answers_ranges[server]:
+        elif self.supports_ranges[server]:
             lines.append(b"Accept-Ranges: bytes")
             await send_range(request, lines, body, find_span(request, etag, modified, len(body)))
         else:
-            await request.answer(body, *lines)
+            await request.respond(body, *lines)
 
 
 def is_held(request: Any, etag: bytes | None, modified: bytes | None) -> bool:
@@ -192,12 +192,12 @@ async def send_range(
     if isinstance(span, Span):
         line = b"Content-Range: " + span.content_range(len(body))
         part = body[span.offset : span.end]
-        await request.answer(part, *lines, line, status=b"206 Partial Content")
+        await request.respond(part, *lines, line, status=b"206 Partial Content")
     elif span is None:
-        await request.answer(body, *lines)
+        await request.respond(body, *lines)
     else:
         line = b"Content-Range: bytes */%d" % len(body)
-        await request.answer(b"", *lines, line, status=b"416 Range Not Satisfiable")
+        await request.respond(b"", *lines, line, status=b"416 Range Not Satisfiable")
 
 
 async def send_in_chunks(request: Any, lines: list[bytes], body: bytes) -> None:

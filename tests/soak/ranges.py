@@ -50,7 +50,7 @@ class Setup:
     server_count: int = 1
     origin_count: int = 1  # fewer than servers: one address stands for all of them, in turn
     compresses: bool = False
-    has_room: bool = True
+    has_space: bool = True
     has_slices: bool = True
 
 
@@ -59,7 +59,7 @@ SETUPS: Final = (
     Setup("two servers behind one address", server_count=2),
     Setup("two origins", server_count=2, origin_count=2),
     Setup("a node that compresses", compresses=True),
-    Setup("a node without space", server_count=2, has_room=False),
+    Setup("a node without space", server_count=2, has_space=False),
     Setup("a node without slices", server_count=2, has_slices=False),
 )
 
@@ -77,11 +77,11 @@ class World:
         file = File.draw(number, self.setup.server_count)
 
         def serve(origin: int) -> Any:
-            async def answer(request: Any) -> None:
-                turn = file.answer_count % self.setup.server_count
-                await file.answer(request, origin if len(self._origins) > 1 else turn)
+            async def respond(request: Any) -> None:
+                turn = file.respond_count % self.setup.server_count
+                await file.respond(request, origin if len(self._origins) > 1 else turn)
 
-            return answer
+            return respond
 
         for index, origin in enumerate(self._origins):
             origin.requests.clear()  # in a long run there are too many to keep
@@ -108,7 +108,7 @@ async def build(setup: Setup) -> AsyncIterator[World]:
                 origins=(OriginEntry(origins[0].url),),
                 compression=CompressionConfig(encodings=("gzip",)),
             )
-        if not setup.has_room:
+        if not setup.has_space:
             options |= {"arena_bytes": 8 << 20, "limits": EdgeLimits(fills_max=2)}
         edge = await stack.enter_async_context(
             run_edge(
@@ -124,7 +124,7 @@ async def build(setup: Setup) -> AsyncIterator[World]:
 # ------------------------------------------------------------------------------- one visit
 
 
-def draw_ask(file: File, chance: random.Random) -> Ask:
+def draw_request(file: File, chance: random.Random) -> RangeRequest:
     """A request that some client makes."""
     version = chance.choice(file.versions)
     total = file.lengths[version]
@@ -151,9 +151,9 @@ def draw_ask(file: File, chance: random.Random) -> Ask:
     elif kind == "what it holds" and tag is not None:
         lines.append(b"If-None-Match: " + tag)
     if kind.startswith("head"):
-        return Ask(kind, tuple(lines), b"HEAD")
+        return RangeRequest(kind, tuple(lines), b"HEAD")
     reads = chance.randrange(1, 2 * SLICE_BYTES) if chance.random() < 0.1 else None
-    return Ask(kind, tuple(lines), reads=reads)
+    return RangeRequest(kind, tuple(lines), reads=reads)
 
 
 async def visit(world: World, number: int, told: list[str]) -> None:
@@ -170,7 +170,7 @@ async def visit(world: World, number: int, told: list[str]) -> None:
         event = chance.random()
         if event < 0.08:
             told.append("purged")
-            await world.edge.ask(b"POST", file.path)
+            await world.edge.request(b"POST", file.path)
             file.forget()
         elif event < 0.16:
             for server in (chance.choice(servers),) if chance.random() < 0.5 else servers:
@@ -178,32 +178,32 @@ async def visit(world: World, number: int, told: list[str]) -> None:
             told.append(f"deployed: {file.versions}")
         else:
             count = chance.randrange(2, 6) if event < 0.35 else 1
-            asks = [draw_ask(file, chance) for _ in range(count)]
-            told.append(" and at once ".join(map(str, asks)))
-            await asyncio.gather(*(ask_and_judge(world, file, ask) for ask in asks))
+            requests = [draw_request(file, chance) for _ in range(count)]
+            told.append(" and at once ".join(map(str, requests)))
+            await asyncio.gather(*(fetch_and_check(world, file, send) for send in requests))
 
 
-async def ask_and_judge(world: World, file: File, ask: Ask) -> None:
+async def fetch_and_check(world: World, file: File, send: RangeRequest) -> None:
     """Send one request and check its response."""
     client = await world.edge.connect()
     try:
-        client.send(ask.method, file.path, ask.lines)
-        if ask.reads is not None:
-            await client.reader.read(ask.reads)
+        client.send(send.method, file.path, send.lines)
+        if send.reads is not None:
+            await client.reader.read(send.reads)
             return
-        reply = await client.read(ask.method)
+        reply = await client.read(send.method)
     except (asyncio.IncompleteReadError, ConnectionError) as error:
-        raise AssertionError(f"{ask}: no response, {error!r}") from None
+        raise AssertionError(f"{send}: no response, {error!r}") from None
     finally:
         client.close()
-    fault = find_fault(file, ask, reply, is_packed_here=world.setup.compresses)
-    if fault == BROKEN and not world.setup.has_room:
+    fault = find_fault(file, send, reply, is_packed_here=world.setup.compresses)
+    if fault == BROKEN and not world.setup.has_space:
         # If concurrent reads do not fit in the cache, only one reader gets the rest of the
         # response. A reader that started on a version that no server has any more cannot get it
         # elsewhere.
         is_gone = not any(is_named(file, copy, reply) for copy in file.copies())
         fault = None if is_gone or file.validator == "fickle" else fault
-    assert fault is None, f"{ask}: {fault}: {reply.status}, {len(reply.body)}, {reply.lines}"
+    assert fault is None, f"{send}: {fault}: {reply.status}, {len(reply.body)}, {reply.lines}"
 
 
 # ------------------------------------------------------------------------------- many visits
@@ -218,7 +218,7 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
     return parser.parse_args(words)
 
 
-class LastWords(logging.Handler):
+class RecentLogs(logging.Handler):
     """Log handler that keeps the most recent records."""
 
     def __init__(self) -> None:
@@ -234,7 +234,7 @@ async def soak(options: argparse.Namespace) -> int:
     first = options.seed or random.SystemRandom().randrange(1, 1 << 31)
     ends_s = time.monotonic() + 60 * options.minutes
     number = first
-    words, log = LastWords(), logging.getLogger("neuro.edge")
+    words, log = RecentLogs(), logging.getLogger("neuro.edge")
     log.addHandler(words)
     log.setLevel(logging.INFO)
     async with contextlib.AsyncExitStack() as stack:
@@ -265,7 +265,7 @@ def main(words: list[str] | None = None) -> int:
 
 
 @dataclass(frozen=True)
-class Ask:
+class RangeRequest:
     """One request. `kind` is a label for failure messages."""
 
     kind: str
@@ -279,7 +279,7 @@ class Ask:
         return next((value for key, _, value in found if key.lower() == name), None)
 
 
-def find_fault(file: File, ask: Ask, reply: Reply, *, is_packed_here: bool) -> str | None:
+def find_fault(file: File, send: RangeRequest, reply: Reply, *, is_packed_here: bool) -> str | None:
     """Return what is wrong with a response, or None if it is correct.
 
     Args:
@@ -290,18 +290,18 @@ def find_fault(file: File, ask: Ask, reply: Reply, *, is_packed_here: bool) -> s
     if reply.status not in (200, 206, 304, 416):
         return "an error"
     if reply.status == 304:
-        is_right = name_of(ask.get(b"if-none-match")) == name_of(reply.get(b"etag")) != b""
+        is_right = name_of(send.get(b"if-none-match")) == name_of(reply.get(b"etag")) != b""
         return None if is_right else "304 for a client with another version"
     is_packed = reply.get(b"content-encoding") is not None
-    if is_packed and ask.get(b"accept-encoding") is None:
+    if is_packed and send.get(b"accept-encoding") is None:
         return "compressed without Accept-Encoding"
     copies = [copy for copy in file.served if is_named(file, copy, reply)]
     if is_packed and is_packed_here and not file.coding:
-        return find_packed_fault(file, copies, ask, reply)
+        return find_packed_fault(file, copies, send, reply)
     fault: str | None = "an unknown version"
     for copy in copies:
         body = file.content(copy)
-        fault = find_body_fault(file, ask, reply, pack(body) if is_packed else body)
+        fault = find_body_fault(file, send, reply, pack(body) if is_packed else body)
         if fault is None:
             return None
     return fault
@@ -331,31 +331,33 @@ def name_of(etag: bytes | None) -> bytes:
     return (etag or b"").removeprefix(b"W/").partition(b".")[0].removesuffix(b'"')
 
 
-def find_packed_fault(file: File, copies: list[Copy], ask: Ask, reply: Reply) -> str | None:
+def find_packed_fault(
+    file: File, copies: list[Copy], send: RangeRequest, reply: Reply
+) -> str | None:
     """Check a response that the node compressed. Only a full response can be decoded and compared."""
-    if ask.method == b"HEAD":
+    if send.method == b"HEAD":
         return None
     if reply.status == 206:
-        return None if ask.get(b"range") else "a part for the whole"
+        return None if send.get(b"range") else "a part for the whole"
     if reply.status == 200 and zlib.decompress(reply.body, 31) not in map(file.content, copies):
         return "wrong bytes"
     return None
 
 
-def find_body_fault(file: File, ask: Ask, reply: Reply, right: bytes) -> str | None:
+def find_body_fault(file: File, send: RangeRequest, reply: Reply, right: bytes) -> str | None:
     """Check that the response contains the requested part of these bytes."""
     total = len(right)
-    if ask.method == b"HEAD":
+    if send.method == b"HEAD":
         told = reply.get(b"content-length")
         is_unknown = told is None and reply.get(b"content-encoding") is not None
         is_right = reply.status == 200 and (told == b"%d" % total or is_unknown)
         return None if is_right else "not the head of the whole"
-    value = ask.get(b"range")
+    value = send.get(b"range")
     spans = None if value is None else parse_ranges(value, total)
     if reply.status == 200:
         if reply.body != right:
             return "wrong bytes"
-        return None if spans is None or may_be_whole(file, ask, reply) else "all for a part"
+        return None if spans is None or may_be_whole(file, send, reply) else "all for a part"
     if spans is None:
         return "a part for the whole"
     if reply.status == 416:
@@ -370,11 +372,11 @@ def find_body_fault(file: File, ask: Ask, reply: Reply, right: bytes) -> str | N
     return None if reply.body == right[spans[0].offset : spans[0].end] else "wrong bytes"
 
 
-def may_be_whole(file: File, ask: Ask, reply: Reply) -> bool:
+def may_be_whole(file: File, send: RangeRequest, reply: Reply) -> bool:
     """Whether a range request may get a full response, due to the server or a failed condition."""
     is_plain = reply.get(b"content-encoding") is None
-    is_one = b"," not in (ask.get(b"range") or b"")
-    return not (all(file.answers_ranges) and is_plain and is_one and not ask.get(b"if-range"))
+    is_one = b"," not in (send.get(b"range") or b"")
+    return not (all(file.supports_ranges) and is_plain and is_one and not send.get(b"if-range"))
 
 
 if __name__ == "__main__":

@@ -68,7 +68,7 @@ async def run_round(cluster: Cluster, number: int, chance: random.Random, fault_
     report = Report(number)
     history = History(number, prefix=f"round-{number}/", pause_s_max=PAUSE_S_MAX)
     clients = [cluster.client(timeout_ms=4_000) for _ in range(CLIENT_COUNT)]
-    workers = [asyncio.create_task(history.work(c, n)) for n, c in enumerate(clients)]
+    workers = [asyncio.create_task(history.run_client(c, n)) for n, c in enumerate(clients)]
     filler = asyncio.create_task(Filler(cluster).run())
     try:
         await _break_things(cluster, report, chance, fault_s)
@@ -78,7 +78,7 @@ async def run_round(cluster: Cluster, number: int, chance: random.Random, fault_
         filler.cancel()
         history.stop()
         await asyncio.gather(*workers)
-        statuses = await cluster.wait_until_level()
+        statuses = await cluster.wait_until_caught_up()
         report.settle_ms = int(1_000 * (time.monotonic() - healed_s))
     finally:
         filler.cancel()
@@ -90,7 +90,7 @@ async def run_round(cluster: Cluster, number: int, chance: random.Random, fault_
     assert len(hashes) == 1, f"states differ: {statuses}"
     assert not any(a for s in statuses for a in s["alarms"] if a["kind"] == "corrupt"), statuses
     report.final = await read_all(cluster, history.prefix)
-    history.note_final(report.final)
+    history.record_final_values(report.final)
     await asyncio.to_thread(history.check)
     done = [op for op in history.operations if op.end != UNKNOWN_END]
     report.call_count, report.unknown_count = len(done), history.unknown_count

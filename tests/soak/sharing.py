@@ -105,7 +105,7 @@ async def partition(run: Run) -> str:
         if (hearer in few) != (speaker in few):
             run.network.block(hearer, speaker)
     await asyncio.sleep(run.fault_s)
-    run.network.mend()
+    run.network.heal()
     return f"{sorted(few)} parted from the others"
 
 
@@ -118,7 +118,7 @@ async def one_way(run: Run) -> str:
     hearer, speaker = run.chance.sample([node for node in NODES if node != deaf], 2)
     run.network.block(hearer, speaker)
     await asyncio.sleep(run.fault_s)
-    run.network.mend()
+    run.network.heal()
     return f"{deaf} deaf to all, {hearer} deaf to {speaker}"
 
 
@@ -128,7 +128,7 @@ async def lossy(run: Run) -> str:
     for node in nodes:
         run.network.lose(node, LOSS_PERCENT)
     await asyncio.sleep(run.fault_s)
-    run.network.mend()
+    run.network.heal()
     return f"{nodes} lost {LOSS_PERCENT} % of what peers sent"
 
 
@@ -169,7 +169,7 @@ async def run_round(run: Run, name: str) -> None:
         AssertionError: The cluster did not catch up.
     """
     world, started_s = run.world, time.monotonic()
-    before, purged, refused = sum(world.answered.values()), run.purged, run.refused
+    before, purged, refused = sum(world.completed.values()), run.purged, run.refused
     world.longest_s = 0.0
     tasks = [
         asyncio.create_task(run.keep_purging(lambda: sorted(world.serving))),
@@ -185,14 +185,14 @@ async def run_round(run: Run, name: str) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
     failed = [task for task in tasks if not task.cancelled() and task.exception()]
     assert not failed, failed
-    await run.nodes.wait_until_level()
+    await run.nodes.wait_until_caught_up()
     last = max((sequence for sequence, _, _ in world.purges), default=0)
     for node in NODES:
         run.note_position(node, last)
         for number in range(PAGE_COUNT):
-            await world.ask(node, f"/page/{number}")
+            await world.send(node, f"/page/{number}")
     run.reports.append(
-        f"{name}: {told}; {sum(world.answered.values()) - before} requests, the longest "
+        f"{name}: {told}; {sum(world.completed.values()) - before} requests, the longest "
         f"{world.longest_s:.1f} s ({world.longest_told}), {run.purged - purged} purges, "
         f"{run.refused - refused} refused, {time.monotonic() - started_s:.0f} s"
     )
@@ -231,7 +231,7 @@ async def _run_rounds(run: Run, names: list[str], seconds: float) -> None:
     for node in NODES:
         await nodes.wait_until_ready(node)
     world.serving |= set(NODES)
-    await nodes.wait_until_level()
+    await nodes.wait_until_caught_up()
     clients = [asyncio.create_task(world.browse()) for _ in range(CLIENT_COUNT)]
     until_s = time.monotonic() + seconds
     try:
@@ -267,9 +267,9 @@ def main() -> int:
         run = asyncio.run(work)
     for fault in run.world.faults[:20]:
         print(f"FAULT  {fault}")
-    answered = ", ".join(f"{count} {word}" for word, count in run.world.answered.most_common())
+    completed = ", ".join(f"{count} {word}" for word, count in run.world.completed.most_common())
     print(
-        f"{'FAIL' if run.world.faults else 'PASS'}: {answered}; {run.world.origin_count} origin "
+        f"{'FAIL' if run.world.faults else 'PASS'}: {completed}; {run.world.origin_count} origin "
         f"requests, {run.purged} purges, {len(run.world.faults)} faults"
     )
     return 1 if run.world.faults else 0
@@ -289,7 +289,7 @@ class SharingNodes:
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self._directory, self._network = directory, network
         authority = directory / "ca"
-        ca.init_authority(authority)
+        ca.init_ca(authority)
         self._tls = {n: ca.issue_node(authority, n, hosts=network.hosts(n)) for n in nodes}
         token = directory / "token"
         token.write_text(TOKEN, encoding="ascii")
@@ -362,18 +362,18 @@ class SharingNodes:
         until_s = time.monotonic() + READY_S
         while time.monotonic() < until_s:
             assert self.processes[node].poll() is None, f"node {node} ended: {self.tail(node)}"
-            answer = await self.admin(node, "GET", "/readyz")
-            if answer is not None and answer.status == 200:
+            response = await self.admin(node, "GET", "/readyz")
+            if response is not None and response.status == 200:
                 return
             await asyncio.sleep(POLL_S)
         raise AssertionError(f"node {node} is not ready: {self.tail(node)}")
 
     async def shared(self, node: int) -> dict[str, Any] | None:
         """Return a node's view of its peers, or None if it does not respond."""
-        answer = await self.admin(node, "GET", "/api/v1/status")
-        if answer is None or answer.status != 200:
+        response = await self.admin(node, "GET", "/api/v1/status")
+        if response is None or response.status != 200:
             return None
-        document: dict[str, Any] = json.loads(answer.body)
+        document: dict[str, Any] = json.loads(response.body)
         return {**document["shared"], "role": document["store"]["role"]}
 
     async def find_leader(self) -> int:
@@ -387,10 +387,10 @@ class SharingNodes:
     async def purge(self, node: int, path: str) -> tuple[int, dict[str, Any]]:
         """Purge a URL through a node. Return the status (0 for no response) and the body."""
         body = json.dumps({"urls": [f"http://{HOST}{path}"]}).encode()
-        answer = await self.admin(node, "POST", "/api/v1/purge", body)
-        return (0, {}) if answer is None else (answer.status, json.loads(answer.body))
+        response = await self.admin(node, "POST", "/api/v1/purge", body)
+        return (0, {}) if response is None else (response.status, json.loads(response.body))
 
-    async def wait_until_level(self) -> None:
+    async def wait_until_caught_up(self) -> None:
         """Every node knows every other as alive, and has carried out the same purges.
 
         Raises:
@@ -400,10 +400,10 @@ class SharingNodes:
         while time.monotonic() < until_s:
             found = [await self.shared(node) for node in self.nodes]
             known = [each for each in found if each is not None]
-            places = {(each["purge_position"], each["purge_last"]) for each in known}
+            positions = {(each["purge_position"], each["purge_last"]) for each in known}
             alive = [len(each["nodes"]) for each in known]
-            if alive == [len(self.nodes)] * len(self.nodes) and len(places) == 1:
-                (place,) = places
+            if alive == [len(self.nodes)] * len(self.nodes) and len(positions) == 1:
+                (place,) = positions
                 if place[0] == place[1] and not any(each["purge_catchup"] for each in known):
                     return
             await asyncio.sleep(POLL_S)

@@ -95,7 +95,7 @@ class World:
     positions: Counter[int] = field(default_factory=Counter)
     """The last purge that each node is known to have applied."""
     origin_count: int = 0
-    answered: Counter[str] = field(default_factory=Counter)
+    completed: Counter[str] = field(default_factory=Counter)
     faults: list[str] = field(default_factory=list)
     longest_s: float = 0.0
     longest_told: str = ""
@@ -111,7 +111,7 @@ class World:
     @contextlib.asynccontextmanager
     async def running_origin(self, host: str) -> AsyncIterator[str]:
         """An origin; its URL."""
-        server = await asyncio.start_server(self._answer, host, 0)
+        server = await asyncio.start_server(self._respond, host, 0)
         try:
             yield f"http://{host}:{server.sockets[0].getsockname()[1]}"
         finally:
@@ -121,7 +121,7 @@ class World:
             while self._origin:
                 await asyncio.sleep(0)
 
-    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _respond(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._origin.add(writer)
         with contextlib.suppress(OSError, EOFError):
             while True:
@@ -143,7 +143,7 @@ class World:
         while not self._stop.is_set():
             if self.serving:
                 node = self._chance.choice(sorted(self.serving))
-                await self.ask(node, self._choose_path())
+                await self.send(node, self._choose_path())
             await asyncio.sleep(PAUSE_S)
 
     def stop(self) -> None:
@@ -161,7 +161,7 @@ class World:
         known = self.positions[node]
         return max((v for s, p, v in self.purges if p == path and s <= known), default=0)
 
-    async def ask(self, node: int, path: str) -> bool:
+    async def send(self, node: int, path: str) -> bool:
         """Fetch a URL and return whether the response is correct. It is ignored if the node went
         down.
         """
@@ -178,9 +178,9 @@ class World:
         if node not in self.serving:
             return True
         if reply is not None:
-            told = self.judge(path, reply, oldest)
+            told = self.check_response(path, reply, oldest)
             word = reply.fields.get("cache-status", "")
-            self.answered[
+            self.completed[
                 "hit" if "; hit" in word else "peer" if "peer-" in word else "origin"
             ] += 1
         if took_s > self.longest_s:
@@ -189,7 +189,7 @@ class World:
             self.faults.append(f"node {node}, {path} after {took_s:.1f} s: {told}")
         return not told
 
-    def judge(self, path: str, reply: Reply, oldest: int) -> str:
+    def check_response(self, path: str, reply: Reply, oldest: int) -> str:
         """Return what is wrong with a response, if anything. `oldest` is the oldest allowed
         version.
         """

@@ -31,7 +31,7 @@ _DESCRIPTORS_KEPT: Final = 200
 _CONNECTING_MAX: Final = 256
 _PIECE_BYTES: Final = 1 << 18
 _ARRIVAL_S: Final = 30.0
-_PATIENCE: Final = ("--origin-first-byte-timeout=5m", "--origin-between-bytes-timeout=5m")
+_TIMEOUT_FLAGS: Final = ("--origin-first-byte-timeout=5m", "--origin-between-bytes-timeout=5m")
 """The origins share CPUs with the clients, so a slow origin is not the node's fault."""
 SLOW_BYTES_MAX: Final = 1536 << 10
 """What one slow exchange may cost beside the slab (docs/development/internals/edge-engine.md, Memory)."""
@@ -87,7 +87,7 @@ class PlainOrigin:
             self._writers.discard(writer)
 
 
-async def ask(
+async def fetch(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     target: bytes,
@@ -127,7 +127,7 @@ async def flood(options: argparse.Namespace, directory: Path) -> str:
     """Readers alone, then with the flood beside them."""
     origin = PlainOrigin(options.bytes)
     await origin.start()
-    node = CacheNode(directory, origin.port, options.memory, *_PATIENCE)
+    node = CacheNode(directory, origin.port, options.memory, *_TIMEOUT_FLAGS)
     hot = [b"/hot/%d" % number for number in range(_HOT_COUNT)]
     wanted = {target: wanted_of(target, options.bytes) for target in hot}
     counts = Counter[str]()
@@ -138,7 +138,7 @@ async def flood(options: argparse.Namespace, directory: Path) -> str:
         position = first
         while not is_over:
             target = hot[position % len(hot)]
-            await ask(*streams, target, wanted[target])
+            await fetch(*streams, target, wanted[target])
             counts["hot"] += 1
             position += 1
         await hang_up([streams[1]])
@@ -148,7 +148,7 @@ async def flood(options: argparse.Namespace, directory: Path) -> str:
         number = first
         while not is_over:
             target = b"/unique/%d?x=%d" % (number, number)
-            await ask(*streams, target, wanted_of(target, options.bytes))
+            await fetch(*streams, target, wanted_of(target, options.bytes))
             counts["unique"] += 1
             number += options.clients
         await hang_up([streams[1]])
@@ -191,13 +191,13 @@ async def stampede(options: argparse.Namespace, directory: Path) -> str:
     """Connect all clients, send all requests, then check all responses."""
     ceiling = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (ceiling, ceiling))
-    room = ceiling - _DESCRIPTORS_KEPT
-    assert ceiling < 0 or options.clients <= room, f"`ulimit -Hn` allows {room} clients"
+    space = ceiling - _DESCRIPTORS_KEPT
+    assert ceiling < 0 or options.clients <= space, f"`ulimit -Hn` allows {space} clients"
     origin = PlainOrigin(options.bytes, delay_s=options.delay)
     await origin.start()
     count = str(options.clients + 100)
     words = ["--edge-connections-max", count, "--edge-requests-in-flight-max", count]
-    node = CacheNode(directory, origin.port, options.memory, *_PATIENCE, *words)
+    node = CacheNode(directory, origin.port, options.memory, *_TIMEOUT_FLAGS, *words)
     target = b"/cold"
     wanted = wanted_of(target, options.bytes)
     connecting = asyncio.Semaphore(_CONNECTING_MAX)
@@ -214,7 +214,7 @@ async def stampede(options: argparse.Namespace, directory: Path) -> str:
         started_s = time.monotonic()
         async with asyncio.TaskGroup() as group:
             for pair in streams:
-                group.create_task(ask(*pair, target, wanted))
+                group.create_task(fetch(*pair, target, wanted))
         took_s = time.monotonic() - started_s
         growth = node.resident_bytes() - resident
         assert origin.counts[target] == 1, f"the origin got {origin.counts[target]} requests"
@@ -234,7 +234,7 @@ async def slow(options: argparse.Namespace, directory: Path) -> str:
     await origin.start()
     # What is to be stored is fetched on when its client has left.
     words = [f"--origin-connections-max={2 * options.clients + 2}", "--shutdown-timeout=1s"]
-    node = CacheNode(directory, origin.port, options.memory, *_PATIENCE, *words)
+    node = CacheNode(directory, origin.port, options.memory, *_TIMEOUT_FLAGS, *words)
     streams: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
 
     async def hold(kind: bytes) -> float:
@@ -252,18 +252,18 @@ async def slow(options: argparse.Namespace, directory: Path) -> str:
                 await asyncio.sleep(0.05)
         await asyncio.sleep(options.seconds)
         each: float = (node.resident_bytes("RssAnon") - before) / options.clients
-        await ask_quickly()
+        await fetch_quickly()
         assert sum(origin.counts.values()) == options.clients + 1, origin.counts.total()
         assert each <= SLOW_BYTES_MAX, f"{each / 1024:.0f} KiB for each slow exchange"
         await hang_up([writer for _, writer in streams])
         origin.counts.clear()
         return each / 1024
 
-    async def ask_quickly() -> None:
+    async def fetch_quickly() -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
         target = b"/quick/%d" % len(streams)
         async with asyncio.timeout(_ARRIVAL_S):
-            await ask(reader, writer, target, wanted_of(target, options.bytes))
+            await fetch(reader, writer, target, wanted_of(target, options.bytes))
         await hang_up([writer])
 
     try:

@@ -30,8 +30,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from neuro.dns.zone import messages
-from neuro.testbed.process import find_strays
-from tests.dns.dns_client import WWW, ZONE, ask, pack_query, read_values
+from neuro.testbed.process import find_orphans
+from tests.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
 from tests.dns.test_rfc_responses import break_queries
 from tests.nodes.node_process import wait_until
 from tests.nodes.pebble import running_pebble
@@ -42,7 +42,7 @@ from tests.soak.zone_servers import BIND, PACKAGES, PEERS, UNBOUND, World
 NAMED_S_MAX = 10.0
 SUCCESS_MIN = 0.99
 LOAD_S = 60.0
-QUESTIONS = (  # those of ISC's tests of EDNS (RFC 8906), and some more
+QUERIES = (  # those of ISC's tests of EDNS (RFC 8906), and some more
     *(f"{words} soa {ZONE}" for words in (
         "+noedns", "+edns=0", "+edns=1 +noednsneg", "+ignore +bufsize=512", "+ednsopt=100",
         "+edns=1 +noednsneg +ednsopt=100", "+dnssec", "+ednsflags=0x80", "+tcp", "+zflag",
@@ -64,9 +64,11 @@ def begin(machines: Machines, origin: str, authority: dict[str, str]) -> None:
 
 def visit(world: World, trusted: ssl.SSLContext, name: str = WWW) -> bytes | None:
     """As a client that tries each address of the name; the certificate that it got."""
-    question = messages.pack_question(1, name, messages.A, recurses=True)
-    answer = next(filter(None, (ask(world.dns(UNBOUND), question, 2) for _ in range(3))), None)
-    for address in read_values(answer) if answer else ():
+    query = messages.pack_query(1, name, messages.A, recurses=True)
+    response = next(
+        filter(None, (send_query(world.dns(UNBOUND), query, 2) for _ in range(3))), None
+    )
+    for address in read_values(response) if response else ():
         with (
             contextlib.suppress(OSError),
             socket.create_connection((address, 443), 2) as plain,
@@ -97,21 +99,21 @@ def browse(world: World, certificate: bytes) -> None:
     assert re.search(r">\d{9,}<", page), page[:2_000]
 
 
-def judge(world: World) -> dict[str, Any]:
+def check_zone(world: World) -> dict[str, Any]:
     """Check the zone with external tools."""
     for resolver in (UNBOUND, BIND):
         for name in (WWW, ZONE, f"deep.below.shop.{ZONE}"):
             said = world.run(PEERS, "dig", "+short", f"@{world.address(resolver)}", name)
             assert len(set(said.split()) & {world.address(n) for n in (1, 2, 3)}) == 2, said
 
-    def describe(server: str, question: str) -> list[str]:
-        said = world.run(PEERS, "dig", "+norec", "+nocookie", f"@{server}", *question.split())
+    def describe(server: str, dig_arguments: str) -> list[str]:
+        said = world.run(PEERS, "dig", "+norec", "+nocookie", f"@{server}", *dig_arguments.split())
         told = r"status: \w+|flags:[ a-z]*;|ANSWER: [01]|version: \d+|MBZ|OPT=|SUBNET: [^/]+/\d+"
         return re.findall(told, said)
 
-    for question in QUESTIONS:
-        ours, theirs = (describe(world.address(n), question) for n in (3, PEERS))
-        assert ours and ours == theirs, (question, ours, theirs)
+    for dig_arguments in QUERIES:
+        ours, theirs = (describe(world.address(n), dig_arguments) for n in (3, PEERS))
+        assert ours and ours == theirs, (dig_arguments, ours, theirs)
     words = ("--hints", f"{world.place}/hints", "--no-ipv6", "--raw", "--level", "WARNING", ZONE)
     said = world.run(PEERS, "zonemaster-cli", *words)
     print(said)
@@ -120,8 +122,8 @@ def judge(world: World) -> dict[str, Any]:
     assert not errors, errors
     for at, query in enumerate(break_queries(40_000)):
         world.send(3, query)
-        assert at % 100 or ask(world.dns(3), pack_query(), 10)
-    return {"questions_as_gdnsd": len(QUESTIONS)}
+        assert at % 100 or send_query(world.dns(3), pack_query(), 10)
+    return {"questions_as_gdnsd": len(QUERIES)}
 
 
 def measure(world: World, pid: int, server: tuple[str, int]) -> float:
@@ -147,8 +149,8 @@ def silence(world: World, trusted: ssl.SSLContext) -> dict[str, Any]:
         began_s = time.monotonic()
         while (now_s := time.monotonic() - began_s) < LOAD_S:
             visits.append(clients.submit(visit, world, trusted))
-            answers = [ask(world.dns(node), pack_query(), 10) for node in (2, 3, 2, 3)]
-            if any(world.address(1) in read_values(answer) for answer in answers):
+            responses = [send_query(world.dns(node), pack_query(), 10) for node in (2, 3, 2, 3)]
+            if any(world.address(1) in read_values(response) for response in responses):
                 named_s = now_s
             time.sleep(0.1)
     success = sum(each.result() is not None for each in visits) / len(visits)
@@ -167,20 +169,20 @@ def replace(world: World, machines: Machines) -> None:
 
 def drill(world: World, machines: Machines, trusted: ssl.SSLContext) -> dict[str, Any]:
     wait_until(lambda: visit(world, trusted) and visit(world, trusted, f"a.shop.{ZONE}"), "https")
-    figures: dict[str, Any] = {"https_s": round(time.monotonic() - machines.began_s, 1)}
+    stats: dict[str, Any] = {"https_s": round(time.monotonic() - machines.began_s, 1)}
     assert "is delegated to the nodes" in machines.type(3, "neurocache doctor")
     browse(world, visit(world, trusted) or b"")
-    figures |= judge(world)
-    (node,) = find_strays(world.place / "3", "serve")
-    figures["cpu_us"] = measure(world, node.pid, world.dns(3))
-    figures["powerdns_cpu_us"] = measure(world, world.powerdns_pid, (world.address(PEERS), 54))
+    stats |= check_zone(world)
+    (node,) = find_orphans(world.place / "3", "serve")
+    stats["cpu_us"] = measure(world, node.pid, world.dns(3))
+    stats["powerdns_cpu_us"] = measure(world, world.powerdns_pid, (world.address(PEERS), 54))
     status = json.loads(machines.type(3, "neurocache ctl status -o jsonl"))
     assert not status["failures"], status["failures"]
-    figures |= silence(world, trusted)
+    stats |= silence(world, trusted)
     replace(world, machines)
     machines.type(4, "neurocache ctl top --all -o table")
     assert f"the name server ns4.{ZONE}" in machines.type(2, "neurocache ctl members remove 4")
-    return figures
+    return stats
 
 
 def main() -> int:
@@ -209,14 +211,14 @@ def main() -> int:
         try:
             begin(machines, f"http://{outside}:{site.server_port}", authority)
             trusted = ssl.create_default_context(cadata=pebble.read_root().decode())
-            figures = drill(world, machines, trusted)
+            stats = drill(world, machines, trusted)
         except AssertionError:
             for log in sorted((*place.glob("*.log"), *place.rglob("node.log"))):
                 print(f"\n{log}:\n{log.read_text()[-2_000:]}")
             raise
-    print(f"\n{json.dumps(figures)}")
-    is_quick = figures["named_s"] <= NAMED_S_MAX and figures["cpu_us"] < figures["powerdns_cpu_us"]
-    return 0 if is_quick and figures["success"] >= SUCCESS_MIN else 1
+    print(f"\n{json.dumps(stats)}")
+    is_quick = stats["named_s"] <= NAMED_S_MAX and stats["cpu_us"] < stats["powerdns_cpu_us"]
+    return 0 if is_quick and stats["success"] >= SUCCESS_MIN else 1
 
 
 if __name__ == "__main__":

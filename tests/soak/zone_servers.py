@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from neuro.dns.zone import messages
-from tests.dns.dns_client import WWW, ZONE, ask
+from tests.dns.dns_client import WWW, ZONE, send_query
 from tests.nodes.node_process import wait_until
 
 if TYPE_CHECKING:
@@ -170,5 +170,5 @@ class World:
         return process.pid
 
     def _wait_for(self, space: int) -> None:
-        question = messages.pack_question(1, "test", messages.NS, recurses=True)
-        wait_until(lambda: ask(self.dns(space), question), f"the server in namespace {space}")
+        query = messages.pack_query(1, "test", messages.NS, recurses=True)
+        wait_until(lambda: send_query(self.dns(space), query), f"the server in namespace {space}")

@@ -7,7 +7,15 @@ from typing import TYPE_CHECKING
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.stale.budget import MEDIA, PAGE, PURSE_MIN, STALE_S_MAX, Budget, Held, Staleness
+from neuro.stale.budget import (
+    CAPACITY_MIN,
+    MEDIA,
+    PAGE,
+    STALE_S_MAX,
+    CachedCopy,
+    StalenessBudget,
+    StalenessState,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Container
@@ -20,29 +28,29 @@ class Site:
     """Simulated site. Each round requests every object once after it expired, plus 50 hits."""
 
     def __init__(self, one_in: int = 1_000) -> None:
-        self.budget = Budget(Staleness())
-        self.budget.allow(one_in)
+        self.budget = StalenessBudget(StalenessState())
+        self.budget.set_limit(one_in)
         self.now_s = 1e6
         self.born_s = [self.now_s] * PAGES
 
-    def hold(self, page: int, kind: int = PAGE) -> Held:
-        return Held(page, kind, self.born_s[page], self.born_s[page] + LIFETIME_S)
+    def hold(self, page: int, kind: int = PAGE) -> CachedCopy:
+        return CachedCopy(page, kind, self.born_s[page], self.born_s[page] + LIFETIME_S)
 
     def go_round(self, changed: Container[int] = ()) -> list[int]:
         """Run one round, and return the objects that were served stale."""
         self.now_s += LIFETIME_S
-        lent = []
+        served_stale = []
         for page in range(PAGES):
             self.now_s += 1
             held = self.hold(page)
-            self.budget.note_requests(50, self.now_s)
-            if self.budget.may_lend(held, self.now_s):
-                lent.append(page)
-                self.budget.lend()
+            self.budget.record_requests(50, self.now_s)
+            if self.budget.may_serve_stale(held, self.now_s):
+                served_stale.append(page)
+                self.budget.charge()
                 self.budget.settle(1, is_changed=page in changed)
             self.budget.learn(held, self.now_s, is_changed=page in changed)
             self.born_s[page] = self.now_s
-        return lent
+        return served_stale
 
 
 def make_steady() -> Site:
@@ -54,30 +62,30 @@ def make_steady() -> Site:
 
 
 @given(st.lists(st.tuples(st.integers(0, 40), st.integers(1, 30), st.booleans()), max_size=80))
-def test_outdated_answers_never_exceed_their_share(steps: list[tuple[int, int, bool]]) -> None:
+def test_outdated_responses_never_exceed_the_budget(steps: list[tuple[int, int, bool]]) -> None:
     site = Site(10)
     site.go_round()
     budget, held = site.budget, site.hold(0)
     for requests, crowd, is_changed in steps:  # it learns nothing, and goes on trusting
-        budget.note_requests(requests, site.now_s)
-        lent = 0
-        while lent < crowd and budget.may_lend(held, site.now_s + LIFETIME_S):
-            budget.lend()
-            lent += 1
+        budget.record_requests(requests, site.now_s)
+        served_stale = 0
+        while served_stale < crowd and budget.may_serve_stale(held, site.now_s + LIFETIME_S):
+            budget.charge()
+            served_stale += 1
         tally = budget.tally
-        assert tally.outdated + lent <= tally.requests / 10
-        budget.settle(lent, is_changed=is_changed)
+        assert tally.outdated + served_stale <= tally.requests / 10
+        budget.settle(served_stale, is_changed=is_changed)
 
 
-def test_a_quiet_day_does_not_pay_for_a_bad_hour() -> None:
+def test_unused_budget_does_not_accumulate_without_bound() -> None:
     site = make_steady()
     for _ in range(30):
         site.go_round()
-    lent = 0
-    while site.budget.may_lend(site.hold(0), site.now_s + LIFETIME_S):
-        site.budget.lend()
-        lent += 1
-    assert 0 < lent <= PURSE_MIN < site.budget.tally.requests / 10_000
+    served_stale = 0
+    while site.budget.may_serve_stale(site.hold(0), site.now_s + LIFETIME_S):
+        site.budget.charge()
+        served_stale += 1
+    assert 0 < served_stale <= CAPACITY_MIN < site.budget.tally.requests / 10_000
 
 
 def test_what_changes_at_every_view_is_left_alone_and_costs_the_others_nothing() -> None:
@@ -87,46 +95,46 @@ def test_what_changes_at_every_view_is_left_alone_and_costs_the_others_nothing()
     assert site.go_round(restless) == [page for page in range(PAGES) if page not in restless]
 
 
-def test_a_deploy_is_found_out_by_one_answer_and_trust_comes_back() -> None:
+def test_deploy_is_detected_after_one_outdated_response() -> None:
     site = make_steady()
-    image = Held(-1, MEDIA, site.now_s, site.now_s + LIFETIME_S)
+    image = CachedCopy(-1, MEDIA, site.now_s, site.now_s + LIFETIME_S)
     assert site.go_round(range(PAGES)) == [0]
-    assert site.budget.may_lend(image, site.now_s)
+    assert site.budget.may_serve_stale(image, site.now_s)
     assert len(site.go_round()) > 0.9 * PAGES
 
 
-def test_a_copy_from_before_a_deploy_is_not_lent_however_late_it_is_asked_for() -> None:
+def test_copy_from_before_a_deploy_is_never_served_stale() -> None:
     site = make_steady()
-    forgotten = Held(-1, PAGE, site.now_s, site.now_s + LIFETIME_S)
+    forgotten = CachedCopy(-1, PAGE, site.now_s, site.now_s + LIFETIME_S)
     site.go_round(range(PAGES))
     for _ in range(10):
         site.go_round()
-    assert not site.budget.may_lend(forgotten, site.now_s)
+    assert not site.budget.may_serve_stale(forgotten, site.now_s)
 
 
 def test_requests_that_change_nothing_all_the_time_leave_most_of_the_gain() -> None:
-    site, lent = make_steady(), 0
+    site, served_stale = make_steady(), 0
     for step in range(1_000):
         site.now_s += 400
-        site.budget.touch(None, site.now_s)
-        held = Held(step % PAGES, PAGE, site.now_s - 400, site.now_s - 100)
-        lent += site.budget.may_lend(held, site.now_s)
+        site.budget.record_edit(None, site.now_s)
+        held = CachedCopy(step % PAGES, PAGE, site.now_s - 400, site.now_s - 100)
+        served_stale += site.budget.may_serve_stale(held, site.now_s)
         site.budget.learn(held, site.now_s, is_changed=False)
-    assert 800 < lent < 1_000
+    assert 800 < served_stale < 1_000
 
 
-def test_nothing_is_lent_for_more_than_a_day() -> None:
+def test_nothing_is_served_stale_for_more_than_a_day() -> None:
     site = make_steady()
     held = site.hold(0)
     site.budget.learn(held._replace(born_s=site.now_s - 1e9), site.now_s, is_changed=False)
-    assert site.budget.may_lend(held, held.expires_s + STALE_S_MAX)
-    assert not site.budget.may_lend(held, held.expires_s + STALE_S_MAX + 1)
+    assert site.budget.may_serve_stale(held, held.expires_s + STALE_S_MAX)
+    assert not site.budget.may_serve_stale(held, held.expires_s + STALE_S_MAX + 1)
 
 
-def test_another_budget_begins_another_account_and_keeps_what_was_learned() -> None:
+def test_new_budget_resets_counters_but_keeps_estimates() -> None:
     site = make_steady()
-    site.budget.allow(1_000)
-    assert site.budget.tally.spared
-    site.budget.allow(100)
-    assert not site.budget.may_lend(site.hold(0), site.now_s + LIFETIME_S)
-    assert len(site.go_round()) >= PAGES - 1 == site.budget.tally.spared
+    site.budget.set_limit(1_000)
+    assert site.budget.tally.served_stale
+    site.budget.set_limit(100)
+    assert not site.budget.may_serve_stale(site.hold(0), site.now_s + LIFETIME_S)
+    assert len(site.go_round()) >= PAGES - 1 == site.budget.tally.served_stale

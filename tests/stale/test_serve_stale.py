@@ -10,27 +10,27 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.cache.purge_rule import Kind, Purge, Selector
+from neuro.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.cli.ctl.policy import describe
 from neuro.config.sections.prediction import PredictionConfig
 from neuro.config.sites.rules import StaleRule, TtlRule
-from neuro.engine.settings import AheadTerms, PredictionSettings
+from neuro.engine.settings import PredictionSettings, PrefetchParameters
 from neuro.http.dates import format_date
-from neuro.tuning.core.controller import Policy, Said
+from neuro.tuning.core.controller import PolicySettings, TuningController
 from tests.explain.test_explain import explain
 from tests.nodes.edge import Edge, Origin, OriginRequest, run_edge
-from tests.nodes.peer_cluster import run_group
+from tests.nodes.peer_cluster import run_cluster
 from tests.rules.test_site_rules import site
 from tests.waiting import DEADLINE_S, wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-LENT = b"detail=stale-by-budget"
+STALE_DETAIL = b"detail=stale-by-budget"
 ONE_IN = 10
 UNCOUNTED_MAX = 20
 """The first response may come from a peer, and under load one response represents several."""
-RENEWALS = 40
+REVALIDATIONS = 40
 """Unchanged revalidations after which the risk of one stale response fits any budget here."""
 
 
@@ -55,21 +55,21 @@ class Page:
         self._lines = [b"Cache-Control: %b, stale-if-error=999" % control]
         self._lines += [b"Age: 100"] * is_old
         self._lines.append(b"Content-Type: " + media_type)
-        origin.on(path)(self._answer)
+        origin.on(path)(self._respond)
 
-    async def _answer(self, request: OriginRequest) -> None:
+    async def _respond(self, request: OriginRequest) -> None:
         await self.gate.wait()
         tag = b'"%b"' % self.text
         date = b"Date: " + format_date(int(time.time()))
         lines = [date, *self._lines, *([b"ETag: " + tag] if self._has_tag else [])]
         if request.get(b"if-none-match") == tag and self.status == b"200 OK":
-            await request.answer(b"", *lines, status=b"304 Not Modified")
+            await request.respond(b"", *lines, status=b"304 Not Modified")
         else:
-            await request.answer(self.text, *lines, status=self.status)
+            await request.respond(self.text, *lines, status=self.status)
 
 
 def count(edge: Edge, account: str = "active") -> dict[str, int]:
-    found: dict[str, int] = edge.service.lending.describe()[account]
+    found: dict[str, int] = edge.service.stale_budget.describe()[account]
     return found
 
 
@@ -77,13 +77,13 @@ async def settle(edge: Edge) -> None:
     await wait_for(lambda: not edge.service.stats()["background_tasks"])
 
 
-async def is_lent(edge: Edge, path: bytes, *lines: bytes) -> bool:
+async def is_served_stale(edge: Edge, path: bytes, *lines: bytes) -> bool:
     reply = await edge.get(path, *lines)
     await settle(edge)
-    return LENT in reply.cache_status
+    return STALE_DETAIL in reply.cache_status
 
 
-async def fill_purse(edge: Edge, origin: Origin, requests: int, account: str = "active") -> None:
+async def fill_budget(edge: Edge, origin: Origin, requests: int, account: str = "active") -> None:
     origin.gives(b"/fresh", b"fresh", b"Cache-Control: max-age=999")
     client = await edge.connect()
     for _ in range(requests + UNCOUNTED_MAX):
@@ -98,15 +98,15 @@ async def trusting(origin: Origin, **options: Any) -> AsyncIterator[Edge]:
     """An edge with a full budget whose site has never changed."""
     Page(origin, b"/steady")
     async with run_edge(origin.url, **{"outdated_one_in": ONE_IN, **options}) as edge:
-        await fill_purse(edge, origin, 10 * ONE_IN)
-        for _ in range(RENEWALS):
-            await is_lent(edge, b"/steady")
-        assert await is_lent(edge, b"/steady")
+        await fill_budget(edge, origin, 10 * ONE_IN)
+        for _ in range(REVALIDATIONS):
+            await is_served_stale(edge, b"/steady")
+        assert await is_served_stale(edge, b"/steady")
         yield edge
 
 
 @pytest.mark.parametrize("has_tag", [True, False])
-async def test_nobody_waits_and_the_renewal_says_who_got_an_outdated_answer(
+async def test_stale_hit_is_immediate_and_revalidation_counts_outdated_responses(
     origin: Origin, has_tag: bool
 ) -> None:
     page = Page(origin, b"/a", has_tag=has_tag)
@@ -114,7 +114,7 @@ async def test_nobody_waits_and_the_renewal_says_who_got_an_outdated_answer(
         await edge.get(b"/a")
         before = count(edge)
         assert explain(edge, b"/a")["decision"]["reason"] == "stale-by-budget"
-        assert await is_lent(edge, b"/a")
+        assert await is_served_stale(edge, b"/a")
         assert count(edge)["confirmed"] == before["confirmed"] + 1
         assert count(edge)["requests"] >= 10 * ONE_IN + count(edge)["served_stale"] - 1
         page.text = b"other"
@@ -129,16 +129,16 @@ async def test_nobody_waits_and_the_renewal_says_who_got_an_outdated_answer(
         assert (await edge.get(b"/a")).body == b"other"
 
 
-async def test_a_crowd_gets_no_more_than_the_purse_holds(origin: Origin) -> None:
+async def test_burst_gets_no_more_stale_hits_than_the_budget(origin: Origin) -> None:
     page = Page(origin, b"/a")
     async with trusting(origin) as edge:
         await edge.get(b"/a")
         page.text = b"other"
         page.gate.clear()
-        spared = count(edge)["served_stale"]
+        served_count = count(edge)["served_stale"]
         crowd = [asyncio.create_task(edge.get(b"/a")) for _ in range(60)]
         await wait_for(
-            lambda: count(edge)["served_stale"] - spared + edge.begun_count >= len(crowd)
+            lambda: count(edge)["served_stale"] - served_count + edge.begun_count >= len(crowd)
         )
         await wait_for(lambda: explain(edge, b"/a")["fetch"]["waiting"])
         page.gate.set()
@@ -147,7 +147,7 @@ async def test_a_crowd_gets_no_more_than_the_purse_holds(origin: Origin) -> None
         assert 0 < old == count(edge)["outdated"] <= count(edge)["requests"] / ONE_IN
 
 
-async def test_what_the_origin_or_the_client_forbids_is_never_lent(origin: Origin) -> None:
+async def test_origin_or_client_can_forbid_serving_stale(origin: Origin) -> None:
     forced = TtlRule(path=("/forced*",), ttl_ms=10_000, mode="force")
     ttl = (forced, TtlRule(path=("/graced",), ttl_ms=10_000, stale_if_error_ms=10_000))
     stale = (StaleRule(path=("/cart/*",), outdated_max=0),)
@@ -167,55 +167,55 @@ async def test_what_the_origin_or_the_client_forbids_is_never_lent(origin: Origi
         for path, control in {**kept_out, b"/graced": b"s-maxage=10"}.items():
             Page(origin, path, control)
             await edge.get(path)
-            assert await is_lent(edge, path) == (path not in kept_out), path
+            assert await is_served_stale(edge, path) == (path not in kept_out), path
         for line in (b"Cookie: session=1", b"Cache-Control: max-age=0", b"Pragma: no-cache"):
-            assert not await is_lent(edge, b"/steady", line), line
+            assert not await is_served_stale(edge, b"/steady", line), line
         Page(origin, b"/public", b"public, max-age=10")
         await edge.get(b"/public")
-        assert not await is_lent(edge, b"/public", b"Authorization: Basic YTpi")
-        assert await is_lent(edge, b"/steady", b"Cookie: _ga=1")
+        assert not await is_served_stale(edge, b"/public", b"Authorization: Basic YTpi")
+        assert await is_served_stale(edge, b"/steady", b"Cookie: _ga=1")
 
 
 async def test_a_rule_gives_a_budget_to_its_paths_alone(origin: Origin) -> None:
     rules = site(stale=(StaleRule(path=("/steady", "/fresh"), outdated_max=ONE_IN),))
     Page(origin, b"/other")
     async with trusting(origin, rules=rules, outdated_one_in=0) as edge:
-        assert [await is_lent(edge, b"/other") for _ in range(3)] == [False] * 3
+        assert [await is_served_stale(edge, b"/other") for _ in range(3)] == [False] * 3
 
 
 @pytest.mark.parametrize("status", [b"404 Not Found", b"503 Service Unavailable"])
-async def test_after_a_renewal_that_came_to_nothing_the_next_client_asks(
-    origin: Origin, status: bytes
-) -> None:
+async def test_next_client_waits_after_a_failed_revalidation(origin: Origin, status: bytes) -> None:
     page = Page(origin, b"/a")
     async with trusting(origin) as edge:
         await edge.get(b"/a")
         page.status = status
         confirmed = count(edge)["confirmed"]
-        assert [await is_lent(edge, b"/a") for _ in range(2)] == [True, False]
+        assert [await is_served_stale(edge, b"/a") for _ in range(2)] == [True, False]
         assert count(edge)["confirmed"] == confirmed
         assert count(edge)["outdated"] == status.startswith(b"404")
 
 
-async def test_what_the_node_has_found_gone_by_itself_is_not_lent(origin: Origin) -> None:
+async def test_object_known_to_be_gone_is_not_served_stale(origin: Origin) -> None:
     page = Page(origin, b"/a")
     async with trusting(origin) as edge:
-        for _ in range(RENEWALS):
-            await is_lent(edge, b"/a")
+        for _ in range(REVALIDATIONS):
+            await is_served_stale(edge, b"/a")
         page.status = b"410 Gone"
-        assert edge.service.make_own_fetcher(()).fetch(b"http://site.test/a", lambda *_: None)
+        assert edge.service.make_background_fetcher(()).fetch(
+            b"http://site.test/a", lambda *_: None
+        )
         await settle(edge)
-        for _ in range(RENEWALS):
-            await is_lent(edge, b"/steady")
+        for _ in range(REVALIDATIONS):
+            await is_served_stale(edge, b"/steady")
         assert (await edge.get(b"/a")).status == 410
 
 
-def test_a_rule_without_paths_is_refused() -> None:
+def test_a_rule_without_paths_is_rejected() -> None:
     assert [key for key, _ in StaleRule(path=(), outdated_max=ONE_IN).find_errors()] == ["path"]
 
 
 @pytest.mark.parametrize("how", ["post", "purge"])
-async def test_an_edit_ends_trust_in_other_pages_until_some_are_confirmed(
+async def test_edit_suspends_stale_hits_until_some_objects_revalidate(
     origin: Origin, how: str
 ) -> None:
     Page(origin, b"/image", media_type=b"image/png")
@@ -223,33 +223,35 @@ async def test_an_edit_ends_trust_in_other_pages_until_some_are_confirmed(
     async with trusting(origin) as edge:
         await edge.get(b"/image")
         if how == "post":
-            await edge.ask(b"POST", b"/comment", body=b"hello")
+            await edge.request(b"POST", b"/comment", body=b"hello")
         else:
-            selector = Selector(Kind.URL, b"http://site.test/edited")
-            edge.service._shelf.note_purge(Purge(0, 0, False, "", (selector,)))
-        assert await is_lent(edge, b"/image")
-        assert [await is_lent(edge, b"/steady") for _ in range(4)] == [False] * 3 + [True]
+            selector = Selector(SelectorKind.URL, b"http://site.test/edited")
+            edge.service._storage.record_purge(Purge(0, 0, False, "", (selector,)))
+        assert await is_served_stale(edge, b"/image")
+        assert [await is_served_stale(edge, b"/steady") for _ in range(4)] == [False] * 3 + [True]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("has_tag", "check_every"), [(True, 1), (False, 1), (False, 0)])
-async def test_without_a_budget_all_wait_and_the_operator_is_told_what_one_would_bring(
+async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
     origin: Origin, has_tag: bool, check_every: int
 ) -> None:
     Page(origin, b"/a", b"max-age=1", has_tag=has_tag, is_old=False)
     prediction = PredictionSettings(
-        AheadTerms(refresh_threshold=math.inf), PredictionConfig(next_pages=False)
+        PrefetchParameters(refresh_threshold=math.inf), PredictionConfig(next_pages=False)
     )
     async with run_edge(origin.url, prediction=prediction, check_every=check_every) as edge:
-        await fill_purse(edge, origin, 3_000, "projected")
+        await fill_budget(edge, origin, 3_000, "projected")
         async with asyncio.timeout(DEADLINE_S):
             while count(edge, "projected")["served_stale"] < 50:
                 await wait_for(lambda: explain(edge, b"/a?99")["decision"]["reason"] != "fresh")
                 for number in range(100):
-                    assert LENT not in (await edge.get(b"/a?%d" % number)).cache_status
+                    assert STALE_DETAIL not in (await edge.get(b"/a?%d" % number)).cache_status
         assert count(edge, "projected")["outdated"] == count(edge)["served_stale"] == 0
         assert (edge.count("fetched_alone") > 150) == bool(check_every), "who has asked"
-        state = Policy(Said(), 0).describe() | {"stale": edge.service.lending.describe()}
+        state = TuningController(PolicySettings(), 0).describe() | {
+            "stale": edge.service.stale_budget.describe()
+        }
     text = "\n".join(describe(state))
     assert "site default: with a budget of 1/1000, " in text
     assert '\n    [policy]\n    outdated_max = "1/1000"\n' in text
@@ -258,43 +260,43 @@ async def test_without_a_budget_all_wait_and_the_operator_is_told_what_one_would
 @pytest.mark.slow
 @pytest.mark.usefixtures("patient_peers")
 @pytest.mark.usefixtures("patient_peers")
-async def test_in_a_group_what_another_node_renews_is_confirmed_too(origin: Origin) -> None:
+async def test_revalidation_by_a_peer_counts_as_unchanged(origin: Origin) -> None:
     Page(origin, b"/a", b"max-age=2", is_old=False)
-    async with run_group(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
+    async with run_cluster(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
         edge = group[1].edge
-        await fill_purse(edge, origin, 10 * ONE_IN)
+        await fill_budget(edge, origin, 10 * ONE_IN)
         async with asyncio.timeout(DEADLINE_S):
             while count(edge)["served_stale"] < 30:
                 await wait_for(lambda: explain(edge, b"/a?29")["decision"]["reason"] != "fresh")
                 for number in 2 * [*range(30)]:
-                    await is_lent(edge, b"/a?%d" % number)
+                    await is_served_stale(edge, b"/a?%d" % number)
         assert count(edge)["confirmed"] == count(edge)["served_stale"]
         assert count(group[2].edge)["served_stale"] == 0, "a node that asks gets nothing stale"
 
 
 @pytest.mark.usefixtures("patient_peers")
-async def test_what_another_node_has_given_stale_is_not_lent(origin: Origin) -> None:
+async def test_stale_response_from_a_peer_is_not_served_stale_again(origin: Origin) -> None:
     """It may have been purged softly, of which a copy has no mark."""
     Page(origin, b"/steady")
     page = Page(origin, b"/a", b"max-age=10, stale-while-revalidate=999")
-    async with run_group(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
+    async with run_cluster(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
         owner, edge = group[1].edge, group[2].edge
         steady, path = find_own(edge, b"/steady"), find_own(owner, b"/a")
-        await fill_purse(edge, origin, 10 * ONE_IN)
-        for _ in range(RENEWALS):
-            await is_lent(edge, steady)
-        assert await is_lent(edge, steady)
+        await fill_budget(edge, origin, 10 * ONE_IN)
+        for _ in range(REVALIDATIONS):
+            await is_served_stale(edge, steady)
+        assert await is_served_stale(edge, steady)
         await owner.get(path)
         page.gate.clear()
-        for _ in range(RENEWALS):
-            await is_lent(edge, path)
-        copy = edge.service._shelf.acquire(b"http://site.test" + path, None)
+        for _ in range(REVALIDATIONS):
+            await is_served_stale(edge, path)
+        copy = edge.service._storage.acquire(b"http://site.test" + path, None)
         assert copy is not None
         copy.end_grace()
         copy.release()
-        was_lent = await is_lent(edge, path)
+        was_served_stale = await is_served_stale(edge, path)
         page.gate.set()
-        assert not was_lent
+        assert not was_served_stale
 
 
 def find_own(edge: Edge, path: bytes) -> bytes:

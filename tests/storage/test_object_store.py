@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from neuro.errors import InvalidArgument, InvalidFieldError, SlabBusy
-from neuro.http.headers import FieldLine, Fields
+from neuro.errors import InvalidArgument, InvalidHeaderError, SlabBusy
+from neuro.http.headers import Header, Headers
 from neuro.storage import ObjectHead, ObjectStore
-from neuro.storage.atomic_files import check_room
+from neuro.storage.atomic_files import check_free_space
 
 LINES = ((b"Content-Type", b"text/plain"), (b"ETag", b'"v1"'))
 
@@ -25,7 +25,7 @@ def store() -> Iterator[ObjectStore]:
 
 
 def put(store: ObjectStore, key: bytes, body: bytes) -> None:
-    head = ObjectHead(status=200, fields=LINES, born=5, expires=9, meta=b"m")
+    head = ObjectHead(status=200, headers=LINES, born=5, expires=9, meta=b"m")
     fill = store.begin(key, head, len(body))
     fill.write(body)
     fill.publish().release()
@@ -37,7 +37,7 @@ def test_head_comes_back_as_it_went_in(store: ObjectStore) -> None:
     assert found is not None
     with found:
         assert found.head == ObjectHead(
-            status=200, fields=Fields(LINES), born=5, expires=9, meta=b"m"
+            status=200, headers=Headers(LINES), born=5, expires=9, meta=b"m"
         )
         assert (found.key, found.body_length) == (b"k", 4)
         assert found.pinned.etag == b'"v1"'
@@ -46,8 +46,8 @@ def test_head_comes_back_as_it_went_in(store: ObjectStore) -> None:
 
 
 def test_malformed_line_leaves_no_fill_behind(store: ObjectStore) -> None:
-    head = ObjectHead(status=200, fields=((b"X", b"a\r\n"),), born=1, expires=2)
-    with pytest.raises(InvalidFieldError):
+    head = ObjectHead(status=200, headers=((b"X", b"a\r\n"),), born=1, expires=2)
+    with pytest.raises(InvalidHeaderError):
         store.begin(b"k", head, 1)
     assert store.stats()["objects_filling"] == 0
 
@@ -95,29 +95,29 @@ def free_bytes(directory: Path) -> int:
     return disk.f_bavail * disk.f_frsize
 
 
-def test_file_larger_than_what_is_free_is_refused_before_anything_is_reserved(
+def test_file_larger_than_what_is_free_is_rejected_before_anything_is_reserved(
     tmp_path: Path,
 ) -> None:
     with pytest.raises(OSError, match="No space left") as caught:
-        check_room(tmp_path / "arena", free_bytes(tmp_path) + (1 << 30))
+        check_free_space(tmp_path / "arena", free_bytes(tmp_path) + (1 << 30))
     assert caught.value.errno == errno.ENOSPC
     assert list(tmp_path.iterdir()) == []
 
 
-def test_what_a_file_takes_already_counts_as_room_for_it(tmp_path: Path) -> None:
+def test_existing_file_size_counts_as_available_space(tmp_path: Path) -> None:
     path = tmp_path / "arena"
     taken_bytes = 256 << 20
     with path.open("wb") as file:
         os.posix_fallocate(file.fileno(), 0, taken_bytes)
-    check_room(path, free_bytes(tmp_path) + taken_bytes // 4)
+    check_free_space(path, free_bytes(tmp_path) + taken_bytes // 4)
 
 
 # -- Heads on their way into the slab.
 
 
-def head(*fields: FieldLine, **values: int) -> ObjectHead:
+def head(*fields: Header, **values: int) -> ObjectHead:
     numbers = {"status": 200, "born": 1, "expires": 2} | values
-    return ObjectHead(fields=fields, **numbers)  # type: ignore[arg-type]
+    return ObjectHead(headers=fields, **numbers)  # type: ignore[arg-type]
 
 
 def test_etag_is_found_at_its_place_in_the_block() -> None:
@@ -128,8 +128,8 @@ def test_etag_is_found_at_its_place_in_the_block() -> None:
     assert rendered.etag_length == 0
     rendered = head((b"Content-Type", b"text/html"), (b"eTaG", b'W/"ab"'), (b"Date", b"x")).render()
     start = rendered.etag_offset
-    assert rendered.fields[start : start + rendered.etag_length] == b'W/"ab"'
-    assert rendered.fields == b'Content-Type: text/html\r\neTaG: W/"ab"\r\nDate: x\r\n'
+    assert rendered.headers[start : start + rendered.etag_length] == b'W/"ab"'
+    assert rendered.headers == b'Content-Type: text/html\r\neTaG: W/"ab"\r\nDate: x\r\n'
 
 
 def test_two_etags_count_as_none() -> None:
@@ -148,7 +148,7 @@ def test_304_leaves_out_what_describes_the_body() -> None:
         (b"Expires", b"0"),
         (b"Vary", b"Accept-Encoding"),
     ]
-    block = head(*lines).render().fields_304
+    block = head(*lines).render().headers_304
     names = [line.split(b":")[0] for line in block.split(b"\r\n")[:-1]]
     required = [b"Cache-Control", b"Content-Location", b"Date", b"ETag", b"Expires", b"Vary"]
     assert names == required
@@ -168,15 +168,15 @@ def test_304_leaves_out_what_describes_the_body() -> None:
         (b"X\r\n", b"a"),
     ],
 )
-def test_line_that_would_break_the_message_is_refused(line: FieldLine) -> None:
-    with pytest.raises(InvalidFieldError):
+def test_line_that_would_break_the_message_is_rejected(line: Header) -> None:
+    with pytest.raises(InvalidHeaderError):
         head((b"Date", b"x"), line).render()
 
 
 @pytest.mark.parametrize(
     "name", [b"Content-Length", b"transfer-encoding", b"Connection", b"Age", b"Cache-Status"]
 )
-def test_line_written_by_the_engine_is_refused(name: bytes) -> None:
+def test_line_written_by_the_engine_is_rejected(name: bytes) -> None:
     with pytest.raises(InvalidArgument, match="cannot be stored"):
         head((name, b"1")).render()
 
@@ -185,6 +185,6 @@ def test_line_written_by_the_engine_is_refused(name: bytes) -> None:
     "values",
     [{"status": 199}, {"status": 600}, {"born": -1}, {"expires": 2**32}, {"last_modified": 2**32}],
 )
-def test_number_outside_its_range_is_refused(values: dict[str, int]) -> None:
+def test_number_outside_its_range_is_rejected(values: dict[str, int]) -> None:
     with pytest.raises(InvalidArgument):
         head(**values).render()

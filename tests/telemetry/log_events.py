@@ -109,7 +109,7 @@ Set the lowest level to write with `--log-level` (`log.level`). The default is `
 ## Rate limit
 
 Clients and peers can trigger some events at any rate. These loggers therefore write each event at
-most {logs.REPEATED_MAX} times in {logs.REPEATED_S:.0f} s: {", ".join(f"`{name}`" for name in logs.FROM_STRANGERS)}.
+most {logs.REPEATED_MAX} times in {logs.REPEATED_S:.0f} s: {", ".join(f"`{name}`" for name in logs.RATE_LIMITED_LOGGERS)}.
 If the event occurs again in the next interval, its first record has the field `suppressed`. The
 limit is off at the levels `debug` and `trace`.
 """

@@ -10,10 +10,10 @@ from typing import Any
 
 from prometheus_client.metrics_core import Metric
 
-from neuro.overload.metrics import LineCollector
+from neuro.overload.metrics import OverloadCollector
 from neuro.prefetch.metrics import PolicyCollector, PrefetchCollector
 from neuro.prefetch.predictors.prefetch_budget import Outcomes
-from neuro.prefetch.predictors.prefetch_queue import OwnFetches
+from neuro.prefetch.predictors.prefetch_queue import PrefetchQueue
 from neuro.prefetch.sessionizer import REASONS
 from neuro.stale.budget import Tally
 from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
@@ -23,7 +23,7 @@ from neuro.telemetry.reference_docs import render_metrics_reference
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
 from neuro.telemetry.site_rollups import SiteCounts
 from neuro.tls.metrics import CertificateCollector
-from neuro.tuning.core.controller import Policy, Said
+from neuro.tuning.core.controller import PolicySettings, TuningController
 
 
 def engine_stats(**changes: Any) -> dict[str, Any]:
@@ -119,10 +119,10 @@ def store_stats() -> dict[str, Any]:
 
 def peer_stats() -> dict[str, dict[str, int]]:
     """Return peer fetch stats in which every value is different."""
-    asked = ("entry", "plain", "miss", "failed", "wrong", "skipped", "entry_bytes")
+    results = ("entry", "plain", "miss", "failed", "wrong", "skipped", "entry_bytes")
     given = ("entry", "plain", "miss", "entry_bytes", "connections")
     return {
-        "asked": {name: number for number, name in enumerate(asked, 1)},
+        "asked": {name: number for number, name in enumerate(results, 1)},
         "given": {name: number for number, name in enumerate(given, 11)},
     }
 
@@ -133,7 +133,7 @@ def prediction_stats() -> dict[str, Any]:
         "threshold": 3.87,
         "budgets": {"extra_requests": 0.5, "origin_growth": 0.5, "wasted_bytes": 0.5},
         "refresh": Outcomes(fetched=7, confirmed=5, used=4, wasted=1).describe(),
-        "queue": {"rejected": dict(OwnFetches().refused)},
+        "queue": {"rejected": dict(PrefetchQueue().rejected)},
     }
 
 
@@ -164,7 +164,7 @@ def https_state() -> dict[str, Any]:
     return {"certificates": [{"names": each, **life} for each in names], "error": None}
 
 
-def line_state() -> dict[str, Any]:
+def overload_state() -> dict[str, Any]:
     """Return the overload protection state of one overloaded origin."""
     origin = {
         "url": "http://o",
@@ -176,7 +176,7 @@ def line_state() -> dict[str, Any]:
     return {"origins": [{**origin, "counts": {"requests": 9, "waiting_page": 4}}]}
 
 
-class GroupFiles:
+class ClusterCertificates:
     """A control plane that knows of one certificate."""
 
     def describe_certificates(self) -> list[dict[str, Any]]:
@@ -213,14 +213,16 @@ def collect_all() -> list[Metric]:
     """Every metric that a node may have."""
     registry = make_metrics().registry
     registry.register(EtcdCollector(etcd_stats))
-    registry.register(CertificateCollector(https_state, GroupFiles))
+    registry.register(CertificateCollector(https_state, ClusterCertificates))
     registry.register(SiteCollector(lambda: SiteCounts({"": 0}, {}, bytes(128))))
     dns = {"is_listening": True, "queries": {"udp": 1}, "nodes": [{"state": "live"}]}
     registry.register(DnsCollector(lambda: dns))
-    registry.register(LineCollector(line_state))
+    registry.register(OverloadCollector(overload_state))
     registry.register(PurgeCollector(PurgeStats))
     parts = {"stale": {"active": Tally().describe()}, "learning": {"updates": 0, "failures": 0}}
-    registry.register(PolicyCollector(lambda: Policy(Said(), 0).describe() | parts))
+    registry.register(
+        PolicyCollector(lambda: TuningController(PolicySettings(), 0).describe() | parts)
+    )
     return list(registry.collect())
 
 

@@ -16,9 +16,9 @@ from neuro.telemetry.access_log_format import (
     SERIAL_UNLOGGED,
     AccessJoiner,
     AccessLine,
+    anonymize_client,
     format_combined,
     format_json,
-    shorten_client,
 )
 from neuro.telemetry.access_log_tail import AccessTap, LineFilter, TapInvalid, parse_filter
 
@@ -47,7 +47,7 @@ def test_a_record_has_the_size_of_a_cache_line() -> None:
     assert RECORD_BYTES == 64
 
 
-def test_a_combined_line_ends_with_word_reason_duration_and_host() -> None:
+def test_combined_line_ends_with_cache_status_reason_duration_and_host() -> None:
     (line,) = AccessJoiner().join(record(1, 404, 1), text(1), {1: "no-freshness-no-validator"})
     assert format_combined(line) == (
         '192.0.2.7 - - [06/Nov/1994:08:49:37 +0000] "GET /a?b HTTP/1.1" 404 7 "http://r/" "curl/8" '
@@ -55,7 +55,7 @@ def test_a_combined_line_ends_with_word_reason_duration_and_host() -> None:
     )
 
 
-def test_a_json_line_has_the_same_facts() -> None:
+def test_json_line_has_the_same_data() -> None:
     (line,) = AccessJoiner().join(record(1), text(1), {})
     document = json.loads(format_json(line))
     assert (document["cache"], document["reason"], document["host"]) == ("HIT", "fresh", "a.test")
@@ -88,7 +88,7 @@ def test_texts_wait_for_their_records_in_any_number_of_batches() -> None:
     joiner = AccessJoiner()
     assert list(joiner.join(b"", text(1) + text(2), {2: "stale"})) == []
     (second,) = joiner.join(record(2, outcome=3), b"", {})
-    assert (second.word, second.reason) == ("STALE", "stale")
+    assert (second.cache_status, second.reason) == ("STALE", "stale")
     (first,) = joiner.join(record(1) + record(SERIAL_UNLOGGED), b"", {})
     assert first.target == "/a?b"
     assert joiner.lost == 0
@@ -101,7 +101,7 @@ def test_a_request_that_could_not_be_read_still_has_a_line() -> None:
     )
 
 
-def test_texts_that_are_never_answered_do_not_pile_up() -> None:
+def test_texts_without_a_record_do_not_accumulate() -> None:
     joiner = AccessJoiner()
     for serial in range(1, PENDING_MAX + 10):
         list(joiner.join(b"", text(serial), {}))
@@ -111,13 +111,13 @@ def test_texts_that_are_never_answered_do_not_pile_up() -> None:
 
 
 def test_addresses_can_be_shortened() -> None:
-    assert shorten_client("192.0.2.7", "full") == "192.0.2.7"
-    assert shorten_client("192.0.2.7", "network") == "192.0.2.0"
-    assert shorten_client("2001:db8:1:2::3", "network") == "2001:db8:1::"
-    assert shorten_client("192.0.2.7", "none") == ""
+    assert anonymize_client("192.0.2.7", "full") == "192.0.2.7"
+    assert anonymize_client("192.0.2.7", "network") == "192.0.2.0"
+    assert anonymize_client("2001:db8:1:2::3", "network") == "2001:db8:1::"
+    assert anonymize_client("192.0.2.7", "none") == ""
 
 
-async def test_the_file_is_opened_anew_after_rotation(tmp_path: Path) -> None:
+async def test_file_is_reopened_after_rotation(tmp_path: Path) -> None:
     file = tmp_path / "access.log"
     batches: list[Batch] = []
     empty: Batch = (b"", b"", {})
@@ -139,7 +139,7 @@ async def test_the_file_is_opened_anew_after_rotation(tmp_path: Path) -> None:
 async def test_a_stuck_disk_costs_lines_and_nothing_else() -> None:
     log = AccessLog(lambda: (record(0), b"", {}), log_format="json", file=None)
     for _ in range(BATCHES_MAX + 5):
-        log._take()
+        log._enqueue_batch()
     assert log.stats()["batches_dropped"] == 5
 
 
@@ -168,7 +168,7 @@ async def test_a_follower_gets_what_it_wants_from_then_on() -> None:
     wanted = parse_filter(
         {"status": "4xx", "path": "/a*", "cache_status": "miss", "host": "H"}, str.__eq__
     )
-    listener = tap.listen(wanted)
+    listener = tap.subscribe(wanted)
     lines = [
         *(line("/a1", status=404, word="MISS"), line("/a2", status=200, word="MISS")),
         *(line("/b", status=404, word="MISS"), line("/a3", status=404, word="HIT")),
@@ -180,7 +180,7 @@ async def test_a_follower_gets_what_it_wants_from_then_on() -> None:
 
 async def test_a_slow_follower_loses_lines_and_is_told_how_many() -> None:
     tap = AccessTap(lines_max=3)
-    listener = tap.listen(LineFilter())
+    listener = tap.subscribe(LineFilter())
     await asyncio.to_thread(tap.offer, [line(str(number)) for number in range(10)])
     got, lost = await take(listener, 3)
     assert (got, lost) == (["0", "1", "2"], 7)
@@ -188,16 +188,16 @@ async def test_a_slow_follower_loses_lines_and_is_told_how_many() -> None:
     assert await take(listener, 1) == (["next"], 0)
 
 
-async def test_only_so_many_may_follow_and_one_that_leaves_makes_room() -> None:
-    tap = AccessTap(listeners_max=1)
-    first = tap.listen(LineFilter())
+async def test_subscriber_count_is_limited_and_slots_are_freed() -> None:
+    tap = AccessTap(subscribers_max=1)
+    first = tap.subscribe(LineFilter())
     with pytest.raises(TapInvalid):
-        tap.listen(LineFilter())
-    tap.leave(first)
-    tap.listen(LineFilter())
+        tap.subscribe(LineFilter())
+    tap.unsubscribe(first)
+    tap.subscribe(LineFilter())
 
 
 @pytest.mark.parametrize("words", [{"status": "20"}, {"status": "abc"}, {"colour": "1"}])
-def test_a_filter_that_cannot_be_read_is_refused(words: dict[str, str]) -> None:
+def test_a_filter_that_cannot_be_read_is_rejected(words: dict[str, str]) -> None:
     with pytest.raises(TapInvalid):
         parse_filter(words, str.__eq__)

@@ -8,7 +8,7 @@ from neuro.telemetry.time_series import (
     TIERS,
     Counters,
     History,
-    find_quantile,
+    estimate_quantile,
     read_counters,
 )
 from tests.telemetry.samples import engine_stats, upstream_stats
@@ -53,7 +53,7 @@ def test_an_origin_that_is_gone_makes_no_rate_below_nothing() -> None:
     assert point[1] == 0.0
 
 
-def test_points_are_taken_over_unless_they_are_too_old_or_damaged() -> None:
+def test_points_are_taken_over_unless_they_are_too_old_or_corrupt() -> None:
     history = History()
     fill(history, 600)
     packed = history.pack()
@@ -76,12 +76,12 @@ def test_points_are_taken_over_unless_they_are_too_old_or_damaged() -> None:
 def test_quantiles_lie_in_the_bucket_that_holds_them() -> None:
     durations = [0] * 24
     durations[7], durations[10] = 90, 10  # below 128 us, below 1,024 us
-    half, most = find_quantile(durations, 0.5), find_quantile(durations, 0.99)
+    half, most = estimate_quantile(durations, 0.5), estimate_quantile(durations, 0.99)
     assert half is not None
     assert most is not None
     assert 64e-6 < half < 128e-6
     assert 512e-6 < most < 1_024e-6
-    assert find_quantile([0] * 24, 0.5) is None
+    assert estimate_quantile([0] * 24, 0.5) is None
 
 
 def test_readings_count_hits_and_errors_as_the_status_document_does() -> None:

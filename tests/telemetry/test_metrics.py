@@ -11,7 +11,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from neuro.cluster.replica import AlarmKind
-from neuro.cluster.service.cert_expiry import describe_life
+from neuro.cluster.service.cert_expiry import describe_expiry
 from neuro.raft import Role
 from neuro.telemetry.cluster_metrics import ALARMS, ROLES, peer_metrics, store_metrics
 from neuro.telemetry.loop_lag import LoopLag
@@ -136,7 +136,7 @@ def test_a_certificate_for_a_day_ends_soon_when_a_sixth_of_it_is_left() -> None:
 
     def live(hours: float, left: float) -> dict[str, object]:
         end = now + timedelta(hours=left)
-        return describe_life(end - timedelta(hours=hours), end, now)
+        return describe_expiry(end - timedelta(hours=hours), end, now)
 
     rows = [
         {"names": ["day.test"], **live(24, 12)},
@@ -160,7 +160,7 @@ def test_a_certificate_for_a_day_ends_soon_when_a_sixth_of_it_is_left() -> None:
 # -- Peer fetch metrics.
 
 
-def test_each_answer_has_its_own_count() -> None:
+def test_each_peer_result_has_its_own_counter() -> None:
     samples = {
         (sample.name, sample.labels.get("result")): sample.value
         for family in peer_metrics(peer_stats())
@@ -174,7 +174,7 @@ def test_each_answer_has_its_own_count() -> None:
     assert samples["neurocache_peer_connections", None] == 15
 
 
-def test_they_are_part_of_a_scrape() -> None:
+def test_peer_metrics_are_part_of_a_scrape() -> None:
     assert b'neurocache_peer_requests_sent_total{result="entry"} 1.0' in make_metrics().render()
 
 
@@ -185,7 +185,7 @@ def sample(name: str, **labels: str) -> float | None:
     return make_metrics().registry.get_sample_value(f"neurocache_store_{name}", labels)
 
 
-def test_labels_are_the_words_of_the_store() -> None:
+def test_label_values_match_the_kv_store() -> None:
     """Telemetry lies below the store, so it has lists of its own."""
     assert tuple(role.name.lower() for role in Role) == ROLES
     assert {str(kind) for kind in AlarmKind} == set(ALARMS)

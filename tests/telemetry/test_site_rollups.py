@@ -13,24 +13,24 @@ import pytest
 
 from neuro.cli.main import main
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
-from neuro.overload.metrics import LineCollector
-from neuro.proxy.site_table import OPEN_AT_ONCE
+from neuro.overload.metrics import OverloadCollector
+from neuro.proxy.site_table import EAGER_SITES_MAX
 from neuro.telemetry.metrics import ORIGINS_MAX
 from neuro.telemetry.site_metrics import SITES_MAX, SiteCollector
 from neuro.telemetry.site_rollups import (
     DAY_S,
     HOUR_S,
     OTHERS,
-    Book,
+    Rollup,
     SiteCounts,
-    find_start,
+    hash_site_name,
     list_starts,
-    number_site,
+    period_start,
 )
 from tests.nodes.node_process import request, served, wait_until
-from tests.rollout.cluster_fixture import revision_group
+from tests.rollout.cluster_fixture import revision_cluster
 from tests.server.test_clock_step import clock, step  # noqa: F401  (a fixture)
-from tests.telemetry.samples import line_state, make_metrics, upstream_stats
+from tests.telemetry.samples import make_metrics, overload_state, upstream_stats
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -38,15 +38,17 @@ if TYPE_CHECKING:
 START_S = 1_800_000_000
 
 
-def write(values: dict[str, bytes], time_s: int, sites: Any, room: int = SECRET_BYTES_MAX) -> int:
+def write(
+    values: dict[str, bytes], time_s: int, sites: Any, size_max: int = SECRET_BYTES_MAX
+) -> int:
     """The size of the minute's value."""
-    values.update(Book(values, room).close_periods(time_s))
-    name, values[name] = Book(values, room).add_minute(time_s, sites)
+    values.update(Rollup(values, size_max).close_periods(time_s))
+    name, values[name] = Rollup(values, size_max).add_minute(time_s, sites)
     return len(values[name])
 
 
 def add_up(values: dict[str, bytes], tier: int) -> Counter[tuple[int, int]]:
-    periods = Book(values, 0).read(tier).items()
+    periods = Rollup(values, 0).read(tier).items()
     return Counter(
         {(start, site): row[0] for start, sites in periods for site, row in sites.items()}
     )
@@ -57,7 +59,7 @@ def test_every_span_has_the_plain_sums_whenever_a_node_is_away_or_cut_short() ->
     told: list[tuple[int, int, int]] = []
     for turn in range(500):
         time_s += chance.choice((0, 60, 60, 60, 600, HOUR_S, HOUR_S, 5 * HOUR_S, 9 * DAY_S))
-        due = list(Book(values, SECRET_BYTES_MAX).close_periods(time_s).items())
+        due = list(Rollup(values, SECRET_BYTES_MAX).close_periods(time_s).items())
         if chance.random() < 0.2:  # it dies between two writes
             values.update(due[: chance.randrange(3)])
         else:
@@ -67,7 +69,7 @@ def test_every_span_has_the_plain_sums_whenever_a_node_is_away_or_cut_short() ->
             first_s, wanted = list_starts(tier, time_s)[0], Counter[tuple[int, int]]()
             for at_s, site, count in told:
                 if at_s >= first_s:
-                    wanted[find_start(tier, at_s), site] += count
+                    wanted[period_start(tier, at_s), site] += count
             assert {k: v for k, v in add_up(values, tier).items() if k[0] >= first_s} == wanted
     assert time_s > START_S + 400 * DAY_S and len(values) <= 63
 
@@ -76,11 +78,11 @@ def test_nothing_is_lost_by_a_clock_that_goes_back_or_with_the_minutes_of_a_gone
     values: dict[str, bytes] = {}
     for time_s in (START_S, START_S + 2 * HOUR_S, START_S, START_S + HOUR_S):
         write(values, time_s, {1: (1,) * 16})
-    values.update(Book(values, SECRET_BYTES_MAX).close_periods(START_S + DAY_S))
-    for name in Book(values, 0).list_stale(START_S + DAY_S):
+    values.update(Rollup(values, SECRET_BYTES_MAX).close_periods(START_S + DAY_S))
+    for name in Rollup(values, 0).list_stale(START_S + DAY_S):
         del values[name]
     assert values.keys() == {"hours", "days"} and add_up(values, 3).total() == 4
-    assert Book(values, 0).list_stale(START_S + 400 * DAY_S) == list(values)
+    assert Rollup(values, 0).list_stale(START_S + 400 * DAY_S) == list(values)
 
 
 def test_a_year_of_twenty_sites_on_ten_nodes_fits_into_two_mebibytes() -> None:
@@ -95,20 +97,22 @@ def test_a_year_of_twenty_sites_on_ten_nodes_fits_into_two_mebibytes() -> None:
             write(
                 values,
                 time_s,
-                {number_site(f"s{n}"): row for n, row in enumerate(rows)},
+                {hash_site_name(f"s{n}"): row for n, row in enumerate(rows)},
             )
     assert all(
-        len(sites) == 20 for tier in range(4) for sites in Book(values, 0).read(tier).values()
+        len(sites) == 20 for tier in range(4) for sites in Rollup(values, 0).read(tier).values()
     )
     assert 10 * sum(map(len, values.values())) < 2 << 20
 
 
-def test_sites_without_room_count_as_others_and_the_busiest_stay() -> None:
+def test_sites_that_do_not_fit_count_as_others_and_the_busiest_stay() -> None:
     values: dict[str, bytes] = {}
-    assert write(values, START_S, {number_site(f"s{n}"): (n,) * 16 for n in range(5_000)}) <= 2_048
+    assert (
+        write(values, START_S, {hash_site_name(f"s{n}"): (n,) * 16 for n in range(5_000)}) <= 2_048
+    )
     found = {site: count for (_, site), count in add_up(values, 0).items()}
     assert sum(found.values()) == sum(range(5_000))
-    assert found[number_site("s4999")] == 4_999 < found[OTHERS]
+    assert found[hash_site_name("s4999")] == 4_999 < found[OTHERS]
 
 
 def test_metrics_do_not_grow_with_sites_and_origins_and_lose_nothing() -> None:
@@ -118,9 +122,9 @@ def test_metrics_do_not_grow_with_sites_and_origins_and_lose_nothing() -> None:
         origins={f"http://o{n}": upstream_stats(requests=2) for n in range(1_000)}
     )
     metrics.registry.register(SiteCollector(lambda: counts))
-    (line,) = line_state()["origins"]
+    (line,) = overload_state()["origins"]
     lines = [line | {"url": f"http://o{n}", "overloaded_for_s": None} for n in range(999)]
-    metrics.registry.register(LineCollector(lambda: {"origins": [*lines, line]}))
+    metrics.registry.register(OverloadCollector(lambda: {"origins": [*lines, line]}))
     found = {each.name: [one.value for one in each.samples] for each in metrics.registry.collect()}
     assert found["neurocache_site_requests"] == [1] * SITES_MAX + [1_000 - SITES_MAX]
     assert found["neurocache_origin_requests"] == [2] * ORIGINS_MAX + [2 * (1_000 - ORIGINS_MAX)]
@@ -136,8 +140,10 @@ def test_metrics_do_not_grow_with_sites_and_origins_and_lose_nothing() -> None:
 def test_each_node_has_the_sums_of_all_access_logs(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with revision_group(tmp_path, 3) as group:
-        hosts = [f"s{number}.test" for number in range(OPEN_AT_ONCE + 2)]  # the last are one block
+    with revision_cluster(tmp_path, 3) as group:
+        hosts = [
+            f"s{number}.test" for number in range(EAGER_SITES_MAX + 2)
+        ]  # the last are one block
         sites = [group.origin.site(host=host) for host in (*hosts, "*.wild.test")]
         (tmp_path / "first.toml").write_text("".join(sites))
         for node in (1, 2, 3):
@@ -149,11 +155,17 @@ def test_each_node_has_the_sums_of_all_access_logs(
         for running in group.nodes.values():
             running.wait_until_ready()
         group.wait_for(1)
-        chance, asked = random.Random(1), (hosts[0], *hosts[-2:], "a.wild.test", "absent.test")
+        chance, requested_hosts = (
+            random.Random(1),
+            (hosts[0], *hosts[-2:], "a.wild.test", "absent.test"),
+        )
         for turn in range(120):
             path = chance.choice(("/a", "/bb", "/wrong"))
             request(
-                group.nodes[1 + turn % 2].edge, "GET", path, headers={"Host": chance.choice(asked)}
+                group.nodes[1 + turn % 2].edge,
+                "GET",
+                path,
+                headers={"Host": chance.choice(requested_hosts)},
             )
             if turn == 60:  # sites keep their counts where they change their places
                 assert group.push(1, "".join(reversed(sites)), "--canary", "0s") == 0
@@ -188,7 +200,9 @@ def test_each_node_has_the_sums_of_all_access_logs(
             found = json.loads(show("--span", span, "-o", "json"))
             compare(found["total"], lines)
             by_name = {row["name"]: row for row in found["sites"]}
-            for host, name in zip(asked, (*asked[:3], "*.wild.test", ""), strict=True):
+            for host, name in zip(
+                requested_hosts, (*requested_hosts[:3], "*.wild.test", ""), strict=True
+            ):
                 compare(by_name[name], [line for line in lines if line["host"] == host])
         *busy, idle = json.loads(show("--site", hosts[-1], "-o", "json"))["nodes"]
         assert (idle["node"], idle["requests"]) == (3, 0)

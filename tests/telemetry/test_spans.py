@@ -10,7 +10,7 @@ import pytest
 
 from neuro.telemetry.spans import Span, begin_request, tracing
 from tests.nodes.node_process import request, served, wait_until
-from tests.nodes.recording_origin import RecordingOrigin, whole
+from tests.nodes.recording_origin import RecordingOrigin, build_response
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -20,23 +20,23 @@ PARENT = "00f067aa0ba902b7"
 VALUE = f"00-{TRACE}-{PARENT}-01".encode()
 
 
-class Shelf:
+class SpanCollector:
     """Collects finished spans."""
 
     def __init__(self, every: int = 0) -> None:
         self.every = every
         self.spans: list[Span] = []
 
-    def take(self, span: Span) -> None:
+    def record(self, span: Span) -> None:
         self.spans.append(span)
 
 
 def begin(*values: bytes, every: int = 0) -> Span | None:
-    with tracing(Shelf(every)):
+    with tracing(SpanCollector(every)):
         return begin_request("GET", [(b"Host", b"a"), *((b"Traceparent", v) for v in values)])
 
 
-def test_a_request_belongs_to_the_trace_of_whoever_asks() -> None:
+def test_request_joins_the_callers_trace() -> None:
     span = begin(VALUE)
     assert span is not None
     assert (span.trace, span.parent) == (TRACE, PARENT)
@@ -57,7 +57,7 @@ def test_a_request_belongs_to_the_trace_of_whoever_asks() -> None:
         (VALUE.replace(PARENT.encode(), b"0" * 16),),
     ],
 )
-def test_what_cannot_be_read_is_as_none(values: tuple[bytes, ...]) -> None:
+def test_malformed_traceparent_is_ignored(values: tuple[bytes, ...]) -> None:
     assert begin(*values) is None
     own = begin(*values, every=1)
     assert own is not None
@@ -65,21 +65,21 @@ def test_what_cannot_be_read_is_as_none(values: tuple[bytes, ...]) -> None:
     assert not own.parent
 
 
-def test_who_asks_not_to_be_traced_is_not() -> None:
+def test_unsampled_request_is_not_traced() -> None:
     assert begin(VALUE[:-2] + b"00", every=1) is None
 
 
-def test_a_part_is_told_on_and_ends_once() -> None:
-    shelf = Shelf()
-    with tracing(shelf):
+def test_child_span_is_propagated_and_ends_once() -> None:
+    collector = SpanCollector()
+    with tracing(collector):
         span = begin_request("GET", [(b"traceparent", VALUE)])
     assert span is not None
     part = span.begin("origin a")
-    lines = part.mark([(b"Host", b"a"), (b"traceparent", VALUE)])
+    lines = part.inject([(b"Host", b"a"), (b"traceparent", VALUE)])
     assert lines == [(b"Host", b"a"), (b"traceparent", f"00-{TRACE}-{part.id}-01".encode())]
     part.end({"kept": True})
     part.end({}, failure="late")
-    assert [(each.parent, each.failure) for each in shelf.spans] == [(span.id, "")]
+    assert [(each.parent, each.failure) for each in collector.spans] == [(span.id, "")]
     assert begin_request("GET", [(b"traceparent", VALUE)]) is None  # Tracing is off again.
 
 
@@ -87,7 +87,7 @@ def test_a_span_that_waits_for_its_collector_is_small() -> None:
     span = begin(VALUE)
     assert span is not None
     span.end({"url.path": "/" + "a" * 8_000, "http.response.status_code": 200})
-    assert span.facts == {"url.path": "/" + "a" * 1_023, "http.response.status_code": 200}
+    assert span.attributes == {"url.path": "/" + "a" * 1_023, "http.response.status_code": 200}
 
 
 # -- A miss as a collector of OpenTelemetry sees it: the request, the origin's part, and the
@@ -97,8 +97,8 @@ def test_a_span_that_waits_for_its_collector_is_small() -> None:
 def read_spans(collector: RecordingOrigin) -> dict[str, dict[str, Any]]:
     """By name; what each was told stands in `facts`."""
     found = {}
-    for asked in collector.requests:
-        for resource in json.loads(asked.body)["resourceSpans"]:
+    for recorded in collector.requests:
+        for resource in json.loads(recorded.body)["resourceSpans"]:
             for span in resource["scopeSpans"][0]["spans"]:
                 facts = {
                     row["key"]: next(iter(row["value"].values())) for row in span["attributes"]
@@ -107,10 +107,12 @@ def read_spans(collector: RecordingOrigin) -> dict[str, dict[str, Any]]:
     return found
 
 
-def test_a_traced_miss_names_its_origin_and_the_store(tmp_path: Path) -> None:
+def test_a_traced_miss_names_the_origin_and_the_store(tmp_path: Path) -> None:
     with RecordingOrigin() as origin, RecordingOrigin() as collector:
-        origin.answers[b"/page"] = whole(b"hello", b"Cache-Control: max-age=60")
-        collector.answers[b"/v1/traces"] = whole(b"{}", b"Content-Type: application/json")
+        origin.responses[b"/page"] = build_response(b"hello", b"Cache-Control: max-age=60")
+        collector.responses[b"/v1/traces"] = build_response(
+            b"{}", b"Content-Type: application/json"
+        )
         words = ("--no-cluster", "--no-prediction", "--traces-sample", "0")
         urls = ("--origin", origin.url, "--traces-endpoint", collector.url)
         with served(tmp_path, *words, *urls) as node:
@@ -121,12 +123,12 @@ def test_a_traced_miss_names_its_origin_and_the_store(tmp_path: Path) -> None:
             node.signal(signal.SIGTERM)
             node.wait()
         spans = read_spans(collector)
-        own, asked, kept = spans["GET"], spans[f"origin 127.0.0.1:{origin.port}"], spans["store"]
+        own, recorded, kept = spans["GET"], spans[f"origin 127.0.0.1:{origin.port}"], spans["store"]
         assert {span["traceId"] for span in spans.values()} == {TRACE}
         assert own["parentSpanId"] == PARENT
         assert own["facts"]["neurocache.outcome"] == "MISS"
         assert own["facts"]["http.response.status_code"] == "200"
-        assert {asked["parentSpanId"], kept["parentSpanId"]} == {own["spanId"]}
+        assert {recorded["parentSpanId"], kept["parentSpanId"]} == {own["spanId"]}
         assert kept["facts"]["neurocache.is_stored"] is True
         told = [each.get(b"traceparent") for each in origin.requests]
-        assert told == [f"00-{TRACE}-{asked['spanId']}-01".encode(), None]
+        assert told == [f"00-{TRACE}-{recorded['spanId']}-01".encode(), None]

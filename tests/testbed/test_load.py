@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from neuro.native import Blank, Load
+from neuro.native import FixedResponseServer, LoadGenerator
 
 LOOPBACK = 0x7F000001
-ANSWER = (
+RESPONSE = (
     b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nCache-Status: NeuroCache; hit; ttl=9\r\n\r\nhello"
 )
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -21,13 +21,13 @@ SHORT_NS = 400_000_000
 
 
 @contextlib.contextmanager
-def answering(answer: bytes) -> Iterator[int]:
+def serving_response(response: bytes) -> Iterator[int]:
     """Run a native server that always sends the same response, and yield its port."""
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen(128)
         listener.setblocking(False)
-        blank = Blank(listener.fileno(), answer)
+        blank = FixedResponseServer(listener.fileno(), response)
         thread = threading.Thread(target=blank.serve)
         thread.start()
         try:
@@ -67,10 +67,10 @@ def failures(found: dict[str, dict[str, int]]) -> dict[str, int]:
     return {name: count for name, count in found["failed"].items() if count}
 
 
-def test_answers_hits_and_bytes_are_counted_for_each_target() -> None:
-    miss = ANSWER.replace(b"; hit; ttl=9", b"; fwd=miss")
-    with answering(ANSWER) as one, answering(miss) as other:
-        load = Load([(LOOPBACK, one), (LOOPBACK, other)], [REQUEST], [0], connections=4)
+def test_responses_hits_and_bytes_are_counted_for_each_target() -> None:
+    miss = RESPONSE.replace(b"; hit; ttl=9", b"; fwd=miss")
+    with serving_response(RESPONSE) as one, serving_response(miss) as other:
+        load = LoadGenerator([(LOOPBACK, one), (LOOPBACK, other)], [REQUEST], [0], connections=4)
         found = load.run(duration_ns=SHORT_NS)
     first, second = found["targets"]
     assert first["answered"] > 10
@@ -87,13 +87,13 @@ def test_answers_hits_and_bytes_are_counted_for_each_target() -> None:
 def test_a_rate_is_kept_and_latency_counts_from_when_a_request_was_due() -> None:
     """With one connection, 20 ms responses and 100 requests/s, each request waits longer."""
 
-    def answer_slowly(connection: socket.socket) -> None:
+    def respond_slowly(connection: socket.socket) -> None:
         while connection.recv(1_000):
             time.sleep(0.02)
-            connection.sendall(ANSWER)
+            connection.sendall(RESPONSE)
 
-    with serving(answer_slowly) as port:
-        load = Load([(LOOPBACK, port)], [REQUEST], [0], connections=1)
+    with serving(respond_slowly) as port:
+        load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=1)
         found = load.run(duration_ns=1_000_000_000, rate_per_s=100)
     target = found["targets"][0]
     assert 100 - 2 <= target["answered"] <= 100
@@ -103,8 +103,8 @@ def test_a_rate_is_kept_and_latency_counts_from_when_a_request_was_due() -> None
 
 
 def test_a_rate_that_the_server_can_serve_is_met() -> None:
-    with answering(ANSWER) as port:
-        load = Load([(LOOPBACK, port)], [REQUEST], [0], connections=8)
+    with serving_response(RESPONSE) as port:
+        load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=8)
         found = load.run(duration_ns=500_000_000, rate_per_s=400, warm_ns=100_000_000)
     assert 200 - 2 <= found["targets"][0]["answered"] + found["unsent"] <= 201
 
@@ -112,22 +112,22 @@ def test_a_rate_that_the_server_can_serve_is_met() -> None:
 def test_requests_go_out_in_their_order_and_only_once() -> None:
     seen = []
 
-    def answer_in_order(connection: socket.socket) -> None:
+    def respond_in_order(connection: socket.socket) -> None:
         while data := connection.recv(1_000):
             seen.append(data.split()[1])
-            connection.sendall(ANSWER)
+            connection.sendall(RESPONSE)
 
     requests = [b"GET /%d HTTP/1.1\r\nHost: x\r\n\r\n" % number for number in range(5)]
     order = [0, 3, 1, 1, 4, 2]
-    with serving(answer_in_order) as port:
-        load = Load([(LOOPBACK, port)], requests, order, connections=1, is_looping=False)
+    with serving(respond_in_order) as port:
+        load = LoadGenerator([(LOOPBACK, port)], requests, order, connections=1, is_looping=False)
         found = load.run(duration_ns=10_000_000_000)
     assert seen == [b"/%d" % number for number in order]
     assert found["targets"][0]["answered"] == len(order)
 
 
 @pytest.mark.parametrize(
-    ("answer", "why"),
+    ("response", "why"),
     [
         (b"HTTP/1.1 503 Full\r\nContent-Length: 0\r\n\r\n", "status"),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nabc", "answer"),
@@ -135,21 +135,21 @@ def test_requests_go_out_in_their_order_and_only_once() -> None:
         (b"HTTP/1.1 200 OK\r\n\r\n", "answer"),
     ],
 )
-def test_a_wrong_answer_is_a_failure_of_its_kind(answer: bytes, why: str) -> None:
-    with answering(answer) as port:
-        load = Load([(LOOPBACK, port)], [REQUEST], [0], connections=2)
+def test_a_wrong_response_is_a_failure_of_its_kind(response: bytes, why: str) -> None:
+    with serving_response(response) as port:
+        load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=2)
         found = load.run(duration_ns=SHORT_NS)["targets"][0]
     assert found["answered"] == 0
     assert failures(found).keys() == {why}
 
 
-def test_a_cut_answer_is_a_failure_and_the_next_connection_is_tried() -> None:
+def test_a_cut_response_is_a_failure_and_the_next_connection_is_tried() -> None:
     def cut(connection: socket.socket) -> None:
         connection.recv(1_000)
-        connection.sendall(ANSWER[:-1])
+        connection.sendall(RESPONSE[:-1])
 
     with serving(cut) as port:
-        load = Load([(LOOPBACK, port)], [REQUEST], [0], connections=1)
+        load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=1)
         found = load.run(duration_ns=SHORT_NS)["targets"][0]
     assert found["answered"] == 0
     assert failures(found)["broken"] > 1
@@ -162,33 +162,33 @@ def test_silence_is_a_timeout() -> None:
             connection.recv(1_000)
 
     with serving(say_nothing) as port:
-        load = Load([(LOOPBACK, port)], [REQUEST], [0], connections=1, timeout_ms=100)
+        load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=1, timeout_ms=100)
         found = load.run(duration_ns=500_000_000)["targets"][0]
     assert failures(found).keys() == {"timeout"}
 
 
-def test_nobody_there_is_refused_and_what_was_due_is_unsent() -> None:
+def test_closed_port_counts_as_refused_and_due_requests_as_unsent() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
-    load = Load([(LOOPBACK, port)], [REQUEST], [0], connections=2, timeout_ms=200)
+    load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=2, timeout_ms=200)
     found = load.run(duration_ns=200_000_000, rate_per_s=100)
     assert found["targets"][0]["refused"] >= 2
     assert 18 <= found["unsent"] <= 20
 
 
 @pytest.mark.parametrize("size", [1, 3, 7, 1_000])
-def test_a_chunked_answer_may_come_in_any_pieces(size: int) -> None:
+def test_a_chunked_response_may_come_in_any_pieces(size: int) -> None:
     head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
-    answer = head + b"5\r\nhello\r\n1a;x=y\r\n" + b"z" * 26 + b"\r\n0\r\nSome: trailer\r\n\r\n"
+    response = head + b"5\r\nhello\r\n1a;x=y\r\n" + b"z" * 26 + b"\r\n0\r\nSome: trailer\r\n\r\n"
 
-    def answer_in_pieces(connection: socket.socket) -> None:
+    def respond_in_pieces(connection: socket.socket) -> None:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while connection.recv(1_000):
-            for at in range(0, len(answer), size):
-                connection.sendall(answer[at : at + size])
+            for at in range(0, len(response), size):
+                connection.sendall(response[at : at + size])
 
-    with serving(answer_in_pieces) as port:
-        load = Load([(LOOPBACK, port)], [REQUEST], [0], connections=1)
+    with serving(respond_in_pieces) as port:
+        load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=1)
         found = load.run(duration_ns=SHORT_NS)["targets"][0]
     assert found["answered"] > 1
     assert found["bytes"] == 31 * found["answered"]
@@ -197,18 +197,18 @@ def test_a_chunked_answer_may_come_in_any_pieces(size: int) -> None:
 
 def test_frames_need_their_marker() -> None:
     good, bad = b"\0\0\0\x08{ok:yes}", b"\0\0\0\x07{ok:no}"
-    for answer, count in ((good, 1), (bad, 0)):
-        with answering(answer) as port:
+    for response, count in ((good, 1), (bad, 0)):
+        with serving_response(response) as port:
             frame = b"\0\0\0\x02{}"
-            load = Load([(LOOPBACK, port)], [frame], [0], connections=1, marker=b"ok:yes")
+            load = LoadGenerator([(LOOPBACK, port)], [frame], [0], connections=1, marker=b"ok:yes")
             found = load.run(duration_ns=SHORT_NS)["targets"][0]
         assert bool(found["answered"]) == bool(count)
         assert bool(failures(found)) != bool(count)
 
 
 def test_a_load_can_be_ended_early() -> None:
-    with answering(ANSWER) as port:
-        load = Load([(LOOPBACK, port)], [REQUEST], [0], connections=1)
+    with serving_response(RESPONSE) as port:
+        load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=1)
         thread = threading.Timer(0.1, load.stop)
         thread.start()
         started_s = time.monotonic()

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from tests.nodes.node_process import clean_environment, wait_until
-from tests.web.browser import VIEWS, find_barriers, open_browser, open_page, walk
+from tests.web.browser import VIEWS, find_accessibility_violations, open_browser, open_page, walk
 from tests.web.demo_traffic import visit
 
 DEADLINE_S = 120.0
@@ -46,7 +46,7 @@ class Shell:
             check=False,
         )
 
-    def wait_until_well(self) -> None:
+    def wait_until_healthy(self) -> None:
         """Returns when all nodes are: they are ready before they have agreed on a leader."""
         wait_until(lambda: self.call("status").returncode == 0, "no fault is seen")
 
@@ -70,7 +70,7 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
         assert [line.split()[:4] for line in out.splitlines()[:3]] == [
             ["neurocache", "serve", "--id", str(node)] for node in (1, 2, 3)
         ]
-        found.wait_until_well()
+        found.wait_until_healthy()
         yield found
     finally:
         pids = [node["process"]["pid"] for node in found.state()["nodes"]]
@@ -88,15 +88,15 @@ def test_status_has_a_row_for_each_node_and_one_leader(shell: Shell) -> None:
 
 def test_the_checks_pass_on_a_healthy_cluster(shell: Shell) -> None:
     document = json.loads(shell.run("test", "--quick", "--seed", "7", "-o", "json"))
-    verdicts = {check["name"]: check["verdict"] for check in document["checks"]}
+    results = {check["name"]: check["verdict"] for check in document["checks"]}
     assert document["passed"]
-    assert "FAIL" not in verdicts.values()
-    assert verdicts["store: watch"] == verdicts["edge: purge by tag"] == "PASS"
+    assert "FAIL" not in results.values()
+    assert results["store: watch"] == results["edge: purge by tag"] == "PASS"
 
 
 @pytest.mark.slow
 @pytest.mark.needs("chromium")
-async def test_everybody_can_read_each_page_about_a_busy_group(shell: Shell) -> None:
+async def test_every_admin_page_is_readable_on_a_busy_cluster(shell: Shell) -> None:
     nodes = shell.state()["nodes"]
     visitors = asyncio.create_task(visit([node["edge"] for node in nodes], worker_count=3))
     root = f"http://127.0.0.1:{nodes[0]['admin']}/"
@@ -105,7 +105,7 @@ async def test_everybody_can_read_each_page_about_a_busy_group(shell: Shell) -> 
             page = await open_page(browser, root)
             assert await page.locator("nav a").count() == len(PAGES)
             async for view in walk(page, root, PAGES, VIEWS[:2]):
-                assert not await find_barriers(page), view
+                assert not await find_accessibility_violations(page), view
     finally:
         visitors.cancel()
         await asyncio.gather(visitors, return_exceptions=True)
@@ -125,11 +125,11 @@ def test_a_broken_cluster_fails_the_checks_and_can_be_healed(shell: Shell) -> No
     assert "SKIP  edge: object API (0.0 s): `one leader` failed" in out
     shell.run("fault", "kill", "2")
     shell.run("fault", "heal")
-    shell.wait_until_well()
+    shell.wait_until_healthy()
 
 
 @pytest.mark.slow
-def test_a_measurement_has_figures_of_each_node_and_a_verdict(shell: Shell) -> None:
+def test_measurement_reports_per_node_stats_and_a_result(shell: Shell) -> None:
     words = ("bench", "--duration", "0.5", "--warmup", "0.1", "--connections", "6")
     document = json.loads(shell.run(*words, "-o", "json", "--target", "errors=0"))
     assert document["passed"]
@@ -142,7 +142,7 @@ def test_a_measurement_has_figures_of_each_node_and_a_verdict(shell: Shell) -> N
 
 
 @pytest.mark.slow
-def test_what_a_crash_left_behind_makes_room_for_a_new_start(shell: Shell) -> None:
+def test_leftovers_of_a_crash_do_not_block_a_new_start(shell: Shell) -> None:
     shell.run("start", "-n", "1", "--name", "crashed", "--auto-ports", "--memory", "16MiB")
     state = shell.state("crashed")
     os.killpg(state["nodes"][0]["process"]["pid"], signal.SIGKILL)
@@ -156,7 +156,7 @@ def test_what_a_crash_left_behind_makes_room_for_a_new_start(shell: Shell) -> No
     assert shell.run("logs", "1", "--name", "crashed", "-n", "50").count('"event":"ready"') == 1
     shell.run("stop", "--name", "crashed")
     shell.run("stop", "--name", "crashed", code=3)
-    shell.wait_until_well()
+    shell.wait_until_healthy()
 
 
 def _find_status(port: int) -> int:
@@ -176,10 +176,10 @@ def _count_scraped(port: int) -> int:
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE_S)
     try:
         connection.request("GET", "/api/v1/query?query=sum(up)")
-        answer = connection.getresponse()
-        if answer.status != HTTPStatus.OK:  # it is still starting
+        response = connection.getresponse()
+        if response.status != HTTPStatus.OK:  # it is still starting
             return 0
-        found = json.loads(answer.read())["data"]["result"]
+        found = json.loads(response.read())["data"]["result"]
         return int(found[0]["value"][1]) if found else 0
     except OSError:
         return 0
@@ -189,7 +189,7 @@ def _count_scraped(port: int) -> int:
 
 @pytest.mark.slow
 def test_a_monitor_tells_afterwards_what_it_saw(shell: Shell) -> None:
-    shell.wait_until_well()
+    shell.wait_until_healthy()
     said = shell.call("monitor", "start", "--interval", "0.2").stderr
     (port,) = re.findall(r"dashboard: http://localhost:(\d+)", said)
     wait_until(lambda: _find_status(int(port)) == 200, "the dashboard is there")

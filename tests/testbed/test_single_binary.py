@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.nodes.program import find_one_file
+from tests.nodes.program import find_single_binary
 
 pytestmark = pytest.mark.slow
 
 DEADLINE_S = 250.0
 
 
-def test_the_one_file_needs_nothing_beside_itself(tmp_path: Path) -> None:
-    program = find_one_file()
+def test_single_binary_needs_no_other_files(tmp_path: Path) -> None:
+    program = find_single_binary()
     environment = {"HOME": str(tmp_path), "PATH": "/nowhere", "LC_ALL": "C.UTF-8"}
 
     def run(*words: str) -> str:

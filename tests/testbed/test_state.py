@@ -14,15 +14,15 @@ import pytest
 from neuro.testbed import ports
 from neuro.testbed.errors import LocalClusterError, NoSuchCluster, PortsTaken
 from neuro.testbed.free_ports import reserve_ports
-from neuro.testbed.process import ProcessId, find_strays, spawn
+from neuro.testbed.process import ProcessId, find_orphans, spawn
 from neuro.testbed.replay import ReplayOptions, plan_replay
 from neuro.testbed.state import (
     SCHEMA_VERSION,
+    ClusterLocation,
     ClusterState,
     NodeState,
-    Place,
-    choose_place,
-    find_places,
+    list_clusters,
+    select_cluster,
 )
 
 SLEEPER = (sys.executable, "-c", "import time; time.sleep(600)", "serve")
@@ -34,17 +34,17 @@ def start_sleeper(directory: Path) -> ProcessId:
 
 
 def test_what_is_saved_is_read_again(tmp_path: Path) -> None:
-    place = Place("mine", tmp_path)
+    place = ClusterLocation("mine", tmp_path)
     state = ClusterState("mine", nodes=ports.plan_default(3), origin=ProcessId(7, 9))
     state.nodes[1].command = ["serve", "--id", "2"]
     with place.locked():
         place.save(state)
     assert place.load() == state
     assert place.directory.stat().st_mode & 0o777 == 0o700
-    assert [found.name for found in find_places(tmp_path)] == ["mine"]
+    assert [found.name for found in list_clusters(tmp_path)] == ["mine"]
 
 
-def test_a_file_of_another_version_is_refused_by_name(tmp_path: Path) -> None:
+def test_a_file_of_another_version_is_rejected_by_name(tmp_path: Path) -> None:
     text = ClusterState("x").to_json()
     assert ClusterState.from_json(text).name == "x"
     text = text.replace(f'"schema_version": {SCHEMA_VERSION}', '"schema_version": 999')
@@ -58,15 +58,15 @@ def test_a_file_of_another_version_is_refused_by_name(tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", ["", "../x", "A", "a/b", "x" * 33, "-x"])
 def test_a_name_is_no_path(name: str) -> None:
     with pytest.raises(LocalClusterError):
-        Place(name)
+        ClusterLocation(name)
 
 
 def test_a_cluster_is_held_by_one_command_at_a_time(tmp_path: Path) -> None:
-    place = Place("mine", tmp_path)
+    place = ClusterLocation("mine", tmp_path)
     with (
         place.locked(),
         pytest.raises(LocalClusterError, match="another command"),
-        Place("mine", tmp_path).locked(),
+        ClusterLocation("mine", tmp_path).locked(),
     ):
         pass
     with place.locked():
@@ -75,25 +75,25 @@ def test_a_cluster_is_held_by_one_command_at_a_time(tmp_path: Path) -> None:
 
 def test_the_only_cluster_needs_no_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    assert choose_place(None).name == "default"
+    assert select_cluster(None).name == "default"
     for name in ("one", "two"):
-        place = Place(name)
+        place = ClusterLocation(name)
         with place.locked():
             place.save(ClusterState(name))
         if name == "one":
-            assert choose_place(None).name == "one"
+            assert select_cluster(None).name == "one"
     with pytest.raises(NoSuchCluster, match="several clusters"):
-        choose_place(None)
+        select_cluster(None)
 
 
 def test_a_process_is_known_by_when_it_started(tmp_path: Path) -> None:
     process = start_sleeper(tmp_path)
-    stranger = ProcessId(process.pid, process.started_ticks - 1)
+    foreign = ProcessId(process.pid, process.started_ticks - 1)
     try:
         assert process.is_running()
-        assert not stranger.is_running()
-        assert not stranger.signal(signal.SIGKILL)
-        stranger.kill()
+        assert not foreign.is_running()
+        assert not foreign.signal(signal.SIGKILL)
+        foreign.kill()
         assert process.is_running()
     finally:
         process.kill()
@@ -118,8 +118,8 @@ def test_what_a_dead_command_has_started_is_found_by_its_directory(tmp_path: Pat
         for directory in (inside, outside)
     ]
     try:
-        assert {stray.pid for stray in find_strays(inside, "serve")} == {processes[0].pid}
-        assert not list(find_strays(inside, "other"))
+        assert {stray.pid for stray in find_orphans(inside, "serve")} == {processes[0].pid}
+        assert not list(find_orphans(inside, "other"))
     finally:
         for process in processes:
             process.kill()
@@ -171,7 +171,7 @@ def test_the_schedule_has_the_logs_clients_sizes_and_pauses(tmp_path: Path) -> N
     assert fourth.target.startswith("/cache/object?")
 
 
-def test_a_file_without_requests_is_refused(tmp_path: Path) -> None:
+def test_a_file_without_requests_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(LocalClusterError, match="no request"):
         plan_replay(write(tmp_path / "empty.log"), ReplayOptions())
     with pytest.raises(LocalClusterError, match="cannot read"):

@@ -20,12 +20,12 @@ from neuro.testbed.load.generator import (
     BUCKET_COUNT,
     SUB_BITS,
     Histogram,
-    find_bucket,
-    find_highest_ns,
+    bucket_index,
+    bucket_upper_bound_ns,
 )
-from neuro.testbed.load.traces import PATH_BYTES_MAX, Asked, read_trace
+from neuro.testbed.load.traces import PATH_BYTES_MAX, TraceRequest, read_trace
 from neuro.testbed.load.workload import HOT_COUNT, TAIL_COUNT, make_trace, make_workload
-from neuro.testbed.origin import find_size, make_answer, make_body
+from neuro.testbed.origin import default_body_size, make_body, make_response
 
 COMMON = (
     '1.2.3.4 - - [10/Oct/2000:13:55:36 -0700] "GET /a.gif HTTP/1.0" 200 2326\n'
@@ -60,7 +60,7 @@ def test_a_seed_repeats_a_workload(name: str) -> None:
         assert one.order != make_workload(name, seed=4, has_demo_origin=True).order
 
 
-def test_zipf_asks_for_the_first_most_and_for_many_once() -> None:
+def test_zipf_has_a_popular_head_and_a_long_tail() -> None:
     counts = Counter(make_workload("zipf", seed=1, has_demo_origin=True).order)
     assert counts.most_common(1)[0][0] == 0
     assert len(counts) > TAIL_COUNT / 3
@@ -75,33 +75,38 @@ def test_mixed_has_the_shares_it_tells() -> None:
 
 
 def test_a_trace_keeps_its_order_and_sizes() -> None:
-    asked = [Asked("/a", 10), Asked("/b?x=1", 0), Asked("/a", 30), Asked("/c", 99 << 20)]
-    demo = make_trace(asked, "log", has_demo_origin=True)
+    requested = [
+        TraceRequest("/a", 10),
+        TraceRequest("/b?x=1", 0),
+        TraceRequest("/a", 30),
+        TraceRequest("/c", 99 << 20),
+    ]
+    demo = make_trace(requested, "log", has_demo_origin=True)
     assert list(demo.order) == [0, 1, 0, 2]
     assert [request.split()[1] for request in demo.requests] == [
         b"/a?bytes=30",
         b"/b?n=1",
         b"/c?bytes=4194304",
     ]
-    assert "1 bodies truncated" in demo.told
+    assert "1 bodies truncated" in demo.description
     assert not demo.is_looping
-    own = make_trace(asked, "log", has_demo_origin=False)
+    own = make_trace(requested, "log", has_demo_origin=False)
     assert [request.split()[1] for request in own.requests] == [b"/a", b"/b?x=1", b"/c"]
 
 
-def test_what_only_the_demo_origin_has_is_not_asked_of_another() -> None:
+def test_demo_only_workload_is_rejected_for_other_origins() -> None:
     with pytest.raises(Unsupported):
         make_workload("hits", seed=1, has_demo_origin=False)
     assert make_workload("kv", seed=1, has_demo_origin=False).is_kv
 
 
 def test_the_demo_origin_does_what_the_query_says() -> None:
-    head, body, delay_ms = make_answer("/x/y?bytes=1000&ttl=0&tag=t&delay=20")
+    head, body, delay_ms = make_response("/x/y?bytes=1000&ttl=0&tag=t&delay=20")
     assert body == make_body("/x/y", 1_000)
     assert delay_ms == 20
     assert b"no-store" in head
     assert b"Surrogate-Key: x t\r\n" in head
-    assert len(make_answer("/z?bytes=nonsense")[1]) == find_size("/z")
+    assert len(make_response("/z?bytes=nonsense")[1]) == default_body_size("/z")
     assert make_body("/a", 100) != make_body("/b", 100)
 
 
@@ -114,21 +119,21 @@ def test_both_languages_put_a_value_into_the_same_bucket() -> None:
     chance = Random(1)
     values = [*range(2_000), *(chance.getrandbits(chance.randint(1, 50)) for _ in range(20_000))]
     for ns in values:
-        assert native.bucket_of(ns) == find_bucket(ns), ns
+        assert native.bucket_of(ns) == bucket_index(ns), ns
 
 
 def test_a_bucket_ends_within_one_part_in_128_of_its_values() -> None:
     chance = Random(2)
     for _ in range(20_000):
         ns = chance.getrandbits(chance.randint(1, 43))
-        highest = find_highest_ns(find_bucket(ns))
+        highest = bucket_upper_bound_ns(bucket_index(ns))
         assert ns <= highest <= ns + ns / 128, ns
 
 
 def test_buckets_follow_each_other_without_a_gap() -> None:
     for bucket in range(BUCKET_COUNT - 1):
-        assert find_bucket(find_highest_ns(bucket)) == bucket
-        assert find_bucket(find_highest_ns(bucket) + 1) == bucket + 1
+        assert bucket_index(bucket_upper_bound_ns(bucket)) == bucket
+        assert bucket_index(bucket_upper_bound_ns(bucket) + 1) == bucket + 1
 
 
 def test_percentiles_are_those_of_the_sorted_values() -> None:
@@ -164,22 +169,25 @@ def test_nothing_recorded_is_all_zeros() -> None:
 @pytest.mark.parametrize(
     ("text", "wanted"),
     [
-        (COMMON, [Asked("/a.gif", 2326), Asked("/b?x=1", 0)]),
-        ('h [30:00:00:00] "GET / HTTP/1.0" 200 4889\n', [Asked("/", 4889)]),
-        (JSON_LINES, [Asked("/a", 10), Asked("/b", 20), Asked("/x.example/c?d=e", 0)]),
+        (COMMON, [TraceRequest("/a.gif", 2326), TraceRequest("/b?x=1", 0)]),
+        ('h [30:00:00:00] "GET / HTTP/1.0" 200 4889\n', [TraceRequest("/", 4889)]),
+        (
+            JSON_LINES,
+            [TraceRequest("/a", 10), TraceRequest("/b", 20), TraceRequest("/x.example/c?d=e", 0)],
+        ),
         (
             "host\tmethod\turl\tresponse\tbytes\nh\tGET\t/x\t200\t7\nh\tPOST\t/y\t200\t7\n",
-            [Asked("/x", 7)],
+            [TraceRequest("/x", 7)],
         ),
-        ('"date","size","package","version"\n"d",12,"ff","2.2"\n', [Asked("/ff_2.2", 12)]),
-        ("1 32 45\n2 86 32\n", [Asked(f"/{key}", 0) for key in (1, 32, 45, 2, 86, 32)]),
-        ("28 10307\n28 10311\n", [Asked("/10307", 0), Asked("/10311", 0)]),
-        ("1189828805.2 1.2.3.4 5.6.7.8 GETVIDEO lML9 9.9.9.9\n", [Asked("/lML9", 0)]),
-        ("/ä b\n", [Asked("/%C3%A4", 0), Asked("/b", 0)][1:]),
+        ('"date","size","package","version"\n"d",12,"ff","2.2"\n', [TraceRequest("/ff_2.2", 12)]),
+        ("1 32 45\n2 86 32\n", [TraceRequest(f"/{key}", 0) for key in (1, 32, 45, 2, 86, 32)]),
+        ("28 10307\n28 10311\n", [TraceRequest("/10307", 0), TraceRequest("/10311", 0)]),
+        ("1189828805.2 1.2.3.4 5.6.7.8 GETVIDEO lML9 9.9.9.9\n", [TraceRequest("/lML9", 0)]),
+        ("/ä b\n", [TraceRequest("/%C3%A4", 0), TraceRequest("/b", 0)][1:]),
     ],
 )
 def test_each_form_is_known_by_its_first_line(
-    tmp_path: Path, text: str, wanted: list[Asked]
+    tmp_path: Path, text: str, wanted: list[TraceRequest]
 ) -> None:
     file = tmp_path / "log"
     file.write_text(text)
@@ -237,18 +245,18 @@ def test_what_is_no_trace_says_so(tmp_path: Path, data: bytes) -> None:
     ],
 )
 def test_a_target_is_met_or_missed(text: str, passes: bool) -> None:
-    assert parse_target(text).judge(TOTAL).passed is passes
+    assert parse_target(text).evaluate(TOTAL).passed is passes
 
 
 @pytest.mark.parametrize(
     "text", ["", "p99", "p98<5ms", "p99<5", "rate>5ms", "errors=0%", "p99!5ms", "p99<-1ms"]
 )
-def test_what_is_no_target_is_refused(text: str) -> None:
+def test_what_is_no_target_is_rejected(text: str) -> None:
     with pytest.raises(UnitError):
         parse_target(text)
 
 
-def test_no_answers_meet_no_target() -> None:
+def test_targets_fail_without_any_response() -> None:
     nothing = {**TOTAL, "requests": 0, "hit_ratio": None}
-    assert not parse_target("p99<5ms").judge(nothing).passed
-    assert not parse_target("hit_ratio>=0").judge(nothing).passed
+    assert not parse_target("p99<5ms").evaluate(nothing).passed
+    assert not parse_target("hit_ratio>=0").evaluate(nothing).passed

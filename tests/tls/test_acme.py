@@ -11,11 +11,11 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.secrets.local_store import FileVault
+from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.config import load_config
-from neuro.tls.acme_challenges import Proofs
-from neuro.tls.acme_client import AcmeFailed, Proof, _read_binding
-from neuro.tls.acme_issuer import AcmeKeeper, choose_renewal, choose_wait
+from neuro.tls.acme_challenges import ChallengeResponses
+from neuro.tls.acme_client import AcmeFailed, ChallengeResponse, _read_binding
+from neuro.tls.acme_issuer import AcmeIssuer, choose_backoff, choose_renewal
 from neuro.tls.pem import ServerCertificate
 from tests.certificates import make_certificate
 from tests.tls.test_secret_store import NoEngine
@@ -29,13 +29,15 @@ class SlowServer:
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
-        self.is_asked = asyncio.Event()
+        self.is_requested = asyncio.Event()
         self.gate = threading.Event()
-        self.asked: list[str] = []
+        self.requested: list[str] = []
 
-    def obtain(self, name: str, method: str, show: Callable[[Proof], None]) -> tuple[bytes, bytes]:
-        self.asked.append(name)
-        self.loop.call_soon_threadsafe(self.is_asked.set)
+    def obtain(
+        self, name: str, method: str, show: Callable[[ChallengeResponse], None]
+    ) -> tuple[bytes, bytes]:
+        self.requested.append(name)
+        self.loop.call_soon_threadsafe(self.is_requested.set)
         self.gate.wait(30)
         made = make_certificate(name)
         return made.chain_pem, made.key_pem
@@ -46,17 +48,17 @@ async def test_a_reload_does_not_lose_the_certificate_that_is_on_its_way(
 ) -> None:
     server = SlowServer()
 
-    async def find(_: AcmeKeeper) -> SlowServer:
+    async def find(_: AcmeIssuer) -> SlowServer:
         return server
 
-    monkeypatch.setattr(AcmeKeeper, "_find_server", find)
+    monkeypatch.setattr(AcmeIssuer, "_get_client", find)
     config = load_config({"--acme-directory": "https://127.0.0.1:1/dir"}, {}).config.https
-    vault = FileVault(tmp_path)
-    proofs = Proofs(vault, NoEngine())
-    before = AcmeKeeper(config, ["a.test"], vault, proofs, lambda _: None)
+    vault = LocalSecretStore(tmp_path)
+    proofs = ChallengeResponses(vault, NoEngine())
+    before = AcmeIssuer(config, ["a.test"], vault, proofs, lambda _: None)
     before.start()
     async with asyncio.timeout(30):
-        await server.is_asked.wait()
+        await server.is_requested.wait()
     delivered: list[Sequence[ServerCertificate]] = []
     is_delivered = asyncio.Event()
 
@@ -64,18 +66,18 @@ async def test_a_reload_does_not_lose_the_certificate_that_is_on_its_way(
         delivered.append(certificates)
         is_delivered.set()
 
-    after = AcmeKeeper(config, ["a.test"], vault, proofs, deliver, await before.retire())
+    after = AcmeIssuer(config, ["a.test"], vault, proofs, deliver, await before.retire())
     after.start()
     server.gate.set()
     async with asyncio.timeout(30):
         await is_delivered.wait()
     await after.close()
     assert [each.title for each in delivered[0]] == ["a.test"]
-    assert server.asked == ["a.test"]
+    assert server.requested == ["a.test"]
 
 
 @pytest.mark.parametrize("text", ["", "kid-1", "kid-1 key more", "kid-1 \u00e4", "kid-1 ="])
-def test_a_file_that_binds_nothing_is_told_so(tmp_path: Path, text: str) -> None:
+def test_a_file_that_binds_nothing_is_reported(tmp_path: Path, text: str) -> None:
     file = tmp_path / "eab"
     with pytest.raises(AcmeFailed, match="cannot read"):
         _read_binding(file)
@@ -104,8 +106,8 @@ def test_no_hour_sees_more_failures_than_the_server_allows() -> None:
     random = Random(1)
     times = [START]
     for count in range(1, 40):
-        times.append(times[-1] + choose_wait(count, random))
+        times.append(times[-1] + choose_backoff(count, random))
     for begin in times:
         assert sum(begin <= time < begin + timedelta(hours=1) for time in times) <= 4
     assert times[-1] - times[-2] <= timedelta(hours=15)
-    assert choose_wait(1, random, is_limited=True) >= timedelta(hours=3)
+    assert choose_backoff(1, random, is_limited=True) >= timedelta(hours=3)

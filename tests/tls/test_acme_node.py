@@ -19,7 +19,7 @@ from tests.ports import reserve_port, reserve_ports
 from tests.tls.test_node import get
 
 pytestmark = pytest.mark.needs(*PROGRAMS)
-ASKED = "certificate requested"
+REQUESTED = "certificate requested"
 
 
 def write_config(directory: Path, pebble: Pebble, source: str, *names: str, more: str = "") -> Path:
@@ -46,8 +46,8 @@ def wait_for_certificate(node: ServedNode, name: str, root: Path) -> None:
     assert get(node.edge, name, root, "/")[0] == 421  # no site: only the handshake matters
 
 
-def read_asked(node: ServedNode) -> list[tuple[str, str]]:
-    lines = [line for line in node.log() if line["event"] == ASKED]
+def read_requested(node: ServedNode) -> list[tuple[str, str]]:
+    lines = [line for line in node.log() if line["event"] == REQUESTED]
     return [(line["host"], line["method"]) for line in lines]
 
 
@@ -83,21 +83,21 @@ def test_a_name_is_proven_by_http_or_by_tls_and_its_certificate_kept(tmp_path: P
         write_config(tmp_path, pebble, "acme", "a.example.org", more=binding)
         with served(tmp_path, *words) as node:
             wait_for_certificate(node, "a.example.org", root)
-            assert read_asked(node) == [
+            assert read_requested(node) == [
                 ("a.example.org", "http-01"),
                 ("a.example.org", "tls-alpn-01"),
             ]
         # No certificate is requested after a restart.
         with served(tmp_path, *words) as node:
             wait_for_certificate(node, "a.example.org", root)
-            assert not read_asked(node)
+            assert not read_requested(node)
     (file,) = (tmp_path / "data" / "https" / "vault" / "certificate").rglob("a.example.org")
     assert file.stat().st_mode & 0o777 == 0o600
     assert len(x509.load_pem_x509_certificates(file.read_bytes())) == 2
 
 
 @pytest.mark.slow
-def test_an_authority_of_ones_own_is_asked_for_a_private_name(tmp_path: Path) -> None:
+def test_private_acme_server_issues_for_a_private_name(tmp_path: Path) -> None:
     port = reserve_port()
     with running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble:
         root = write(tmp_path / "root.pem", pebble.read_root())
@@ -107,7 +107,7 @@ def test_an_authority_of_ones_own_is_asked_for_a_private_name(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_in_a_group_one_node_asks_another_gives_the_proof_and_all_serve(tmp_path: Path) -> None:
+def test_one_node_orders_another_serves_the_challenge_and_all_get_it(tmp_path: Path) -> None:
     port, *raft = reserve_ports(3)
     peers = ",".join(f"{node}=127.0.0.1:{each}" for node, each in enumerate(raft, 1))
     clients = [reserve_port() for _ in raft]
@@ -126,11 +126,11 @@ def test_in_a_group_one_node_asks_another_gives_the_proof_and_all_serve(tmp_path
             for each in nodes:
                 each.wait_until_ready()
             wait_for_certificate(nodes[0], "a.example.org", root)
-            assert read_asked(nodes[0]) == [("a.example.org", "http-01")]
+            assert read_requested(nodes[0]) == [("a.example.org", "http-01")]
             write_config(tmp_path / "2", pebble, "acme", "a.example.org")
             nodes[1].signal(signal.SIGHUP)
             wait_for_certificate(nodes[1], "a.example.org", root)
-            assert not read_asked(nodes[1])
+            assert not read_requested(nodes[1])
             one, other = nodes[0].edge, nodes[1].edge
             # Each node has its own keys until the cluster has had a leader for a few seconds.
             wait_until(lambda: resumes(one, other, "a.example.org", root), "common ticket keys")

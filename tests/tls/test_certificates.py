@@ -15,12 +15,12 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.secrets.local_store import FileVault
+from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.config import Config, load_config
-from neuro.engine.settings import Certificate, ClientCheck
+from neuro.engine.settings import Certificate, ClientVerification
 from neuro.errors import ConfigError
 from neuro.tls import internal_ca, session_tickets
-from neuro.tls.certificate_store import CertificateKeeper
+from neuro.tls.certificate_store import CertificateStore
 from neuro.tls.pem import read_certificates
 from neuro.tls.session_tickets import KEY_BYTES, KEY_COUNT, ROTATE_S, TicketKeys
 from tests.certificate_files import issue, write
@@ -33,10 +33,10 @@ class RecordingEngine:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.served: list[Certificate] = []
-        self.clients: ClientCheck | None = None
+        self.clients: ClientVerification | None = None
 
     def set_certificates(
-        self, certificates: Sequence[Certificate], clients: ClientCheck | None = None
+        self, certificates: Sequence[Certificate], clients: ClientVerification | None = None
     ) -> None:
         for each in certificates:
             file = write(self._directory / "engine.pem", each.chain_pem, each.key_pem)
@@ -58,20 +58,20 @@ def config_of(tmp_path: Path, **flags: str) -> Config:
     return load_config(words, {}, directory=tmp_path).config
 
 
-async def test_a_renewed_file_is_served_and_a_bad_one_leaves_the_old_one(
+async def test_replaced_file_is_served_and_an_invalid_one_is_ignored(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     old = issue("a.example", names=("a.example",))
     file, key = write(tmp_path / "a.pem", old.pem), write(tmp_path / "a.key", old.key_pem())
     engine = RecordingEngine(tmp_path)
-    keeper = CertificateKeeper(engine, tmp_path, poll_s=0.005)
-    keeper.install(await keeper.prepare(config_of(tmp_path, tls="a.pem,a.key")))
+    manager = CertificateStore(engine, tmp_path, poll_s=0.005)
+    manager.install(await manager.prepare(config_of(tmp_path, tls="a.pem,a.key")))
     assert engine.served[0].chain_pem == old.pem
-    keeper.start()
+    manager.start()
 
     async def until_told(text: str) -> None:
         async with asyncio.timeout(30):
-            while text not in str(keeper.describe()["error"]):
+            while text not in str(manager.describe()["error"]):
                 await asyncio.sleep(0.005)
 
     new = issue("a.example", names=("a.example",), days=200)
@@ -86,13 +86,13 @@ async def test_a_renewed_file_is_served_and_a_bad_one_leaves_the_old_one(
     async with asyncio.timeout(30):
         while engine.served[0].chain_pem != new.pem:
             await asyncio.sleep(0.005)
-    assert keeper.describe()["error"] is None
-    assert keeper.describe()["certificates"][0]["days_left"] == pytest.approx(200, abs=0.2)
-    await keeper.close()
+    assert manager.describe()["error"] is None
+    assert manager.describe()["certificates"][0]["days_left"] == pytest.approx(200, abs=0.2)
+    await manager.close()
     assert sum("keeping current certificates" in record.message for record in caplog.records) >= 2
 
 
-async def test_whoever_ends_soon_is_named_once_a_day(
+async def test_expiring_certificate_is_logged_once_a_day(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     good, late = issue("a", names=("a.test",)), issue("b", names=("b.test",), days=0.1)
@@ -100,14 +100,14 @@ async def test_whoever_ends_soon_is_named_once_a_day(
         write(tmp_path / "served" / f"{at}.pem", each.pem, each.key_pem())
     write(tmp_path / "clients.pem", issue("clients", is_authority=True, days=0.1).pem)
     words = {"client_certificates": "optional", "client_ca": str(tmp_path / "clients.pem")}
-    keeper = CertificateKeeper(RecordingEngine(tmp_path), tmp_path, poll_s=0.005)
-    keeper.install(await keeper.prepare(config_of(tmp_path, tls="served", **words)))
-    keeper.start()
+    manager = CertificateStore(RecordingEngine(tmp_path), tmp_path, poll_s=0.005)
+    manager.install(await manager.prepare(config_of(tmp_path, tls="served", **words)))
+    manager.start()
     async with asyncio.timeout(30):
         while not caplog.records:
             await asyncio.sleep(0.005)
     await asyncio.sleep(0.05)  # several looks
-    await keeper.close()
+    await manager.close()
     told = [vars(each)["from"] for each in caplog.records if "expire" in each.message]
     assert told == [str(tmp_path / "served" / "1.pem:1"), str(tmp_path / "clients.pem")]
 
@@ -116,62 +116,62 @@ async def test_an_expired_certificate_does_not_count_as_one_of_an_acme_server(
     tmp_path: Path,
 ) -> None:
     """A node that was off for months waits for the cluster's certificates."""
-    keeper = CertificateKeeper(RecordingEngine(tmp_path), tmp_path)
+    manager = CertificateStore(RecordingEngine(tmp_path), tmp_path)
     for days, is_valid in ((-1, False), (30, True)):
         issued = issue("a", names=("a.test",), days=days)
         write(tmp_path / "a.pem", issued.pem, issued.key_pem())
-        keeper.take_acme(read_certificates([tmp_path / "a.pem"]))
-        assert keeper.has_acme is is_valid
+        manager.set_acme_certificates(read_certificates([tmp_path / "a.pem"]))
+        assert manager.has_acme is is_valid
 
 
-async def test_a_configuration_that_cannot_be_used_is_refused_as_a_whole(tmp_path: Path) -> None:
-    keeper = CertificateKeeper(RecordingEngine(tmp_path), tmp_path)
+async def test_a_configuration_that_cannot_be_used_is_rejected_as_a_whole(tmp_path: Path) -> None:
+    manager = CertificateStore(RecordingEngine(tmp_path), tmp_path)
     with pytest.raises(ConfigError, match="No such file"):
-        await keeper.prepare(config_of(tmp_path, tls="gone.pem"))
-    keeper.install(await keeper.prepare(config_of(tmp_path, tls="off")))
-    assert keeper.served == ()
+        await manager.prepare(config_of(tmp_path, tls="gone.pem"))
+    manager.install(await manager.prepare(config_of(tmp_path, tls="off")))
+    assert manager.served == ()
 
 
-async def test_the_own_authority_is_made_once_and_its_certificate_renewed(
+async def test_local_ca_is_created_once_and_reissues_its_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine = RecordingEngine(tmp_path)
-    keeper = CertificateKeeper(engine, tmp_path, poll_s=0.005)
+    manager = CertificateStore(engine, tmp_path, poll_s=0.005)
     config = config_of(tmp_path, tls="auto", tls_names="shop.test,10.0.0.5")
-    keeper.install(await keeper.prepare(config))
-    authority = internal_ca.find_authority(tmp_path)
+    manager.install(await manager.prepare(config))
+    authority = internal_ca.get_local_ca_path(tmp_path)
     assert stat.S_IMODE(authority.with_suffix(".key").stat().st_mode) == 0o600
     first = engine.served[0]
     expected = {"localhost", "127.0.0.1", "::1", "shop.test", "10.0.0.5"}
     assert expected <= set(first.names)
     before = authority.read_bytes()
     # As after two months.
-    old = keeper.served[0]
+    old = manager.served[0]
     aged = replace(old, not_after=datetime.now(UTC) + timedelta(days=20))
-    keeper._current = replace(keeper._current, certificates=(aged,))
-    keeper.start()
+    manager._current = replace(manager._current, certificates=(aged,))
+    manager.start()
     async with asyncio.timeout(30):
         while engine.served[0] == first:
             await asyncio.sleep(0.005)
-    await keeper.close()
+    await manager.close()
     assert authority.read_bytes() == before
     # A client that trusts the authority accepts it for this machine.
-    _shake_hands(engine.served[0], authority, "localhost", tmp_path)
+    _handshake(engine.served[0], authority, "localhost", tmp_path)
     shutil.rmtree(authority.parent)
     with pytest.raises(ssl.SSLCertVerificationError):
-        keeper.install(await keeper.prepare(config))
-        _shake_hands(first, authority, "localhost", tmp_path)
+        manager.install(await manager.prepare(config))
+        _handshake(first, authority, "localhost", tmp_path)
 
 
-def test_an_authority_for_which_the_disk_had_no_room_is_made_again(tmp_path: Path) -> None:
-    authority = internal_ca.find_authority(tmp_path)
+def test_local_ca_is_created_again_after_a_full_disk(tmp_path: Path) -> None:
+    authority = internal_ca.get_local_ca_path(tmp_path)
     write(authority, b"")
     write(authority.with_suffix(".key"), b"x")
     internal_ca.issue_local(tmp_path, ())
     assert authority.read_bytes()
 
 
-def _shake_hands(served: Certificate, authority: Path, name: str, directory: Path) -> None:
+def _handshake(served: Certificate, authority: Path, name: str, directory: Path) -> None:
     server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     both = write(directory / "served.pem", served.chain_pem, served.key_pem)
     server_context.load_cert_chain(both)
@@ -188,25 +188,25 @@ def _shake_hands(served: Certificate, authority: Path, name: str, directory: Pat
     assert client.version() == "TLSv1.3"
 
 
-async def test_authorities_of_clients_are_followed(tmp_path: Path) -> None:
+async def test_cas_of_clients_are_followed(tmp_path: Path) -> None:
     first, second = (issue("Clients", is_authority=True) for _ in range(2))
     file = write(tmp_path / "clients.pem", b"# ours\n", first.pem)
     options = {"client_ca": str(file), "client_certificates": "optional"}
     engine = RecordingEngine(tmp_path)
-    keeper = CertificateKeeper(engine, tmp_path, poll_s=0.005)
-    keeper.install(await keeper.prepare(config_of(tmp_path, **options)))
-    assert engine.clients == ClientCheck(first.pem, is_required=False)
-    keeper.start()
+    manager = CertificateStore(engine, tmp_path, poll_s=0.005)
+    manager.install(await manager.prepare(config_of(tmp_path, **options)))
+    assert engine.clients == ClientVerification(first.pem, is_required=False)
+    manager.start()
     write(file, b"no PEM")
     async with asyncio.timeout(30):
-        while "no PEM certificate found" not in str(keeper.describe()["error"]):
+        while "no PEM certificate found" not in str(manager.describe()["error"]):
             await asyncio.sleep(0.005)
-    assert engine.clients == ClientCheck(first.pem, is_required=False)
+    assert engine.clients == ClientVerification(first.pem, is_required=False)
     write(file, second.pem)
     async with asyncio.timeout(30):
-        while engine.clients != ClientCheck(second.pem, is_required=False):
+        while engine.clients != ClientVerification(second.pem, is_required=False):
             await asyncio.sleep(0.005)
-    await keeper.close()
+    await manager.close()
 
 
 @pytest.mark.parametrize(
@@ -217,7 +217,7 @@ async def test_authorities_of_clients_are_followed(tmp_path: Path) -> None:
         ({"client_ca": "ca.pem", "client_certificates": "required", "tls": "off"}, "--tls off"),
     ],
 )
-def test_half_of_the_options_for_clients_is_refused(
+def test_half_of_the_options_for_clients_is_rejected(
     tmp_path: Path, flags: dict[str, str], text: str
 ) -> None:
     with pytest.raises(ConfigError) as caught:
@@ -231,8 +231,8 @@ async def test_an_expired_certificate_is_not_offered_beside_a_valid_one(tmp_path
     alone = issue("b.example", names=("b.example",), days=-1)
     write(tmp_path / "all.pem", *(each.pem + each.key_pem() for each in (over, valid, alone)))
     engine = RecordingEngine(tmp_path)
-    keeper = CertificateKeeper(engine, tmp_path)
-    keeper.install(await keeper.prepare(config_of(tmp_path, tls="all.pem")))
+    manager = CertificateStore(engine, tmp_path)
+    manager.install(await manager.prepare(config_of(tmp_path, tls="all.pem")))
     assert [each.chain_pem for each in engine.served] == [valid.pem, alone.pem]
 
 
@@ -246,7 +246,7 @@ class KeyEngine:
         self.keys: list[bytes] = []
 
     def set_certificates(
-        self, certificates: Sequence[Certificate], clients: ClientCheck | None = None
+        self, certificates: Sequence[Certificate], clients: ClientVerification | None = None
     ) -> None:
         raise NotImplementedError
 
@@ -258,7 +258,7 @@ class KeyEngine:
         raise NotImplementedError
 
 
-class StartingGroup(FileVault):
+class StartingCluster(LocalSecretStore):
     """Secret store of a cluster that has no leader at first."""
 
     has_leader = False
@@ -269,11 +269,11 @@ class StartingGroup(FileVault):
         await super().put(name, value)
 
 
-async def test_nodes_that_start_before_their_group_agree_once_it_is_there(
+async def test_nodes_that_start_before_their_cluster_agree_once_it_is_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(session_tickets, "AGAIN_S", 0.005)
-    group = StartingGroup(tmp_path)
+    monkeypatch.setattr(session_tickets, "RETRY_INTERVAL_S", 0.005)
+    group = StartingCluster(tmp_path)
     engines = [KeyEngine(), KeyEngine()]
     nodes = [TicketKeys(group, engine) for engine in engines]
     for node in nodes:
@@ -294,7 +294,7 @@ async def test_a_key_is_replaced_twice_a_day_and_forgotten_a_day_later(
     monkeypatch.setattr(session_tickets, "_now_s", lambda: int(now))
     engine, seen = KeyEngine(), list[bytes]()
     for _ in range(KEY_COUNT + 2):
-        node = TicketKeys(FileVault(tmp_path), engine)  # a restart keeps them
+        node = TicketKeys(LocalSecretStore(tmp_path), engine)  # a restart keeps them
         node.start()
         await wait_for(lambda: engine.keys and engine.keys[0] not in seen)
         seen.insert(0, engine.keys[0])
@@ -306,9 +306,9 @@ async def test_a_key_is_replaced_twice_a_day_and_forgotten_a_day_later(
 async def test_a_start_gives_the_engine_no_keys_after_the_first(tmp_path: Path) -> None:
     """Each time it would copy all certificates again."""
     for _ in ("the first start", "the next"):
-        engine, vault = KeyEngine(), FileVault(tmp_path)
-        node = TicketKeys(FileVault(tmp_path), engine)
-        node.give_first()
+        engine, vault = KeyEngine(), LocalSecretStore(tmp_path)
+        node = TicketKeys(LocalSecretStore(tmp_path), engine)
+        node.install_initial()
         first = engine.keys
         node.start(vault)
         await wait_for(partial(vault.items, "tickets"))

@@ -64,10 +64,10 @@ def get(
     """Status and fields by https; the name and its certificate are checked as a browser does."""
     connection = NamedConnection(edge, name, authority)
     connection.request("GET", path)
-    answer = connection.getresponse()
-    assert answer.read()
+    response = connection.getresponse()
+    assert response.read()
     connection.close()
-    return answer.status, {key.lower(): value for key, value in answer.getheaders()}
+    return response.status, {key.lower(): value for key, value in response.getheaders()}
 
 
 def find_served_names(node: ServedNode, name: str) -> tuple[str, ...]:
@@ -119,9 +119,9 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
             assert (status, fields["location"]) == (308, f"https://{localhost}/fresh?x=1")
 
             # A key that does not fit changes nothing.
-            stranger = issue("b.example")
+            foreign = issue("b.example")
             pem = servers["b.example"].pem
-            write(tmp_path / "certificates" / "b.example.pem", pem, stranger.key_pem())
+            write(tmp_path / "certificates" / "b.example.pem", pem, foreign.key_pem())
             node.signal(signal.SIGHUP)
             refused = "configuration reload failed"
             wait_until(lambda: node.find(refused), "refused")

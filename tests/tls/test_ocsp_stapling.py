@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from neuro.engine.settings import Certificate
-from neuro.tls.ocsp_stapling import StapleRefused, Staples, check, fetch
+from neuro.tls.ocsp_stapling import StapleCache, StapleRejected, check, fetch
 from tests.certificate_files import Issued, issue, write
 
 ROOT = issue("authority", is_authority=True)
@@ -72,31 +72,31 @@ def serve(one: Issued) -> Certificate:
 @pytest.mark.needs("openssl")
 async def test_what_is_good_is_shown_until_it_is_revoked(port: int, respond: Respond) -> None:
     one = issue("a.example", ROOT, names=("a.example",), responder=f"http://127.0.0.1:{port}/")
-    certificate, staples = serve(one), Staples()
+    certificate, staples = serve(one), StapleCache()
     respond(one, "V")
-    assert await staples.follow([certificate])
+    assert await staples.refresh([certificate])
     shown = staples.find(certificate)
     assert shown
-    assert not await staples.follow([certificate])
+    assert not await staples.refresh([certificate])
     now = datetime.now(UTC)
-    with pytest.raises(StapleRefused, match="is only valid from"):
+    with pytest.raises(StapleRejected, match="is only valid from"):
         check(shown, one.certificate, ROOT.certificate, now + timedelta(days=3))
-    stranger = issue("authority", is_authority=True)
-    with pytest.raises(StapleRefused, match="not signed by the issuing CA"):
-        check(shown, one.certificate, stranger.certificate, now)
+    foreign = issue("authority", is_authority=True)
+    with pytest.raises(StapleRejected, match="not signed by the issuing CA"):
+        check(shown, one.certificate, foreign.certificate, now)
     other = issue("b.example", ROOT, names=("b.example",))
-    with pytest.raises(StapleRefused, match="another certificate"):
+    with pytest.raises(StapleRejected, match="another certificate"):
         check(shown, other.certificate, ROOT.certificate, now)
 
     respond(one, "R")
     said = fetch(f"http://127.0.0.1:{port}/", one.certificate, ROOT.certificate)
-    with pytest.raises(StapleRefused, match="revoked"):
+    with pytest.raises(StapleRejected, match="revoked"):
         check(said, one.certificate, ROOT.certificate, now)
 
 
 async def test_a_responder_that_is_away_and_none_at_all_cost_nothing(port: int) -> None:
     away = issue("a.example", ROOT, names=("a.example",), responder=f"http://127.0.0.1:{port}/")
     for one in (away, issue("a.example", ROOT, names=("a.example",))):
-        staples = Staples()
-        assert not await staples.follow([serve(one)])
+        staples = StapleCache()
+        assert not await staples.refresh([serve(one)])
         assert staples.find(serve(one)) == b""

@@ -59,7 +59,7 @@ def test_every_certificate_of_an_intermediate_is_served_in_file_order(tmp_path: 
     assert chain_of(second.served.chain_pem) == [other.certificate, MIDDLE.certificate]
 
 
-def test_a_folder_of_certbot_gives_each_name_once_with_its_chain(tmp_path: Path) -> None:
+def test_a_directory_of_certbot_gives_each_name_once_with_its_chain(tmp_path: Path) -> None:
     other = issue("b.example", MIDDLE, names=("b.example",))
     for name, server in (("a.example", SERVER), ("b.example", other)):
         folder = tmp_path / "live" / name
@@ -89,16 +89,14 @@ def test_one_key_may_be_that_of_several_hosts(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("server", [SERVER, issue("c.example", names=("c.example",))])
-def test_a_key_of_another_certificate_is_told_with_both_places(
-    tmp_path: Path, server: Issued
-) -> None:
+def test_mismatched_key_is_reported_with_both_paths(tmp_path: Path, server: Issued) -> None:
     certificate = write(tmp_path / "a.pem", b"# first line\n", server.pem)
     key = write(tmp_path / "b.key", issue("b").key_pem())
     text = fault_of(certificate, key)
     assert f"{certificate}:2" in text and f"{key}:1" in text and "does not match" in text
 
 
-def test_what_cannot_be_read_is_told_with_the_way_out(tmp_path: Path) -> None:
+def test_unreadable_file_is_reported_with_a_fix(tmp_path: Path) -> None:
     key = write(tmp_path / "a.key", SERVER.key_pem())
     certificate = write(tmp_path / "a.pem", SERVER.pem, MIDDLE.pem)
     assert "No such file" in fault_of(tmp_path / "gone.pem", key)
@@ -117,7 +115,7 @@ def test_what_cannot_be_read_is_told_with_the_way_out(tmp_path: Path) -> None:
     assert "too weak" in fault_of(write(tmp_path / "weak.pem", weak.pem, weak.key_pem()))
 
 
-def test_what_clients_will_refuse_is_served_with_a_remark(tmp_path: Path) -> None:
+def test_certificate_that_clients_will_reject_is_served_with_a_warning(tmp_path: Path) -> None:
     def remarks_of(*parts: bytes, mode: int = 0o600) -> str:
         (found,) = read_certificates([write(tmp_path / "x.pem", *parts, mode=mode)])
         return "\n".join(found.remarks)
@@ -143,7 +141,7 @@ def test_twice_the_certificates_are_twice_the_work(tmp_path: Path) -> None:
     assert 2.05 * count_calls(60) > count_calls(120)
 
 
-def test_an_rsa_key_is_refused_whichever_of_its_numbers_is_damaged(tmp_path: Path) -> None:
+def test_an_rsa_key_is_rejected_whichever_of_its_numbers_is_corrupt(tmp_path: Path) -> None:
     key = rsa.generate_private_key(65_537, 2_048)
     certificate = write(tmp_path / "a.pem", issue("a", names=("a.test",), key=key).pem)
     der = key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())

@@ -9,20 +9,25 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.control_plane.replicated_log import CommandRefused
+from neuro.cluster.control_plane.replicated_log import CommandRejected
 from neuro.cluster.metadata import limits
 from neuro.cluster.secrets import replicated_store
-from neuro.cluster.secrets.local_store import FileVault
-from neuro.cluster.secrets.replicated_store import CommonVault
+from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.cluster.secrets.replicated_store import ReplicatedSecretStore
 from neuro.config import load_config
-from neuro.engine.settings import Certificate, ClientCheck
-from neuro.tls.acme_challenges import Proofs
+from neuro.engine.settings import Certificate, ClientVerification
+from neuro.tls.acme_challenges import ChallengeResponses
 from neuro.tls.acme_client import AcmeFailed
-from neuro.tls.acme_issuer import AcmeKeeper
+from neuro.tls.acme_issuer import AcmeIssuer
 from neuro.tls.pem import ServerCertificate
-from neuro.tls.service import is_way_private
+from neuro.tls.service import is_cluster_traffic_private
 from tests.certificate_files import issue
-from tests.cluster.control_plane.cluster_fixtures import KINDS, PlaneGroup, RaftGroup, running_group
+from tests.cluster.control_plane.cluster_fixtures import (
+    KINDS,
+    PlaneCluster,
+    RaftCluster,
+    running_cluster,
+)
 from tests.waiting import wait_for
 
 CERTIFICATE = "certificate/acme.test/a.test"
@@ -33,7 +38,7 @@ class NoEngine:
     """Fake engine that discards everything."""
 
     def set_certificates(
-        self, certificates: Sequence[Certificate], clients: ClientCheck | None = None
+        self, certificates: Sequence[Certificate], clients: ClientVerification | None = None
     ) -> None:
         raise NotImplementedError
 
@@ -46,99 +51,107 @@ class NoEngine:
 
 @pytest.mark.parametrize("host", ["example.org", "docs.new", "xn--bcher-kva.example"])
 async def test_a_restart_finds_the_certificate_of_every_host(tmp_path: Path, host: str) -> None:
-    await FileVault(tmp_path).put(f"certificate/acme.test/{host}", b"pem")
+    await LocalSecretStore(tmp_path).put(f"certificate/acme.test/{host}", b"pem")
     (tmp_path / "https/vault/certificate/acme.test/.12345").write_bytes(b"cut")
-    assert FileVault(tmp_path).items("") == {f"certificate/acme.test/{host}": b"pem"}
+    assert LocalSecretStore(tmp_path).items("") == {f"certificate/acme.test/{host}": b"pem"}
 
 
 @pytest.mark.parametrize("server", ["acme.test", "10.0.0.1:14000", "[2001:db8::1]:14000"])
-async def test_an_account_has_a_place_for_every_server(tmp_path: Path, server: str) -> None:
+async def test_an_account_has_a_place_forevery_server(tmp_path: Path, server: str) -> None:
     config = load_config({"--acme-directory": f"https://{server}/directory"}, {}).config.https
-    vault = FileVault(tmp_path)
-    keeper = AcmeKeeper(config, ["a.test"], vault, Proofs(vault, NoEngine()), lambda _: None)
-    await vault.put(f"account/{keeper._place}", b"key")
+    vault = LocalSecretStore(tmp_path)
+    manager = AcmeIssuer(
+        config, ["a.test"], vault, ChallengeResponses(vault, NoEngine()), lambda _: None
+    )
+    await vault.put(f"account/{manager._server_key}", b"key")
     assert len(vault.items("account/")) == 1
 
 
-async def test_a_damaged_certificate_is_asked_for_again(tmp_path: Path) -> None:
+async def test_corrupt_certificate_is_requested_again(tmp_path: Path) -> None:
     config = load_config({"--acme-directory": "https://127.0.0.1:1/dir"}, {}).config.https
-    vault = FileVault(tmp_path)
+    vault = LocalSecretStore(tmp_path)
     await vault.put("certificate/127.0.0.1-1/a.test", b"-----BEGIN PRIVATE KEY-----")
-    keeper = AcmeKeeper(config, ["a.test"], vault, Proofs(vault, NoEngine()), lambda _: None)
-    keeper.start()
-    (state,) = keeper.describe()
-    await keeper.close()
+    manager = AcmeIssuer(
+        config, ["a.test"], vault, ChallengeResponses(vault, NoEngine()), lambda _: None
+    )
+    manager.start()
+    (state,) = manager.describe()
+    await manager.close()
     assert not state["has_certificate"]
 
 
 async def test_what_is_read_ahead_is_handed_over_by_the_start(tmp_path: Path) -> None:
     config = load_config({"--acme-directory": "https://127.0.0.1:1/dir"}, {}).config.https
-    vault, one = FileVault(tmp_path), issue("a", names=("a.test",))
+    vault, one = LocalSecretStore(tmp_path), issue("a", names=("a.test",))
     await vault.put("certificate/127.0.0.1-1/a.test", one.pem + one.key_pem())
     given: list[ServerCertificate] = []
-    keeper = AcmeKeeper(config, ["a.test"], vault, Proofs(vault, NoEngine()), given.extend)
-    await keeper.read_ahead()
-    assert keeper.describe()[0]["has_certificate"] and not given
-    keeper.start()
-    await keeper.close()
+    manager = AcmeIssuer(
+        config, ["a.test"], vault, ChallengeResponses(vault, NoEngine()), given.extend
+    )
+    await manager.preload()
+    assert manager.describe()[0]["has_certificate"] and not given
+    manager.start()
+    await manager.close()
     assert [each.served.chain_pem for each in given] == [one.pem]
 
 
-class OthersTurn(FileVault):
+class OthersTurn(LocalSecretStore):
     """Secret store of a node while another node of the cluster holds the lock."""
 
-    async def take_turn(self, seconds: int) -> bool:
+    async def try_lock(self, seconds: int) -> bool:
         return seconds < 0
 
 
-async def test_nodes_of_a_group_share_the_patience_of_the_server(
+async def test_nodes_share_the_acme_backoff(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked = asyncio.Event()
+    requested = asyncio.Event()
 
-    async def refuse(_: AcmeKeeper) -> None:
-        asked.set()
+    async def refuse(_: AcmeIssuer) -> None:
+        requested.set()
         raise AcmeFailed("no such name", is_counted=True)
 
-    monkeypatch.setattr(AcmeKeeper, "_find_server", refuse)
+    monkeypatch.setattr(AcmeIssuer, "_get_client", refuse)
     config = load_config({"--acme-directory": "https://127.0.0.1:1/dir"}, {}).config.https
-    vault, other = FileVault(tmp_path), OthersTurn(tmp_path)
+    vault, other = LocalSecretStore(tmp_path), OthersTurn(tmp_path)
     other._values, other._on_change = vault._values, vault._on_change
-    keepers = [
-        AcmeKeeper(config, ["a.test"], each, Proofs(vault, NoEngine()), lambda _: None)
+    managers = [
+        AcmeIssuer(config, ["a.test"], each, ChallengeResponses(vault, NoEngine()), lambda _: None)
         for each in (other, vault)
     ]
-    for keeper in keepers:
-        keeper.start()
+    for manager in managers:
+        manager.start()
     async with asyncio.timeout(30):
-        await asked.wait()
+        await requested.wait()
         while not vault.items("failure/"):
             await asyncio.sleep(0.01)
-    ((theirs,), (ours,)) = (keeper.describe() for keeper in keepers)
-    for keeper in keepers:
-        await keeper.close()
+    ((theirs,), (ours,)) = (manager.describe() for manager in managers)
+    for manager in managers:
+        await manager.close()
     assert (ours["failures"], ours["reason"]) == (1, "no such name")
     assert theirs == ours
 
 
-class Joining(FileVault):
+class Joining(LocalSecretStore):
     """Secret store of a node that receives the cluster's state only after it starts."""
 
     async def wait_current(self) -> None:
         await self.put("failure/127.0.0.1-1/a.test", b"2 4000000000 connection refused")
 
 
-async def test_a_machine_that_joins_asks_at_once_for_what_was_refused_without_it(
+async def test_joining_node_retries_failed_orders_immediately(
     tmp_path: Path,
 ) -> None:
     config = load_config({"--acme-directory": "https://127.0.0.1:1/dir"}, {}).config.https
     vault = Joining(tmp_path)
-    keeper = AcmeKeeper(config, ["a.test"], vault, Proofs(vault, NoEngine()), lambda _: None)
-    keeper.start()
+    manager = AcmeIssuer(
+        config, ["a.test"], vault, ChallengeResponses(vault, NoEngine()), lambda _: None
+    )
+    manager.start()
     await vault.wait_current()
     # Its own failure: the port is closed.
-    await wait_for(lambda: keeper.describe()[0]["failures"] == 1)
-    await keeper.close()
+    await wait_for(lambda: manager.describe()[0]["failures"] == 1)
+    await manager.close()
 
 
 @pytest.mark.parametrize(
@@ -151,36 +164,36 @@ async def test_a_machine_that_joins_asks_at_once_for_what_was_refused_without_it
         ({"--control-plane": "etcd://10.0.0.9:2379"}, False),
     ],
 )
-def test_keys_are_shared_only_where_no_stranger_can_copy_them(
+def test_keys_are_shared_only_over_authenticated_connections(
     flags: dict[str, str], is_private: bool
 ) -> None:
     config = load_config({"--insecure": "true", **flags}, {}).config
-    assert is_way_private(config) is is_private
+    assert is_cluster_traffic_private(config) is is_private
 
 
 # -- Secrets of a node that becomes one of several, or is one already when it starts.
 
 
-def has_tickets(own: FileVault, value: bytes) -> bool:
+def has_tickets(own: LocalSecretStore, value: bytes) -> bool:
     return own.items("tickets") == {"tickets": value}
 
 
 @pytest.fixture(params=KINDS)
-async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[PlaneGroup]:
-    async with running_group(request.param, tmp_path) as made:
+async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[PlaneCluster]:
+    async with running_cluster(request.param, tmp_path) as made:
         yield made
 
 
 @pytest.mark.slow
-async def test_what_a_node_had_alone_is_the_groups_and_stays_with_the_node(
-    group: PlaneGroup, tmp_path: Path
+async def test_single_node_secrets_move_to_the_cluster_and_stay_local(
+    group: PlaneCluster, tmp_path: Path
 ) -> None:
     secrets, company = group.planes[1].secrets, asyncio.Event()
-    first = CommonVault(FileVault(tmp_path / "a"), secrets, company)
+    first = ReplicatedSecretStore(LocalSecretStore(tmp_path / "a"), secrets, company)
     first.start()
     await first.put(CERTIFICATE, b"new")
     await first.put("proof/http/x", b"text")
-    assert await first.take_turn(60)
+    assert await first.try_lock(60)
     assert not secrets.items("")
     await secrets.put(CERTIFICATE, b"what another one brings along")
 
@@ -189,43 +202,43 @@ async def test_what_a_node_had_alone_is_the_groups_and_stays_with_the_node(
     assert first.items("proof/") == {"proof/http/x": b"text"}
     # The order is still running, so no other node may start one.
     assert secrets.items("turn")["turn"].startswith(b"1 ")
-    await first.end_turn()
+    await first.unlock()
     assert not secrets.items("turn")
     await first.put("proof/http/x", None)
     assert first.items("") == secrets.items("") == {CERTIFICATE: b"new"}
 
-    own = FileVault(tmp_path / "b")
+    own = LocalSecretStore(tmp_path / "b")
     await own.put(CERTIFICATE, b"what node 2 had")
     await own.put(OTHER, b"other")
-    second = CommonVault(own, group.planes[2].secrets, None)
+    second = ReplicatedSecretStore(own, group.planes[2].secrets, None)
     assert second.items(CERTIFICATE) == {CERTIFICATE: b"what node 2 had"}
     second.start()
     await second.wait_current()
     both = {CERTIFICATE: b"new", OTHER: b"other"}
     assert second.items("") == both
-    await wait_for(lambda: FileVault(tmp_path / "a").items("") == both)
-    await wait_for(lambda: FileVault(tmp_path / "b").items("") == both)
+    await wait_for(lambda: LocalSecretStore(tmp_path / "a").items("") == both)
+    await wait_for(lambda: LocalSecretStore(tmp_path / "b").items("") == both)
     for vault in (first, second):
         await vault.close()
 
 
 @pytest.mark.slow
-async def test_a_node_alone_takes_back_what_a_group_or_a_backup_left_in_its_log(
-    group: PlaneGroup, tmp_path: Path
+async def test_single_node_moves_secrets_out_of_its_log(
+    group: PlaneCluster, tmp_path: Path
 ) -> None:
     """Otherwise the node would request everything again, and the keys would stay in its log."""
-    secrets, own = group.planes[1].secrets, FileVault(tmp_path / "a")
+    secrets, own = group.planes[1].secrets, LocalSecretStore(tmp_path / "a")
     await own.put(OTHER, b"renewed since")
     for name, value in ((CERTIFICATE, b"pem"), (OTHER, b"old"), ("account/acme.test", b"key")):
         await secrets.put(name, value)
     expected = {CERTIFICATE: b"pem", OTHER: b"renewed since", "account/acme.test": b"key"}
-    vault = CommonVault(own, secrets, asyncio.Event())
+    vault = ReplicatedSecretStore(own, secrets, asyncio.Event())
     vault.start()
     # A node contacts the ACME server only under the lock, after checking the store again.
-    assert await vault.take_turn(60)
-    assert vault.items("") == FileVault(tmp_path / "a").items("") == expected
+    assert await vault.try_lock(60)
+    assert vault.items("") == LocalSecretStore(tmp_path / "a").items("") == expected
     await wait_for(lambda: not secrets.items(""))
-    if isinstance(group, RaftGroup):
+    if isinstance(group, RaftCluster):
         # A node that joins now does not receive the earlier secrets either.
         log, record = group._drivers[1].node, group.states[1].metadata.secrets
         await wait_for(lambda: log.first_index > record.revision)
@@ -233,23 +246,23 @@ async def test_a_node_alone_takes_back_what_a_group_or_a_backup_left_in_its_log(
 
 
 @pytest.mark.slow
-async def test_what_the_group_has_no_room_for_is_offered_once_and_stays_with_its_node(
+async def test_secret_that_does_not_fit_is_offered_once_and_stays_local(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(limits, "SECRETS_BYTES_MAX", 20)
-    own = FileVault(tmp_path / "a")
+    own = LocalSecretStore(tmp_path / "a")
     for name in (CERTIFICATE, OTHER):
         await own.put(name, bytes(30))
-    async with running_group("raft", tmp_path) as group:
+    async with running_cluster("raft", tmp_path) as group:
         secrets, offered = group.planes[1].secrets, []
-        bring = secrets.bring
+        bring = secrets.import_secret
 
         async def count(name: str, value: bytes, *, is_newest: bool) -> bool:
             offered.append(name)
             return await bring(name, value, is_newest=is_newest)
 
-        monkeypatch.setattr(secrets, "bring", count)
-        vault = CommonVault(own, secrets, None)
+        monkeypatch.setattr(secrets, "import_secret", count)
+        vault = ReplicatedSecretStore(own, secrets, None)
         vault.start()
         await vault.wait_current()
         for value in (b"1", b"2"):
@@ -259,21 +272,21 @@ async def test_what_the_group_has_no_room_for_is_offered_once_and_stays_with_its
         # One that was just issued is not lost, either.
         await vault.put("certificate/acme.test/c.test", bytes(25))
         assert len(vault.items("certificate/")) == 3
-        with pytest.raises(CommandRefused):
+        with pytest.raises(CommandRejected):
             await vault.put("tickets", bytes(25))
         await vault.close()
     assert sum("secret store full" in record.message for record in caplog.records) == 1
 
 
 @pytest.mark.slow
-async def test_a_group_that_has_lost_its_log_gets_them_back(
-    group: PlaneGroup, tmp_path: Path
+async def test_a_cluster_that_has_lost_its_log_gets_them_back(
+    group: PlaneCluster, tmp_path: Path
 ) -> None:
     secrets = group.planes[1].secrets
-    vault = CommonVault(FileVault(tmp_path / "a"), secrets, None)
+    vault = ReplicatedSecretStore(LocalSecretStore(tmp_path / "a"), secrets, None)
     vault.start()
     await vault.put(CERTIFICATE, b"pem")
-    await wait_for(lambda: FileVault(tmp_path / "a").items("") == {CERTIFICATE: b"pem"})
+    await wait_for(lambda: LocalSecretStore(tmp_path / "a").items("") == {CERTIFICATE: b"pem"})
     await group.planes[2].secrets.put(CERTIFICATE, None)
     await wait_for(lambda: group.planes[3].secrets.items("") == {CERTIFICATE: b"pem"})
     await vault.close()
@@ -284,11 +297,11 @@ async def test_without_a_quorum_what_was_known_is_served_and_nothing_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(replicated_store, "_WAIT_S", 0.01)
-    own = FileVault(tmp_path / "a")
+    own = LocalSecretStore(tmp_path / "a")
     await own.put(CERTIFICATE, b"pem")
-    async with running_group("raft", tmp_path) as group:
+    async with running_cluster("raft", tmp_path) as group:
         await group.cut()
-        vault = CommonVault(own, group.planes[1].secrets, None)
+        vault = ReplicatedSecretStore(own, group.planes[1].secrets, None)
         vault.start()
         with pytest.raises(TimeoutError):
             await vault.put(CERTIFICATE, b"newer")
@@ -301,16 +314,18 @@ async def test_without_a_quorum_what_was_known_is_served_and_nothing_kept(
 
 
 @pytest.mark.slow
-async def test_a_founder_waits_for_what_another_one_brings(
+async def test_initial_member_waits_for_the_secrets_of_another(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the node would order certificates that another node is about to supply."""
-    monkeypatch.setattr(replicated_store, "_FOUNDING_S", 4.0)
-    own = FileVault(tmp_path / "a")
+    monkeypatch.setattr(replicated_store, "_BOOTSTRAP_WAIT_S", 4.0)
+    own = LocalSecretStore(tmp_path / "a")
     await own.put(CERTIFICATE, b"pem")
-    async with running_group("raft", tmp_path) as group:
-        late = CommonVault(own, group.planes[1].secrets, None)
-        early = CommonVault(FileVault(tmp_path / "b"), group.planes[2].secrets, None)
+    async with running_cluster("raft", tmp_path) as group:
+        late = ReplicatedSecretStore(own, group.planes[1].secrets, None)
+        early = ReplicatedSecretStore(
+            LocalSecretStore(tmp_path / "b"), group.planes[2].secrets, None
+        )
         early.start()
         await asyncio.sleep(0.1)
         late.start()

@@ -23,7 +23,7 @@ from tests.nodes.node_process import DEADLINE_S, ServedNode, wait_until
 from tests.nodes.pebble import PROGRAMS, running_pebble
 from tests.ports import reserve_port, reserve_ports
 from tests.tls.test_acme_node import (
-    read_asked,
+    read_requested,
     resumes,
     wait_for_certificate,
     write_config,
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.needs(*PROGRAMS)
 NAME = "a.example.org"
 
 
-class Place:
+class NodeSetup:
     """A node's directory, ports and command line."""
 
     def __init__(self, directory: Path, node: int) -> None:
@@ -59,10 +59,10 @@ class Place:
         )
 
 
-def change(place: Place, **change: object) -> None:
+def change(place: NodeSetup, **change: object) -> None:
     """Members come and go, as by `ctl members`."""
 
-    async def ask() -> None:
+    async def send_change() -> None:
         async with Client([f"127.0.0.1:{place.client}"], timeout_ms=30_000) as client:
             async with asyncio.timeout(DEADLINE_S):
                 while True:
@@ -74,10 +74,10 @@ def change(place: Place, **change: object) -> None:
                     else:
                         return
 
-    asyncio.run(ask())
+    asyncio.run(send_change())
 
 
-def gives_keys(place: Place) -> bool:
+def gives_keys(place: NodeSetup) -> bool:
     """Whether a client of the store gets private keys with a backup."""
 
     file, endpoint = place.directory / "backup", f"127.0.0.1:{place.client}"
@@ -88,7 +88,7 @@ def gives_keys(place: Place) -> bool:
     return b"PRIVATE KEY" in b"".join(reader.read_chunks())
 
 
-def restart(node: ServedNode, place: Place, *words: str) -> ServedNode:
+def restart(node: ServedNode, place: NodeSetup, *words: str) -> ServedNode:
     node.signal(signal.SIGTERM)
     node.wait()
     again = place.start(*words)
@@ -106,7 +106,7 @@ class Clients:
         self._is_over = threading.Event()
         self._threads: list[threading.Thread] = []
 
-    def follow(self, place: Place) -> None:
+    def follow(self, place: NodeSetup) -> None:
         seen = self.certificates[place.edge] = set()
         thread = threading.Thread(target=self._work, args=(place.edge, seen))
         self._threads.append(thread)
@@ -131,15 +131,15 @@ class Clients:
 
 
 @pytest.mark.slow
-def test_https_goes_on_while_a_group_is_made_and_when_it_ends(tmp_path: Path) -> None:
-    places = [Place(tmp_path, node) for node in (1, 2, 3)]
-    one, *others = places
-    peers = ",".join(place.peer for place in places)
+def test_https_goes_on_while_a_cluster_is_made_and_when_it_ends(tmp_path: Path) -> None:
+    setups = [NodeSetup(tmp_path, node) for node in (1, 2, 3)]
+    one, *others = setups
+    peers = ",".join(place.peer for place in setups)
     nodes: list[ServedNode] = []
     with running_pebble(tmp_path / "pebble", http_port=one.edge, tls_port=one.edge) as pebble:
         root = write(tmp_path / "root.pem", pebble.read_root())
         clients = Clients(root)
-        for place in places:
+        for place in setups:
             write_config(place.directory, pebble, "acme", NAME)
         try:
             nodes.append(first := one.start())
@@ -154,7 +154,7 @@ def test_https_goes_on_while_a_group_is_made_and_when_it_ends(tmp_path: Path) ->
                 joined.wait_until_ready()
                 # A session from another node resumes here.
                 assert all(resumes(each.edge, joined.edge, NAME, root) for each in nodes)
-                assert not read_asked(joined)
+                assert not read_requested(joined)
             wait_until(lambda: all(clients.certificates.values()), "handshakes with all nodes")
             clients.stop()
             assert not clients.faults
@@ -176,7 +176,7 @@ def test_https_goes_on_while_a_group_is_made_and_when_it_ends(tmp_path: Path) ->
             first.wait_until_ready()
             assert find_certificate(first, root) == certificate
             wait_until(lambda: not gives_keys(one), "a log without keys")
-            assert not read_asked(first)
+            assert not read_requested(first)
         finally:
             clients.stop()
             for node in nodes:

@@ -13,14 +13,14 @@ pytest.importorskip("gymnasium", reason="the extra `train` is not installed")
 import numpy as np
 from gymnasium.utils.env_checker import check_env
 
-from neuro.train.policy.annotated_trace import Traffic, foresee
-from neuro.train.policy.environment import AdviserEnvironment
+from neuro.train.policy.annotated_trace import Traffic, annotate
+from neuro.train.policy.environment import PolicyEnvironment
 from neuro.train.policy.evaluation import play, sum_costs
 from neuro.train.policy.scenario import OFF, Conditions, Scenario
-from neuro.train.policy.scenario_sampler import KINDS, draw_scenario, draw_times
-from neuro.train.policy.simulated_origin import SlowOrigin
+from neuro.train.policy.scenario_sampler import KINDS, sample_scenario, sample_times
+from neuro.train.policy.simulated_origin import SimulatedOrigin
 from neuro.train.policy.synthetic_sites import draw_visits
-from neuro.tuning.core.policy_api import CHOICE_COUNTS, RULE, Action, Rule
+from neuro.tuning.core.policy_api import CHOICE_COUNTS, RULE, Action, BaselinePolicy
 
 pytest.importorskip("torch", reason="the extra `train` is not installed")
 pytest.importorskip("gymnasium")
@@ -31,24 +31,24 @@ from neuro.tuning.core import learned_policy
 
 @pytest.fixture(scope="module")
 def traffic() -> dict[str, dict[int, Traffic]]:
-    return {"site": foresee(draw_visits(2, 1_500))}
+    return {"site": annotate(draw_visits(2, 1_500))}
 
 
 @pytest.fixture(scope="module")
 def scenarios(traffic: dict[str, dict[int, Traffic]]) -> list[Scenario]:
     random = Random(3)
-    return [draw_scenario(random, traffic, kind, 4) for kind in KINDS]
+    return [sample_scenario(random, traffic, kind, 4) for kind in KINDS]
 
 
 def test_gymnasium_finds_no_fault(scenarios: list[Scenario]) -> None:
-    check_env(AdviserEnvironment(scenarios), skip_render_check=True)
+    check_env(PolicyEnvironment(scenarios), skip_render_check=True)
 
 
 def test_the_same_seed_gives_the_same_episode(scenarios: list[Scenario]) -> None:
     actions = np.random.default_rng(1).integers(0, CHOICE_COUNTS, (3, len(CHOICE_COUNTS)))
 
     def run() -> list[object]:
-        environment = AdviserEnvironment(scenarios)
+        environment = PolicyEnvironment(scenarios)
         seen: list[object] = [environment.reset(seed=5)[0].tolist()]
         for action in actions:
             observation, reward, _, is_over, _ = environment.step(action)
@@ -58,8 +58,8 @@ def test_the_same_seed_gives_the_same_episode(scenarios: list[Scenario]) -> None
     assert run() == run()
 
 
-def test_who_does_as_the_rule_earns_nothing(scenarios: list[Scenario]) -> None:
-    environment = AdviserEnvironment(scenarios)
+def test_baseline_action_has_zero_reward(scenarios: list[Scenario]) -> None:
+    environment = PolicyEnvironment(scenarios)
     for place in range(len(scenarios)):
         environment.reset(options={"scenario": place})
         is_over, rewards = False, []
@@ -69,38 +69,40 @@ def test_who_does_as_the_rule_earns_nothing(scenarios: list[Scenario]) -> None:
         assert rewards == [0.0] * (scenarios[place].window_count - 1)
 
 
-def test_fetching_ahead_pays_where_visitors_have_habits(
+def test_prefetching_is_rewarded_for_predictable_sessions(
     traffic: dict[str, dict[int, Traffic]],
 ) -> None:
-    drawn = [draw_scenario(Random(seed), traffic, "steady", 6) for seed in range(8)]
-    rule = sum(sum_costs(play(Rule(), scenario)) for scenario in drawn)
-    assert rule < 0.95 * sum(window.cost for each in drawn for window in each.play(OFF))
+    drawn = [sample_scenario(Random(seed), traffic, "steady", 6) for seed in range(8)]
+    rule = sum(sum_costs(play(BaselinePolicy(), scenario)) for scenario in drawn)
+    assert rule < 0.95 * sum(window.cost for each in drawn for window in each.simulate(OFF))
 
 
 def test_a_slow_origin_raises_the_price(traffic: dict[str, dict[int, Traffic]]) -> None:
-    steady = draw_scenario(Random(1), traffic, "steady", 4)
+    steady = sample_scenario(Random(1), traffic, "steady", 4)
     conditions = {0: Conditions(), 2: Conditions(origin_load=0.85)}
-    windows = replace(steady, conditions=conditions).play()
+    windows = replace(steady, conditions=conditions).simulate()
     assert windows[1].observation.origin_work == 0.25
     assert windows[3].observation.origin_work >= 4
 
 
-def test_the_boldest_advice_keeps_the_budget(traffic: dict[str, dict[int, Traffic]]) -> None:
-    drawn = draw_scenario(Random(1), traffic, "steady", 6)
+def test_most_aggressive_action_stays_within_the_budget(
+    traffic: dict[str, dict[int, Traffic]],
+) -> None:
+    drawn = sample_scenario(Random(1), traffic, "steady", 6)
     count, requests = len(drawn.changes), drawn.traffic.requests
     begin_s, end_s, random = requests[0].at_s, requests[-1].at_s, Random(1)
-    changes = [tuple(draw_times(random, begin_s, end_s, end_s - begin_s)) for _ in range(count)]
+    changes = [tuple(sample_times(random, begin_s, end_s, end_s - begin_s)) for _ in range(count)]
     conditions = {0: Conditions(one_in=100)}
     lively = replace(drawn, lifetimes_s=[5] * count, changes=changes, conditions=conditions)
-    windows = lively.play(Action(darings=(10,) * 4))
+    windows = lively.simulate(Action(stale_risks=(10,) * 4))
     assert 0 < sum(window.outdated for window in windows) <= 1_500 / 100
 
 
-def test_answers_that_take_more_than_twice_as_long_make_an_origin_busy() -> None:
+def test_doubled_latency_marks_an_origin_busy() -> None:
     busy = []
     for load in (0.3, 0.8, 0.1):
-        origin = SlowOrigin()
-        origin.answer(100, load)
+        origin = SimulatedOrigin()
+        origin.serve(100, load)
         busy.append(origin.is_busy)
     assert busy == [False, True, False]
 
@@ -114,6 +116,6 @@ def test_it_writes_files_that_a_node_reads(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr(command, "path_of", lambda name: tmp_path / name)
     monkeypatch.setattr(command, "SITE_REQUESTS", 1_500)
     assert command.main(["--write", "--seeds", "1", "--share", "0.02"]) == 0
-    assert [adviser.name for adviser in learned_policy.load_advisers()] == list(
+    assert [learned.name for learned in learned_policy.load_policies()] == list(
         learned_policy.SHIPPED
     )

@@ -20,9 +20,9 @@ from neuro.prefetch.predictors.log_parser import AccessRecord
 from neuro.train.policy import fine_tune, job, log_dataset
 from neuro.train.policy.synthetic_sites import draw_visits
 from neuro.train.policy.weights_io import read_network, write_network
-from neuro.train.ppo.fine_tune import find_distance, learn_on
+from neuro.train.ppo.fine_tune import continue_training, find_distance
 from neuro.train.ppo.hyperparameters import PpoSettings
-from neuro.tuning.core.learned_policy import AdviserInvalid, path_of, read_adviser
+from neuro.tuning.core.learned_policy import WeightsInvalid, path_of, read_weights
 from neuro.tuning.core.policy_api import INPUT_COUNT
 from tests.tuning.test_learned_policy import make_file
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 FEW = PpoSettings(steps=512, horizon=16, epochs=4, minibatch_size=32, learning_rate=1e-2)
 
 
-class Bribe:
+class FixedRewardEnvironment:
     """Environment that rewards one action regardless of the observation."""
 
     def reset(self, *, seed: int | None = None) -> tuple[Any, dict[str, Any]]:
@@ -64,29 +64,29 @@ def write_log(file: Path, count: int) -> None:
 
 
 def test_a_file_read_and_written_again_gives_the_same_advice() -> None:
-    adviser = read_adviser(path_of("ppo").read_bytes())
-    copy = read_adviser(write_network(read_network(adviser), {}).encode())
+    learned = read_weights(path_of("ppo").read_bytes())
+    copy = read_weights(write_network(read_network(learned), {}).encode())
     generator = np.random.default_rng(1)
-    means, deviations = np.array(adviser.means), np.array(adviser.deviations)
+    means, deviations = np.array(learned.means), np.array(learned.deviations)
     for _ in range(100):
         seen = (means + deviations * generator.normal(size=INPUT_COUNT)).tolist()
-        np.testing.assert_allclose(copy.score(seen), adviser.score(seen), atol=1e-2)
+        np.testing.assert_allclose(copy.score(seen), learned.score(seen), atol=1e-2)
 
 
-def test_an_adviser_without_hidden_layers_can_not_learn_on() -> None:
-    with pytest.raises(AdviserInvalid, match="no hidden layers"):
-        read_network(read_adviser(make_file()))
+def test_policy_without_hidden_layers_cannot_be_fine_tuned() -> None:
+    with pytest.raises(WeightsInvalid, match="no hidden layers"):
+        read_network(read_weights(make_file()))
 
 
 def test_a_policy_goes_no_further_than_it_may() -> None:
     torch.set_num_threads(1)
-    adviser = read_adviser(path_of("ppo").read_bytes())
+    learned = read_weights(path_of("ppo").read_bytes())
     rows = torch.randn(500, INPUT_COUNT, generator=torch.Generator().manual_seed(1))
     gone = {}
     for distance_max in (0.01, 100.0):
-        first, policy = read_network(adviser), read_network(adviser)
-        environments = [Bribe() for _ in range(4)]
-        told = learn_on(policy, environments, settings=FEW, distance_max=distance_max)
+        first, policy = read_network(learned), read_network(learned)
+        environments = [FixedRewardEnvironment() for _ in range(4)]
+        told = continue_training(policy, environments, settings=FEW, distance_max=distance_max)
         assert told <= distance_max
         gone[distance_max] = find_distance(first, policy, first.normalise(rows))
     assert gone[0.01] < 0.02, "on other observations than those that it was stopped by"
@@ -95,7 +95,7 @@ def test_a_policy_goes_no_further_than_it_may() -> None:
 
 def test_at_first_only_the_value_function_learns() -> None:
     """An untrained value function misjudges a good policy and would degrade it."""
-    policy = read_network(read_adviser(path_of("ppo").read_bytes()))
+    policy = read_network(read_weights(path_of("ppo").read_bytes()))
     before = [value.clone() for value in policy.actor.parameters()]
     shares: list[float] = []
 
@@ -104,13 +104,15 @@ def test_at_first_only_the_value_function_learns() -> None:
         if all(torch.allclose(one, other, atol=1e-4) for one, other in pairs):
             shares.append(share)
 
-    learn_on(policy, [Bribe()], settings=FEW, distance_max=100.0, on_progress=look)
+    continue_training(
+        policy, [FixedRewardEnvironment()], settings=FEW, distance_max=100.0, on_progress=look
+    )
     assert shares
     assert max(shares) == pytest.approx(0.3, abs=0.05)
 
 
 @pytest.mark.slow
-def test_a_log_becomes_an_adviser_that_is_judged(
+def test_log_produces_an_evaluated_policy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(fine_tune, "SCENARIO_COUNT", 3)
@@ -124,12 +126,12 @@ def test_a_log_becomes_an_adviser_that_is_judged(
     report = done["report"]
     assert (report["learned"], report["judged"]) == (2_940, 1_260)
     assert report["is_kept"] == (report["gain_after"] >= report["gain_before"])
-    taught = read_adviser(done["file"].encode())
-    assert taught.means == read_adviser(start.read_bytes()).means
-    assert taught == read_adviser(job.run(options)["file"].encode()), "the same seed"
+    taught = read_weights(done["file"].encode())
+    assert taught.means == read_weights(start.read_bytes()).means
+    assert taught == read_weights(job.run(options)["file"].encode()), "the same seed"
 
 
-def test_what_can_not_be_learned_from_says_why(tmp_path: Path) -> None:
+def test_what_cannot_be_learned_from_says_why(tmp_path: Path) -> None:
     log, start = tmp_path / "access.log", tmp_path / "weights.json"
     write_log(log, 50)
     with log.open("ab") as file:
@@ -145,7 +147,7 @@ def test_what_can_not_be_learned_from_says_why(tmp_path: Path) -> None:
         assert said in told[-1]["error"]
 
 
-def test_only_what_a_cache_may_answer_teaches() -> None:
+def test_only_cacheable_requests_are_used() -> None:
     def make(at_s: float, method: str = "GET", status: int = 200, size: int = 9) -> AccessRecord:
         return AccessRecord("a", at_s, method, "a.test", "/x", status, size, "", "")
 

@@ -13,13 +13,13 @@ import numpy as np
 import torch
 
 from neuro.prefetch.predictors.model_card import ModelCard, ModelInvalid, read_card
-from neuro.prefetch.predictors.model_predictor import TrainedExpert
-from neuro.prefetch.predictors.onnx_inference import SPECIAL_COUNT, OnnxExpert
-from neuro.train.gpt.evaluation import Hits, Score, Verdict, count_hits
+from neuro.prefetch.predictors.model_predictor import ModelPredictor
+from neuro.prefetch.predictors.onnx_inference import SPECIAL_COUNT, OnnxModel
+from neuro.train.gpt.evaluation import EvaluationResult, Hits, Score, count_hits
 from neuro.train.gpt.fitting import cut_windows, fit
 from neuro.train.gpt.model import Gpt2, GptConfig
 from neuro.train.gpt.onnx_export import write_model
-from neuro.train.policy.annotated_trace import Visit
+from neuro.train.policy.annotated_trace import Access
 
 REFERENCE = json.loads((Path(__file__).parent / "gpt2_reference.json").read_text())
 """Made by gpt2_reference.py beside it, with `transformers`."""
@@ -59,7 +59,7 @@ def test_the_file_gives_the_logits_of_the_last_request() -> None:
     pytest.importorskip("onnxruntime")
     network = make_network()
     card = ModelCard(tuple(f"/{at}" for at in range(TINY.vocab_size - 2)), TINY.n_positions, {})
-    expert = OnnxExpert(write_model(network, card))
+    expert = OnnxModel(write_model(network, card))
     visits = [[3], [5, 4, 3, 2], list(range(2, 11)) * 3]
     found = expert.score(visits)
     for row, visit in zip(found, visits, strict=True):
@@ -72,8 +72,8 @@ def test_a_node_hears_of_urls_that_it_knows() -> None:
     """The model knows paths or hosts with paths, the node whole URLs of one site among several."""
     pytest.importorskip("onnxruntime")
     names = ["b.test/" if at == 3 else f"/{at}" for at in range(TINY.vocab_size - 2)]
-    model = OnnxExpert(write_model(make_network(), ModelCard(tuple(names), TINY.n_positions, {})))
-    expert = TrainedExpert(model)
+    model = OnnxModel(write_model(make_network(), ModelCard(tuple(names), TINY.n_positions, {})))
+    expert = ModelPredictor(model)
     for at in range(TINY.vocab_size - 2):
         expert.observe(1, f"https://a.test/{at}", at, 100 + at)
         expert.observe(2, "https://b.test/", at, 7)
@@ -94,16 +94,16 @@ def test_a_node_hears_of_urls_that_it_knows() -> None:
     assert expert.candidates() == [], "there was no request since"
 
 
-def test_a_damaged_file_is_refused_by_name() -> None:
+def test_a_corrupt_file_is_rejected_by_name() -> None:
     pytest.importorskip("onnxruntime")
     card = ModelCard(("/a",) * (TINY.vocab_size - 2), TINY.n_positions, {})
     model = write_model(make_network(), card)
     assert read_card(model) == card
     for damaged in (b"", b"x", model[:100], model[:-7], b"\xff" * 200, model[60:]):
         with pytest.raises(ModelInvalid):
-            OnnxExpert(damaged)
+            OnnxModel(damaged)
     with pytest.raises(ModelInvalid, match="does not match its hash"):
-        OnnxExpert(model, name="0" * 64)
+        OnnxModel(model, name="0" * 64)
 
 
 def test_it_learns_what_counts_of_pairs_cannot_see() -> None:
@@ -117,8 +117,8 @@ def test_it_learns_what_counts_of_pairs_cannot_see() -> None:
     network = fit(
         visits, GptConfig(vocab_size=12, n_positions=8, n_embd=32, dropout=0.0), epochs=12
     )
-    asked = torch.tensor([[0, 4, 8, 8, 9], [0, 6, 11, 7, 9]])
-    assert network(asked)[:, -1].argmax(-1).tolist() == [4, 6]
+    requested = torch.tensor([[0, 4, 8, 8, 9], [0, 6, 11, 7, 9]])
+    assert network(requested)[:, -1].argmax(-1).tolist() == [4, 6]
 
 
 @pytest.mark.parametrize(
@@ -130,9 +130,12 @@ def test_it_learns_what_counts_of_pairs_cannot_see() -> None:
         ([0.3, 0.3], False),  # too few to say
     ],
 )
-def test_a_model_has_to_spare_waits_beyond_chance(gains: list[float], is_won: bool) -> None:
+def test_model_must_avoid_significantly_more_misses(gains: list[float], is_won: bool) -> None:
     hits = Hits.compare([0.5] * len(gains), [0.5 + gain for gain in gains])
-    assert Verdict(1, Score(0.1, 0.1), Score(0.9, 0.9), Score(0.9, 0.9), hits).is_won == is_won
+    assert (
+        EvaluationResult(1, Score(0.1, 0.1), Score(0.9, 0.9), Score(0.9, 0.9), hits).is_improvement
+        == is_won
+    )
     json.dumps(hits, allow_nan=False)
 
 
@@ -142,14 +145,14 @@ def test_a_model_that_knows_what_counting_cannot_wins_by_hits() -> None:
     random = np.random.default_rng(1)
     ways = []
     for _ in range(900):
-        door = int(random.integers(8))
-        ways.append([door, *random.integers(8, 40, 3).tolist(), 40 + door])
+        entrance = int(random.integers(8))
+        ways.append([entrance, *random.integers(8, 40, 3).tolist(), 40 + entrance])
     config = GptConfig(vocab_size=48 + SPECIAL_COUNT, n_positions=8, n_embd=32, dropout=0.0)
     known = [np.array([0, *(SPECIAL_COUNT + page for page in way)]) for way in ways[:500]]
     card = ModelCard(tuple(f"/{page}" for page in range(48)), 8, {})
-    expert = TrainedExpert(OnnxExpert(write_model(fit(known, config, epochs=25), card)))
+    expert = ModelPredictor(OnnxModel(write_model(fit(known, config, epochs=25), card)))
     visits = [
-        Visit(400.0 * client + 5 * step, str(client), f"http://a.test/{page}", 1, True)
+        Access(400.0 * client + 5 * step, str(client), f"http://a.test/{page}", 1, True)
         for client, way in enumerate(ways[500:], 1)
         for step, page in enumerate(way)
     ]
@@ -160,5 +163,5 @@ def test_a_model_that_knows_what_counting_cannot_wins_by_hits() -> None:
 def test_windows_hold_every_request_of_a_visit(length: int) -> None:
     visit = np.arange(length)
     windows = cut_windows([visit], 8)
-    judged = {int(token) for window in windows for token in window[1:] if token >= 0}
-    assert judged == set(range(1, length))
+    targets = {int(token) for window in windows for token in window[1:] if token >= 0}
+    assert targets == set(range(1, length))

@@ -12,8 +12,8 @@ sys.frozen, sys.executable = True, sys.argv[1]
 part = types.ModuleType("part")  # frozen with none of its modules
 part.__path__ = []
 sys.modules["part"] = part
-from neuro.ml_runtime_loader import open_learning_packages
-print(open_learning_packages())
+from neuro.ml_runtime_loader import enable_ml_packages
+print(enable_ml_packages())
 import part.rest, learned.nn
 print(part.rest.name, learned.nn.name)
 """
@@ -30,8 +30,8 @@ def test_modules_beside_the_program_are_found(tmp_path: Path) -> None:
 
 
 def test_an_installation_by_pip_is_left_alone() -> None:
-    from neuro.ml_runtime_loader import open_learning_packages
+    from neuro.ml_runtime_loader import enable_ml_packages
 
     before = list(sys.meta_path)
-    assert not open_learning_packages()
+    assert not enable_ml_packages()
     assert sys.meta_path == before

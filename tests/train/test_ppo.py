@@ -31,20 +31,20 @@ class Corridor:
     def reset(self, *, seed: int | None = None) -> tuple[Any, dict[str, Any]]:
         if seed is not None:
             self._random = np.random.default_rng(seed)
-        self._room = self._time = 0
+        self._cell = self._time = 0
         return self._look(), {}
 
     def step(self, action: Any) -> tuple[Any, float, bool, bool, dict[str, Any]]:
-        direction, answer = action
+        direction, guess = action
         self._time += 1
-        if answer == self._wanted:
-            self._room = max(0, self._room + (1 if direction == 2 else -1))
-        is_there = self._room == 4
+        if guess == self._wanted:
+            self._cell = max(0, self._cell + (1 if direction == 2 else -1))
+        is_there = self._cell == 4
         return self._look(), float(is_there), is_there, self._time == 40, {}
 
     def _look(self) -> Any:
         self._wanted = int(self._random.integers(2))
-        return np.array([self._room * 100.0, self._wanted], np.float32)
+        return np.array([self._cell * 100.0, self._wanted], np.float32)
 
 
 def test_it_learns_to_walk_a_corridor_with_two_knobs() -> None:
@@ -88,15 +88,15 @@ def test_another_scale_changes_neither_decisions_nor_values() -> None:
     rows = torch.randn(500, 2, generator=torch.Generator().manual_seed(3))
     policy.learn_scales(rows, rows[:, :1])
 
-    def judge() -> tuple[np.ndarray, np.ndarray]:
+    def evaluate() -> tuple[np.ndarray, np.ndarray]:
         normalised = policy.normalise(rows)
         (log_probabilities,) = policy.log_probabilities(normalised)
         values = policy.value(normalised) * policy.return_moments.deviation()
         return log_probabilities.detach().numpy(), values.detach().numpy()
 
-    before = judge()
+    before = evaluate()
     policy.learn_scales(rows * 1.5 + 1.0, rows[:, :1] * 2)
-    for found, expected in zip(judge(), before, strict=True):
+    for found, expected in zip(evaluate(), before, strict=True):
         np.testing.assert_allclose(found, expected, atol=1e-4)
 
 
@@ -121,7 +121,7 @@ def test_advantages_are_the_discounted_sum_of_errors(gae_lambda: float) -> None:
             assert float(found[at]) == pytest.approx(expected, abs=1e-5)
 
 
-def test_the_end_of_time_is_not_the_end_of_the_world() -> None:
+def test_truncation_bootstraps_from_the_value_function() -> None:
     """After truncation the value function estimates the rest. After termination it is zero."""
 
     class Ends(Corridor):

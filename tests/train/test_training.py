@@ -14,7 +14,7 @@ import pytest
 
 pytest.importorskip("torch", reason="the extra `train` is not installed")
 
-from neuro.prefetch.predictors.model_card import name_model, read_card
+from neuro.prefetch.predictors.model_card import hash_model, read_card
 
 VISITS = 500
 
@@ -31,8 +31,8 @@ def write_log(file: Path) -> None:
     draw = random.Random(1)
     lines = []
     for visit in range(VISITS):
-        rooms = [f"/item/{draw.randrange(15)}" for _ in range(2)]
-        way = [f"/home/{draw.randrange(5)}", *rooms, f"/exit/{draw.randrange(5)}"]
+        items = [f"/item/{draw.randrange(15)}" for _ in range(2)]
+        way = [f"/home/{draw.randrange(5)}", *items, f"/exit/{draw.randrange(5)}"]
         for at, url in enumerate(way):
             moment = datetime.fromtimestamp(1_700_000_000 + visit * 200 + at * 5, UTC)
             lines.append(
@@ -42,7 +42,7 @@ def write_log(file: Path) -> None:
     file.write_bytes(gzip.compress("".join(lines).encode()))
 
 
-def test_a_log_becomes_a_model_that_is_judged_and_can_be_used(tmp_path: Path) -> None:
+def test_log_produces_an_evaluated_usable_model(tmp_path: Path) -> None:
     write_log(tmp_path / "access.log.1.gz")
     models = ("--models", tmp_path / "models")
     trained = run("train", tmp_path / "access.log.1.gz", *models, "-o", "json")
@@ -56,12 +56,12 @@ def test_a_log_becomes_a_model_that_is_judged_and_can_be_used(tmp_path: Path) ->
     assert report["is_won"] == (report["hits"]["lower"] > 0)
 
     model = Path(report["file"]).read_bytes()
-    assert name_model(model) == report["model"]
+    assert hash_model(model) == report["model"]
     assert len(read_card(model).urls) == 25
 
 
 @pytest.mark.slow
-def test_what_can_not_be_trained_says_why(tmp_path: Path) -> None:
+def test_what_cannot_be_trained_says_why(tmp_path: Path) -> None:
     log = tmp_path / "access.log"
     log.write_text("no log\n" * 5)
     for words, said in (

@@ -12,27 +12,27 @@ from typing import TYPE_CHECKING
 
 from neuro.prefetch.predictors.prefetch_budget import Budgets
 from neuro.prefetch.predictors.refresh_ahead import RefreshTable
-from neuro.tuning.core.controller import Fetches, Figures, Policy, Said
+from neuro.tuning.core.controller import Fetches, NodeStats, PolicySettings, TuningController
 from tests.prefetch.predictors.test_refresh_ahead import Site
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.tuning.core.policy_api import Adviser
+    from neuro.tuning.core.policy_api import ActionPolicy
 
 OBJECTS = 400
 REQUESTS_PER_S = 50
 
 
-class Believer(RefreshTable):
+class ConstantPredictor(RefreshTable):
     """Predictor that gives every object the same probability and never learns."""
 
-    def __init__(self, believes: float) -> None:
+    def __init__(self, fixed_probability: float) -> None:
         super().__init__()
-        self._believes = believes
+        self._fixed_probability = fixed_probability
 
-    def chance(self, place: int) -> float:
-        return self._believes
+    def probability(self, cell: int) -> float:
+        return self._fixed_probability
 
 
 class SimulatedNode(Site):
@@ -40,9 +40,9 @@ class SimulatedNode(Site):
 
     def __init__(
         self,
-        advisers: Sequence[Adviser] = (),
+        learned_policies: Sequence[ActionPolicy] = (),
         *,
-        believes: float | None = None,
+        fixed_probability: float | None = None,
         forgotten_after_s: float = 1e9,
     ) -> None:
         """Create a simulated site.
@@ -52,13 +52,13 @@ class SimulatedNode(Site):
             forgotten_after_s: Time after which clients move on to other objects.
         """
         super().__init__()
-        self.policy = Policy(Said(), 0, advisers)
-        self.price.ledger = self.policy.account
+        self.policy = TuningController(PolicySettings(), 0, learned_policies)
+        self.price.ledger = self.policy.reward
         self.forgotten_after_s = forgotten_after_s
         self.luck = random.Random(7)
         self.shares = list(accumulate(1 / (rank + 1) ** 0.9 for rank in range(OBJECTS)))
-        if believes is not None:
-            self.lifetimes.table = Believer(believes)
+        if fixed_probability is not None:
+            self.lifetimes.table = ConstantPredictor(fixed_probability)
         self.steer()
 
     def steer(self) -> None:
@@ -67,7 +67,7 @@ class SimulatedNode(Site):
         self.price.set_budgets(
             Budgets(knobs["extra_requests"] / 100, wasted_bytes=knobs["wasted_bytes"] / 100)
         )
-        self.price.cautions["refresh"] = knobs["refresh_threshold"]
+        self.price.multipliers["refresh"] = knobs["refresh_threshold"]
 
     def play(self, requests: int) -> float:
         """Simulate requests, and return the client and origin cost in client waits per request."""
@@ -76,19 +76,19 @@ class SimulatedNode(Site):
             self.now_s += 0.5
             for _ in range(REQUESTS_PER_S // 2):
                 rank = bisect(self.shares, self.luck.random() * self.shares[-1])
-                self.ask(b"%d %d" % ((self.now_s + rank) // self.forgotten_after_s, rank))
-            for due in self.lifetimes.take_due(self.now_s):
+                self.request(b"%d %d" % ((self.now_s + rank) // self.forgotten_after_s, rank))
+            for due in self.lifetimes.pop_due(self.now_s):
                 self.renew(due)
             if self.policy.observe(self.read(), self.now_s, self.now_s):
                 self.steer()
         misses, own = self.misses - before[0], self.own - before[1]
         return (misses + 0.25 * (misses + own)) / requests
 
-    def read(self) -> Figures:
+    def read(self) -> NodeStats:
         done = self.lifetimes.outcomes
-        return Figures(
+        return NodeStats(
             requests=self.hits + self.misses,
             hits=self.hits,
-            renewed=Fetches(self.own, done.used, done.wasted),
-            purse=min(self.price.fills),
+            refreshed=Fetches(self.own, done.used, done.wasted),
+            budget_fill=min(self.price.fills),
         )

@@ -13,12 +13,14 @@ from neuro.cli.ctl import policy
 from neuro.cli.ctl.policy import describe
 from neuro.cli.main import main
 from neuro.errors import AdminUnreachable
-from neuro.tuning.core.controller import Policy, Said
-from neuro.tuning.core.policy_api import Rule
+from neuro.tuning.core.controller import PolicySettings, TuningController
+from neuro.tuning.core.policy_api import BaselinePolicy
 
 
-def test_who_has_set_what_and_why_is_told() -> None:
-    policy = Policy(Said("hits", "high", {"eviction_goal": 40}), 0, [Rule()])
+def test_output_shows_who_set_each_knob_and_why() -> None:
+    policy = TuningController(
+        PolicySettings("hits", "high", {"eviction_goal": 40}), 0, [BaselinePolicy()]
+    )
     policy.knobs.change({"refresh_threshold": "off"}, [], 60)
     lines = list(describe(policy.describe()))
     assert lines[:2] == ["goal: hits", "origin cost: high (configured 0.5, current 0.5)"]
@@ -41,11 +43,11 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[bytes | None]:
     """Record admin request bodies: None for a read of the weights, or the uploaded file."""
     found: list[bytes | None] = []
 
-    def ask(*_: Any, body: bytes | None, **__: Any) -> dict[str, Any]:
+    def fake_request(*_: Any, body: bytes | None, **__: Any) -> dict[str, Any]:
         found.append(body)
         return {"name": "so far"}
 
-    monkeypatch.setattr(admin_client, "ask", ask)
+    monkeypatch.setattr(admin_client, "request_json", fake_request)
     return found
 
 
@@ -77,12 +79,12 @@ def test_a_node_gets_what_is_no_worse(
 def test_what_a_node_does_not_take_is_not_lost(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def ask(*_: Any, body: bytes | None, **__: Any) -> dict[str, Any]:
+    def fake_request(*_: Any, body: bytes | None, **__: Any) -> dict[str, Any]:
         if body is not None:
             raise AdminUnreachable("it has gone", url="")
         return {}
 
-    monkeypatch.setattr(admin_client, "ask", ask)
+    monkeypatch.setattr(admin_client, "request_json", fake_request)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     last = {"file": "taught", "report": {**REPORT, "is_kept": True}, "status": 0}
     assert train(monkeypatch, last)[0] == exit_codes.UNREACHABLE
@@ -128,7 +130,7 @@ def test_what_would_fail_after_the_training_fails_before(
     ("code", "said"),
     [("too_little", "pass more access logs"), ("weights_invalid", "that does not exist yet")],
 )
-def test_a_training_that_can_not_begin_names_the_way_out(
+def test_a_training_that_cannot_begin_names_the_fix(
     code: str,
     said: str,
     monkeypatch: pytest.MonkeyPatch,

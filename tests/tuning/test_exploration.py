@@ -16,26 +16,31 @@ import pytest
 
 from neuro.cli.ctl.policy import describe
 from neuro.config import load_config
-from neuro.prefetch.predictors.prefetch_budget import Copy
+from neuro.prefetch.predictors.prefetch_budget import PrefetchRecord
 from neuro.server.node import Node
-from neuro.stale.budget import StaleFigures
+from neuro.stale.budget import StaleStats
 from neuro.train.online.job import NICENESS
 from neuro.train.online.update import PPO, find_divergence, find_slopes, improve
 from neuro.tuning import online_learning as learnings
 from neuro.tuning.core import controller as policies
 from neuro.tuning.core import exploration as practices
-from neuro.tuning.core.controller import WINDOW_REQUESTS, Figures, Policy, Said
-from neuro.tuning.core.exploration import APART_WINDOWS, UPDATE_STEPS, Practice, Step
-from neuro.tuning.core.learned_policy import find_chances, path_of, read_adviser
+from neuro.tuning.core.controller import (
+    WINDOW_REQUESTS,
+    NodeStats,
+    PolicySettings,
+    TuningController,
+)
+from neuro.tuning.core.exploration import APART_WINDOWS, UPDATE_STEPS, Exploration, Step
+from neuro.tuning.core.learned_policy import find_chances, path_of, read_weights
 from neuro.tuning.core.policy_api import CHOICE_COUNTS, RULE
-from neuro.tuning.online_learning import COMMAND, Learning
+from neuro.tuning.online_learning import COMMAND, OnlineLearning
 from tests.nodes.node_process import request, running_origin
 from tests.waiting import DEADLINE_S, wait_for
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-SHIPPED = read_adviser(path_of("ppo").read_bytes())
+SHIPPED = read_weights(path_of("ppo").read_bytes())
 ROUND = APART_WINDOWS + 1
 
 
@@ -45,33 +50,35 @@ class World:
     Tripling the baseline's stale risk avoids `more` further waits for media, and costs 10 for HTML.
     """
 
-    def __init__(self, practice: Practice | None, more: int = 10) -> None:
+    def __init__(self, practice: Exploration | None, more: int = 10) -> None:
         assert practice is not None
         self.practice = practice
-        self.policy = Policy(Said(), 0)
-        self.policy.practice = practice
+        self.policy = TuningController(PolicySettings(), 0)
+        self.policy.exploration = practice
         self.more = more
         self._luck = Random(1)
-        self._figures = Figures(stale=StaleFigures(risk_max=0.04, fill=0.5))
+        self._stats = NodeStats(stale=StaleStats(risk_max=0.04, fill=0.5))
 
     def pass_window(self) -> float:
         """Simulate one window and return its reward."""
-        knobs, before = self.policy.knobs, self._figures.stale
-        spared = round(self._luck.gauss(50, 5)) + self.more * (knobs["media_stale_risk"] > 1)
+        knobs, before = self.policy.knobs, self._stats.stale
+        served_count = round(self._luck.gauss(50, 5)) + self.more * (knobs["media_stale_risk"] > 1)
         lost = 10 * (knobs["page_stale_risk"] > 1)
-        stale = replace(before, spared=before.spared + spared, lost=before.lost + lost)
-        requests = self._figures.requests + WINDOW_REQUESTS
-        self._figures = Figures(requests, requests * 3 // 4, stale=stale)
-        assert self.policy.observe(self._figures, requests, requests)
-        return spared - lost
+        stale = replace(
+            before, served_stale=before.served_stale + served_count, lost=before.lost + lost
+        )
+        requests = self._stats.requests + WINDOW_REQUESTS
+        self._stats = NodeStats(requests, requests * 3 // 4, stale=stale)
+        assert self.policy.observe(self._stats, requests, requests)
+        return served_count - lost
 
     def learn(self, windows: int) -> list[float]:
-        earned = []
+        reward = []
         for _ in range(windows):
-            earned.append(self.pass_window())
+            reward.append(self.pass_window())
             if steps := self.practice.take_steps():
-                self.practice.take_update(improve(self.practice.adviser, steps))
-        return earned
+                self.practice.take_update(improve(self.practice.learned, steps))
+        return reward
 
     def gather_steps(self) -> None:
         while len(self.practice.steps) < UPDATE_STEPS:
@@ -79,10 +86,10 @@ class World:
 
 
 def make_world(more: int = 10) -> World:
-    return World(Practice(SHIPPED, Random(2).random), more)
+    return World(Exploration(SHIPPED, Random(2).random), more)
 
 
-def test_it_finds_the_better_action_and_is_believed_only_after_its_turns() -> None:
+def test_better_action_is_learned_and_used_only_after_its_test() -> None:
     world = make_world()
     trial, states = world.practice.trial, []
     while trial.state != "active":
@@ -90,52 +97,56 @@ def test_it_finds_the_better_action_and_is_believed_only_after_its_turns() -> No
         world.learn(1)
         states.append(trial.state)
     assert states.count("trial") > 500
-    assert trial.advice.darings[2] == 3
-    assert trial.advice.darings[0] <= 1
+    assert trial.advice.stale_risks[2] == 3
+    assert trial.advice.stale_risks[0] <= 1
     assert fmean(world.learn(300)) > 56, "the baseline gets 50 of at most 60"
 
 
 def test_where_nothing_is_better_the_rule_stays() -> None:
     world = make_world(more=-10)
-    earned = world.learn(6 * ROUND * UPDATE_STEPS)
+    reward = world.learn(6 * ROUND * UPDATE_STEPS)
     assert world.practice.updates >= 4
     assert world.practice.trial.state != "active"
-    assert fmean(earned) > 49.5
+    assert fmean(reward) > 49.5
 
 
-def test_a_step_is_paid_what_its_window_has_earned_when_that_is_known() -> None:
+def test_step_gets_its_windows_reward_once_known() -> None:
     world = make_world()
     usual = [world.pass_window() for _ in range(APART_WINDOWS)]
-    action, seen, account = world.practice.action, world.policy.seen, world.policy.account
+    action, seen, account = (
+        world.practice.action,
+        world.policy.last_observation,
+        world.policy.reward,
+    )
     assert action is not None and seen is not None
     assert world.policy.describe()["active"] == "exploration"
-    account.note_bought(copy := Copy(0.5, 1, 100, 0))
-    earned = world.pass_window()
+    account.record_admitted(copy := PrefetchRecord(0.5, 1, 100, 0))
+    reward = world.pass_window()
     world.pass_window()
     assert not world.practice.steps
-    account.note_ended(copy, was_fetched=True)  # A wasted prefetch.
+    account.record_ended(copy, was_fetched=True)  # A wasted prefetch.
     world.pass_window()
     (step,) = world.practice.steps
     assert (step.inputs, tuple(step.choices)) == (seen.to_vector(), action.to_choices())
-    assert step.reward == pytest.approx((earned - 0.25 - fmean(usual[-4:])) / WINDOW_REQUESTS)
+    assert step.reward == pytest.approx((reward - 0.25 - fmean(usual[-4:])) / WINDOW_REQUESTS)
 
 
-def test_practice_takes_a_twelfth_and_yields_to_the_operator_and_the_guard() -> None:
+def test_exploration_takes_a_twelfth_and_yields_to_operator_and_guardrail() -> None:
     world = make_world()
     knobs, tried = world.policy.knobs, []
     knobs.change({"page_stale_risk": 0}, [], 0)
-    knobs.take_decisions()
+    knobs.pop_decisions()
     for _ in range(20 * ROUND):
         world.pass_window()
         assert knobs["page_stale_risk"] == 0
         action = world.practice.action
-        assert knobs["code_stale_risk"] == (action or RULE).darings[1]
+        assert knobs["code_stale_risk"] == (action or RULE).stale_risks[1]
         tried += [action] if action else []
     assert len(tried) == 20
     assert len(set(tried)) > 10
-    assert not knobs.take_decisions()
-    world.policy.guard.pause = 3 * ROUND
-    while world.policy.guard.pause > 1:
+    assert not knobs.pop_decisions()
+    world.policy.guardrail.pause = 3 * ROUND
+    while world.policy.guardrail.pause > 1:
         world.pass_window()
         assert (world.practice.action, knobs["refresh_threshold"]) == (None, math.inf)
 
@@ -163,7 +174,7 @@ def test_the_gradient_is_that_of_the_papers_objective(advantage: float, ratio: f
     assert find_slopes(scores, step, advantage) == pytest.approx(slopes, abs=1e-6)
 
 
-def test_one_update_goes_only_so_far_whatever_was_earned() -> None:
+def test_update_is_bounded_for_any_reward() -> None:
     world = make_world(more=10**6)
     world.gather_steps()
     steps = world.practice.take_steps()
@@ -175,19 +186,19 @@ def test_one_update_goes_only_so_far_whatever_was_earned() -> None:
 # -- With a real child process.
 
 
-def open_learning(directory: Path) -> tuple[Learning, World]:
-    learning = Learning(directory)
+def open_learning(directory: Path) -> tuple[OnlineLearning, World]:
+    learning = OnlineLearning(directory)
     learning.switch(is_on=True)
     return learning, World(learning.practice)
 
 
-async def update(learning: Learning, world: World) -> dict[str, Any]:
+async def update(learning: OnlineLearning, world: World) -> dict[str, Any]:
     def count() -> int:
         return int(learning.describe()["updates"] + learning.describe()["failures"])
 
     before = count()
     world.gather_steps()
-    learning.look()
+    learning.poll()
     await wait_for(lambda: count() > before)
     return learning.describe()
 
@@ -212,7 +223,7 @@ async def test_a_child_that_fails_is_told_and_the_next_one_learns(
         assert (state["updates"], state["is_failing"]) == (0, True)
         assert reason in vars(caplog.records[-1])["reason"]
         assert "has failed" in "".join(describe(world.policy.describe() | {"learning": state}))
-    assert world.practice.adviser.layers == SHIPPED.layers
+    assert world.practice.learned.layers == SHIPPED.layers
 
     told = f"import atexit, os; atexit.register(lambda: os.mkdir('{tmp_path}/%d' % os.nice(0)))"
     module, *args = COMMAND[COMMAND.index("-m") + 1 :]
@@ -222,9 +233,9 @@ async def test_a_child_that_fails_is_told_and_the_next_one_learns(
     state = await update(learning, world)
     assert (state["updates"], state["failures"], state["is_failing"]) == (1, 4, False)
     assert (tmp_path / str(min(19, os.nice(0) + NICENESS))).exists()
-    assert world.practice.adviser.layers != SHIPPED.layers
+    assert world.practice.learned.layers != SHIPPED.layers
     again = open_learning(tmp_path)[1].practice
-    assert (again.adviser, again.updates) == (world.practice.adviser, 1)
+    assert (again.learned, again.updates) == (world.practice.learned, 1)
     assert again.trial.state == "waiting"
 
 
@@ -233,7 +244,7 @@ async def test_a_node_that_stops_leaves_no_child(tmp_path: Path) -> None:
     told = tmp_path / "pid"
     learning.command = ["sh", "-c", f"echo $$ >{told}.new; mv {told}.new {told}; exec sleep 999"]
     world.gather_steps()
-    learning.look()
+    learning.poll()
     await wait_for(told.exists)
     await learning.stop()
     with pytest.raises(ProcessLookupError):
@@ -241,7 +252,7 @@ async def test_a_node_that_stops_leaves_no_child(tmp_path: Path) -> None:
 
 
 @pytest.mark.integration
-async def test_a_node_with_a_budget_learns_on_and_no_other(
+async def test_only_a_node_with_a_budget_learns_online(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(policies, "WINDOW_REQUESTS", 1)
@@ -265,7 +276,7 @@ async def test_a_node_with_a_budget_learns_on_and_no_other(
                     async with asyncio.timeout(DEADLINE_S):
                         while policy.describe()["learning"]["steps"] != steps:
                             await asyncio.to_thread(request, edge, "GET", "/fresh")
-                            policy.look()
+                            policy.tick()
                 await wait_for(lambda: policy.describe()["learning"]["updates"] == updates)
                 metrics = (await asyncio.to_thread(request, admin, "GET", "/metrics"))[2]
                 assert (

@@ -22,6 +22,6 @@ def test_a_former_name_sets_and_resets_the_knob(former: str, current: str) -> No
     knobs = Knobs(0)
     knobs.change({former: 3}, [], 1)
     assert knobs[current] == 3
-    assert [decision.knob for decision in knobs.take_decisions()] == [current]
+    assert [decision.knob for decision in knobs.pop_decisions()] == [current]
     knobs.change({}, [former], 2)
     assert knobs.is_free(current)

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.cli.admin_client import ask
-from neuro.errors import AdminRefused
+from neuro.cli.admin_client import request_json
+from neuro.errors import AdminRejected
 from neuro.tuning.core.controller import WINDOW_REQUESTS
-from neuro.tuning.core.learned_policy import Layer, write_adviser
+from neuro.tuning.core.learned_policy import Layer, write_weights
 from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT
 from tests.nodes.node_process import ServedNode, clean_environment, running_origin, served
 from tests.nodes.node_process import wait_until as wait
@@ -31,7 +31,7 @@ def make_saboteur() -> str:
     biases = [0.0] * OUTPUTS
     biases[0] = biases[CHOICE_COUNTS[0]] = 1.0
     layer = Layer([[0.0] * INPUT_COUNT for _ in range(OUTPUTS)], biases)
-    return write_adviser("any", [0.0] * INPUT_COUNT, [1.0] * INPUT_COUNT, [layer], {})
+    return write_weights("any", [0.0] * INPUT_COUNT, [1.0] * INPUT_COUNT, [layer], {})
 
 
 @pytest.fixture(scope="module")
@@ -52,9 +52,11 @@ def ctl(node: ServedNode, *words: str) -> str:
     return result.stdout
 
 
-def ask_adviser(node: ServedNode, body: bytes | None = None) -> dict[str, Any]:
+def request_weights(node: ServedNode, body: bytes | None = None) -> dict[str, Any]:
     """Get the node's policy weights, or upload `body` as new ones."""
-    return ask(node.admin, "/api/v1/policy/weights", timeout_ms=10_000, body=body, token=None)
+    return request_json(
+        node.admin, "/api/v1/policy/weights", timeout_ms=10_000, body=body, token=None
+    )
 
 
 def visit(node: ServedNode) -> None:
@@ -76,14 +78,14 @@ def find_own(node: ServedNode) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-def test_an_adviser_is_asked_and_waits_for_its_turn(node: ServedNode) -> None:
+def test_learned_policy_is_evaluated_before_it_is_used(node: ServedNode) -> None:
     def has_reckoned() -> bool:
         visit(node)
         return bool(find_own(node)["differs"])
 
     wait(has_reckoned, "a window in which the learned policy differs")
-    adviser = find_own(node)
-    assert (adviser["state"], adviser["differs"]) == ("waiting", 1)
+    learned = find_own(node)
+    assert (learned["state"], learned["differs"]) == ("waiting", 1)
     text = ctl(node, "policy", "status")
     assert "\nactive policy: baseline\n" in text
     assert "\n  refresh_threshold: 1 x, set by baseline: " in text
@@ -106,27 +108,27 @@ def test_a_file_that_a_trainer_has_left_half_written_changes_nothing(node: Serve
     assert find_own(node)["state"] == "waiting"
 
 
-def test_whoever_configures_an_adviser_keeps_it(node: ServedNode) -> None:
-    with pytest.raises(AdminRefused, match="weights are set by `policy.weights_file`"):
-        ask_adviser(node)
+def test_configured_weights_are_not_replaced(node: ServedNode) -> None:
+    with pytest.raises(AdminRejected, match="weights are set by `policy.weights_file`"):
+        request_weights(node)
 
 
 @pytest.mark.slow
-def test_a_trained_adviser_is_kept_also_after_a_restart(tmp_path: Path) -> None:
+def test_trained_weights_survive_a_restart(tmp_path: Path) -> None:
     trained = json.loads(make_saboteur())
     with running_origin() as origin:
         with served(tmp_path, "--origin", origin.url) as node:
-            assert ask_adviser(node)["name"] == "ppo"
+            assert request_weights(node)["name"] == "ppo"
             with ThreadPoolExecutor(8) as at_once:
-                list(at_once.map(ask_adviser, [node] * 40, [make_saboteur().encode()] * 40))
+                list(at_once.map(request_weights, [node] * 40, [make_saboteur().encode()] * 40))
             assert look(node)["learned_policies"][0]["name"] == "trained"
         with served(tmp_path, "--origin", origin.url) as node:
             assert look(node)["learned_policies"][0]["name"] == "trained"
-            assert ask_adviser(node) == trained
+            assert request_weights(node) == trained
 
 
 @pytest.mark.slow
-def test_a_reload_sets_a_budget_of_outdated_answers_and_names_what_is_none(tmp_path: Path) -> None:
+def test_reload_sets_the_staleness_budget_and_rejects_invalid_values(tmp_path: Path) -> None:
     file = tmp_path / "neurocache.toml"
     file.write_text("")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:

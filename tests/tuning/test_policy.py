@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from neuro.prefetch.predictors.prefetch_budget import Copy, Price
-from neuro.tuning.core.controller import DOUBT_WINDOWS, Figures, Policy, Said
-from neuro.tuning.core.guardrail import FORGIVEN_AFTER, PAUSE_WINDOWS, Guard
+from neuro.prefetch.predictors.prefetch_budget import PrefetchBudget, PrefetchRecord
+from neuro.tuning.core.controller import BUSY_WINDOWS, NodeStats, PolicySettings, TuningController
+from neuro.tuning.core.guardrail import PAUSE_WINDOWS, RESET_AFTER_WINDOWS, Guardrail
 from neuro.tuning.core.knobs import KNOBS, OFF, KnobInvalid, Knobs
-from neuro.tuning.core.origin_slowdown import find_median
-from neuro.tuning.core.reward import CREDIT_START, KNOWN_AFTER_S, LiveAccount
+from neuro.tuning.core.origin_slowdown import compute_median
+from neuro.tuning.core.reward import CREDIT_START, KNOWN_AFTER_S, RewardLedger
 
 BUCKETS = 32
 PRICE = 0.25
@@ -21,23 +21,23 @@ PRICE = 0.25
 class Node:
     """A node's counters, a window at a time."""
 
-    def __init__(self, said: Said | None = None) -> None:
-        self.policy = Policy(said or Said(), 0)
+    def __init__(self, said: PolicySettings | None = None) -> None:
+        self.policy = TuningController(said or PolicySettings(), 0)
         self.now_s = 0.0
         self.requests = self.sent_bytes = 0
-        self.answers = [0] * BUCKETS
+        self.responses = [0] * BUCKETS
 
     def pass_window(self, latency_ms: float = 50, size_bytes: int = 10_000) -> bool:
         self.now_s += 10
         self.requests += 500
         self.sent_bytes += 500 * size_bytes
-        self.answers[int(1_000 * latency_ms).bit_length()] += 100
-        figures = Figures(
+        self.responses[int(1_000 * latency_ms).bit_length()] += 100
+        stats = NodeStats(
             requests=self.requests,
             sent_bytes=self.sent_bytes,
-            first_bytes={"http://origin": tuple(self.answers)},
+            first_bytes={"http://origin": tuple(self.responses)},
         )
-        return self.policy.observe(figures, self.now_s, self.now_s)
+        return self.policy.observe(stats, self.now_s, self.now_s)
 
 
 @pytest.mark.parametrize(
@@ -49,15 +49,13 @@ class Node:
         ("bytes", "2", (0, 2, 1, 2)),
     ],
 )
-def test_the_operators_words_set_the_knobs(
-    goal: str, origin_work: str, values: tuple[float, ...]
-) -> None:
-    knobs = Policy(Said(goal, origin_work), 0).knobs
+def test_presets_set_the_knobs(goal: str, origin_work: str, values: tuple[float, ...]) -> None:
+    knobs = TuningController(PolicySettings(goal, origin_work), 0).knobs
     names = ("eviction_goal", "origin_cost", "extra_requests", "wasted_bytes")
     assert tuple(knobs[name] for name in names) == values
 
 
-def test_large_answers_make_bytes_matter_to_whoever_waits() -> None:
+def test_large_responses_shift_the_eviction_goal_to_bytes() -> None:
     node = Node()
     goals = []
     for size_bytes in (10_000, 150_000, 500_000, 150_000, 20_000):
@@ -92,19 +90,19 @@ def test_an_origin_that_stays_slow_has_become_a_slower_one() -> None:
 
 
 def test_an_origin_that_was_slow_is_not_spare_for_a_while() -> None:
-    node = Node(Said(origin_work="low"))
+    node = Node(PolicySettings(origin_cost="low"))
     knobs = node.policy.knobs
     node.pass_window(latency_ms=200)
     assert (knobs["origin_cost"], knobs["extra_requests"]) == (0.1, 25)
     node.pass_window(latency_ms=400)
     assert "recently been high" in node.policy.describe()["decisions"][0]["reason"]
-    for _ in range(DOUBT_WINDOWS):
+    for _ in range(BUSY_WINDOWS):
         assert (knobs["origin_cost"], knobs["extra_requests"]) == (0.25, 10)
         node.pass_window(latency_ms=200)
     assert (knobs["origin_cost"], knobs["extra_requests"]) == (0.1, 25)
 
 
-def test_a_site_may_be_asked_for_nothing_for_months() -> None:
+def test_site_may_be_idle_for_months() -> None:
     node = Node()
     node.pass_window()
     node.now_s += 90 * 86_400
@@ -117,31 +115,31 @@ def test_a_reload_changes_what_the_operator_says_and_nothing_else() -> None:
     node.pass_window()
     node.pass_window(latency_ms=1_000, size_bytes=500_000)
     learned = {name: node.policy.knobs[name] for name in ("eviction_goal", "origin_cost")}
-    node.policy.configure(Said(knobs={"eviction_goal": 30}), node.now_s)
+    node.policy.configure(PolicySettings(knobs={"eviction_goal": 30}), node.now_s)
     assert node.policy.knobs["eviction_goal"] == 30
     assert node.policy.knobs["origin_cost"] == learned["origin_cost"]
-    node.policy.configure(Said(), node.now_s)
+    node.policy.configure(PolicySettings(), node.now_s)
     assert {name: node.policy.knobs[name] for name in learned} == learned
 
 
 def test_a_window_has_enough_requests_and_lasts_long_enough() -> None:
-    policy = Policy(Said(), 0)
-    assert not policy.observe(Figures(requests=10_000), 4, 0)
-    assert policy.observe(Figures(requests=10_000), 5, 0)
-    assert not policy.observe(Figures(requests=10_249), 600, 0)
-    assert policy.observe(Figures(requests=10_250), 600, 0)
+    policy = TuningController(PolicySettings(), 0)
+    assert not policy.observe(NodeStats(requests=10_000), 4, 0)
+    assert policy.observe(NodeStats(requests=10_000), 5, 0)
+    assert not policy.observe(NodeStats(requests=10_249), 600, 0)
+    assert policy.observe(NodeStats(requests=10_250), 600, 0)
 
 
 def test_a_median_lies_within_its_bucket() -> None:
-    answers = [0] * BUCKETS
-    assert find_median(answers) == 0
-    answers[10] = 4  # from 512 to 1,023
-    assert find_median(answers) == pytest.approx(512 * 2**0.5)
-    answers[20] = 3
-    assert 512 < find_median(answers) < 1_024
+    responses = [0] * BUCKETS
+    assert compute_median(responses) == 0
+    responses[10] = 4  # from 512 to 1,023
+    assert compute_median(responses) == pytest.approx(512 * 2**0.5)
+    responses[20] = 3
+    assert 512 < compute_median(responses) < 1_024
 
 
-def test_an_origin_next_door_may_take_ten_milliseconds_now_and_then() -> None:
+def test_occasional_10_ms_from_a_nearby_origin_is_not_slow() -> None:
     node = Node()
     for latency_ms in (1, 30, 1, 30):
         node.pass_window(latency_ms=latency_ms)
@@ -155,7 +153,7 @@ def row(knobs: Knobs, name: str) -> dict[str, object]:
     return next(knob for knob in knobs.describe()["knobs"] if knob["name"] == name)
 
 
-def test_the_operators_word_wins_and_what_was_learned_meanwhile_is_not_lost() -> None:
+def test_operator_override_wins_and_keeps_the_learned_value() -> None:
     knobs = Knobs(0)
     knobs.decide("refresh_threshold", 1.6, "learned", "it pays", 10)
     knobs.configure({"refresh_threshold": 4}, 20)
@@ -185,13 +183,13 @@ def test_the_operators_word_wins_and_what_was_learned_meanwhile_is_not_lost() ->
     assert row(knobs, "refresh_threshold")["set_by"] == "guardrail"
 
 
-def test_each_change_of_a_value_is_told_once_with_its_reason() -> None:
+def test_each_change_of_a_value_is_reported_once_with_its_reason() -> None:
     knobs = Knobs(0)
     knobs.decide("eviction_goal", 75, "baseline", "large objects", 1)
     knobs.decide("eviction_goal", 75, "baseline", "still large", 2)
-    (told,) = knobs.take_decisions()
-    assert (told.before, told.after, told.by, told.why) == (100, 75, "baseline", "large objects")
-    assert not knobs.take_decisions()
+    (told,) = knobs.pop_decisions()
+    assert (told.before, told.after, told.by, told.reason) == (100, 75, "baseline", "large objects")
+    assert not knobs.pop_decisions()
     (kept,) = knobs.describe()["decisions"]
     assert kept == {
         "at": "1970-01-01T00:00:01Z",
@@ -231,7 +229,7 @@ def test_what_a_knob_does_not_take_changes_nothing(values: dict[str, object], to
 
 
 @pytest.mark.parametrize("name", ["speed", None, [], {}])
-def test_a_name_from_outside_that_is_none_is_refused(name: Any) -> None:
+def test_a_name_from_outside_that_is_none_is_rejected(name: Any) -> None:
     with pytest.raises(KnobInvalid):
         Knobs(0).change({}, [name], 1)
 
@@ -239,57 +237,57 @@ def test_a_name_from_outside_that_is_none_is_refused(name: Any) -> None:
 # -- Reward of background requests, credit assignment and the loss limit.
 
 
-def buy(account: LiveAccount) -> Copy:
-    copy = Copy(0.5, 1, 100, 0)
-    account.note_bought(copy)
+def admit_prefetch(account: RewardLedger) -> PrefetchRecord:
+    copy = PrefetchRecord(0.5, 1, 100, 0)
+    account.record_admitted(copy)
     return copy
 
 
-def test_whoever_decided_is_credited_when_the_end_is_known() -> None:
-    account = LiveAccount(PRICE)
-    saving, useless = buy(account), buy(account)
-    page = account.end_window(100, 60, PRICE, 10).page
+def test_reward_goes_to_the_deciding_window_once_known() -> None:
+    account = RewardLedger(PRICE)
+    saving, useless = admit_prefetch(account), admit_prefetch(account)
+    page = account.end_window(100, 60, PRICE, 10).window
     saving.saved = 1
-    account.note_ended(saving, was_fetched=True)
+    account.record_ended(saving, was_fetched=True)
     assert not page.is_known(10)
-    account.note_ended(useless, was_fetched=True)
+    account.record_ended(useless, was_fetched=True)
     assert page.is_known(10)
-    assert page.earned == 1 - PRICE
+    assert page.reward == 1 - PRICE
     window = account.end_window(100, 60, PRICE, 20)
-    assert (window.earned, window.page.earned) == (1 - PRICE, 0)
-    assert window.borne == 41 * (1 + PRICE), "the saved one would have been a miss"
+    assert (window.reward, window.window.reward) == (1 - PRICE, 0)
+    assert window.baseline_cost == 41 * (1 + PRICE), "the saved one would have been a miss"
     assert account.describe(50)["total_ms"] == 38  # 0.75 waits of 50 ms
 
 
 def test_a_page_is_closed_after_an_hour_whatever_its_copies_do() -> None:
-    account = LiveAccount(PRICE)
-    buy(account)
-    page = account.end_window(100, 60, PRICE, 10).page
+    account = RewardLedger(PRICE)
+    admit_prefetch(account)
+    page = account.end_window(100, 60, PRICE, 10).window
     assert not page.is_known(KNOWN_AFTER_S)
     assert page.is_known(KNOWN_AFTER_S + 10)
 
 
 def test_what_was_never_fetched_cost_nothing() -> None:
-    account = LiveAccount(PRICE)
-    account.note_ended(buy(account), was_fetched=False)
-    assert (account.earned, account.unused) == (0, 0)
+    account = RewardLedger(PRICE)
+    account.record_ended(admit_prefetch(account), was_fetched=False)
+    assert (account.reward, account.unused) == (0, 0)
 
 
-def test_a_price_without_credit_buys_nothing_until_something_was_earned() -> None:
-    price = Price()
-    price.ledger = account = LiveAccount(PRICE)
-    price.note_requests(100_000, 10**7, 100_000)
-    copies = [copy for _ in range(500) if (copy := price.buy(0.99, 0, 0))]
+def test_nothing_is_admitted_without_credit_until_a_reward() -> None:
+    price = PrefetchBudget()
+    price.ledger = account = RewardLedger(PRICE)
+    price.record_requests(100_000, 10**7, 100_000)
+    copies = [copy for _ in range(500) if (copy := price.try_admit(0.99, 0, 0))]
     assert len(copies) == CREDIT_START / PRICE
     copies[0].saved = 1
     price.settle(copies[0])
-    assert [price.buy(0.99, 0, 0) is not None for _ in range(7)] == [True] * 5 + [False] * 2
+    assert [price.try_admit(0.99, 0, 0) is not None for _ in range(7)] == [True] * 5 + [False] * 2
     assert account.unused == 0
 
 
 def test_what_loses_is_ended_and_pauses_double_while_it_goes_on() -> None:
-    guard = Guard()
-    assert not any(guard.observe(1, 100) for _ in range(FORGIVEN_AFTER))
+    guard = Guardrail()
+    assert not any(guard.observe(1, 100) for _ in range(RESET_AFTER_WINDOWS))
     pauses = []
     for _ in range(3):
         while not guard.observe(-5, 100):
@@ -299,7 +297,7 @@ def test_what_loses_is_ended_and_pauses_double_while_it_goes_on() -> None:
     assert guard.describe()["trips"] == 3
 
 
-@pytest.mark.parametrize("earned", [0.0, -0.9])
-def test_a_loss_that_nobody_feels_is_borne(earned: float) -> None:
-    guard = Guard()
-    assert not any(guard.observe(earned, 100) for _ in range(50))
+@pytest.mark.parametrize("reward", [0.0, -0.9])
+def test_negligible_loss_is_tolerated(reward: float) -> None:
+    guard = Guardrail()
+    assert not any(guard.observe(reward, 100) for _ in range(50))

@@ -34,13 +34,13 @@ class ScriptedOrigin:
         assert self._server is not None
         self._server.close()
 
-    def says(self, *answers: bytes, close: bool = False) -> None:
+    def says(self, *responses: bytes, close: bool = False) -> None:
         """Script a connection that responds to its n-th request with the n-th byte string."""
 
         async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            for answer in answers:
+            for response in responses:
                 await self.read_head(reader)
-                writer.write(answer)
+                writer.write(response)
                 await writer.drain()
             if not close:
                 await reader.read()

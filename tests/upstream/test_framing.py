@@ -18,7 +18,7 @@ from tests.upstream.upstream_fixtures import OK, fetch, get, make_pool, pieces
 
 OVERLONG = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabcdef"
 UNKNOWN = b"HTTP/1.1 200 OK\r\nA: 1\r\nTransfer-Encoding: odd\r\nB: 2\r\n\r\nabc"
-ANSWERS = (
+RESPONSES = (
     OK,
     b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2;a=b\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n",
     b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 1\r\n\r\nx",
@@ -29,7 +29,7 @@ ANSWERS = (
 either = pytest.mark.parametrize("is_lenient", [False, True])
 
 
-async def test_head_answer_has_no_body_whatever_it_announces(origin: Any) -> None:
+async def test_head_response_has_no_body_whatever_it_announces(origin: Any) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\n", OK)
     pool = make_pool(origin)
     response = await pool.fetch(UpstreamRequest(b"HEAD", b"/", [(b"Host", b"o")]))
@@ -65,11 +65,11 @@ def test_a_written_request_has_exactly_its_own_lines(
         UpstreamRequest(method, target, [(b"Host", b"o"), line]).write_head()
 
 
-def read_by_h11(answer: bytes) -> tuple[int, bytes] | None:
+def read_by_h11(response: bytes) -> tuple[int, bytes] | None:
     connection = h11.Connection(h11.CLIENT)
     connection.send(h11.Request(method=b"GET", target=b"/", headers=[(b"Host", b"o")]))
     connection.send(h11.EndOfMessage())
-    connection.receive_data(answer)
+    connection.receive_data(response)
     connection.receive_data(b"")
     status, body = 0, b""
     try:
@@ -81,21 +81,21 @@ def read_by_h11(answer: bytes) -> tuple[int, bytes] | None:
     return status, body
 
 
-async def test_mutated_answers_are_refused_or_read_as_h11_reads_them(origin: Any) -> None:
+async def test_mutated_responses_are_rejected_or_read_as_h11_reads_them(origin: Any) -> None:
     dice, pool, agreed = random.Random(9110), make_pool(origin, idle_connections_max=0), 0
     alphabet = b"\r\n :;0123456789abcdefHTTP/.\x00\xff"
     for _ in range(600):
-        answer = bytearray(dice.choice(ANSWERS))
-        at, byte = dice.randrange(len(answer)), bytes([dice.choice(alphabet)])
-        answer[at : at + dice.randrange(2)] = byte * dice.randrange(2)
+        response = bytearray(dice.choice(RESPONSES))
+        at, byte = dice.randrange(len(response)), bytes([dice.choice(alphabet)])
+        response[at : at + dice.randrange(2)] = byte * dice.randrange(2)
         origin.scripts.clear()
-        origin.says(bytes(answer), close=True)
+        origin.says(bytes(response), close=True)
         try:
             status, body, _ = await fetch(pool)
         except UpstreamError:
             continue
-        if (expected := read_by_h11(bytes(answer))) is not None:  # it knows no other coding
-            assert (status, body) == expected, answer
+        if (expected := read_by_h11(bytes(response))) is not None:  # it knows no other coding
+            assert (status, body) == expected, response
             agreed += 1
     assert agreed > 200
 
@@ -122,7 +122,7 @@ async def test_9112_6_3_an_unknown_coding_is_read_to_the_end_of_the_connection(
 
 
 @pytest.mark.parametrize("name", [b"gzip", b"x-gzip", b"deflate", b"odd, GZIP", b"chunked, odd"])
-async def test_a_coding_that_would_have_to_be_undone_is_refused(origin: Any, name: bytes) -> None:
+async def test_a_coding_that_would_have_to_be_undone_is_rejected(origin: Any, name: bytes) -> None:
     origin.says(UNKNOWN.replace(b"odd", name), close=True)
     with pytest.raises(UpstreamProtocolError):
         await fetch(make_pool(origin, tolerates_loose_framing=False))
@@ -140,7 +140,7 @@ async def test_a_coding_that_would_have_to_be_undone_is_refused(origin: Any, nam
         b"A\x00: 1",
     ],
 )
-async def test_other_faults_are_refused_all_the_same(
+async def test_other_faults_are_rejected_all_the_same(
     origin: Any, lines: bytes, is_lenient: bool
 ) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\n" + lines + b"\r\n\r\nabc", close=True)

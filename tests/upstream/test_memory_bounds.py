@@ -28,13 +28,13 @@ EVENTS = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\nevent\n\n"
 def one_body(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("neuro.upstream.pool.BODIES_MAX", 1)
     monkeypatch.setattr("neuro.upstream.pool.BODY_WAITERS_MAX", 1)
-    monkeypatch.setattr("neuro.upstream.pool.RELIEF_INTERVAL_S", 0.01)
+    monkeypatch.setattr("neuro.upstream.pool.PREEMPT_INTERVAL_S", 0.01)
     monkeypatch.setattr("neuro.upstream.slow_client.DAWDLE_S", 0.0)
 
 
 async def test_long_bodies_take_turns_and_short_ones_pass_them(origin: Any) -> None:
-    for answer in (LONG, LONG, LONG, OK):
-        origin.says(answer)
+    for response in (LONG, LONG, LONG, OK):
+        origin.says(response)
     pool = make_pool(origin)
     first = await pool.fetch(get())
     others = [asyncio.create_task(pool.fetch(get())) for _ in range(2)]

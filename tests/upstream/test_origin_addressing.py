@@ -92,7 +92,7 @@ def test_a_unix_socket_is_an_origin(tmp_path: Path) -> None:
     ("url", "said"),
     [("unix:app.sock", "`unix:/PATH`"), ("unix:/" + "x" * 107, "shorter socket path")],
 )
-def test_a_socket_that_cannot_be_is_refused(tmp_path: Path, url: str, said: str) -> None:
+def test_a_socket_that_cannot_be_is_rejected(tmp_path: Path, url: str, said: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load_config({"--origin": url}, {}, directory=tmp_path)
     assert said in caught.value.faults[0]

@@ -23,14 +23,14 @@ from neuro.errors import (
     UpstreamOpen,
     UpstreamTimeout,
 )
-from neuro.upstream.origin_set import Origins
+from neuro.upstream.origin_set import OriginSet
 from neuro.upstream.request import UpstreamRequest
 from tests.manual_clock import ManualClock
 from tests.upstream.conftest import ScriptedOrigin
 from tests.upstream.upstream_fixtures import CALM, OK, get, open_pool
 
 pytestmark = pytest.mark.usefixtures("engine")
-NOBODY = "http://127.0.0.1:1"
+UNREACHABLE = "http://127.0.0.1:1"
 
 
 def say(text: bytes, status: bytes = b"200 OK") -> bytes:
@@ -45,15 +45,15 @@ async def second() -> Any:
     await server.stop()
 
 
-def make(*urls: str, clock: ManualClock | None = None, **options: Any) -> Origins:
+def make(*urls: str, clock: ManualClock | None = None, **options: Any) -> OriginSet:
     members = options.pop("members", None) or tuple(
         OriginMember(OriginSettings(url, timeouts=CALM)) for url in urls
     )
     pools = [open_pool(member.origin) for member in members]
-    return Origins(OriginsSettings(members, **options), pools, clock=clock or ManualClock())
+    return OriginSet(OriginsSettings(members, **options), pools, clock=clock or ManualClock())
 
 
-async def ask(origins: Origins, request: UpstreamRequest | None = None) -> tuple[int, bytes]:
+async def send(origins: OriginSet, request: UpstreamRequest | None = None) -> tuple[int, bytes]:
     response = await origins.fetch(request or get())
     body = b""
     while data := await response.read():
@@ -61,10 +61,10 @@ async def ask(origins: Origins, request: UpstreamRequest | None = None) -> tuple
     return response.head.status, body
 
 
-async def test_refused_connection_is_retried_then_told() -> None:
-    origins = make(NOBODY)
+async def test_refused_connection_is_retried_then_reported() -> None:
+    origins = make(UNREACHABLE)
     with pytest.raises(UpstreamConnectError):
-        await ask(origins)
+        await send(origins)
     assert origins.members[0].pool.read_stats()["retries"] == 2
 
 
@@ -74,16 +74,16 @@ async def test_retries_are_bounded(origin: Any) -> None:
 
     origin.scripts.append(script)
     with pytest.raises(UpstreamClosed):
-        await ask(make(origin.url, retry=RetryConfig(attempts_max=2)))
+        await send(make(origin.url, retry=RetryConfig(attempts_max=2)))
     assert origin.connection_count == 3
 
 
 async def test_a_dead_origin_is_hidden_and_then_left_out(origin: Any) -> None:
     origin.says(*[OK] * 10)
-    origins = make(NOBODY, origin.url, breaker=BreakerConfig(failures=2, open_ms=1_000))
+    origins = make(UNREACHABLE, origin.url, breaker=BreakerConfig(failures=2, open_ms=1_000))
     dead, alive = (member.pool.stats for member in origins.members)
     for _ in range(8):
-        assert await ask(origins) == (200, b"hello")
+        assert await send(origins) == (200, b"hello")
     assert dead.errors == {"upstream_unreachable": 2}
     assert (dead.breaker_opens, alive.failovers) == (1, 2)
     assert [state for _, state, _ in origins.states()] == ["open", "up"]
@@ -95,17 +95,17 @@ async def test_each_origin_gets_its_own_host_unless_the_site_keeps_it(
     origin.says(OK)
     second.says(OK)
     members = (
-        OriginMember(OriginSettings(origin.url, host_field="own.test", timeouts=CALM)),
+        OriginMember(OriginSettings(origin.url, host_header="own.test", timeouts=CALM)),
         OriginMember(OriginSettings(second.url, timeouts=CALM), keeps_host=True),
     )
     origins = make(members=members)
     for _ in range(2):
-        await ask(origins)
+        await send(origins)
     assert b"Host: own.test\r\n" in origin.heads[0]
     assert b"Host: o\r\n" in second.heads[0]
 
 
-async def test_a_backup_is_asked_only_while_no_other_can_be(origin: Any, second: Any) -> None:
+async def test_backup_is_used_only_if_no_primary_is_available(origin: Any, second: Any) -> None:
     origin.says(*[say(b"first")] * 4)
     second.says(*[say(b"backup")] * 4)
     members = (
@@ -113,14 +113,12 @@ async def test_a_backup_is_asked_only_while_no_other_can_be(origin: Any, second:
         OriginMember(OriginSettings(second.url, timeouts=CALM), weight=100, tier=2),
     )
     origins = make(members=members)
-    assert [await ask(origins) for _ in range(3)] == [(200, b"first")] * 3
+    assert [await send(origins) for _ in range(3)] == [(200, b"first")] * 3
     origins.members[0].probes.is_up = False
-    assert await ask(origins) == (200, b"backup")
+    assert await send(origins) == (200, b"backup")
 
 
-async def test_an_avoided_origin_is_asked_only_where_no_other_answers(
-    origin: Any, second: Any
-) -> None:
+async def test_avoided_origin_is_used_only_as_a_last_resort(origin: Any, second: Any) -> None:
     origin.says(*[OK] * 4)
     second.says(*[say(b"second")] * 4)
     origins = make(origin.url, second.url)
@@ -128,21 +126,21 @@ async def test_an_avoided_origin_is_asked_only_where_no_other_answers(
     for avoided, body in ((origin.url, b"second"), (second.url, b"hello")) * 2:
         request = get()
         request.avoids = frozenset((avoided,))
-        assert await ask(origins, request) == (200, body)
-    dead = make(NOBODY, second.url)
+        assert await send(origins, request) == (200, body)
+    dead = make(UNREACHABLE, second.url)
     request = get()
     request.avoids = frozenset((second.url,))
-    assert await ask(dead, request) == (200, b"second")
+    assert await send(dead, request) == (200, b"second")
 
 
-async def test_where_probes_call_everybody_down_they_are_not_believed(origin: Any) -> None:
+async def test_health_checks_are_ignored_if_all_origins_are_down(origin: Any) -> None:
     origin.says(OK)
     origins = make(origin.url)
     origins.members[0].probes.is_up = False
-    assert await ask(origins) == (200, b"hello")
+    assert await send(origins) == (200, b"hello")
 
 
-async def test_configured_statuses_are_failures_and_the_last_answer_stands(
+async def test_configured_statuses_are_failures_and_the_last_response_stands(
     origin: Any, second: Any
 ) -> None:
     origin.says(*[say(b"busy", b"503 Busy")] * 5)
@@ -150,15 +148,15 @@ async def test_configured_statuses_are_failures_and_the_last_answer_stands(
     origins = make(
         origin.url, second.url, retry=RetryConfig(statuses=(StatusRange(502, 504),), attempts_max=1)
     )
-    assert await ask(origins) == (200, b"fine")
-    status, _ = await ask(origins)
+    assert await send(origins) == (200, b"fine")
+    status, _ = await send(origins)
     assert status == 503
 
 
-async def test_a_post_is_sent_once_whatever_the_answer(origin: Any, second: Any) -> None:
+async def test_a_post_is_sent_once_whatever_the_response(origin: Any, second: Any) -> None:
     origin.says(say(b"busy", b"503 Busy"))
     origins = make(origin.url, second.url, retry=RetryConfig(statuses=(StatusRange(503, 503),)))
-    assert await ask(origins, UpstreamRequest(b"POST", b"/", [(b"Host", b"o")])) == (503, b"busy")
+    assert await send(origins, UpstreamRequest(b"POST", b"/", [(b"Host", b"o")])) == (503, b"busy")
     assert second.connection_count == 0
 
 
@@ -172,12 +170,12 @@ async def test_a_shield_that_saw_a_loop_gives_way_to_the_origin(origin: Any, sec
         ),
     )
     origins = make(members=members, retry=RetryConfig(attempts_max=0))
-    assert await ask(origins) == (200, b"origin")
+    assert await send(origins) == (200, b"origin")
     posted = UpstreamRequest(b"POST", b"/", [(b"Host", b"o")], has_passed_nodes=True)
     second.says(say(b"posted"))
     # Its only connection stays silent, which shows that it got the request.
     with pytest.raises(UpstreamTimeout):
-        await ask(origins, posted)
+        await send(origins, posted)
     assert len(origin.heads) == 1
 
 
@@ -190,20 +188,20 @@ async def test_open_breakers_fail_fast_and_recover_by_one_trial(origin: Any) -> 
         breaker=BreakerConfig(failures=1, open_ms=500),
         retry=RetryConfig(statuses=(StatusRange(500, 500),), attempts_max=0),
     )
-    assert await ask(origins) == (500, b"x")
+    assert await send(origins) == (500, b"x")
     with pytest.raises(UpstreamOpen):
-        await ask(origins)
+        await send(origins)
     assert len(origin.heads) == 1
     clock.advance_ms(500)
-    assert await ask(origins) == (200, b"hello")
+    assert await send(origins) == (200, b"hello")
     assert [state for _, state, _ in origins.states()] == ["up"]
 
 
 async def test_retries_end_with_the_budget() -> None:
-    origins = make(NOBODY, retry=RetryConfig(attempts_max=10), retry_budget_percent=10)
+    origins = make(UNREACHABLE, retry=RetryConfig(attempts_max=10), retry_budget_percent=10)
     for _ in range(3):
         with pytest.raises(UpstreamConnectError):
-            await ask(origins)
+            await send(origins)
     stats = origins.members[0].pool.stats
     assert stats.retries == 10
     assert stats.retries_refused >= 2
@@ -246,5 +244,5 @@ async def test_the_whole_exchange_has_a_deadline_of_its_own(origin: Any) -> None
     timeouts = UpstreamTimeouts(2_000, 2_000, 2_000, 5_000, total_ms=300)
     origins = make(members=(OriginMember(OriginSettings(origin.url, timeouts=timeouts)),))
     with pytest.raises(UpstreamTimeout) as caught:
-        await ask(origins)
+        await send(origins)
     assert caught.value.phase == "total"

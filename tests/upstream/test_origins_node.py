@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.nodes.node_process import ServedNode, request, served, wait_until
-from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, whole
+from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
 from tests.ports import reserve_port
 from tests.programs import find_program
 
@@ -60,12 +60,12 @@ def test_probes_move_traffic_to_the_backup_and_back(tmp_path: Path) -> None:
     is_sick = True
 
     def health(request: RecordedRequest) -> None:
-        request.send(whole(b"", status=b"500 Sick" if is_sick else b"200 OK"))
+        request.send(build_response(b"", status=b"500 Sick" if is_sick else b"200 OK"))
 
     with ExitStack() as stack:
         first = stack.enter_context(RecordingOrigin())
         backup = stack.enter_context(RecordingOrigin())
-        first.answers[b"/healthz"] = health
+        first.responses[b"/healthz"] = health
         text = f"""
 origins = ["{first.url}", {{ url = "{backup.url}", backup = true }}]
 [site.health]
@@ -84,10 +84,10 @@ interval = "100ms"
 
 
 @pytest.mark.slow
-def test_two_nodes_that_shield_each_other_ask_the_origin_once(tmp_path: Path) -> None:
+def test_mutually_shielding_nodes_fetch_from_the_origin_once(tmp_path: Path) -> None:
     with ExitStack() as stack:
         origin = stack.enter_context(RecordingOrigin())
-        origin.answers[b"/a"] = whole(b"shielded", STORED)
+        origin.responses[b"/a"] = build_response(b"shielded", STORED)
         folders = [tmp_path / "1", tmp_path / "2"]
         ports = [reserve_port(), reserve_port()]
         nodes = []
@@ -122,7 +122,7 @@ def listens(port: int) -> bool:
 
 
 @pytest.mark.needs("nginx")
-def test_answers_that_count_as_failures_are_fetched_from_nginx_instead(tmp_path: Path) -> None:
+def test_responses_that_count_as_failures_are_fetched_from_nginx_instead(tmp_path: Path) -> None:
     port = reserve_port()
     (tmp_path / "conf").write_text(NGINX.format(folder=tmp_path, port=port))
     command = [str(find_program("nginx")), "-e", str(tmp_path / "error.log")]
@@ -131,7 +131,7 @@ def test_answers_that_count_as_failures_are_fetched_from_nginx_instead(tmp_path:
         wait_until(lambda: listens(port), "nginx takes connections")
         with RecordingOrigin() as faulty:
             faulty.default = lambda request: request.send(
-                whole(b"overloaded", status=b"503 Service Unavailable")
+                build_response(b"overloaded", status=b"503 Service Unavailable")
             )
             text = f"""
 origins = ["{faulty.url}", "http://127.0.0.1:{port}"]

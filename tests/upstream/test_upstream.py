@@ -38,7 +38,7 @@ async def test_clean_connection_is_reused(origin: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "status", "body"),
+    ("response", "status", "body"),
     [
         (
             b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2;x=y\r\nde\r\n0\r\n\r\n",
@@ -56,10 +56,10 @@ async def test_clean_connection_is_reused(origin: Any) -> None:
         ),
     ],
 )
-async def test_valid_answers_leave_the_connection_usable(
-    origin: Any, answer: bytes, status: int, body: bytes
+async def test_valid_responses_leave_the_connection_usable(
+    origin: Any, response: bytes, status: int, body: bytes
 ) -> None:
-    origin.says(answer, OK)
+    origin.says(response, OK)
     pool = make_pool(origin)
     assert await fetch(pool) == (status, body, True)
     assert await fetch(pool) == (200, b"hello", True)
@@ -67,14 +67,14 @@ async def test_valid_answers_leave_the_connection_usable(
     pool.close()
 
 
-async def test_answer_split_at_every_byte_reads_the_same(origin: Any) -> None:
-    answer = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX: y\r\n\r\n"
+async def test_response_split_at_every_byte_reads_the_same(origin: Any) -> None:
+    response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX: y\r\n\r\n"
 
     async def dribble(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         for _ in range(2):
             await origin.read_head(reader)
-            for index in range(len(answer)):
-                writer.write(answer[index : index + 1])
+            for index in range(len(response)):
+                writer.write(response[index : index + 1])
                 await writer.drain()
                 await asyncio.sleep(0)
 
@@ -87,7 +87,7 @@ async def test_answer_split_at_every_byte_reads_the_same(origin: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("method", "answer", "status"),
+    ("method", "response", "status"),
     [
         (b"DELETE", b"HTTP/1.1 204 Gone\r\nTransfer-Encoding: chunked\r\n\r\n", 204),
         (b"DELETE", b"HTTP/1.1 204 Gone\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 204),
@@ -97,10 +97,10 @@ async def test_answer_split_at_every_byte_reads_the_same(origin: Any) -> None:
     ],
 )
 async def test_what_has_no_body_ends_at_its_head_whatever_it_announces(
-    origin: Any, method: bytes, answer: bytes, status: int
+    origin: Any, method: bytes, response: bytes, status: int
 ) -> None:
     """RFC 9112 section 6.3, rule 1. An origin that announces a body may send one, so do not reuse."""
-    origin.says(answer)
+    origin.says(response)
     origin.says(OK)
     pool = make_pool(origin)
     got, body, _ = await fetch(pool, UpstreamRequest(method, b"/", [(b"Host", b"o")]))
@@ -128,7 +128,7 @@ async def test_body_until_close_is_complete_at_close_and_not_reused(origin: Any)
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
         b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nContent-Length: 6\r\n\r\nhello!",
@@ -150,10 +150,10 @@ async def test_body_until_close_is_complete_at_close_and_not_reused(origin: Any)
         b"SSH-2.0-OpenSSH_9.2\r\n\r\n",
     ],
 )
-async def test_broken_answer_is_an_error_and_drops_the_connection(
-    origin: Any, answer: bytes
+async def test_broken_response_is_an_error_and_drops_the_connection(
+    origin: Any, response: bytes
 ) -> None:
-    origin.says(answer)
+    origin.says(response)
     pool = make_pool(origin)
     with pytest.raises(UpstreamProtocolError):
         await fetch(pool)
@@ -164,15 +164,15 @@ async def test_broken_answer_is_an_error_and_drops_the_connection(
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0x3\r\nabc\r\n0\r\n\r\n",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabcd\r\n0\r\n\r\n",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + b"f" * 21 + b"\r\n",
     ],
 )
-async def test_broken_chunks_fail_the_body(origin: Any, answer: bytes) -> None:
-    origin.says(answer)
+async def test_broken_chunks_fail_the_body(origin: Any, response: bytes) -> None:
+    origin.says(response)
     pool = make_pool(origin)
     with pytest.raises(UpstreamProtocolError):
         await fetch(pool)
@@ -180,15 +180,15 @@ async def test_broken_chunks_fail_the_body(origin: Any, answer: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhello",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n",
         b"HTTP/1.1 200 OK\r\nContent-Le",
     ],
 )
-async def test_premature_close_is_seen(origin: Any, answer: bytes) -> None:
-    origin.says(answer, close=True)
+async def test_premature_close_is_seen(origin: Any, response: bytes) -> None:
+    origin.says(response, close=True)
     pool = make_pool(origin)
     with pytest.raises((UpstreamClosed, UpstreamProtocolError)):
         await fetch(pool)
@@ -197,7 +197,7 @@ async def test_premature_close_is_seen(origin: Any, answer: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "status"),
+    ("response", "status"),
     [
         (OK + b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\npoison", 200),
         (b"HTTP/1.1 304 Not Modified\r\n\r\npoison", 304),
@@ -208,10 +208,10 @@ async def test_premature_close_is_seen(origin: Any, answer: bytes) -> None:
         ),
     ],
 )
-async def test_extra_bytes_make_the_answer_unclean_and_drop_the_connection(
-    origin: Any, answer: bytes, status: int
+async def test_extra_bytes_make_the_response_unclean_and_drop_the_connection(
+    origin: Any, response: bytes, status: int
 ) -> None:
-    origin.says(answer)
+    origin.says(response)
     origin.says(OK)
     pool = make_pool(origin)
     got, body, is_clean = await fetch(pool)
@@ -290,7 +290,7 @@ async def test_stalled_body_runs_into_the_body_deadline(origin: Any) -> None:
     pool.close()
 
 
-async def test_connection_limit_queues_then_refuses(origin: Any) -> None:
+async def test_connection_limit_queues_then_rejects(origin: Any) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhello")
     origin.says(OK)
     pool = make_pool(origin, connections_max=1, timeouts=replace(CALM, connect_ms=1_000))

@@ -46,13 +46,13 @@ async def test_streamed_body_arrives_chunked_and_whole(origin: Any) -> None:
     pool.close()
 
 
-async def test_early_answer_stops_the_upload(origin: Any) -> None:
-    asked = 0
+async def test_early_response_stops_the_upload(origin: Any) -> None:
+    pieces_read = 0
 
     async def endless() -> AsyncIterator[bytes]:
-        nonlocal asked
+        nonlocal pieces_read
         while True:
-            asked += 1
+            pieces_read += 1
             yield b"x" * 65_536
             await asyncio.sleep(0)
 
@@ -62,10 +62,10 @@ async def test_early_answer_stops_the_upload(origin: Any) -> None:
         b"POST", b"/", [(b"Host", b"o"), (b"Transfer-Encoding", b"chunked")], body=endless()
     )
     assert await fetch(pool, request) == (413, b"", True)
-    before = asked
+    before = pieces_read
     for _ in range(20):
         await asyncio.sleep(0)
-    assert asked <= before + 1
+    assert pieces_read <= before + 1
     assert pool.read_stats()["connections_idle"] == 0
     pool.close()
 
@@ -116,7 +116,7 @@ async def test_slow_reader_holds_the_origin_back(origin: Any) -> None:
     pool.close()
 
 
-async def test_informational_answers_are_passed_on(origin: Any) -> None:
+async def test_informational_responses_are_passed_on(origin: Any) -> None:
     seen: list[tuple[int, list[tuple[bytes, bytes]]]] = []
     origin.says(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n" + OK)
     pool = make_pool(origin)
@@ -127,7 +127,7 @@ async def test_informational_answers_are_passed_on(origin: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("method", "answer", "count"),
+    ("method", "response", "count"),
     [
         (b"GET", OK, 2),
         (b"DELETE", OK, 2),
@@ -136,12 +136,12 @@ async def test_informational_answers_are_passed_on(origin: Any) -> None:
     ],
 )
 async def test_a_body_that_may_not_have_been_read_is_never_the_next_request(
-    origin: Any, method: bytes, answer: bytes, count: int
+    origin: Any, method: bytes, response: bytes, count: int
 ) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await origin.read_head(reader)
         await reader.readexactly(4)
-        writer.write(answer)
+        writer.write(response)
         await origin.read_head(reader)
         writer.write(OK)
 

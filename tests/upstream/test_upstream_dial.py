@@ -14,7 +14,7 @@ import uvloop
 
 from neuro.engine.settings import OriginSettings
 from neuro.upstream.dial import Dialer
-from neuro.upstream.fair_queue import Party, Shares
+from neuro.upstream.fair_queue import FairQueue, SlotHolder
 from tests.upstream.upstream_fixtures import (
     CALM,
     OK,
@@ -65,7 +65,7 @@ async def test_a_silent_address_is_passed_over_and_tried_last_from_then_on(
     assert tried == ["192.0.2.1", "192.0.2.2", "192.0.2.2"]
 
 
-async def test_refused_addresses_are_passed_over_at_once_and_the_last_error_is_told(
+async def test_refused_addresses_are_passed_over_at_once_and_the_last_error_is_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def connect(address: str) -> Any:
@@ -99,11 +99,11 @@ async def test_a_connection_that_comes_too_late_is_closed(monkeypatch: pytest.Mo
     assert (won, won.is_closed) == (links[1], False)
 
 
-async def test_a_name_is_looked_up_anew_after_a_minute(
+async def test_a_name_is_looked_up_again_after_a_minute(
     origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Where its address changes, requests follow; a numeric address means the same for ever."""
-    monkeypatch.setattr("neuro.upstream.pool.NAMED_S_MAX", 0)
+    monkeypatch.setattr("neuro.upstream.pool.DNS_CONNECTION_LIFETIME_S", 0)
 
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while await origin.read_head(reader):
@@ -122,49 +122,56 @@ async def test_a_name_is_looked_up_anew_after_a_minute(
 # -- How the connections to one origin are shared among clients.
 
 
-def take_all(shares: Shares, party: Party) -> int:
+def take_all(shares: FairQueue, party: SlotHolder) -> int:
     count = 0
-    while shares.try_take(party):
+    while shares.try_acquire(party):
         count += 1
     return count
 
 
 def test_one_client_leaves_some_for_others_and_so_do_three() -> None:
-    shares = Shares(256)
-    taken = [take_all(shares, Party(f"192.0.2.{index}", is_upload=False)) for index in range(3)]
+    shares = FairQueue(256)
+    taken = [
+        take_all(shares, SlotHolder(f"192.0.2.{index}", is_upload=False)) for index in range(3)
+    ]
     assert taken[0] == 205
     assert all(taken)
     assert sum(taken) < 256
 
 
 def test_uploads_leave_a_quarter_for_requests_without_a_body() -> None:
-    shares = Shares(256)
-    count = sum(take_all(shares, Party(f"192.0.2.{index}", is_upload=True)) for index in range(99))
+    shares = FairQueue(256)
+    count = sum(
+        take_all(shares, SlotHolder(f"192.0.2.{index}", is_upload=True)) for index in range(99)
+    )
     assert count == 192
-    assert shares.try_take(Party("192.0.2.1", is_upload=False))
+    assert shares.try_acquire(SlotHolder("192.0.2.1", is_upload=False))
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3])
 def test_a_small_pool_is_used_whole(limit: int) -> None:
-    assert take_all(Shares(limit), Party("192.0.2.1", is_upload=False)) == limit
+    assert take_all(FairQueue(limit), SlotHolder("192.0.2.1", is_upload=False)) == limit
 
 
 async def test_clients_take_turns_and_one_that_left_is_passed_over() -> None:
-    shares = Shares(1)
-    greedy, modest = Party("192.0.2.1", is_upload=False), Party("192.0.2.2", is_upload=False)
-    assert shares.try_take(greedy)
+    shares = FairQueue(1)
+    greedy, modest = (
+        SlotHolder("192.0.2.1", is_upload=False),
+        SlotHolder("192.0.2.2", is_upload=False),
+    )
+    assert shares.try_acquire(greedy)
     served: list[str] = []
 
-    async def ask(party: Party) -> None:
+    async def acquire(party: SlotHolder) -> None:
         await shares.wait(party, 30)
         served.append(party.client)
-        shares.give_back(party)
+        shares.release(party)
 
-    asking = [asyncio.create_task(ask(party)) for party in (greedy, greedy, greedy, modest)]
+    pending = [asyncio.create_task(acquire(party)) for party in (greedy, greedy, greedy, modest)]
     await asyncio.sleep(0)
-    asking[0].cancel()
-    shares.give_back(greedy)
-    await asyncio.gather(*asking, return_exceptions=True)
+    pending[0].cancel()
+    shares.release(greedy)
+    await asyncio.gather(*pending, return_exceptions=True)
     assert served == ["192.0.2.1", "192.0.2.2", "192.0.2.1"] or served == [
         "192.0.2.2",
         "192.0.2.1",
@@ -173,47 +180,47 @@ async def test_clients_take_turns_and_one_that_left_is_passed_over() -> None:
     assert (shares.waiting_count, take_all(shares, modest)) == (0, 1)
 
 
-async def test_nobody_gets_one_for_an_answer_that_nobody_waits_for() -> None:
-    shares = Shares(1)
-    first = Party("192.0.2.1", is_upload=False)
-    assert shares.try_take(first)
-    left = Party("192.0.2.1", is_upload=False, is_left=lambda: True)
-    present = Party("192.0.2.1", is_upload=False, is_left=lambda: False)
-    asking = [asyncio.create_task(shares.wait(party, 30)) for party in (left, present)]
+async def test_cancelled_request_gets_no_connection() -> None:
+    shares = FairQueue(1)
+    first = SlotHolder("192.0.2.1", is_upload=False)
+    assert shares.try_acquire(first)
+    left = SlotHolder("192.0.2.1", is_upload=False, is_left=lambda: True)
+    present = SlotHolder("192.0.2.1", is_upload=False, is_left=lambda: False)
+    pending = [asyncio.create_task(shares.wait(party, 30)) for party in (left, present)]
     await asyncio.sleep(0)
-    assert shares.dismiss_left(ValueError()) == 1
-    shares.give_back(first)
-    results = await asyncio.gather(*asking, return_exceptions=True)
+    assert shares.fail_abandoned(ValueError()) == 1
+    shares.release(first)
+    results = await asyncio.gather(*pending, return_exceptions=True)
     assert [type(result) for result in results] == [ValueError, type(None)]
 
 
 async def test_an_origin_is_not_blamed_while_the_node_itself_is_busy(origin: Any) -> None:
     origin.says(OK)
     pool = make_pool(origin, timeouts=replace(CALM, connect_ms=100))
-    asking = asyncio.create_task(fetch(pool))
+    pending = asyncio.create_task(fetch(pool))
     asyncio.get_running_loop().call_soon(time.sleep, 0.15)  # thousands who came at the same time
-    assert await asking == (200, b"hello", True)
+    assert await pending == (200, b"hello", True)
     pool.close()
 
 
 def test_a_socket_whose_queue_is_full_is_waited_for() -> None:
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(OK)
         writer.close()
 
-    async def ask(listener: socket.socket) -> None:
+    async def acquire(listener: socket.socket) -> None:
         with run_engine():
             pool = open_pool(OriginSettings(url=f"unix:{listener.getsockname()}", timeouts=CALM))
-            asking = asyncio.gather(*(fetch(pool) for _ in range(5)))
+            pending = asyncio.gather(*(fetch(pool) for _ in range(5)))
             await wait_for(
                 lambda: pool.read_stats()["connects"] > 0
             )  # all have tried, one was taken
-            async with await asyncio.start_unix_server(answer, sock=listener):
-                assert await asking == [(200, b"hello", True)] * 5
+            async with await asyncio.start_unix_server(respond, sock=listener):
+                assert await pending == [(200, b"hello", True)] * 5
             pool.close()
 
     with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as listener:
         listener.bind(f"{folder}/socket")
         listener.listen(0)
-        uvloop.run(ask(listener))
+        uvloop.run(acquire(listener))

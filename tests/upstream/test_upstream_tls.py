@@ -77,7 +77,7 @@ async def fetch(pool: OriginPool) -> bytes:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
-async def test_known_authority_is_accepted_and_the_connection_reused(
+async def test_known_ca_is_accepted_and_the_connection_reused(
     certificate: tuple[Path, Path], port: int, host: str
 ) -> None:
     settings = OriginSettings(
@@ -90,7 +90,7 @@ async def test_known_authority_is_accepted_and_the_connection_reused(
     pool.close()
 
 
-async def test_unknown_authority_is_refused_and_nothing_is_sent(port: int) -> None:
+async def test_unknown_ca_is_rejected_and_nothing_is_sent(port: int) -> None:
     pool = open_pool(OriginSettings(f"https://127.0.0.1:{port}", timeouts=CALM, retries_max=0))
     with pytest.raises(UpstreamConnectError, match="certificate"):
         await fetch(pool)
@@ -99,7 +99,7 @@ async def test_unknown_authority_is_refused_and_nothing_is_sent(port: int) -> No
     pool.close()
 
 
-async def test_name_that_the_certificate_does_not_hold_is_refused(
+async def test_name_that_the_certificate_does_not_hold_is_rejected(
     certificate: tuple[Path, Path], port: int
 ) -> None:
     settings = OriginSettings(

@@ -31,11 +31,11 @@ def run_engine() -> Iterator[None]:
     engine = native.Engine(slab, listen_settings(port=0))
     exchanges = Exchanges(engine)
 
-    def take_news() -> None:
+    def handle_events() -> None:
         for event in engine.poll(256):
-            exchanges.take_news(event)  # type: ignore[arg-type]
+            exchanges.handle_event(event)  # type: ignore[arg-type]
 
-    loop.add_reader(engine.event_fd, take_news)
+    loop.add_reader(engine.event_fd, handle_events)
     engine.start()
     _running.append(exchanges)
     try:

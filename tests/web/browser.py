@@ -53,7 +53,7 @@ async def open_page(
     return page
 
 
-async def find_barriers(page: Page) -> list[str]:
+async def find_accessibility_violations(page: Page) -> list[str]:
     """Return axe's WCAG 2.2 AA violations, each with its rule and first location."""
     # The page's CSP forbids adding scripts, but the developer tools are exempt.
     if not await page.evaluate("'axe' in window"):
@@ -83,14 +83,14 @@ async def walk(
             yield f"{name.partition('?')[0] or 'overview'}-{width}-{scheme}"
 
 
-async def _take_pictures(url: str, directory: Path, names: Sequence[str]) -> int:
+async def _take_screenshots(url: str, directory: Path, names: Sequence[str]) -> int:
     """Take screenshots. If `url` is a `neurocache ctl dashboard` link, its permissions apply."""
     count = 0
     async with open_browser() as browser:
         page = await open_page(browser, url)
         async for view in walk(page, url.partition("#")[0], names):
             await asyncio.sleep(SETTLE_S)
-            barriers = await find_barriers(page)
+            barriers = await find_accessibility_violations(page)
             count += len(barriers)
             print(view, *barriers, sep="\n  ", flush=True)
             await page.screenshot(path=directory / f"{view}.png", full_page=True)
@@ -99,5 +99,5 @@ async def _take_pictures(url: str, directory: Path, names: Sequence[str]) -> int
 
 if __name__ == "__main__":
     sys.exit(
-        min(1, asyncio.run(_take_pictures(sys.argv[1], Path(sys.argv[2]), sys.argv[3:] or [""])))
+        min(1, asyncio.run(_take_screenshots(sys.argv[1], Path(sys.argv[2]), sys.argv[3:] or [""])))
     )

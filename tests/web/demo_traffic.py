@@ -27,22 +27,22 @@ _BROWSER = "User-Agent: Mozilla/5.0\r\nAccept: text/html,*/*\r\n"
 
 async def serve_shop(port: int) -> asyncio.Server:
     """Start an origin with pages, images, an uncacheable search and a dead link."""
-    return await asyncio.start_server(_answer, "127.0.0.1", port)
+    return await asyncio.start_server(_respond, "127.0.0.1", port)
 
 
-async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
         while True:
             head = await reader.readuntil(b"\r\n\r\n")
             path = head.split(b" ", 2)[1].decode("latin-1")
             await asyncio.sleep(random.uniform(0.01, 0.06))
             status, kept, kind, size = _describe(path)
-            fields = f'Cache-Control: {kept}\r\nCache-Tag: shop\r\nETag: "1"\r\n'
+            headers = f'Cache-Control: {kept}\r\nCache-Tag: shop\r\nETag: "1"\r\n'
             if b"if-none-match" in head.lower() and status == "200 OK":
-                writer.write(f"HTTP/1.1 304 Not Modified\r\n{fields}\r\n".encode())
+                writer.write(f"HTTP/1.1 304 Not Modified\r\n{headers}\r\n".encode())
                 continue
-            fields += f"Content-Type: {kind}\r\nContent-Length: {size}\r\n"
-            writer.write(f"HTTP/1.1 {status}\r\n{fields}\r\n".encode() + b" " * size)
+            headers += f"Content-Type: {kind}\r\nContent-Length: {size}\r\n"
+            writer.write(f"HTTP/1.1 {status}\r\n{headers}\r\n".encode() + b" " * size)
             await writer.drain()
     writer.close()
 
@@ -86,9 +86,9 @@ def _choose_product() -> int:
 
 async def visit(ports: list[int], *, worker_count: int = WORKERS) -> None:
     """Send requests until cancelled."""
-    async with asyncio.TaskGroup() as group:
+    async with asyncio.TaskGroup() as cluster:
         for index in range(worker_count):
-            group.create_task(_browse(ports[index % len(ports)]))
+            cluster.create_task(_browse(ports[index % len(ports)]))
 
 
 async def _browse(port: int) -> None:

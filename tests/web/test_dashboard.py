@@ -27,8 +27,8 @@ pytestmark = pytest.mark.slow
 
 def make_link(node: ServedNode) -> str:
     """Return a login link from `neurocache ctl dashboard`."""
-    words = ("ctl", "dashboard", "--admin", str(node.admin))
-    command = [sys.executable, "-m", "neuro.cli.main", *words]
+    args = ("ctl", "dashboard", "--admin", str(node.admin))
+    command = [sys.executable, "-m", "neuro.cli.main", *args]
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
 

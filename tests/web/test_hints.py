@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.nodes.node_process import DEADLINE_S, request, served, wait_until
-from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, whole
+from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
 from tests.web.browser import open_browser
 from tests.web.test_protocols import NEAR, find_key_digest
 
@@ -43,15 +43,17 @@ DELIVERY = "performance.getEntriesByType('navigation')[0].deliveryType"
 
 @pytest.fixture
 def origin() -> Any:
-    def answer_slowly(asked: RecordedRequest) -> None:
+    def respond_slowly(requested: RecordedRequest) -> None:
         time.sleep(THINKS_S)  # Simulate origin think time, during which the hinted resources load.
-        asked.send(whole(PAGE, b"Content-Type: text/html", b"Cache-Control: s-maxage=1"))
+        requested.send(
+            build_response(PAGE, b"Content-Type: text/html", b"Cache-Control: s-maxage=1")
+        )
 
     with RecordingOrigin() as running:
-        running.answers[b"/page"] = answer_slowly
+        running.responses[b"/page"] = respond_slowly
         for path, kind in ((b"/next", b"text/html"), (b"/a.css", b"text/css")):
             lines = (b"Content-Type: " + kind, b"Cache-Control: max-age=600")
-            running.answers[path] = whole(b"a {}", *lines)
+            running.responses[path] = build_response(b"a {}", *lines)
         yield running
 
 

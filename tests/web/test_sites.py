@@ -13,7 +13,7 @@ from neuro.admin.inspection import TOP_COUNT
 from neuro.cli.main import main
 from tests.nodes.node_process import DEADLINE_S, ServedNode, request, served
 from tests.rollout.cluster_fixture import running_origin
-from tests.web.browser import find_barriers, open_browser, open_page
+from tests.web.browser import find_accessibility_violations, open_browser, open_page
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -67,7 +67,7 @@ async def test_a_site_that_is_chosen_goes_along_from_page_to_page(tmp_path: Path
             await requests.get_by_text("69", exact=True).wait_for()
             await page.get_by_role("button", name="year").click()
             await page.get_by_role("heading", name="Requests per month").wait_for()
-            assert await find_barriers(page) == []
+            assert await find_accessibility_violations(page) == []
 
             await page.get_by_role("link", name="shop").click()
             await requests.get_by_text("6", exact=True).wait_for()

@@ -65,10 +65,10 @@ def test_feeding_twice_before_iterating_loses_nothing(decoder_type: Any) -> None
 def test_other_buffers_are_copied_so_the_caller_may_reuse_them(
     decoder_type: Any, buffer_type: Any
 ) -> None:
-    room = bytearray(frame(b"\x81\xa1a\xa3one"))
+    scratch = bytearray(frame(b"\x81\xa1a\xa3one"))
     decoder = decoder_type()
-    decoder.feed(buffer_type(room) if buffer_type is memoryview else room)
-    room[:] = bytes(len(room))
+    decoder.feed(buffer_type(scratch) if buffer_type is memoryview else scratch)
+    scratch[:] = bytes(len(scratch))
     assert list(decoder) == [({"a": "one"}, "msgpack")]
 
 
@@ -148,7 +148,7 @@ def test_decoder_stays_poisoned_after_the_first_fault(decoder_type: Any) -> None
 
 
 @decoders
-def test_announced_length_over_the_limit_is_refused_before_the_payload_comes(
+def test_announced_length_over_the_limit_is_rejected_before_the_payload_comes(
     decoder_type: Any,
 ) -> None:
     decoder = decoder_type(frame_bytes_max=100)
@@ -159,7 +159,7 @@ def test_announced_length_over_the_limit_is_refused_before_the_payload_comes(
 
 
 @decoders
-def test_empty_frame_is_refused(decoder_type: Any) -> None:
+def test_empty_frame_is_rejected(decoder_type: Any) -> None:
     with pytest.raises(FrameMalformed, match="frame empty at byte 0"):
         read(decoder_type, bytes(4))
 
@@ -264,7 +264,7 @@ def test_subclasses_are_written_as_their_base(encoder_type: Any, encoding: str) 
         ({"\ud800": 1}, "json", "utf8_invalid", 4),
     ],
 )
-def test_message_that_cannot_be_said_is_refused(
+def test_message_that_cannot_be_said_is_rejected(
     encoder_type: Any, message: Any, encoding: str, reason: str, offset: int
 ) -> None:
     with pytest.raises(FrameMalformed) as caught:
@@ -274,7 +274,7 @@ def test_message_that_cannot_be_said_is_refused(
 
 @encoders
 @pytest.mark.parametrize("encoding", ["msgpack", "json"])
-def test_message_that_contains_itself_is_refused(encoder_type: Any, encoding: str) -> None:
+def test_message_that_contains_itself_is_rejected(encoder_type: Any, encoding: str) -> None:
     message: dict[str, Any] = {}
     message["again"] = message
     with pytest.raises(FrameMalformed, match="depth exceeded"):
@@ -303,7 +303,7 @@ def test_unknown_encoding_is_a_programming_error(encoder_type: Any) -> None:
 
 @pytest.mark.parametrize("limit", ["frame_bytes_max", "depth_max", "item_count_max"])
 @pytest.mark.parametrize("native_type", [FrameDecoder, FrameEncoder])
-def test_limits_below_one_are_refused(native_type: Any, limit: str) -> None:
+def test_limits_below_one_are_rejected(native_type: Any, limit: str) -> None:
     with pytest.raises(ValueError, match=limit):
         native_type(**{limit: 0})
 

@@ -159,15 +159,13 @@ def streams(draw: Any) -> list[bytes]:
 @pytest.mark.slow
 @given(streams(), limits)
 @settings(max_examples=300)
-def test_both_decoders_tell_the_same_story_of_any_stream(
-    pieces: list[bytes], bounds: dict[str, int]
-) -> None:
+def test_both_decoders_agree_on_any_stream(pieces: list[bytes], bounds: dict[str, int]) -> None:
     assert story(FrameDecoder(**bounds), pieces) == story(PureFrameDecoder(**bounds), pieces)
 
 
 @given(st.text(alphabet='{}[]",:\\u0d8cDeE19.-+ tfnNaI\u00e9\U0001f600', max_size=60), limits)
 @settings(max_examples=300)
-def test_both_decoders_judge_json_alike(tail: str, bounds: dict[str, int]) -> None:
+def test_both_decoders_accept_the_same_json(tail: str, bounds: dict[str, int]) -> None:
     payload = b"{" + tail.encode()
     frame = [len(payload).to_bytes(4, "big") + payload]
     assert story(FrameDecoder(**bounds), frame) == story(PureFrameDecoder(**bounds), frame)

@@ -67,7 +67,7 @@ def test_every_truncation_is_named_as_such() -> None:
 
 
 @pytest.mark.slow
-def test_every_byte_set_to_every_class_of_value_is_judged_like_the_twin_does() -> None:
+def test_every_single_byte_mutation_matches_the_reference() -> None:
     for at in range(len(STREAM)):
         for value in (0, 0x7B, 0x80, 0xA1, 0xC1, 0xC6, 0xCB, 0xDB, 0xDF, 0xFF):
             damaged = STREAM[:at] + bytes([value]) + STREAM[at + 1 :]
@@ -75,7 +75,7 @@ def test_every_byte_set_to_every_class_of_value_is_judged_like_the_twin_does() -
             assert native == tell(PureFrameDecoder(), damaged), f"byte {at} set to {value:#x}"
 
 
-def test_random_damage_is_judged_like_the_twin_does() -> None:
+def test_random_corruption_matches_the_reference() -> None:
     for seed in range(600):
         chance = random.Random(seed)
         data = bytearray(STREAM)
@@ -98,7 +98,7 @@ def test_random_damage_is_judged_like_the_twin_does() -> None:
 
 @pytest.mark.parametrize("tag", ["c4ff", "c5ffff", "c6ffffffff", "d9ff", "daffff", "dbffffffff",
                                  "dcffff", "ddffffffff", "deffff", "dfffffffff"])  # fmt: skip
-def test_length_bombs_are_refused_without_allocating(tag: str) -> None:
+def test_length_bombs_are_rejected_without_allocating(tag: str) -> None:
     payload = b"\x81\xa1a" + bytes.fromhex(tag) + b"\xa1a"
     _, end = tell(FrameDecoder(), len(payload).to_bytes(4, "big") + payload)
     assert end == "frame_malformed value_truncated 7"

@@ -24,22 +24,22 @@ from starlette.responses import JSONResponse, Response
 
 import neuro
 from neuro.admin.api.operation import Access, Call, Error, Operation, Parameter
-from neuro.admin.authorization import ACTION_FIELD
+from neuro.admin.authorization import ACTION_HEADER
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 PATH: Final = "/api/v1/openapi.json"
-_ALWAYS: Final = (
+_COMMON_ERRORS: Final = (
     (403, "Cross-origin request"),
     (421, "Host name not allowed"),
 )
 _SECURITY: Final = {
-    Access.ANYBODY: [{}],
-    Access.LOOK: [{"local": []}, {"token": []}],
-    Access.CHANGE: [{"token": []}],
+    Access.PUBLIC: [{}],
+    Access.READ: [{"local": []}, {"token": []}],
+    Access.PURGE: [{"token": []}],
     Access.OPERATE: [{"token": []}],
-    Access.HERE: [{"local": []}],
+    Access.LOCAL: [{"local": []}],
 }
 _SCHEMES: Final = {
     "local": {
@@ -55,7 +55,7 @@ _SCHEMES: Final = {
         "description": "The node's admin token or, where sufficient, the purge token",
     },
 }
-PLACE: Final = "#/components/schemas/"
+SCHEMA_REF_PREFIX: Final = "#/components/schemas/"
 _SCALARS: Final[dict[Any, str]] = {
     str: "string",
     int: "integer",
@@ -67,19 +67,19 @@ _SCALARS: Final[dict[Any, str]] = {
 Schema = dict[str, Any]
 
 
-def describe_itself(operations: Sequence[Operation]) -> Operation:
+def make_openapi_operation(operations: Sequence[Operation]) -> Operation:
     """Return the operation that serves the OpenAPI document for `operations` and itself."""
 
     async def show(_: Call) -> Response:
-        return JSONResponse(make_document([*operations, itself]))
+        return JSONResponse(make_document([*operations, openapi_operation]))
 
-    itself = Operation(
+    openapi_operation = Operation(
         path=PATH,
         text="Get this API description as an OpenAPI 3.1 document",
         run=show,
-        form=dict[str, Any],
+        response_type=dict[str, Any],
     )
-    return itself
+    return openapi_operation
 
 
 def make_document(operations: Sequence[Operation]) -> dict[str, Any]:
@@ -102,40 +102,42 @@ def make_document(operations: Sequence[Operation]) -> dict[str, Any]:
     }
 
 
-def list_refusals(operation: Operation) -> Iterator[tuple[int, str]]:
+def list_error_responses(operation: Operation) -> Iterator[tuple[int, str]]:
     """Yield the HTTP status and description of each error that an operation can return.
 
     A status can appear more than once. The errors that all operations share are not included.
     """
     if operation.parameters or operation.body:
         yield 400, "Invalid parameter or request body"
-    if operation.access in (Access.LOOK, Access.CHANGE, Access.OPERATE):
+    if operation.access in (Access.READ, Access.PURGE, Access.OPERATE):
         yield 401, "Missing or invalid token"
         yield 403, "Missing token, and no token is configured"
-    if operation.access is Access.HERE:
-        yield 403, f"Request from another host, or without the header `{ACTION_FIELD}`"
+    if operation.access is Access.LOCAL:
+        yield 403, f"Request from another host, or without the header `{ACTION_HEADER}`"
     if operation.body:
         yield 413, f"Request body larger than {operation.body_bytes_max} bytes"
-    yield from operation.refusals.items()
+    yield from operation.errors.items()
 
 
 def _describe(operation: Operation, schemas: dict[str, Schema]) -> dict[str, Any]:
-    answers: dict[str, Any] = {str(operation.status): {"description": "Success"}}
+    responses: dict[str, Any] = {str(operation.status): {"description": "Success"}}
     if operation.status != 204:
-        form = make_schema(operation.form or str, schemas)
-        content = {operation.media_type: {"schema": form}}
-        answers[str(operation.status)]["content"] = content
-    for status, other in operation.others.items():
-        answers[str(status)] = _answer("Failure; the body gives the reasons", other, schemas)
-    for status, text in (*list_refusals(operation), *_ALWAYS):
-        known = answers.get(str(status))
+        schema = make_schema(operation.response_type or str, schemas)
+        content = {operation.media_type: {"schema": schema}}
+        responses[str(operation.status)]["content"] = content
+    for status, other in operation.other_responses.items():
+        responses[str(status)] = _describe_response(
+            "Failure; the body gives the reasons", other, schemas
+        )
+    for status, text in (*list_error_responses(operation), *_COMMON_ERRORS):
+        known = responses.get(str(status))
         texts = f"{known['description']}; {text}" if known else text
-        answers[str(status)] = _answer(texts, Error, schemas)
+        responses[str(status)] = _describe_response(texts, Error, schemas)
     described: dict[str, Any] = {
-        "operationId": name_operation(operation),
+        "operationId": make_operation_id(operation),
         "summary": operation.text,
         "security": _SECURITY[operation.access],
-        "responses": answers,
+        "responses": responses,
     }
     if operation.parameters:
         described["parameters"] = [_describe_parameter(each) for each in operation.parameters]
@@ -150,14 +152,14 @@ def _describe_body(operation: Operation, schemas: dict[str, Schema]) -> dict[str
     return {"application/json": {"schema": make_schema(operation.body, schemas)}}
 
 
-def name_operation(operation: Operation) -> str:
+def make_operation_id(operation: Operation) -> str:
     """Return the OpenAPI `operationId` of an operation, such as `post_session_code`."""
     path = operation.path.removeprefix("/api/v1").removesuffix(".json")
     return operation.method.lower() + path.replace("/", "_")
 
 
-def _answer(text: str, form: Any, schemas: dict[str, Schema]) -> dict[str, Any]:
-    schema = make_schema(form, schemas)
+def _describe_response(text: str, annotation: Any, schemas: dict[str, Schema]) -> dict[str, Any]:
+    schema = make_schema(annotation, schemas)
     return {"description": text, "content": {"application/json": {"schema": schema}}}
 
 
@@ -178,7 +180,7 @@ def _describe_parameter(parameter: Parameter) -> dict[str, Any]:
 # Source: JSON Schema 2020-12, which OpenAPI 3.1 uses unchanged.
 
 
-def make_schema(form: Any, known: dict[str, Schema]) -> Schema:
+def make_schema(annotation: Any, known: dict[str, Schema]) -> Schema:
     """Convert a Python type annotation to a JSON Schema.
 
     Args:
@@ -188,23 +190,23 @@ def make_schema(form: Any, known: dict[str, Schema]) -> Schema:
     Raises:
         TypeError: The type has no JSON Schema equivalent.
     """
-    if form is Any:
+    if annotation is Any:
         return {}
-    if form in _SCALARS:
-        return {"type": _SCALARS[form]}
-    if is_typeddict(form):
-        if form.__name__ not in known:
-            known[form.__name__] = {}  # Placeholder for recursive types.
-            known[form.__name__] = _describe_form(form, known)
-        return {"$ref": PLACE + form.__name__}
-    origin, parts = get_origin(form), get_args(form)
+    if annotation in _SCALARS:
+        return {"type": _SCALARS[annotation]}
+    if is_typeddict(annotation):
+        if annotation.__name__ not in known:
+            known[annotation.__name__] = {}  # Placeholder for recursive types.
+            known[annotation.__name__] = _describe_typed_dict(annotation, known)
+        return {"$ref": SCHEMA_REF_PREFIX + annotation.__name__}
+    origin, parts = get_origin(annotation), get_args(annotation)
     if origin is Annotated:
         description = {"description": parts[1]} if isinstance(parts[1], str) else {}
         return make_schema(parts[0], known) | description
     if origin is NotRequired:
         return make_schema(parts[0], known)
     if origin in (Union, types.UnionType):
-        return _unite([make_schema(part, known) for part in parts])
+        return _make_union([make_schema(part, known) for part in parts])
     if origin is Literal:
         return {"type": "string", "enum": list(parts)}
     if origin is list:
@@ -214,25 +216,25 @@ def make_schema(form: Any, known: dict[str, Schema]) -> Schema:
     if origin is tuple:
         rows = [make_schema(part, known) for part in parts]
         return {"type": "array", "prefixItems": rows, "items": False, "minItems": len(rows)}
-    raise TypeError(f"{form} has no JSON schema")
+    raise TypeError(f"{annotation} has no JSON schema")
 
 
-def _describe_form(form: Any, known: dict[str, Schema]) -> Schema:
-    members = get_type_hints(form, include_extras=True)
+def _describe_typed_dict(annotation: Any, known: dict[str, Schema]) -> Schema:
+    members = get_type_hints(annotation, include_extras=True)
     return {
         "type": "object",
-        "description": (form.__doc__ or "").partition("\n\n")[0].replace("\n", " "),
+        "description": (annotation.__doc__ or "").partition("\n\n")[0].replace("\n", " "),
         "properties": {name: make_schema(member, known) for name, member in members.items()},
         # `__required_keys__` is wrong when annotations are stored as strings.
         "required": [
             name
             for name, member in members.items()
-            if form.__total__ and get_origin(member) is not NotRequired
+            if annotation.__total__ and get_origin(member) is not NotRequired
         ],
     }
 
 
-def _unite(schemas: list[Schema]) -> Schema:
+def _make_union(schemas: list[Schema]) -> Schema:
     """Return the schema of a union: a list of types if all are scalars, otherwise `anyOf`."""
     if all(list(schema) == ["type"] for schema in schemas):
         return {"type": [schema["type"] for schema in schemas]}

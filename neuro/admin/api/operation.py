@@ -17,7 +17,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, TypedDict
 from starlette.requests import ClientDisconnect
 from starlette.routing import Route
 
-from neuro.admin.authorization import fault, refuse_look, refuse_stranger, refuse_token
+from neuro.admin.authorization import (
+    error_response,
+    require_local,
+    require_read_access,
+    require_token,
+)
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -25,10 +30,10 @@ if TYPE_CHECKING:
 
     from neuro.http.bearer import Tokens
 
-EVENTS: Final = "text/event-stream"
+EVENT_STREAM_TYPE: Final = "text/event-stream"
 BODY_BYTES_MAX: Final = 65_536
 DISCARDED_BYTES_MAX: Final = 64 << 20
-DISCARD_S: Final = 10.0
+DISCARD_TIMEOUT_S: Final = 10.0
 """Time limit for draining the body of a rejected request. Closing the connection while the client
 is still sending could make it lose the error response (RFC 9112, section 9.6).
 """
@@ -53,20 +58,20 @@ class Error(TypedDict):
     error: Annotated[str, "Message for people; may change between versions"]
 
 
-def name_type(value: object) -> str:
+def describe_json_type(value: object) -> str:
     """Return the JSON type of a parsed value for an error message, such as "an array"."""
     return _TYPE_NAMES[type(value)]
 
 
-def show_value(value: object) -> str:
+def format_value(value: object) -> str:
     """Format a value from a request for an error message, truncating long ones."""
     if isinstance(value, dict | list):
-        return name_type(value)
+        return describe_json_type(value)
     text = json.dumps(value)
     return text if len(text) <= _SHOWN_LENGTH_MAX else f"{text[:_SHOWN_LENGTH_MAX]}..."
 
 
-class _Unreadable(Exception):
+class _InvalidRequest(Exception):
     """An invalid query parameter or request body."""
 
     def __init__(self, text: str, status: int = 400) -> None:
@@ -77,11 +82,11 @@ class _Unreadable(Exception):
 class Access(Enum):
     """The permission level that an admin API operation requires. The value is its display name."""
 
-    ANYBODY = "public"
-    LOOK = "read"
-    CHANGE = "purge"
+    PUBLIC = "public"
+    READ = "read"
+    PURGE = "purge"
     OPERATE = "operator"
-    HERE = "local"
+    LOCAL = "local"
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +101,7 @@ class Parameter:
     """Largest value of an integer, or maximum length of a string."""
     choices: tuple[str, ...] = ()
 
-    def read(self, text: str | None) -> bool | int | str:
+    def parse(self, text: str | None) -> bool | int | str:
         """Parse and validate the parameter's value from the query string; None gives the default.
 
         Raises:
@@ -119,9 +124,9 @@ class Parameter:
             raise self._invalid(text, f"at most {self.maximum} characters")
         return text
 
-    def _invalid(self, text: str, expected: str) -> _Unreadable:
-        return _Unreadable(
-            f"invalid parameter `{self.name}`: expected {expected}, got {show_value(text)}"
+    def _invalid(self, text: str, expected: str) -> _InvalidRequest:
+        return _InvalidRequest(
+            f"invalid parameter `{self.name}`: expected {expected}, got {format_value(text)}"
         )
 
 
@@ -152,7 +157,7 @@ class Operation:
     text: str
     run: Callable[[Call], Awaitable[Response]]
     method: str = "GET"
-    access: Access = Access.ANYBODY
+    access: Access = Access.PUBLIC
     what: str = "these requests"
     """Plural noun for these requests in authorization errors, such as "purges"."""
     code: str = "invalid"
@@ -161,21 +166,21 @@ class Operation:
     body: Any = None
     """Type of the JSON request body, `bytes` for a raw body, or None for no body."""
     body_bytes_max: int = BODY_BYTES_MAX
-    form: Any = None
+    response_type: Any = None
     status: int = 200
     media_type: str = "application/json"
-    others: Mapping[int, Any] = field(default_factory=dict)
+    other_responses: Mapping[int, Any] = field(default_factory=dict)
     """Body types by HTTP status, for other responses whose body is not an `Error`."""
-    refusals: Mapping[int, str] = field(default_factory=dict)
+    errors: Mapping[int, str] = field(default_factory=dict)
 
-    def refuse(self, request: Request, tokens: Tokens) -> Response | None:
+    def authorize(self, request: Request, tokens: Tokens) -> Response | None:
         """Check the caller's permissions; return an error response, or None if authorized."""
-        if self.access is Access.LOOK:
-            return refuse_look(request, tokens)
-        if self.access in (Access.CHANGE, Access.OPERATE):
+        if self.access is Access.READ:
+            return require_read_access(request, tokens)
+        if self.access in (Access.PURGE, Access.OPERATE):
             is_operator = self.access is Access.OPERATE
-            return refuse_token(request, tokens, self.what, is_operator=is_operator)
-        return refuse_stranger(request, self.what) if self.access is Access.HERE else None
+            return require_token(request, tokens, self.what, is_operator=is_operator)
+        return require_local(request, self.what) if self.access is Access.LOCAL else None
 
 
 def make_routes(operations: Iterable[Operation], tokens: Tokens) -> list[Route]:
@@ -188,30 +193,30 @@ def make_routes(operations: Iterable[Operation], tokens: Tokens) -> list[Route]:
 
 def _make_route(path: str, by_method: Mapping[str, Operation], tokens: Tokens) -> Route:
 
-    async def answer(request: Request) -> Response:
+    async def handle(request: Request) -> Response:
         method = "GET" if request.method == "HEAD" else request.method
         operation = by_method[method]
-        refusal = operation.refuse(request, tokens)
-        if refusal is not None:
+        rejection = operation.authorize(request, tokens)
+        if rejection is not None:
             if operation.body:
                 await _discard(request.stream())
-            return refusal
-        asked = request.query_params
+            return rejection
+        query = request.query_params
         try:
-            values = {each.name: each.read(asked.get(each.name)) for each in operation.parameters}
+            values = {each.name: each.parse(query.get(each.name)) for each in operation.parameters}
             document = await _read_document(request, operation) if operation.body else None
-        except _Unreadable as error:
-            return fault(error.status, operation.code, str(error))
+        except _InvalidRequest as error:
+            return error_response(error.status, operation.code, str(error))
         return await operation.run(Call(request, values, document))
 
-    return Route(path, answer, methods=list(by_method))
+    return Route(path, handle, methods=list(by_method))
 
 
 async def _read_document(request: Request, operation: Operation) -> dict[str, Any] | bytes:
     """Read the request body as a JSON object (empty if there is no body), or as raw bytes."""
     body = await _read_body(request, operation.body_bytes_max)
     if body is None:
-        raise _Unreadable(
+        raise _InvalidRequest(
             f"request body too large: the limit is {operation.body_bytes_max} bytes", 413
         )
     if operation.body is bytes:
@@ -221,10 +226,10 @@ async def _read_document(request: Request, operation: Operation) -> dict[str, An
         if b"\\u" in body:  # A lone surrogate is valid JSON but not valid Unicode.
             json.dumps(document, ensure_ascii=False).encode("utf-8")
     except (ValueError, RecursionError) as error:
-        raise _Unreadable(f"invalid request body: not valid JSON ({error})") from None
+        raise _InvalidRequest(f"invalid request body: not valid JSON ({error})") from None
     if not isinstance(document, dict):
-        raise _Unreadable(
-            f"invalid request body: expected a JSON object, got {name_type(document)}"
+        raise _InvalidRequest(
+            f"invalid request body: expected a JSON object, got {describe_json_type(document)}"
         )
     return document
 
@@ -232,20 +237,20 @@ async def _read_document(request: Request, operation: Operation) -> dict[str, An
 async def _read_body(request: Request, bytes_max: int) -> bytes | None:
     """Read the complete request body, or return None if it exceeds `bytes_max`."""
     body = bytearray()
-    pieces = request.stream()
-    async for piece in pieces:
-        body += piece
+    chunks = request.stream()
+    async for chunk in chunks:
+        body += chunk
         if len(body) > bytes_max:
-            await _discard(pieces)
+            await _discard(chunks)
             return None
     return bytes(body)
 
 
-async def _discard(pieces: AsyncIterator[bytes]) -> None:
+async def _discard(chunks: AsyncIterator[bytes]) -> None:
     size_bytes = 0
     with contextlib.suppress(TimeoutError, ClientDisconnect):
-        async with asyncio.timeout(DISCARD_S):
-            async for piece in pieces:
-                size_bytes += len(piece)
+        async with asyncio.timeout(DISCARD_TIMEOUT_S):
+            async for chunk in chunks:
+                size_bytes += len(chunk)
                 if size_bytes > DISCARDED_BYTES_MAX:
                     return

@@ -35,10 +35,10 @@ from neuro.cache.messages import (
 from neuro.cache.plans import Fetch, Revalidate, StorePlan
 from neuro.cache.slices.partial_content import read_part, strong_validator
 from neuro.http.content.ranges import Span, positions, range_members, select_spans
-from neuro.http.headers import FieldLine, Fields
+from neuro.http.headers import Header, Headers
 
-REFUSALS_MAX: Final = 16_384
-REFUSAL_TTL_MS: Final = 600_000
+UNSLICEABLE_KEYS_MAX: Final = 16_384
+UNSLICEABLE_TTL_MS: Final = 600_000
 """An origin may learn to answer ranges, and a URL may get a validator."""
 
 _POSITION_MAX: Final = 1 << 60  # no file ends there, and some clients name the largest number
@@ -101,7 +101,7 @@ def slice_plan(manifest: StoredResponse, number: int) -> StorePlan | None:
     return StorePlan(
         key=key,
         status=206,
-        fields=Fields(),
+        fields=Headers(),
         body_length=span.length,
         born_s=manifest.born_s,
         expires_s=TIME_MAX_S,
@@ -134,7 +134,7 @@ def _first_range(request: CacheRequest) -> tuple[int, int | None] | None:
     return None if members is None else positions(members[0])
 
 
-def range_line(number: int, slice_bytes: int, *, is_open: bool) -> FieldLine:
+def range_line(number: int, slice_bytes: int, *, is_open: bool) -> Header:
     """Asks for a slice whose representation may be of any length, or for all from there on."""
     start = number * slice_bytes
     return b"Range", b"bytes=%d-%b" % (start, b"" if is_open else b"%d" % (start + slice_bytes - 1))
@@ -195,9 +195,9 @@ def with_slice(plan: Revalidate, number: int, *, is_open: bool = False) -> Reval
     return replace(plan, fields=fields, slice_number=number, may_slice=True)
 
 
-def slice_fields(request: Fields, manifest: StoredResponse, wanted: Span, now_s: int) -> Fields:
+def slice_fields(request: Headers, manifest: StoredResponse, wanted: Span, now_s: int) -> Headers:
     """The request for bytes of a known representation, to be answered in that version only."""
-    lines: list[FieldLine] = [(b"Range", b"bytes=%d-%d" % (wanted.offset, wanted.end - 1))]
+    lines: list[Header] = [(b"Range", b"bytes=%d-%d" % (wanted.offset, wanted.end - 1))]
     validator = strong_validator(manifest.fields, now_s)
     if validator is not None:
         lines.append((b"If-Range", validator))
@@ -207,7 +207,7 @@ def slice_fields(request: Fields, manifest: StoredResponse, wanted: Span, now_s:
 # --------------------------------------------------------------------------- answers
 
 
-class SliceVerdict(Enum):
+class SliceCheck(Enum):
     """What an origin's answer to a question for bytes of a known representation means."""
 
     IS_SLICE = "is-slice"
@@ -219,9 +219,9 @@ class SliceVerdict(Enum):
 _SAYS_CHANGED: Final = frozenset((200, 404, 410, 412, 416))
 
 
-def judge_slice(
+def check_slice(
     manifest: StoredResponse, wanted: Span, response: OriginResponse, now_s: int
-) -> SliceVerdict:
+) -> SliceCheck:
     """Whether the answer holds exactly the wanted bytes of exactly that representation."""
     known = strong_validator(manifest.fields, now_s)
     told = strong_validator(response.fields, now_s)
@@ -229,13 +229,13 @@ def judge_slice(
     if response.status == 206:
         part = read_part(response)
         if part is None:
-            return SliceVerdict.REFUSED
+            return SliceCheck.REFUSED
         if not is_same or part[1] != manifest.meta.complete_length:
-            return SliceVerdict.CHANGED
-        return SliceVerdict.IS_SLICE if part[0] == wanted else SliceVerdict.REFUSED
+            return SliceCheck.CHANGED
+        return SliceCheck.IS_SLICE if part[0] == wanted else SliceCheck.REFUSED
     if response.status == 200 and is_same:
-        return SliceVerdict.REFUSED
-    return SliceVerdict.CHANGED if response.status in _SAYS_CHANGED else SliceVerdict.FAILED
+        return SliceCheck.REFUSED
+    return SliceCheck.CHANGED if response.status in _SAYS_CHANGED else SliceCheck.FAILED
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,7 +278,7 @@ def read_first_slices(
 
 
 def continues(
-    stored: StoredResponse | None, fields: Fields, total: int, slice_bytes: int, now_s: int
+    stored: StoredResponse | None, fields: Headers, total: int, slice_bytes: int, now_s: int
 ) -> bool:
     """Whether a new manifest is of the representation whose slices are stored already."""
     if stored is None or stored.meta.slice_bytes != slice_bytes:
@@ -288,10 +288,12 @@ def continues(
     return same and stored.meta.complete_length == total
 
 
-class SliceRefusals:
+class UnsliceableKeys:
     """Keys whose representations cannot be kept in slices, for a while; monotonic milliseconds."""
 
-    def __init__(self, *, keys_max: int = REFUSALS_MAX, ttl_ms: int = REFUSAL_TTL_MS) -> None:
+    def __init__(
+        self, *, keys_max: int = UNSLICEABLE_KEYS_MAX, ttl_ms: int = UNSLICEABLE_TTL_MS
+    ) -> None:
         self._keys: OrderedDict[bytes, int] = OrderedDict()
         self._keys_max = keys_max
         self._ttl_ms = ttl_ms

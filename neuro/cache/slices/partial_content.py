@@ -16,7 +16,7 @@ from neuro.http.caching.freshness import single_date_s
 from neuro.http.caching.validation import merge_fields, stored_etag
 from neuro.http.content.digest import OF_WHOLE_CONTENT
 from neuro.http.content.ranges import Span, Unsatisfiable, parse_content_range, select_spans
-from neuro.http.headers import FieldLine, Fields
+from neuro.http.headers import Header, Headers
 
 if TYPE_CHECKING:
     from neuro.cache.cache_policy import SharedCachePolicy
@@ -64,7 +64,7 @@ def covers(request: CacheRequest, stored: StoredResponse, now_s: int) -> bool:
     return all(held.offset <= span.offset and span.end <= held.end for span in spans)
 
 
-def strong_validator(fields: Fields, now_s: int) -> bytes | None:
+def strong_validator(fields: Headers, now_s: int) -> bytes | None:
     """The strong validator of a response as it goes into If-Range; None: it has none.
 
     Source: RFC 9110 sections 8.8.1, 8.8.2.2 and 13.1.5.
@@ -81,7 +81,7 @@ def strong_validator(fields: Fields, now_s: int) -> bytes | None:
 
 def completion_lines(
     stored: StoredResponse, now_s: int, policy: SharedCachePolicy
-) -> list[FieldLine] | None:
+) -> list[Header] | None:
     """Range and If-Range that ask for all that a stored part lacks; None: ask for the whole.
 
     Only a part at one end can be completed by one range.
@@ -113,7 +113,7 @@ def read_part(response: OriginResponse) -> tuple[Span, int] | None:
 
 
 def may_join(
-    stored: StoredResponse, response: Fields, total: int, now_s: int, policy: SharedCachePolicy
+    stored: StoredResponse, response: Headers, total: int, now_s: int, policy: SharedCachePolicy
 ) -> bool:
     """Whether a new part and the stored one are parts of the same representation.
 
@@ -155,14 +155,14 @@ class Part:
     span: Span
     total: int
     status: int
-    fields: Fields
+    fields: Headers
     join: JoinPlan
 
 
 def take_part(
     stored: StoredResponse | None,
     response: OriginResponse,
-    fields: Fields,
+    fields: Headers,
     now_s: int,
     policy: SharedCachePolicy,
 ) -> Part | str | None:

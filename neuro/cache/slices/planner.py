@@ -1,8 +1,8 @@
 """What becomes of a response that may be kept in slices.
 
 Owns the step from an origin's head to a SlicePlan, or to the question that is asked instead. Never:
-the arithmetic (manifest.py), whether the response may be stored at all (response_planner.py judges it as the
-whole response that it stands for).
+the arithmetic (manifest.py), whether the response may be stored at all (response_planner.py judges
+it as the whole response that it stands for).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from neuro.cache.shareability import is_for_one
 from neuro.cache.slices.manifest import continues, read_first_slices
 from neuro.cache.slices.partial_content import read_part
 from neuro.http.content.ranges import Unsatisfiable, parse_ranges, select_span
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 _OF_MESSAGE: Final = (b"content-range", b"content-length", b"content-digest", b"content-md5")
 # Judges and places a response: all that response_planner.py knows, for the response given.
@@ -47,22 +47,26 @@ def plan_slices(
     came = read_first_slices(response, number, now_s, policy)
     if came is None and response.status != 206:
         return None
-    own_question = _own_question(request, plan)
+    client_request = _client_request(request, plan)
     part = read_part(response) if response.status == 206 else None
     # A digest of the content speaks of this message, not of the others made from slices.
     plain = response.fields.without(*_OF_MESSAGE)
     is_small = part is not None and part[0].length == part[1] <= policy.slice_bytes
     if plan.slice_number is not None and part is not None and is_small:
         all_of_it = place(OriginResponse(200, plain, part[1]), policy)
-        return all_of_it if isinstance(all_of_it, StorePlan) else own_question
+        return all_of_it if isinstance(all_of_it, StorePlan) else client_request
     stored: StorePlan | StreamOnly | None = None
     if came is not None:
         whole = OriginResponse(200, plain, came.total)
         stored = place(whole, replace(policy, object_bytes_max=came.total))
     if came is None or not isinstance(stored, StorePlan):
-        if response.status != 206 or plan.slice_number is None or _is_own(request, response, now_s):
+        if (
+            response.status != 206
+            or plan.slice_number is None
+            or _is_client_range(request, response, now_s)
+        ):
             return None
-        return own_question
+        return client_request
     known = plan.stored
     if known is not None and continues(known, plain, came.total, policy.slice_bytes, now_s):
         nonce = known.meta.slice_nonce
@@ -79,7 +83,7 @@ def plan_slices(
     )
     otherwise: Refetch | StreamOnly = StreamOnly("slab-full")
     if response.status == 206:
-        otherwise = own_question
+        otherwise = client_request
     return SlicePlan(manifest, came.first, came.last, otherwise)
 
 
@@ -92,24 +96,24 @@ def refuses_slices(plan: Fetch | Revalidate, status: int, outcome: object) -> bo
     return status == 200 and isinstance(outcome, StorePlan)
 
 
-def ask_instead(
+def plan_refetch(
     request: CacheRequest, response: OriginResponse, plan: Fetch | Revalidate
 ) -> Refetch | None:
     """The client's own question, where a response that is not stored answers only ours.
 
     Nobody gets a part who asked for the whole, nor another part than the one asked for.
     """
-    asked, own = plan.fields.get_all(b"range"), request.fields.get_all(b"range")
+    requested, own = plan.fields.get_all(b"range"), request.fields.get_all(b"range")
     if response.status == 206:
-        is_answer = bool(own) and asked == own
+        is_response = bool(own) and requested == own
     elif response.status == 416:
-        is_answer = asked == own or _is_outside(request.fields, response)
+        is_response = requested == own or _is_outside(request.fields, response)
     else:
-        is_answer = response.status != 200 or not own or bool(asked)
-    return None if is_answer else _own_question(request, plan)
+        is_response = response.status != 200 or not own or bool(requested)
+    return None if is_response else _client_request(request, plan)
 
 
-def _is_outside(request: Fields, response: OriginResponse) -> bool:
+def _is_outside(request: Headers, response: OriginResponse) -> bool:
     """Whether a client's range, too, lies outside of what a 416 speaks of."""
     told = (response.fields.get(b"content-range") or b"").rpartition(b"/")[2]
     if b"if-range" in request or not told.isdigit():
@@ -117,9 +121,9 @@ def _is_outside(request: Fields, response: OriginResponse) -> bool:
     return isinstance(parse_ranges(request.get(b"range") or b"", int(told)), Unsatisfiable)
 
 
-def _own_question(request: CacheRequest, plan: Fetch | Revalidate) -> Refetch:
+def _client_request(request: CacheRequest, plan: Fetch | Revalidate) -> Refetch:
     """As the client put it, and without slices."""
-    fields: Fields = request.fields
+    fields: Headers = request.fields
     again = Fetch(plan.method, fields, plan.forward, "no-slices", may_collapse=False)
     if (
         plan.stored is None
@@ -130,7 +134,7 @@ def _own_question(request: CacheRequest, plan: Fetch | Revalidate) -> Refetch:
     return Refetch(again, delete=(plan.stored.key,))
 
 
-def _is_own(request: CacheRequest, response: OriginResponse, now_s: int) -> bool:
+def _is_client_range(request: CacheRequest, response: OriginResponse, now_s: int) -> bool:
     """Whether a part is just what the client asked for, although we asked for another."""
     part = read_part(response)
     if part is None:

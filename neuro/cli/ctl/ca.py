@@ -30,9 +30,9 @@ ca = app.group("ca", "Manage the cluster's certificate authority (CA), stored in
 @ca.command("init", examples=["ctl ca init ./ca"])
 def init(*, directory: Directory, output: Output) -> None:
     """Create a CA."""
-    from neuro.cluster.pki.ca import init_authority
+    from neuro.cluster.pki.ca import init_ca
 
-    print_one(output, ("ca",), {"ca": str(init_authority(directory))})
+    print_one(output, ("ca",), {"ca": str(init_ca(directory))})
 
 
 @ca.command(

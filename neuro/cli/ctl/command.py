@@ -10,7 +10,7 @@ from neuro.cli import exit_codes
 from neuro.cli.admin_client import MissingField
 from neuro.cli.app import App, Group, fail, format_examples
 from neuro.cli.error_output import escaping_output
-from neuro.errors import AdminError, AdminRefused, AdminTimeout, AdminUnreachable, NeuroCacheError
+from neuro.errors import AdminError, AdminRejected, AdminTimeout, AdminUnreachable, NeuroCacheError
 
 _PANELS: Final = {
     "Cache": {
@@ -193,7 +193,7 @@ def _explain(error: OSError | NeuroCacheError) -> tuple[str, str, int]:
         code = exit_codes.UNREACHABLE
     elif isinstance(error, AdminTimeout):
         code, hint = exit_codes.TIMEOUT, "wait longer with `--timeout 30s`"
-    elif isinstance(error, AdminRefused):
+    elif isinstance(error, AdminRejected):
         code, hint = exit_codes.USAGE if error.is_question else exit_codes.FAILED, error.hint
     elif isinstance(error, AdminError):
         code, hint = exit_codes.FAILED, "pass the node's admin address with `--admin HOST:PORT`"

@@ -18,7 +18,7 @@ from neuro.units import parse_address
 
 if TYPE_CHECKING:
     from neuro.cluster.client.blocking import BlockingClient
-    from neuro.cluster.join.join_token import Token
+    from neuro.cluster.join.join_token import JoinToken
 
 DEFAULT_TTL_MS: Final = duration("1h")
 RENAMED: Final = {"--valid": "--ttl"}  # dialect: ok
@@ -37,22 +37,22 @@ app = App()
 tokens = app.group("join-token", "Create and revoke tokens that let new nodes join the cluster.")
 
 
-def create_token(client: "BlockingClient", **arguments: int) -> "Token":
+def create_token(client: "BlockingClient", **arguments: int) -> "JoinToken":
     """Register a new join token; `arguments` are those of the `invite` operation."""
     from neuro.cluster.join import join_token as token  # noqa: PLC0415 (imports cryptography)
 
-    secret = token.draw_secret()
-    made = client.call("invite", invitation=token.name_invitation(secret), **arguments)
+    secret = token.generate_secret()
+    made = client.call("invite", invitation=token.derive_token_id(secret), **arguments)
     endpoint, ca_digest = parse_address(made["door"]), bytes.fromhex(made["authority"])
-    return token.Token(endpoint, ca_digest, secret, made["ends_s"])
+    return token.JoinToken(endpoint, ca_digest, secret, made["ends_s"])
 
 
-def format_expiry(token: "Token") -> str:
+def format_expiry(token: "JoinToken") -> str:
     """Format the time at which a token expires."""
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(token.ends_s))
 
 
-def print_join_command(output: str, token: "Token") -> None:
+def print_join_command(output: str, token: "JoinToken") -> None:
     """Print the command for the new host on stdout, and the instructions on stderr."""
     if output in ("json", "jsonl"):
         print_one(output, (), {"token": token.to_text(), "ends_s": token.ends_s})

@@ -17,7 +17,7 @@ from neuro.cli.error_output import print_error
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.parsers import duration_ms, whole_number
 from neuro.cluster.protocol.errors import ClientError, InvalidRequest, KeyNotFound
-from neuro.cluster.protocol.json_bytes import take_bytes
+from neuro.cluster.protocol.json_bytes import parse_bytes
 from neuro.cluster.protocol.request_limits import check_value
 
 PAGE_SIZE: Final = 500
@@ -115,7 +115,7 @@ def get(
     if output != "plain":
         print_one(output, RECORD, record)
         return
-    sys.stdout.buffer.write(take_bytes(record, "value") or b"")
+    sys.stdout.buffer.write(parse_bytes(record, "value") or b"")
     if sys.stdout.isatty():
         sys.stdout.buffer.write(b"\n")
 

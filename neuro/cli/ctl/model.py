@@ -221,9 +221,9 @@ def _try_upload(node: AdminClient, file: Path, *, activate: bool) -> bool:
 
 
 def _find_directory() -> Path:
-    from neuro.config.sections.node import find_data_home  # noqa: PLC0415 (slow import)
+    from neuro.config.sections.node import default_data_home  # noqa: PLC0415 (slow import)
 
-    return find_data_home(os.environ) / "models"
+    return default_data_home(os.environ) / "models"
 
 
 def _print_active(output: str, response: dict[str, Any]) -> None:

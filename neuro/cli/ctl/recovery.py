@@ -24,7 +24,7 @@ from neuro.cli.ctl.options import Output
 from neuro.cli.output_formats import escape, print_one, print_rows
 from neuro.cli.parsers import whole_number
 from neuro.cluster.protocol.errors import ClientError
-from neuro.cluster.protocol.json_bytes import take_bytes
+from neuro.cluster.protocol.json_bytes import parse_bytes
 from neuro.errors import NeuroCacheError
 from neuro.units import format_size_rounded
 
@@ -116,7 +116,7 @@ def _download(cluster: ClusterOptions, stream: BinaryIO) -> int:
     for event in cluster.connect().stream("snapshot_save", silence_s=SNAPSHOT_SILENCE_S):
         if event.get("event") == "end":
             return size_bytes
-        data = take_bytes(event, "data") or b""
+        data = parse_bytes(event, "data") or b""
         size_bytes += len(data)
         stream.write(data)
     raise ClientError("the snapshot is incomplete")

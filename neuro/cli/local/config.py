@@ -21,7 +21,7 @@ from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load,
 from neuro.cli.local.recipes import RECIPES
 from neuro.cli.serve import render_effective
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
-from neuro.config.cache_sizing import choose_memory_bytes, find_machine_bytes
+from neuro.config.cache_sizing import choose_memory_bytes, read_memory_limit_bytes
 from neuro.config.option import COMMON_PATHS
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.errors import ConfigError
@@ -107,7 +107,7 @@ def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:
         values["node.cache_size"] = values["node.memory"] or values["node.cache_size"]
     if values["node.memory"] is None:
         size = values["node.cache_size"]
-        values["node.memory"] = choose_memory_bytes(size, None, find_machine_bytes())
+        values["node.memory"] = choose_memory_bytes(size, None, read_memory_limit_bytes())
     lines, section = [_HEADER], ""
     for option in OPTIONS:
         if not wants_all and option.path not in (*COMMON_PATHS, *chosen):

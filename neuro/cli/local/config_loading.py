@@ -17,7 +17,7 @@ from neuro.cli.admin_client import fetch
 from neuro.cli.error_output import print_warnings
 from neuro.cli.serve import read_flags
 from neuro.config import OPTIONS, LoadedConfig, load_config
-from neuro.config.deprecated import FORMER
+from neuro.config.deprecated import REMOVED_KEYS
 from neuro.errors import AdminError, ConfigError
 from neuro.local_node import find_local_node
 
@@ -71,6 +71,6 @@ def load_running(args: Sequence[str]) -> tuple[LoadedConfig, str]:
             found = load_config(flags | given, dict(os.environ), directory=Path.cwd())
     except (AdminError, ConfigError, ValueError, KeyError, TypeError):
         return loaded, "no file, all defaults"
-    if running.keys() - found.describe().keys() - FORMER.keys():
+    if running.keys() - found.describe().keys() - REMOVED_KEYS.keys():
         return found, "the running node uses a configuration file; pass it with `--config FILE`"
     return found, "no file, using the settings of the running node"

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.config.sections.dns import is_in_zone
 from neuro.dns.zone import messages
-from neuro.dns.zone.glue import Change, compare_glue
+from neuro.dns.zone.glue import DelegationProblem, compare_glue
 from neuro.dns.zone.messages import AAAA, NS, A, Record
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ def read_resolvers() -> list[str]:
 
 def find_changes(
     dns: Mapping[str, Any], resolvers: Sequence[str], port: int = PORT
-) -> list[Change]:
+) -> list[DelegationProblem]:
     """Return the changes that the parent zone needs; see `compare_glue`.
 
     Raises:
@@ -70,7 +70,7 @@ def find_changes(
 
 def is_authoritative(server: tuple[str, int], zone: str) -> bool:
     """Whether the server is authoritative for the zone over UDP, which firewalls often block."""
-    query = messages.pack_question(secrets.randbits(16), zone, messages.SOA, recurses=False)
+    query = messages.pack_query(secrets.randbits(16), zone, messages.SOA, recurses=False)
     family = socket.AF_INET6 if ":" in server[0] else socket.AF_INET
     for _ in range(2):  # Retry once, because a datagram may be lost.
         with (
@@ -80,7 +80,7 @@ def is_authoritative(server: tuple[str, int], zone: str) -> bool:
             client.settimeout(TIMEOUT_S)
             client.connect(server)
             client.send(query)
-            flags = messages.HEAD.unpack_from(client.recv(messages.PLAIN_BYTES_MAX))[1]
+            flags = messages.HEADER.unpack_from(client.recv(messages.PLAIN_BYTES_MAX))[1]
             return bool(flags & messages.AUTHORITATIVE)
     return False
 
@@ -114,7 +114,7 @@ def _query(
 ) -> list[Record]:
     """Query the servers in order until one responds. TCP is used so that no glue is truncated."""
     failure = "no DNS server is configured"
-    query = messages.pack_question(secrets.randbits(16), name, kind, recurses=recurses)
+    query = messages.pack_query(secrets.randbits(16), name, kind, recurses=recurses)
     for server in servers[:SERVERS_MAX]:
         try:
             with socket.create_connection((server, port), TIMEOUT_S) as stream:

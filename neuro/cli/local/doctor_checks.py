@@ -22,9 +22,9 @@ from neuro.cli.admin_client import fetch
 from neuro.cli.local.config_loading import TIMEOUT_MS
 from neuro.cli.local.dns_delegation import PORT, find_changes, is_authoritative, read_resolvers
 from neuro.config import cache_sizing
-from neuro.dns.peer_probes import is_own
+from neuro.dns.peer_probes import is_local_address
 from neuro.errors import AdminError, ConfigError, StartError
-from neuro.fd_limits import BESIDE_CLIENTS
+from neuro.fd_limits import RESERVED_FDS
 from neuro.units import format_size_rounded
 
 if TYPE_CHECKING:
@@ -179,28 +179,29 @@ def check_cache(config: Config) -> Iterator[CheckResult]:
         if slab["disk_read_mean_s"] is not None:
             text += f"; mean disk read latency {slab['disk_read_mean_s'] * _MS_PER_S:.1f} ms"
         warnings = [
-            cache_sizing.Trouble(one["code"], one["text"], one["fix"]) for one in slab["warnings"]
+            cache_sizing.CapacityWarning(one["code"], one["text"], one["fix"])
+            for one in slab["warnings"]
         ]
     except (AdminError, ValueError, KeyError, TypeError):
         size, requested = config.node.cache_size_bytes, config.node.memory_bytes
         memory = cache_sizing.choose_memory_bytes(
-            size, requested, cache_sizing.find_machine_bytes()
+            size, requested, cache_sizing.read_memory_limit_bytes()
         )
         text = cache_sizing.describe_sizes(size, memory)
-        warnings = [*cache_sizing.judge_sizes(config.node.data_dir, size, requested, memory)]
+        warnings = [*cache_sizing.check_memory_size(config.node.data_dir, size, requested, memory)]
         free, wanted = _measure_space(config)
         if free >= wanted:  # Otherwise `check_data` has reported it.
-            warnings += cache_sizing.judge_room(free - wanted)
+            warnings += cache_sizing.check_free_space(free - wanted)
     yield CheckResult("ok", "cache", text)
     for warning in warnings:
-        yield CheckResult("warn", warning.word.partition("_")[0], warning.text, warning.fix)
+        yield CheckResult("warn", warning.code.partition("_")[0], warning.text, warning.fix)
 
 
 def check_files(config: Config) -> Iterator[CheckResult]:
     """Check that the open file limit allows the configured number of connections."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     edge = config.edge
-    wanted = edge.connections_max + edge.tunnels_max + BESIDE_CLIENTS
+    wanted = edge.connections_max + edge.tunnels_max + RESERVED_FDS
     if resource.RLIM_INFINITY != hard < wanted:
         text = f"the limit is {hard}, but {edge.connections_max} connections need {wanted}"
         fix = (
@@ -266,9 +267,9 @@ def check_certificates(config: Config) -> Iterator[CheckResult]:
     own, ca_file = config.cluster.tls_certificate_file, config.cluster.tls_ca_file
     if own is None or ca_file is None:
         return
-    from neuro.cluster.pki.cert_renewal import find_lives, is_ending  # noqa: PLC0415  (slow import)
+    from neuro.cluster.pki.cert_renewal import is_expiring_soon, read_validity_periods  # noqa: PLC0415  (slow import)
 
-    validity, now = find_lives([own, ca_file]), datetime.now(UTC)
+    validity, now = read_validity_periods([own, ca_file]), datetime.now(UTC)
     if own not in validity:
         yield CheckResult(
             "fail",
@@ -278,7 +279,7 @@ def check_certificates(config: Config) -> Iterator[CheckResult]:
         )
     for file, (begin, end) in validity.items():
         text = f"{file} expires in {(end - now).days} days"
-        if not is_ending(begin, end, now):
+        if not is_expiring_soon(begin, end, now):
             yield CheckResult("ok", "certificate", text)
             continue
         fix = "run `neurocache ctl ca renew ./ca`, then copy the new certificate to this host"
@@ -366,7 +367,7 @@ def report_unresponsive_server(name: str, host: str, own: Sequence[str]) -> Chec
     """Report a name server that does not respond. `own` lists this host's public addresses."""
     text = f"name server {name} at {host} does not respond to queries from this host"
     ports = f"port {PORT} (UDP and TCP)"
-    if host not in own or ":" in host or is_own(host):  # IPv6 does not use NAT.
+    if host not in own or ":" in host or is_local_address(host):  # IPv6 does not use NAT.
         return CheckResult("warn", "zone", text, f"open {ports} on that server")
     text += "; the address belongs to this host's router, which may not support hairpin NAT"
     fix = f"test from another network with `dig @{host} {name}`; if that fails, forward {ports}"
@@ -380,7 +381,7 @@ def check_https(config: Config) -> Iterator[CheckResult]:
         yield from _check_acme(config)
     if isinstance(source, str):
         return
-    from neuro.cluster.pki.cert_renewal import is_ending  # noqa: PLC0415  (slow import)
+    from neuro.cluster.pki.cert_renewal import is_expiring_soon  # noqa: PLC0415  (slow import)
     from neuro.tls.pem import read_certificates  # noqa: PLC0415  (slow import)
 
     try:
@@ -395,7 +396,7 @@ def check_https(config: Config) -> Iterator[CheckResult]:
         text = f"the certificate for {certificate.title} expires in {days} days"
         for remark in certificate.remarks:
             yield CheckResult("fail" if days < 0 else "warn", "https", remark)
-        if not is_ending(certificate.not_before, certificate.not_after, now):
+        if not is_expiring_soon(certificate.not_before, certificate.not_after, now):
             yield CheckResult("ok", "https", text)
         elif days >= 0:
             yield CheckResult(

@@ -15,7 +15,7 @@ from neuro.cli import exit_codes
 from neuro.cli.app import App
 from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load_running
-from neuro.config.cache_sizing import choose_memory_bytes, describe_sizes, find_machine_bytes
+from neuro.config.cache_sizing import choose_memory_bytes, describe_sizes, read_memory_limit_bytes
 from neuro.config_paths import default_files
 from neuro.errors import ConfigError
 
@@ -80,7 +80,7 @@ def list_entries(loaded: LoadedConfig) -> Iterator[Entry]:
         yield Entry("configuration", f"none; searched {searched}", None)
     yield path("data", data)
     size = config.node.cache_size_bytes
-    memory = choose_memory_bytes(size, config.node.memory_bytes, find_machine_bytes())
+    memory = choose_memory_bytes(size, config.node.memory_bytes, read_memory_limit_bytes())
     yield Entry("cache", describe_sizes(size, memory), None)
     for name, file in (
         ("cached objects", "arena"),

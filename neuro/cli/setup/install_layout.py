@@ -25,7 +25,7 @@ from neuro.config import OPTIONS, Config, load_config
 from neuro.config.aliases import Diagnostics
 from neuro.config.flags import resolve_arguments
 from neuro.config.load import load_values
-from neuro.config.sections.node import find_data_home
+from neuro.config.sections.node import default_data_home
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.config_paths import CONFIG_VARIABLE, default_files
 from neuro.errors import ConfigError, NeuroCacheError, StartError, UnitError
@@ -91,7 +91,7 @@ class Home:
             is_system = os.geteuid() == 0 and not os.environ.get("XDG_CONFIG_HOME")
             usual = SYSTEM_FILE if is_system else default_files(os.environ, Path())[1]
             file = Path(os.environ.get(CONFIG_VARIABLE) or usual)
-        data_dir = given.get("node.data_dir") or find_data_home(os.environ) / "member"
+        data_dir = given.get("node.data_dir") or default_data_home(os.environ) / "member"
         return cls(file.absolute(), Path(data_dir), given, port)
 
     @property

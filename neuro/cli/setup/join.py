@@ -24,8 +24,14 @@ from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS
 from neuro.cli.setup import install_layout as homes
 from neuro.cli.setup.install_layout import PORT, PORT_COUNT, AddressOption, Home, PortOption
 from neuro.cli.setup.service import Service, Status, stop_idle_node
-from neuro.cluster.join.join_protocol import Answer, NoAnswer, ask_door, write_knock
-from neuro.cluster.join.join_token import INVITE, PREFIX, EnrolmentError, Token, name_invitation
+from neuro.cluster.join.join_protocol import JoinResponse, NoResponse, encode_request, send_request
+from neuro.cluster.join.join_token import (
+    PREFIX,
+    REISSUE_HINT,
+    JoinError,
+    JoinToken,
+    derive_token_id,
+)
 from neuro.cluster.pki.ca import encode_key, read_key
 from neuro.config.revision import is_shared
 from neuro.raft import Options
@@ -66,7 +72,7 @@ def join(
     args = list(args or ())
     at = next((at for at, arg in enumerate(args) if arg.startswith(PREFIX)), 0)
     if not args or (args[at].startswith("-") and args[at] != "-"):
-        fail("missing join token", INVITE)
+        fail("missing join token", REISSUE_HINT)
     text = args.pop(at)
     home = Home.find(args, port)
     for path in filter(is_shared, home.given):
@@ -76,16 +82,16 @@ def join(
     if text == "-":  # Accept the token alone, or the whole join command.
         text = next((arg for arg in sys.stdin.readline().split() if arg.startswith(PREFIX)), "")
     with homes.reporting_errors():
-        _join(home, host, Token.from_text(text))
+        _join(home, host, JoinToken.from_text(text))
 
 
-def _join(home: Home, host: str, token: Token) -> None:
+def _join(home: Home, host: str, token: JoinToken) -> None:
     replaces = 0
     if (values := home.read_member()) is None:
         replaces = _redeem(home, host, token)
     else:
         redeemed = values["cluster.tls_key_file"].with_name(_REDEEMED_FILE_NAME)
-        if not redeemed.exists() or redeemed.read_text("ascii") != name_invitation(token.secret):
+        if not redeemed.exists() or redeemed.read_text("ascii") != derive_token_id(token.secret):
             raise home.make_member_error(values, "use this join token on another host")
         home.resume(values, host)
     service = Service(home.file)
@@ -116,7 +122,7 @@ def _join(home: Home, host: str, token: Token) -> None:
     service.print_certificates(own.host)
 
 
-def _redeem(home: Home, host: str, token: Token) -> int:
+def _redeem(home: Home, host: str, token: JoinToken) -> int:
     """Redeem the token and write the node's files. Return the ID of the replaced node, or 0."""
     tls = home.tls
     home.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -137,11 +143,13 @@ def _redeem(home: Home, host: str, token: Token) -> int:
     raft, client = (format_address(host, port) for port in (home.port, home.port + 1))
     response = _send_join_request(token, key, op="take", raft=raft, client=client)
     redeemed = response.fields
-    print(f"the cluster at {token.door} registered this host as node {redeemed['node']} at {host}")
-    homes.write_file(tls.ca, response.authority.public_bytes(Encoding.PEM), 0o644)
+    print(
+        f"the cluster at {token.endpoint} registered this host as node {redeemed['node']} at {host}"
+    )
+    homes.write_file(tls.ca, response.ca_certificate.public_bytes(Encoding.PEM), 0o644)
     homes.write_file(tls.certificate, redeemed["certificate"].encode(), 0o644)
     homes.write_file(
-        tls.key.with_name(_REDEEMED_FILE_NAME), name_invitation(token.secret).encode(), 0o644
+        tls.key.with_name(_REDEEMED_FILE_NAME), derive_token_id(token.secret).encode(), 0o644
     )
     settings |= {path: redeemed["options"][path] for path in ("cluster.name", "cluster.transport")}
     settings["cluster.join"] = "true"
@@ -151,15 +159,17 @@ def _redeem(home: Home, host: str, token: Token) -> int:
     return int(redeemed["replaces"])
 
 
-def _send_join_request(token: Token, key: ec.EllipticCurvePrivateKey, **fields: Any) -> Answer:
-    knock = write_knock(fields, key, token.secret)
+def _send_join_request(
+    token: JoinToken, key: ec.EllipticCurvePrivateKey, **fields: Any
+) -> JoinResponse:
+    request = encode_request(fields, key, token.secret)
     try:
-        return asyncio.run(ask_door(token.door, knock, token.authority))
-    except NoAnswer as error:
+        return asyncio.run(send_request(token.endpoint, request, token.ca_hash))
+    except NoResponse as error:
         if time.time() <= token.ends_s:
             raise
         text = f"the join token expired at {format_expiry(token)}, and {error.message}"
-        raise EnrolmentError(text, hint=INVITE) from error
+        raise JoinError(text, hint=REISSUE_HINT) from error
 
 
 def _format_peer(node: int, address: str) -> str:
@@ -175,9 +185,10 @@ def _has_leader(status: Status) -> bool:
     """
     if "store_removed" in status["store"]["reasons"]:
         hint = (
-            f"stop the node, delete its configuration and data, and join with a new token: {INVITE}"
+            "stop the node, delete its configuration and data, and join with a new token: "
+            f"{REISSUE_HINT}"
         )
-        raise EnrolmentError(f"node {status['id']} was removed from the cluster", hint=hint)
+        raise JoinError(f"node {status['id']} was removed from the cluster", hint=hint)
     return bool(status["store"]["leader"])
 
 

@@ -23,7 +23,7 @@ from neuro.cli.setup.install_layout import SYSTEM_FILE, write_file
 from neuro.config.load import load_values
 from neuro.config.sections.dns import is_in_zone
 from neuro.errors import AdminError, StartError
-from neuro.testbed.process import ProcessId, program_environment, program_words, spawn
+from neuro.testbed.process import ProcessId, program_command, program_environment, spawn
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -88,7 +88,7 @@ class Service:
                     raise StartError(f"`systemctl {action}` failed", hint=self.log_hint)
             print(f"started {UNIT} and enabled it at boot")
             return
-        command = (*program_words(), "serve", "--config", str(self._file))
+        command = (*program_command(), "serve", "--config", str(self._file))
         directory, self.log_hint = self._log.parent, f"tail {self._log}"
         self._process = spawn(
             command, directory=directory, log=self._log, environment=program_environment()
@@ -181,7 +181,7 @@ class Service:
             user = pwd.getpwnam(USER)
         except KeyError:
             return False
-        program = program_words()
+        program = program_command()
         is_hidden = Path(program[0]).parts[1] in _HIDDEN
         as_user = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": (), "cwd": "/"}
         if is_hidden or not data_dir.is_relative_to(STATE) or _run(*program, "-V", **as_user) != 0:

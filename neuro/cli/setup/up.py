@@ -143,7 +143,7 @@ def _bootstrap(home: Home, host: str, shared: Settings, sites: str, first: str) 
     home.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     tls_dir = home.tls.ca.parent
     shutil.rmtree(tls_dir, ignore_errors=True)  # Left over from a failed attempt.
-    ca.init_authority(tls_dir)
+    ca.init_ca(tls_dir)
     files = ca.issue_node(tls_dir, 1, hosts=(host,), days=MEMBER_DAYS)
     files.certificate.replace(home.tls.certificate)
     files.key.replace(home.tls.key)

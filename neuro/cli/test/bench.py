@@ -15,9 +15,9 @@ from neuro.cli import exit_codes
 from neuro.cli.app import App, fail
 from neuro.cli.output_formats import print_rows
 from neuro.cli.test.options import NameOption, ReportFormat
-from neuro.testbed.bench import Bench, Verdict, parse_target
+from neuro.testbed.bench import Bench, TargetResult, parse_target
 from neuro.testbed.cluster import LocalCluster
-from neuro.testbed.state import choose_place
+from neuro.testbed.state import select_cluster
 from neuro.units import format_size_rounded
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ def run_bench(
     if duration <= 0:
         fail(f"invalid `--duration` {duration:g}: expected a positive number of seconds")
     targets = [parse_target(rule) for rule in rules or ()]
-    cluster = LocalCluster.open(choose_place(name))
+    cluster = LocalCluster.open(select_cluster(name))
     bench = Bench(cluster, workload, Path(file) if file else None, seed=seed)
     with showing_progress(duration + warmup) as on_progress:
         report = bench.run(
@@ -104,16 +104,16 @@ def run_bench(
             on_progress=on_progress,
         )
     document = report.to_document()
-    verdicts = [target.judge(document["total"]) for target in targets]
+    results = [target.evaluate(document["total"]) for target in targets]
     has_responses = document["total"]["requests"] > 0
-    passed = has_responses and all(verdict.passed for verdict in verdicts)
+    passed = has_responses and all(result.passed for result in results)
     if output == "json":
-        document["targets"] = [vars(verdict) for verdict in verdicts]
+        document["targets"] = [vars(result) for result in results]
         document["passed"] = passed
         print(json.dumps(document, indent=2))
     else:
         print_report(report)
-        print_verdicts(verdicts)
+        print_target_results(results)
         if targets or not has_responses:
             print("PASS" if passed else "FAIL")
     if not passed:
@@ -123,7 +123,7 @@ def run_bench(
 def print_report(report: LoadReport) -> None:
     """Print the run's parameters and the results of each node."""
     document = report.to_document()
-    print(f"workload     {report.workload}: {report.told}")
+    print(f"workload     {report.workload}: {report.description}")
     print(f"load         {_describe_schedule(report)}")
     rate = document["total"]["rate"]
     if report.ceiling_per_s:
@@ -169,11 +169,11 @@ def _make_row(row: dict[str, Any]) -> dict[str, str]:
     return cells
 
 
-def print_verdicts(verdicts: list[Verdict]) -> None:
+def print_target_results(results: list[TargetResult]) -> None:
     """Print whether each target was met."""
-    for verdict in verdicts:
-        label = "ok  " if verdict.passed else "MISS"
-        print(f"{label}         {verdict.rule}: {verdict.found}")
+    for result in results:
+        label = "ok  " if result.passed else "MISS"
+        print(f"{label}         {result.rule}: {result.found}")
 
 
 @contextlib.contextmanager

@@ -11,12 +11,12 @@ import typer
 
 from neuro.cli import exit_codes
 from neuro.cli.app import App
-from neuro.cli.test.cluster import say
+from neuro.cli.test.cluster import print_progress
 from neuro.cli.test.options import NameOption, ReportFormat, SeedOption
 from neuro.testbed.checks import edge, faults, kv_store
 from neuro.testbed.checks.runner import FAIL, PASS, SKIP, Outcome, Run, run_checks
 from neuro.testbed.cluster import LocalCluster
-from neuro.testbed.state import choose_place
+from neuro.testbed.state import select_cluster
 
 app = App()
 
@@ -35,7 +35,7 @@ def check_cluster(
 
     Prints PASS or FAIL for each check, and exits with 1 if any check fails.
     """
-    place = choose_place(name)
+    place = select_cluster(name)
     with place.locked():
         cluster = LocalCluster.open(place)
         run = make_run(cluster, seed)
@@ -59,7 +59,7 @@ def check_cluster(
             f"{FAIL if failed else PASS}: {passed} passed, {len(failed)} failed, {skipped} skipped"
         )
         if failed:
-            say(f"repeat with the same seed: neurocache test test --seed {run.seed}")
+            print_progress(f"repeat with the same seed: neurocache test test --seed {run.seed}")
     if failed:
         raise typer.Exit(exit_codes.FAILED)
 

@@ -16,10 +16,10 @@ from neuro.cli.app import App, fail
 from neuro.cli.ctl.options import Output
 from neuro.cli.output_formats import print_rows
 from neuro.cli.test.options import MemoryOption, NameOption
-from neuro.testbed.cluster import LocalCluster, show_command
+from neuro.testbed.cluster import LocalCluster, format_command
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.monitoring.monitor import COLUMNS, describe_nodes
-from neuro.testbed.state import DEFAULT_NAME, Place, choose_place, find_places
+from neuro.testbed.state import DEFAULT_NAME, ClusterLocation, list_clusters, select_cluster
 from neuro.units import format_size_rounded
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ _US_PER_MS: Final = 1_000
 app = App()
 
 
-def say(text: str) -> None:
+def print_progress(text: str) -> None:
     """Print a progress message on stderr."""
     print(text, file=sys.stderr, flush=True)
 
@@ -70,11 +70,11 @@ def start(
     """Start a cluster of real nodes, and print the command that runs each node."""
     if origin and demo_origin:
         fail("`--origin` cannot be combined with `--demo-origin`", "omit one of them")
-    place = Place(name or DEFAULT_NAME)
-    with place.locked():
-        clear_remains(place)
+    location = ClusterLocation(name or DEFAULT_NAME)
+    with location.locked():
+        remove_leftovers(location)
         cluster = plan_or_remove(
-            place,
+            location,
             count=nodes,
             has_auto_ports=auto_ports,
             transport=transport,
@@ -83,51 +83,53 @@ def start(
             has_faults=faults,
         )
         for node in cluster.state.nodes:
-            print(show_command(node))
+            print(format_command(node))
         start_or_remove(cluster)
-    say("")
+    print_progress("")
     print_status(cluster, "table")
-    say(f"\ntry: curl -i 'http://127.0.0.1:{cluster.state.nodes[0].edge}/any/path?bytes=1000'")
-    say(f"     neurocache test test{_name_option(place)}")
-    say(f"     neurocache test stop{_name_option(place)}")
+    print_progress(
+        f"\ntry: curl -i 'http://127.0.0.1:{cluster.state.nodes[0].edge}/any/path?bytes=1000'"
+    )
+    print_progress(f"     neurocache test test{_name_option(location)}")
+    print_progress(f"     neurocache test stop{_name_option(location)}")
 
 
-def _name_option(place: Place) -> str:
-    return "" if place.name == DEFAULT_NAME else f" --name {place.name}"
+def _name_option(location: ClusterLocation) -> str:
+    return "" if location.name == DEFAULT_NAME else f" --name {location.name}"
 
 
-def clear_remains(place: Place) -> None:
+def remove_leftovers(location: ClusterLocation) -> None:
     """Remove what a crashed cluster of this name left behind.
 
     Raises:
         LocalClusterError: The cluster is still running.
     """
-    if not place.exists():
+    if not location.exists():
         return
-    old = LocalCluster.open(place)
+    old = LocalCluster.open(location)
     if old.state.is_running:
         raise LocalClusterError(
-            f"cluster `{place.name}` is already running",
-            hint=f"neurocache test stop{_name_option(place)}, or choose another `--name`",
+            f"cluster `{location.name}` is already running",
+            hint=f"neurocache test stop{_name_option(location)}, or choose another `--name`",
         )
-    say(f"cleaning up cluster `{place.name}`, which is no longer running")
+    print_progress(f"cleaning up cluster `{location.name}`, which is no longer running")
     old.stop()
-    place.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    location.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
 
 
-def plan_or_remove(place: Place, **wanted: Any) -> LocalCluster:
+def plan_or_remove(location: ClusterLocation, **options: Any) -> LocalCluster:
     """Plan a cluster, and remove its directory if that fails."""
     try:
-        return LocalCluster.plan(place, **wanted)
+        return LocalCluster.plan(location, **options)
     except BaseException:
-        place.remove()
+        location.remove()
         raise
 
 
 def start_or_remove(cluster: LocalCluster) -> None:
     """Start a planned cluster, and stop it again if the start fails or is interrupted."""
     try:
-        cluster.start(say)
+        cluster.start(print_progress)
     except BaseException:
         cluster.stop()
         raise
@@ -139,7 +141,7 @@ def status(*, name: NameOption = None, output: Output) -> None:
 
     Exits with 5 if a node is unhealthy.
     """
-    rows = print_status(LocalCluster.open(choose_place(name)), output)
+    rows = print_status(LocalCluster.open(select_cluster(name)), output)
     if any(row["health"] != "ok" for row in rows):
         raise typer.Exit(exit_codes.UNHEALTHY)
 
@@ -185,12 +187,12 @@ def fault(
     `kill` sends SIGKILL and `pause` sends SIGSTOP. `partition` cuts the node off from the other
     members, and `slow-disk` delays its disk writes; both need a cluster started with `--faults`.
     """
-    place = choose_place(name)
-    with place.locked():
-        cluster = LocalCluster.open(place)
+    location = select_cluster(name)
+    with location.locked():
+        cluster = LocalCluster.open(location)
         if kind == "heal":
             for line in cluster.heal() or ["nothing to heal"]:
-                say(line)
+                print_progress(line)
             return
         node = find_node(cluster, target)
         if kind == "kill":
@@ -201,8 +203,8 @@ def fault(
             cluster.partition(node)
         else:
             cluster.slow_disk(node, _US_PER_MS * delay_ms)
-    say(f"node {node}: {', '.join(cluster.find_faults(node)) or 'no faults'}")
-    say("undo: neurocache test fault heal")
+    print_progress(f"node {node}: {', '.join(cluster.list_faults(node)) or 'no faults'}")
+    print_progress("undo: neurocache test fault heal")
 
 
 def find_node(cluster: LocalCluster, text: str) -> int:
@@ -240,36 +242,36 @@ def logs(
     name: NameOption = None,
 ) -> None:
     """Print the logs of the cluster's processes."""
-    place = choose_place(name)
-    state = place.load()
+    location = select_cluster(name)
+    state = location.load()
     parts = [f"node-{node.id}" for node in state.nodes]
     if process:
         parts = [f"node-{process}" if process.isdecimal() else process]
-    files = {part: place.log_of(part) for part in parts}
-    missing = [part for part, file in files.items() if not file.exists()]
+    files = {component: location.log_path(component) for component in parts}
+    missing = [component for component, file in files.items() if not file.exists()]
     if missing:
         fail(f"no log found for `{missing[0]}`", "neurocache test logs 1", exit_codes.NOT_FOUND)
-    positions = {part: _print_tail(part, files, lines) for part in parts}
+    positions = {component: _print_tail(component, files, lines) for component in parts}
     while follow:
         time.sleep(_FOLLOW_POLL_S)
-        for part in parts:
-            positions[part] = _print_from(part, files, positions[part])
+        for component in parts:
+            positions[component] = _print_from(component, files, positions[component])
 
 
-def _print_tail(part: str, files: dict[str, Path], line_count: int) -> int:
-    data = files[part].read_bytes()
+def _print_tail(component: str, files: dict[str, Path], line_count: int) -> int:
+    data = files[component].read_bytes()
     lines = data.splitlines(keepends=True)
     offset = len(data) - sum(len(line) for line in lines[len(lines) - line_count :])
-    return _print_from(part, files, max(0, offset) if line_count > 0 else len(data))
+    return _print_from(component, files, max(0, offset) if line_count > 0 else len(data))
 
 
-def _print_from(part: str, files: dict[str, Path], position: int) -> int:
+def _print_from(component: str, files: dict[str, Path], position: int) -> int:
     """Print the complete lines from a byte offset on, and return the next offset."""
-    with files[part].open("rb") as file:
+    with files[component].open("rb") as file:
         file.seek(position)
         data = file.read()
     complete = data[: data.rfind(b"\n") + 1]
-    prefix = f"{part}: " if len(files) > 1 else ""
+    prefix = f"{component}: " if len(files) > 1 else ""
     for line in complete.decode("utf-8", errors="replace").splitlines():
         print(prefix + line, flush=True)
     return position + len(complete)
@@ -284,13 +286,13 @@ def stop(
     ] = False,
 ) -> None:
     """Stop a cluster and delete its data."""
-    places = find_places() if everything else [choose_place(name)]
-    for place in places:
+    locations = list_clusters() if everything else [select_cluster(name)]
+    for location in locations:
         if not everything:
-            place.load()
-        with place.locked():
-            for line in LocalCluster.open(place).stop():
-                say(f"had to kill {line}")
-        say(f"cluster `{place.name}` stopped")
-    if not places:
-        say("no test clusters found")
+            location.load()
+        with location.locked():
+            for line in LocalCluster.open(location).stop():
+                print_progress(f"had to kill {line}")
+        print_progress(f"cluster `{location.name}` stopped")
+    if not locations:
+        print_progress("no test clusters found")

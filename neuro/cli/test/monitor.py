@@ -9,11 +9,11 @@ import typer
 
 from neuro.cli.app import App
 from neuro.cli.output_formats import print_rows
-from neuro.cli.test.cluster import say
+from neuro.cli.test.cluster import print_progress
 from neuro.cli.test.options import NameOption, ReportFormat
 from neuro.testbed.cluster import LocalCluster
-from neuro.testbed.monitoring.monitor import find_samples, start_monitor, stop_monitor
-from neuro.testbed.state import choose_place
+from neuro.testbed.monitoring.monitor import samples_path, start_monitor, stop_monitor
+from neuro.testbed.state import select_cluster
 from neuro.units import format_size_rounded
 
 _COLUMNS: Final = (
@@ -52,19 +52,19 @@ def monitor(
     Samples every node and serves the dashboard. Also starts Prometheus and Grafana if they are
     installed.
     """
-    place = choose_place(name)
+    place = select_cluster(name)
     place.load()
     with place.locked():
         cluster = LocalCluster.open(place)
         if action == "start":
             port, outside = start_monitor(cluster, interval_s)
-            say(f"dashboard: http://localhost:{port}")
+            print_progress(f"dashboard: http://localhost:{port}")
             if outside.prometheus:
-                say(f"Prometheus: http://localhost:{outside.prometheus}/alerts")
+                print_progress(f"Prometheus: http://localhost:{outside.prometheus}/alerts")
             if outside.grafana:
-                say(f"Grafana: http://localhost:{outside.grafana}/dashboards")
-            say(f"writing a sample every {interval_s:g} s to {find_samples(place)}")
-            say("for a summary, run `neurocache test monitor stop`")
+                print_progress(f"Grafana: http://localhost:{outside.grafana}/dashboards")
+            print_progress(f"writing a sample every {interval_s:g} s to {samples_path(place)}")
+            print_progress("for a summary, run `neurocache test monitor stop`")
             return
         document = stop_monitor(cluster)
     if output == "json":

@@ -17,7 +17,7 @@ from neuro.cli.app import App
 from neuro.cli.output_formats import print_rows
 from neuro.cli.parsers import duration, duration_ms
 from neuro.cli.test.bench import showing_progress
-from neuro.cli.test.cluster import say
+from neuro.cli.test.cluster import print_progress
 from neuro.cli.test.options import MemoryOption, ReportFormat
 from neuro.testbed.replay import LATE_S_MAX, ReplayOptions, plan_replay, replay, to_document
 from neuro.units import format_duration_ms, format_size_rounded
@@ -79,7 +79,7 @@ def replay_log(
     )
     planned = plan_replay(Path(log), wanted)
     length_s = planned[-1].at_s
-    say(
+    print_progress(
         f"replaying {len(planned)} requests at {wanted.pace:g}x speed, which takes "
         f"{format_duration_ms(1_000 * round(length_s))}"
     )
@@ -96,7 +96,9 @@ def replay_log(
         extra = 100 * document["extra_requests_ratio"]
         print(f"extra origin requests: {extra:.1f} per 100 client requests")
     if late_s > LATE_S_MAX:
-        say(f"requests were up to {late_s:.1f} s late; use a `--speed` below {wanted.pace:g}")
+        print_progress(
+            f"requests were up to {late_s:.1f} s late; use a `--speed` below {wanted.pace:g}"
+        )
     if any(side.errors for side in sides):
         raise typer.Exit(exit_codes.FAILED)
 

@@ -18,7 +18,7 @@ ALL_BYTES_MAX: Final = 256 << 20
 """Total memory for slow clients, including values pinned by their deferred responses. Above it, the
 client that has been behind the longest is disconnected.
 """
-TURN_BYTES_MAX: Final = 1 << 20
+ITERATION_BYTES_MAX: Final = 1 << 20
 """Response bytes built per event loop iteration, so large responses do not starve other work."""
 _log = logging.getLogger("neuro.cluster")
 
@@ -30,38 +30,38 @@ class SlowClient(Protocol):
     def unsent_bytes(self) -> int:
         """Response bytes written but not yet read by the client."""
 
-    def answer_held(self) -> None:
+    def flush_deferred(self) -> None:
         """Build and send deferred responses until the connection is full again."""
 
-    def cut_off(self) -> None:
+    def disconnect(self) -> None:
         """Close the connection immediately, discarding unsent data."""
 
 
-class Backlog:
+class Backpressure:
     """Response memory accounting shared by a server's connections. Not thread-safe."""
 
     def __init__(self) -> None:
         self._slow: dict[SlowClient, None] = {}
         self._waiting: dict[SlowClient, None] = {}
-        self._turn_bytes = 0
-        self._is_turning = False
+        self._iteration_bytes = 0
+        self._is_scheduled = False
         self._pinned: dict[int, int] = {}
         self._pinned_bytes = 0
 
     @property
     def is_busy(self) -> bool:
         """Whether this event loop iteration has used up its response budget."""
-        return self._turn_bytes >= TURN_BYTES_MAX
+        return self._iteration_bytes >= ITERATION_BYTES_MAX
 
-    def note_answer(self, size_bytes: int) -> None:
+    def record_response(self, size_bytes: int) -> None:
         """Charge a large response to the budget of this event loop iteration."""
-        self._turn_bytes += size_bytes
-        self._turn_soon()
+        self._iteration_bytes += size_bytes
+        self._schedule_iteration()
 
     def wait(self, client: SlowClient) -> None:
         """Schedule the client's deferred responses for a later event loop iteration."""
         self._waiting.setdefault(client)
-        self._turn_soon()
+        self._schedule_iteration()
 
     def pin(self, value: bytes) -> None:
         """Account for a value held by a deferred response; the KV store may have dropped it."""
@@ -77,7 +77,7 @@ class Backlog:
         else:
             self._pinned_bytes -= len(value)
 
-    def note_slow(self, client: SlowClient) -> None:
+    def mark_slow(self, client: SlowClient) -> None:
         """Mark a client as slow, and disconnect the oldest slow clients if over the limit."""
         self._slow.setdefault(client)
         unsent_bytes = sum(slow.unsent_bytes for slow in self._slow)
@@ -86,23 +86,23 @@ class Backlog:
             unsent_bytes -= longest.unsent_bytes
             del self._slow[longest]
             _log.warning("slow kv client disconnected")
-            longest.cut_off()
+            longest.disconnect()
 
     def forget(self, client: SlowClient) -> None:
         """Stop tracking a client that has caught up or disconnected."""
         self._slow.pop(client, None)
 
-    def _turn_soon(self) -> None:
-        if not self._is_turning:
-            self._is_turning = True
-            asyncio.get_running_loop().call_soon(self._turn)
+    def _schedule_iteration(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._run_iteration)
 
-    def _turn(self) -> None:
-        self._is_turning = False
-        self._turn_bytes = 0
+    def _run_iteration(self) -> None:
+        self._is_scheduled = False
+        self._iteration_bytes = 0
         for client in tuple(self._waiting):
             if self.is_busy:
-                self._turn_soon()
+                self._schedule_iteration()
                 return
             del self._waiting[client]
-            client.answer_held()
+            client.flush_deferred()

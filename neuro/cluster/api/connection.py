@@ -12,8 +12,14 @@ import logging
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
 from neuro.cluster.api.backpressure import UNSENT_BYTES_MAX
-from neuro.cluster.api.handlers import Message, Requests, answer_write, is_local, take_number
-from neuro.cluster.api.response_writer import AnswerHost, Answers
+from neuro.cluster.api.handlers import (
+    Message,
+    RequestHandlers,
+    is_local,
+    make_write_response,
+    parse_number,
+)
+from neuro.cluster.api.response_writer import ResponseHost, ResponseWriter
 from neuro.cluster.protocol.errors import InvalidRequest
 from neuro.cluster.protocol.permissions import ClientRole, check_allowed
 from neuro.cluster.protocol.request_limits import REQUEST_BYTES_MAX
@@ -25,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.cluster.api.stream import Streams
-    from neuro.cluster.kv import Outcome
+    from neuro.cluster.kv import CommandResult
     from neuro.cluster.replica import Applied, Replica
 
 REQUEST_COUNT_MAX: Final = 256
@@ -38,24 +44,24 @@ _logger = logging.getLogger(__name__)
 ArgumentT = TypeVar("ArgumentT")
 
 
-class Host(AnswerHost, Protocol):
+class Host(ResponseHost, Protocol):
     """The server interface that a connection uses."""
 
-    requests: Requests
-    replica: Replica[Outcome]
+    requests: RequestHandlers
+    replica: Replica[CommandResult]
     streams: Streams
 
     def admit(self, connection: ApiConnection) -> bool:
         """Register a new connection. Return False if the connection limit is reached."""
 
-    def believes(self, transport: asyncio.Transport) -> bool:
+    def is_trusted(self, transport: asyncio.Transport) -> bool:
         """Whether the peer certificate of a TLS connection is trusted."""
 
-    def left(self, connection: ApiConnection) -> None:
+    def on_closed(self, connection: ApiConnection) -> None:
         """Unregister a closed connection."""
 
 
-class ApiConnection(Answers):
+class ApiConnection(ResponseWriter):
     """The server side of one KV client connection."""
 
     def __init__(self, host: Host) -> None:
@@ -65,7 +71,7 @@ class ApiConnection(Answers):
         self._request_count = 0
         self._tasks: set[asyncio.Task[None]] = set()
         self._streams: dict[int, asyncio.Task[None]] = {}
-        self._is_held = False
+        self._is_paused = False
         self._is_ending = False
         self._role = ClientRole.ADMIN
         self._is_admin = True
@@ -91,7 +97,7 @@ class ApiConnection(Answers):
         self._transport.set_write_buffer_limits(high=UNSENT_BYTES_MAX)
         tls = self._transport.get_extra_info("ssl_object")
         if tls is not None:
-            if not self._host.believes(self._transport):
+            if not self._host.is_trusted(self._transport):
                 self.is_over = True
                 self._transport.abort()
                 return
@@ -114,7 +120,7 @@ class ApiConnection(Answers):
             return
         self.used_s = self._loop.time()
         self._decoder.feed(data)
-        self._take()
+        self._start_requests()
 
     def eof_received(self) -> bool:
         """Handle a half-close: cancel streams, but finish the pending requests first."""
@@ -129,12 +135,12 @@ class ApiConnection(Answers):
     def connection_lost(self, _error: Exception | None) -> None:
         """Abandon all pending requests of the disconnected client."""
         self.is_over = True
-        self._drop_held()
-        self._backlog.forget(self)
-        self._has_room.set()
+        self._drop_deferred()
+        self._backpressure.forget(self)
+        self._writable.set()
         for task in self._tasks:
             task.cancel()
-        self._host.left(self)
+        self._host.on_closed(self)
 
     # -- requests
 
@@ -148,10 +154,10 @@ class ApiConnection(Answers):
         if self._transport is not None:
             self._transport.close()
 
-    def _take(self) -> None:
+    def _start_requests(self) -> None:
         """Start buffered requests, and pause reading when a limit is reached."""
         try:
-            while self._request_count < REQUEST_COUNT_MAX and not self._is_clogged:
+            while self._request_count < REQUEST_COUNT_MAX and not self._is_write_paused:
                 item = next(self._decoder, None)
                 if item is None:
                     return
@@ -163,16 +169,16 @@ class ApiConnection(Answers):
             self._is_ending = True
             self._abort()
             return
-        if not self._is_held and self._transport is not None:
-            self._is_held = True
+        if not self._is_paused and self._transport is not None:
+            self._is_paused = True
             self._transport.pause_reading()
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         """Resume reading if it was paused."""
-        if self._is_held and not self.is_over and not self._is_ending:
-            self._is_held = False
+        if self._is_paused and not self.is_over and not self._is_ending:
+            self._is_paused = False
             cast("asyncio.Transport", self._transport).resume_reading()
-            self._take()
+            self._start_requests()
 
     def _begin(self, message: Message, encoding: Encoding) -> None:
         number = message.get("id", 0)
@@ -201,7 +207,7 @@ class ApiConnection(Answers):
             else:
                 self._spawn(op, number, message, encoding)
         except NeuroCacheError as error:
-            self.refuse(number, encoding, error)
+            self.send_error(number, encoding, error)
         except Exception as bug:  # noqa: BLE001  (a bug must not leave the client waiting)
             self._fail(bug)
 
@@ -220,18 +226,18 @@ class ApiConnection(Answers):
         host = self._host
         try:
             if op == "cancel":
-                answer = self._cancel(take_number(message, "stream"))
+                response = self._cancel(parse_number(message, "stream"))
             elif op in host.streams.names:
                 await self._stream(number, message, encoding)
                 return
             elif (call := host.requests.calls.get(op)) is not None:
-                answer = await call(message, _timeout_ms(message))
+                response = await call(message, _timeout_ms(message))
             else:
                 raise InvalidRequest(f"unknown operation `{op}`")
         except NeuroCacheError as error:
             self._write(self._make_failure(number, error), encoding)
             return
-        self._write({"id": number, "ok": True, **answer}, encoding)
+        self._write({"id": number, "ok": True, **response}, encoding)
 
     def _cancel(self, number: int) -> Message:
         task = self._streams.pop(number, None)
@@ -252,9 +258,9 @@ class ApiConnection(Answers):
         self._streams[number] = task
         try:
             async for event in self._host.streams.open(message):
-                while self._is_clogged and not self.is_over:
+                while self._is_write_paused and not self.is_over:
                     # All streams wake together, and another may have filled the buffer again.
-                    await self._has_room.wait()
+                    await self._writable.wait()
                 if self.is_over:
                     return
                 self._write({"id": number, **event}, encoding)
@@ -264,13 +270,13 @@ class ApiConnection(Answers):
 
     def _release(self) -> None:
         self._request_count -= 1
-        self._look_around()
+        self._after_request()
 
-    def _look_around(self) -> None:
+    def _after_request(self) -> None:
         """After a request completes, resume reading or finish a half-closed connection."""
-        if self._is_held:
+        if self._is_paused:
             # Deferred, because the caller may be in the middle of applying entries.
-            asyncio.get_running_loop().call_soon(self._go_on)
+            asyncio.get_running_loop().call_soon(self._resume)
         if self._is_ending and not self._request_count:
             self._abort()
 
@@ -278,7 +284,7 @@ class ApiConnection(Answers):
 def _timeout_ms(message: Message) -> int:
     if "timeout_ms" not in message:
         return TIMEOUT_MS_DEFAULT
-    return min(take_number(message, "timeout_ms"), TIMEOUT_MS_MAX)
+    return min(parse_number(message, "timeout_ms"), TIMEOUT_MS_MAX)
 
 
 # -- Waiters: one small object per request that is pending in the replica.
@@ -293,12 +299,12 @@ class Connection(Protocol):
         self,
         number: int,
         encoding: Encoding,
-        make_answer: Callable[[ArgumentT], Message],
+        make_response: Callable[[ArgumentT], Message],
         argument: ArgumentT,
     ) -> None:
         """Respond to request ID `number` with the message built from `argument`."""
 
-    def refuse(self, number: int, encoding: Encoding, error: NeuroCacheError) -> None:
+    def send_error(self, number: int, encoding: Encoding, error: NeuroCacheError) -> None:
         """Send an error response to request ID `number`."""
 
 
@@ -316,13 +322,15 @@ class WriteWaiter:
         """Whether the client has disconnected, in which case an unproposed write is dropped."""
         return self._connection.is_over
 
-    def set_result(self, applied: Applied[Outcome]) -> None:
+    def set_result(self, applied: Applied[CommandResult]) -> None:
         """Respond with the result of the applied command, which may be a rejection."""
-        self._connection.end_request(self._number, self._encoding, answer_write, applied.result)
+        self._connection.end_request(
+            self._number, self._encoding, make_write_response, applied.result
+        )
 
     def set_exception(self, error: NeuroCacheError) -> None:
         """Respond that the write was rejected or that its outcome is unknown."""
-        self._connection.refuse(self._number, self._encoding, error)
+        self._connection.send_error(self._number, self._encoding, error)
 
 
 class ReadWaiter:
@@ -354,4 +362,4 @@ class ReadWaiter:
 
     def set_exception(self, error: NeuroCacheError) -> None:
         """Respond that this member cannot serve the read."""
-        self._connection.refuse(self._number, self._encoding, error)
+        self._connection.send_error(self._number, self._encoding, error)

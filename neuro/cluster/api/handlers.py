@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.kv import KeyValueMachine, Op, Outcome, Record, explain_key, make_payload
+from neuro.cluster.kv import CommandResult, KvStateMachine, Op, Record, find_key_error, make_payload
 from neuro.cluster.kv.error_messages import describe_rejection, translate_reason
 from neuro.cluster.kv.limits import TXN_ITEM_COUNT_MAX
 from neuro.cluster.kv.state_machine import PAGE_COUNT_MAX
 from neuro.cluster.protocol.errors import InvalidKey, InvalidRequest, make_client_error
-from neuro.cluster.protocol.json_bytes import take_bytes
+from neuro.cluster.protocol.json_bytes import parse_bytes
 from neuro.cluster.replica import Replica, ReplicaStatus, split_member_address
 from neuro.config.sections.node import NODE_ID_MAX
 from neuro.errors import UnitError
@@ -30,7 +30,7 @@ Proposal = tuple[bytes, bool]
 _INTEGER_MAX: Final = (1 << 63) - 1
 
 
-def take_number(message: Message, name: str, default: int = 0) -> int:
+def parse_number(message: Message, name: str, default: int = 0) -> int:
     """Return the non-negative 64-bit integer in request field `name`, or `default`.
 
     Raises:
@@ -45,7 +45,7 @@ def take_number(message: Message, name: str, default: int = 0) -> int:
     return value
 
 
-def take_flag(message: Message, name: str) -> bool:
+def parse_flag(message: Message, name: str) -> bool:
     """Return the boolean in request field `name`, or False if it is missing."""
     value = message.get(name, False)
     if not isinstance(value, bool):
@@ -53,26 +53,26 @@ def take_flag(message: Message, name: str) -> bool:
     return value
 
 
-def take_key(message: Message, name: str = "key", *, may_be_empty: bool = False) -> str:
+def parse_key(message: Message, name: str = "key", *, may_be_empty: bool = False) -> str:
     """Return the validated key or key prefix in request field `name`."""
     value = message.get(name, "" if may_be_empty else None)
     if may_be_empty and value == "":
         return ""
-    reason = explain_key(value)
+    reason = find_key_error(value)
     if reason is not None:
         raise InvalidKey(translate_reason(reason))
     return str(value)
 
 
-def take_value(message: Message, name: str = "value") -> bytes:
+def parse_value(message: Message, name: str = "value") -> bytes:
     """Return the bytes in the required request field `name`."""
-    value = take_bytes(message, name)
+    value = parse_bytes(message, name)
     if value is None:
         raise InvalidRequest(f"`{name}` is missing")
     return value
 
 
-def describe(key: str, record: Record, *, with_value: bool = True) -> Message:
+def describe_record(key: str, record: Record, *, with_value: bool = True) -> Message:
     """Format a key and its record for an API response."""
     shown: Message = {"key": key}
     if with_value:
@@ -86,18 +86,18 @@ def describe(key: str, record: Record, *, with_value: bool = True) -> Message:
     return shown
 
 
-def _make_outcome_error(outcome: Outcome) -> Exception:
+def _make_outcome_error(outcome: CommandResult) -> Exception:
     text = describe_rejection(outcome)
-    error = {**outcome.facts, "code": outcome.code, "message": text, "certain": True}
+    error = {**outcome.details, "code": outcome.code, "message": text, "certain": True}
     if "reason" in error:
         error["reason"] = text
     return make_client_error(error)
 
 
-class Requests:
+class RequestHandlers:
     """Dispatch tables that map KV API operation names to handlers for one replica."""
 
-    def __init__(self, replica: Replica[Outcome], machine: KeyValueMachine) -> None:
+    def __init__(self, replica: Replica[CommandResult], machine: KvStateMachine) -> None:
         self._replica = replica
         self._machine = machine
         self.writes: dict[str, Callable[[Message], Proposal]] = {
@@ -128,41 +128,43 @@ class Requests:
             "transfer": self._transfer,
             "snapshot_take": self._snapshot_take,
             "alarms": self._alarms,
-            "invite": _refuse_invitations,
-            "uninvite": _refuse_invitations,
+            "invite": _reject_join_token_op,
+            "uninvite": _reject_join_token_op,
         }
         """Asynchronous handlers for administrative operations."""
 
     def _get(self, message: Message) -> Message:
-        key = take_key(message)
+        key = parse_key(message)
         record = self._machine.get(key)
         if record is None:
-            raise _make_outcome_error(Outcome("not_found", 0, {}))
-        return {"revision": self._machine.revision, **describe(key, record)}
+            raise _make_outcome_error(CommandResult("not_found", 0, {}))
+        return {"revision": self._machine.revision, **describe_record(key, record)}
 
     def _scan(self, message: Message) -> Message:
-        prefix = take_key(message, "prefix", may_be_empty=True)
-        after = take_key(message, "after", may_be_empty=True)
-        limit = take_number(message, "limit", PAGE_COUNT_MAX)
+        prefix = parse_key(message, "prefix", may_be_empty=True)
+        after = parse_key(message, "after", may_be_empty=True)
+        limit = parse_number(message, "limit", PAGE_COUNT_MAX)
         if not 1 <= limit <= PAGE_COUNT_MAX:
             raise InvalidRequest(f"invalid `limit`: expected 1 to {PAGE_COUNT_MAX}, got {limit}")
-        keys_only = take_flag(message, "keys_only")
-        revision = take_number(message, "revision")
+        keys_only = parse_flag(message, "keys_only")
+        revision = parse_number(message, "revision")
         page = self._machine.scan(prefix, after=after, count_max=limit, revision=revision)
         if page is None:
             compacted = self._machine.compacted_revision
-            raise _make_outcome_error(Outcome("compacted", 0, {"compacted": compacted}))
-        items = [describe(key, record, with_value=not keys_only) for key, record in page.items]
+            raise _make_outcome_error(CommandResult("compacted", 0, {"compacted": compacted}))
+        items = [
+            describe_record(key, record, with_value=not keys_only) for key, record in page.items
+        ]
         return {"revision": page.revision, "items": items, "more": page.has_more}
 
     def _lease_list(self, _message: Message) -> Message:
         return {"revision": self._machine.revision, "leases": self._machine.lease_ids()}
 
     def _lease_show(self, message: Message) -> Message:
-        lease = take_number(message, "lease")
+        lease = parse_number(message, "lease")
         shown = self._machine.describe_lease(lease)
         if shown is None:
-            raise _make_outcome_error(Outcome("lease_not_found", 0, {"lease": lease}))
+            raise _make_outcome_error(CommandResult("lease_not_found", 0, {"lease": lease}))
         return {"revision": self._machine.revision, **shown}
 
     async def _status(self, _message: Message, _timeout_ms: int) -> Message:
@@ -188,12 +190,12 @@ class Requests:
         return {"members": _describe_members(status, status.configuration)}
 
     async def _member_change(self, message: Message, timeout_ms: int) -> Message:
-        changes = [_take_change(item) for item in _take_list(message, "changes")]
+        changes = [_parse_change(item) for item in _parse_list(message, "changes")]
         after = await self._replica.change_members(changes, timeout_ms=timeout_ms)
         return {"members": _describe_members(self._replica.status(), after)}
 
     async def _transfer(self, message: Message, timeout_ms: int) -> Message:
-        target = take_number(message, "target")
+        target = parse_number(message, "target")
         status = self._replica.status()
         if target == status.node == status.leader.node:
             return {"leader": target}
@@ -211,7 +213,7 @@ class Requests:
         return [{"node": alarm.node, "kind": str(alarm.kind)} for alarm in self._replica.alarms()]
 
 
-async def _refuse_invitations(_message: Message, _timeout_ms: int) -> Message:
+async def _reject_join_token_op(_message: Message, _timeout_ms: int) -> Message:
     """Default handler for join token operations. A member with a join server replaces it."""
     raise InvalidRequest(
         "this node cannot manage join tokens: use a member that stores data and was set up by "
@@ -219,7 +221,7 @@ async def _refuse_invitations(_message: Message, _timeout_ms: int) -> Message:
     )
 
 
-def answer_write(outcome: Outcome) -> Message:
+def make_write_response(outcome: CommandResult) -> Message:
     """Build the client response for an applied write command.
 
     Raises:
@@ -227,14 +229,14 @@ def answer_write(outcome: Outcome) -> Message:
     """
     if not outcome.is_ok:
         raise _make_outcome_error(outcome)
-    answer = {"revision": outcome.revision}
-    answer.update(outcome.facts)
-    return answer
+    response = {"revision": outcome.revision}
+    response.update(outcome.details)
+    return response
 
 
 def is_local(message: Message) -> bool:
     """Whether a read accepts this member's possibly stale state instead of being linearizable."""
-    return take_flag(message, "local")
+    return parse_flag(message, "local")
 
 
 def _propose(message: Message, op: Op, *arguments: Any, frees: bool = False) -> Proposal:
@@ -243,55 +245,55 @@ def _propose(message: Message, op: Op, *arguments: Any, frees: bool = False) -> 
     payload = make_payload(
         op,
         *arguments,
-        session=take_number(message, "session"),
-        sequence=take_number(message, "sequence"),
-        acknowledged=take_number(message, "acknowledged"),
+        session=parse_number(message, "session"),
+        sequence=parse_number(message, "sequence"),
+        acknowledged=parse_number(message, "acknowledged"),
     )
     return payload, frees
 
 
 def _put(message: Message) -> Proposal:
-    key, value = take_key(message), take_value(message)
-    return _propose(message, Op.PUT, key, value, take_number(message, "lease"))
+    key, value = parse_key(message), parse_value(message)
+    return _propose(message, Op.PUT, key, value, parse_number(message, "lease"))
 
 
 def _delete(message: Message) -> Proposal:
-    is_prefix = take_flag(message, "prefix")
-    key = take_key(message, may_be_empty=is_prefix)
+    is_prefix = parse_flag(message, "prefix")
+    key = parse_key(message, may_be_empty=is_prefix)
     return _propose(message, Op.DELETE, key, is_prefix, frees=True)
 
 
 def _cas(message: Message) -> Proposal:
     revision = None
     if "expected_revision" in message:
-        revision = take_number(message, "expected_revision")
-    expected = take_bytes(message, "expected")
+        revision = parse_number(message, "expected_revision")
+    expected = parse_bytes(message, "expected")
     if revision is None and expected is None:
         raise InvalidRequest("`cas` requires `expected_revision` or `expected`")
-    key, value = take_key(message), take_value(message)
-    arguments = (key, revision, expected, value, take_number(message, "lease"))
+    key, value = parse_key(message), parse_value(message)
+    arguments = (key, revision, expected, value, parse_number(message, "lease"))
     return _propose(message, Op.CAS, *arguments)
 
 
 def _txn(message: Message) -> Proposal:
-    compares = [_take_compare(item) for item in _take_list(message, "compares")]
+    compares = [_parse_compare(item) for item in _parse_list(message, "compares")]
     branches = [
-        [_take_operation(item) for item in _take_list(message, name)] for name in ("then", "else")
+        [_parse_operation(item) for item in _parse_list(message, name)] for name in ("then", "else")
     ]
     frees = not any(item[0] == "put" for branch in branches for item in branch)
     return _propose(message, Op.TXN, compares, *branches, frees=frees)
 
 
 def _lease_grant(message: Message) -> Proposal:
-    return _propose(message, Op.LEASE_GRANT, take_number(message, "ttl_ms"))
+    return _propose(message, Op.LEASE_GRANT, parse_number(message, "ttl_ms"))
 
 
 def _lease_keepalive(message: Message) -> Proposal:
-    return _propose(message, Op.LEASE_KEEPALIVE, take_number(message, "lease"))
+    return _propose(message, Op.LEASE_KEEPALIVE, parse_number(message, "lease"))
 
 
 def _lease_revoke(message: Message) -> Proposal:
-    return _propose(message, Op.LEASE_REVOKE, take_number(message, "lease"), frees=True)
+    return _propose(message, Op.LEASE_REVOKE, parse_number(message, "lease"), frees=True)
 
 
 def _session_open(_message: Message) -> Proposal:
@@ -299,14 +301,14 @@ def _session_open(_message: Message) -> Proposal:
 
 
 def _session_close(message: Message) -> Proposal:
-    return _propose({}, Op.SESSION_CLOSE, take_number(message, "session"), frees=True)
+    return _propose({}, Op.SESSION_CLOSE, parse_number(message, "session"), frees=True)
 
 
 def _compact(message: Message) -> Proposal:
-    return _propose(message, Op.COMPACT, take_number(message, "revision"), frees=True)
+    return _propose(message, Op.COMPACT, parse_number(message, "revision"), frees=True)
 
 
-def _take_list(message: Message, name: str) -> list[Message]:
+def _parse_list(message: Message, name: str) -> list[Message]:
     items = message.get(name, [])
     if not isinstance(items, list) or not all(isinstance(item, dict) for item in items):
         raise InvalidRequest(f"invalid `{name}`: expected a list of objects")
@@ -317,25 +319,25 @@ def _take_list(message: Message, name: str) -> list[Message]:
     return items
 
 
-def _take_compare(item: Message) -> list[Any]:
+def _parse_compare(item: Message) -> list[Any]:
     field = item.get("field", "value")
     is_value = field == "value"
-    operand = take_value(item, "operand") if is_value else take_number(item, "operand")
-    return [take_key(item), field, item.get("relation", "="), operand]
+    operand = parse_value(item, "operand") if is_value else parse_number(item, "operand")
+    return [parse_key(item), field, item.get("relation", "="), operand]
 
 
-def _take_operation(item: Message) -> list[Any]:
+def _parse_operation(item: Message) -> list[Any]:
     kind = item.get("op")
     if kind == "put":
-        return ["put", take_key(item), take_value(item), take_number(item, "lease")]
+        return ["put", parse_key(item), parse_value(item), parse_number(item, "lease")]
     if kind in ("get", "delete"):
-        return [kind, take_key(item)]
+        return [kind, parse_key(item)]
     raise InvalidRequest(
         f"invalid `op` in a transaction: expected `put`, `get` or `delete`, got {kind!r:.40}"
     )
 
 
-def _take_change(item: Message) -> Change:
+def _parse_change(item: Message) -> Change:
     try:
         kind = ChangeKind[str(item.get("kind", "")).upper()]
     except KeyError:
@@ -346,10 +348,10 @@ def _take_change(item: Message) -> Change:
     address = item.get("address", "")
     if not isinstance(address, str):
         raise InvalidRequest(f"invalid `address`: expected a string, got {address!r:.40}")
-    node = take_number(item, "node")
+    node = parse_number(item, "node")
     if kind not in (ChangeKind.REMOVE, ChangeKind.DEMOTE):
-        check_newcomer(node, address)
-    return Change(kind, node, take_flag(item, "promote"), address)
+        check_new_member(node, address)
+    return Change(kind, node, parse_flag(item, "promote"), address)
 
 
 def _describe_members(status: ReplicaStatus, configuration: Configuration) -> list[Message]:
@@ -392,7 +394,7 @@ def describe_status(status: ReplicaStatus) -> Message:
 # -- Validation and formatting of cluster members in API messages.
 
 
-def check_newcomer(node: int, address: str) -> None:
+def check_new_member(node: int, address: str) -> None:
     """Validate the ID and address of a member to be added.
 
     Args:

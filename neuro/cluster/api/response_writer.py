@@ -11,7 +11,7 @@ from abc import abstractmethod
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from neuro.cluster.kv import Outcome
+from neuro.cluster.kv import CommandResult
 from neuro.cluster.protocol.json_bytes import make_json_ready
 from neuro.errors import FrameError, FrameTooLarge, NeuroCacheError
 from neuro.framing import JSON, Encoding, FrameEncoder
@@ -19,7 +19,7 @@ from neuro.framing import JSON, Encoding, FrameEncoder
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.api.backpressure import Backlog
+    from neuro.cluster.api.backpressure import Backpressure
     from neuro.cluster.api.handlers import Message
 
 LARGE_BYTES: Final = 16 << 10
@@ -28,28 +28,28 @@ ArgumentT = TypeVar("ArgumentT")
 _logger = logging.getLogger(__name__)
 
 
-class AnswerHost(Protocol):
+class ResponseHost(Protocol):
     """The server interface that a response writer uses."""
 
-    backlog: Backlog
+    backpressure: Backpressure
 
     def describe_error(self, error: NeuroCacheError) -> Message:
         """Format an error for an API response."""
 
 
-class Answers(asyncio.Protocol):
+class ResponseWriter(asyncio.Protocol):
     """Base class of a client connection that writes responses with flow control."""
 
-    def __init__(self, host: AnswerHost) -> None:
-        self._backlog = host.backlog
+    def __init__(self, host: ResponseHost) -> None:
+        self._backpressure = host.backpressure
         self._describe_error = host.describe_error
         self._encoder = FrameEncoder()
         self._transport: asyncio.Transport | None = None
-        self._held: deque[tuple[int, Encoding, Callable[[Any], Message], Any]] = deque()
+        self._deferred: deque[tuple[int, Encoding, Callable[[Any], Message], Any]] = deque()
         """Responses deferred until the send buffer has space."""
-        self._has_room = asyncio.Event()
-        self._has_room.set()
-        self._is_clogged = False
+        self._writable = asyncio.Event()
+        self._writable.set()
+        self._is_write_paused = False
         """The inverse of `_writable`, as a plain attribute because every request checks it."""
         self.is_over = False
 
@@ -58,88 +58,88 @@ class Answers(asyncio.Protocol):
         """Account for a completed request."""
 
     @abstractmethod
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         """Resume reading requests after the send buffer has drained."""
 
     def pause_writing(self) -> None:
         """Defer further responses because the send buffer is full."""
-        self._has_room.clear()
-        self._is_clogged = True
-        self._backlog.note_slow(self)
+        self._writable.clear()
+        self._is_write_paused = True
+        self._backpressure.mark_slow(self)
 
     def resume_writing(self) -> None:
         """Send the deferred responses now that the send buffer has drained."""
-        self._has_room.set()
-        self._is_clogged = False
-        self._backlog.forget(self)
-        self.answer_held()
-        self._go_on()
+        self._writable.set()
+        self._is_write_paused = False
+        self._backpressure.forget(self)
+        self.flush_deferred()
+        self._resume()
 
     @property
     def unsent_bytes(self) -> int:
         """Response bytes still in the transport's send buffer."""
         return self._transport.get_write_buffer_size() if self._transport is not None else 0
 
-    def cut_off(self) -> None:
+    def disconnect(self) -> None:
         """Close the connection immediately, discarding unsent and deferred responses."""
         self.is_over = True
-        self._drop_held()
+        self._drop_deferred()
         if self._transport is not None:
             self._transport.abort()
 
-    def _drop_held(self) -> None:
-        while self._held:
-            for value in _find_values(self._held.popleft()[3]):
-                self._backlog.unpin(value)
+    def _drop_deferred(self) -> None:
+        while self._deferred:
+            for value in _list_pinned_values(self._deferred.popleft()[3]):
+                self._backpressure.unpin(value)
 
-    def answer_held(self) -> None:
+    def flush_deferred(self) -> None:
         """Send deferred responses until the send buffer or the iteration budget is full."""
-        while self._held and not (self._is_clogged or self.is_over):
-            if self._backlog.is_busy:
-                self._backlog.wait(self)
+        while self._deferred and not (self._is_write_paused or self.is_over):
+            if self._backpressure.is_busy:
+                self._backpressure.wait(self)
                 return
-            held = self._held.popleft()
-            for value in _find_values(held[3]):
-                self._backlog.unpin(value)
-            self._answer(*held)
+            deferred = self._deferred.popleft()
+            for value in _list_pinned_values(deferred[3]):
+                self._backpressure.unpin(value)
+            self._respond(*deferred)
 
     def end_request(
         self,
         number: int,
         encoding: Encoding,
-        make_answer: Callable[[ArgumentT], Message],
+        make_response: Callable[[ArgumentT], Message],
         argument: ArgumentT,
     ) -> None:
         """Respond to request ID `number`, deferring `make_response` if the client is slow."""
         if self.is_over:
             return
-        if not (self._is_clogged or self._held or self._backlog.is_busy):
-            self._answer(number, encoding, make_answer, argument)
+        if not (self._is_write_paused or self._deferred or self._backpressure.is_busy):
+            self._respond(number, encoding, make_response, argument)
             return
-        self._held.append((number, encoding, make_answer, argument))
-        values = _find_values(argument)
+        self._deferred.append((number, encoding, make_response, argument))
+        values = _list_pinned_values(argument)
         for value in values:
-            self._backlog.pin(value)
-        if not self._is_clogged:
-            self._backlog.wait(self)
+            self._backpressure.pin(value)
+        if not self._is_write_paused:
+            self._backpressure.wait(self)
         elif values:
-            self._backlog.note_slow(self)
+            self._backpressure.mark_slow(self)
 
-    def refuse(self, number: int, encoding: Encoding, error: NeuroCacheError) -> None:
+    def send_error(self, number: int, encoding: Encoding, error: NeuroCacheError) -> None:
         """Send an error response to request ID `number`."""
         if not self.is_over:
             self._write(self._make_failure(number, error), encoding)
             self._release()
 
-    def _answer(
+    def _respond(
         self,
         number: int,
         encoding: Encoding,
-        make_answer: Callable[[ArgumentT], Message],
+        make_response: Callable[[ArgumentT], Message],
         argument: ArgumentT,
     ) -> None:
         try:
-            self._write({"id": number, "ok": True, **make_answer(argument)}, encoding)
+            self._write({"id": number, "ok": True, **make_response(argument)}, encoding)
         except NeuroCacheError as error:
             self._write(self._make_failure(number, error), encoding)
         except Exception as bug:  # noqa: BLE001  (a bug must not leave the client waiting)
@@ -165,7 +165,7 @@ class Answers(asyncio.Protocol):
             return
         data = self._encode(message, encoding)
         if len(data) >= LARGE_BYTES:
-            self._backlog.note_answer(len(data))
+            self._backpressure.record_response(len(data))
         self._transport.write(data)
 
     def _encode(self, message: dict[str, Any], encoding: Encoding) -> bytes:
@@ -182,7 +182,7 @@ class Answers(asyncio.Protocol):
             return encode(self._make_failure(message["id"], error), encoding)
 
 
-def _find_values(argument: object) -> list[bytes]:
+def _list_pinned_values(argument: object) -> list[bytes]:
     """Return the values that a deferred transaction response keeps in memory."""
-    reads = argument.facts.get("results", ()) if isinstance(argument, Outcome) else ()
+    reads = argument.details.get("results", ()) if isinstance(argument, CommandResult) else ()
     return [read["value"] for read in reads if "value" in read]

@@ -15,27 +15,27 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, cast
 
-from neuro.cluster.api.backpressure import Backlog
+from neuro.cluster.api.backpressure import Backpressure
 from neuro.cluster.api.connection import ApiConnection
-from neuro.cluster.api.handlers import Message, Requests
+from neuro.cluster.api.handlers import Message, RequestHandlers
 from neuro.cluster.api.stream import Streams
-from neuro.cluster.member.membership_changes import NotLevel
+from neuro.cluster.member.membership_changes import NotCaughtUp
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.protocol.request_limits import REQUEST_BYTES_MAX
 from neuro.cluster.replica import OutcomeUnknown, ReplicaError, split_member_address
 from neuro.errors import FrameError, NeuroCacheError
-from neuro.fd_limits import share_files
+from neuro.fd_limits import cap_connections
 from neuro.framing import FrameDecoder, FrameEncoder
-from neuro.listener import Door, bind_listener
+from neuro.listener import Listener, bind_listener
 from neuro.raft import NotLeader
 
 if TYPE_CHECKING:
     import ssl
 
-    from neuro.cluster.kv import KeyValueMachine, Outcome
-    from neuro.cluster.pki.trust_store import Trust
+    from neuro.cluster.kv import CommandResult, KvStateMachine
+    from neuro.cluster.pki.trust_store import TrustStore
     from neuro.cluster.replica import Replica
-    from neuro.listener import SideDoor
+    from neuro.listener import PlaintextHandler
 
 CONNECTION_COUNT_MAX: Final = 4_096
 LISTEN_BACKLOG: Final = 1_024
@@ -48,16 +48,16 @@ IDLE_S: Final = 60.0
 class ClientApi:
     """Server that exposes one replica of the KV store to clients."""
 
-    def __init__(self, replica: Replica[Outcome], machine: KeyValueMachine) -> None:
+    def __init__(self, replica: Replica[CommandResult], machine: KvStateMachine) -> None:
         self.replica = replica
-        self.requests = Requests(replica, machine)
+        self.requests = RequestHandlers(replica, machine)
         self.streams = Streams(replica, machine)
-        self.backlog = Backlog()
-        self.side_doors: dict[bytes, SideDoor] = {}
+        self.backpressure = Backpressure()
+        self.side_protocols: dict[bytes, PlaintextHandler] = {}
         """Handlers for other protocols on the same port, keyed by their first byte."""
-        self._door: Door | None = None
+        self.listener: Listener | None = None
         self._connections: set[ApiConnection] = set()
-        self._trust: Trust | None = None
+        self._trust: TrustStore | None = None
 
     @property
     def connection_count(self) -> int:
@@ -70,7 +70,7 @@ class ClientApi:
         port: int,
         *,
         tls: ssl.SSLContext | None = None,
-        trust: Trust | None = None,
+        trust: TrustStore | None = None,
     ) -> tuple[str, int]:
         """Start listening and return the bound address. Port 0 selects a free port.
 
@@ -82,24 +82,24 @@ class ClientApi:
         """
         self._trust = trust
         listener = bind_listener(host, port)
-        door = self._door = Door(
+        acceptor = self.listener = Listener(
             listener,
             lambda: ApiConnection(self),
             backlog=LISTEN_BACKLOG,
             tls=tls,
-            side_doors=self.side_doors,
+            plaintext_handlers=self.side_protocols,
         )
-        door.open()
-        return door.address
+        acceptor.open()
+        return acceptor.address
 
     async def close(self) -> None:
         """Stop listening and close all connections, abandoning their pending requests."""
-        if self._door is not None:
-            self._door.close()
+        if self.listener is not None:
+            self.listener.close()
         await asyncio.gather(*(connection.close() for connection in list(self._connections)))
         self.streams.close()
 
-    def believes(self, transport: asyncio.Transport) -> bool:
+    def is_trusted(self, transport: asyncio.Transport) -> bool:
         """Whether the peer certificate of a TLS connection is trusted."""
         if self._trust is None:
             return True
@@ -119,17 +119,17 @@ class ClientApi:
         Returns:
             False if the limit is reached and no connection is idle.
         """
-        if len(self._connections) >= share_files(CONNECTION_COUNT_MAX, 32):
+        if len(self._connections) >= cap_connections(CONNECTION_COUNT_MAX, 32):
             idle = [known for known in self._connections if known.is_idle]
             if not idle:
                 return False
             longest = min(idle, key=lambda known: known.used_s)
             self._connections.discard(longest)
-            longest.cut_off()
+            longest.disconnect()
         self._connections.add(connection)
         return True
 
-    def left(self, connection: ApiConnection) -> None:
+    def on_closed(self, connection: ApiConnection) -> None:
         """Unregister a closed connection."""
         self._connections.discard(connection)
 
@@ -144,7 +144,7 @@ class ClientApi:
             # A member address lists the Raft port first, but clients need the client port.
             client = split_member_address(hint.address)[1] or hint.address
             described["leader"] = {"node": hint.node, "address": client}
-        elif isinstance(error, NotLevel):
+        elif isinstance(error, NotCaughtUp):
             described["passes"] = True
         elif isinstance(error, OutcomeUnknown):
             described["certain"] = False
@@ -157,7 +157,7 @@ class ClientApi:
 # -- On a node without a KV store, respond with an explanatory error.
 
 
-class _Refusal(asyncio.Protocol):
+class _RejectingProtocol(asyncio.Protocol):
     """Connection that responds to every request with a `no_store` error."""
 
     def __init__(self, reason: str) -> None:
@@ -181,13 +181,13 @@ class _Refusal(asyncio.Protocol):
         try:
             self._decoder.feed(data)
             for message, encoding in self._decoder:
-                answer = {"id": message.get("id", 0), "ok": False, "error": error}
-                self._transport.write(self._encoder.encode(answer, encoding))
+                response = {"id": message.get("id", 0), "ok": False, "error": error}
+                self._transport.write(self._encoder.encode(response, encoding))
         except FrameError:
             self._transport.close()
 
 
-async def refuse_clients(
+async def reject_clients(
     host: str, port: int, reason: str, *, tls: ssl.SSLContext | None = None
 ) -> asyncio.Server:
     """Start a server that rejects every KV request with `reason`. The caller closes it.
@@ -196,4 +196,4 @@ async def refuse_clients(
         OSError: The address cannot be bound.
     """
     loop = asyncio.get_running_loop()
-    return await loop.create_server(lambda: _Refusal(reason), host, port, ssl=tls)
+    return await loop.create_server(lambda: _RejectingProtocol(reason), host, port, ssl=tls)

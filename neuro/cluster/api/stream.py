@@ -10,12 +10,12 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.api.handlers import Message, describe, take_flag, take_key, take_number
+from neuro.cluster.api.handlers import Message, describe_record, parse_flag, parse_key, parse_number
 from neuro.cluster.kv.limits import RECORD_OVERHEAD_BYTES
 from neuro.cluster.protocol.errors import Compacted
 
 if TYPE_CHECKING:
-    from neuro.cluster.kv import Batch, Change, KeyValueMachine, Outcome, Watch
+    from neuro.cluster.kv import Change, CommandResult, KvStateMachine, Watch, WatchBatch
     from neuro.cluster.replica import Replica
 
 EVENT_CHANGE_COUNT: Final = 256
@@ -34,32 +34,32 @@ class Streams:
 
     names: Final = frozenset({"watch", "snapshot_save"})
 
-    def __init__(self, replica: Replica[Outcome], machine: KeyValueMachine) -> None:
+    def __init__(self, replica: Replica[CommandResult], machine: KvStateMachine) -> None:
         self._replica = replica
         self._machine = machine
-        self._news: asyncio.Event | None = None
+        self._changed: asyncio.Event | None = None
         """Event shared by all waiting watches, created on demand."""
-        self._leave: Callable[[], None] | None = None
+        self._unsubscribe: Callable[[], None] | None = None
 
     def close(self) -> None:
         """Unsubscribe from the replica."""
-        if self._leave is not None:
-            self._leave()
-            self._leave = None
+        if self._unsubscribe is not None:
+            self._unsubscribe()
+            self._unsubscribe = None
 
     def on_applied(self, _index: int) -> None:
         """Wake all waiting watches; each then reads the revision history itself."""
-        if self._news is not None:
-            self._news.set()
-            self._news = None
+        if self._changed is not None:
+            self._changed.set()
+            self._changed = None
         self.close()
 
-    def _expect_news(self) -> asyncio.Event:
+    def _next_change(self) -> asyncio.Event:
         """Return an event set by the next change. Subscribes lazily to keep writes cheap."""
-        if self._leave is None:
-            self._leave = self._replica.subscribe(self)
-        self._news = self._news or asyncio.Event()
-        return self._news
+        if self._unsubscribe is None:
+            self._unsubscribe = self._replica.subscribe(self)
+        self._changed = self._changed or asyncio.Event()
+        return self._changed
 
     def on_restored(self, index: int) -> None:
         """Wake all watches after a snapshot restore, which preserves revision numbers."""
@@ -75,10 +75,10 @@ class Streams:
         return self._save_snapshot()
 
     async def _watch(self, message: Message) -> AsyncIterator[Message]:
-        is_prefix = take_flag(message, "prefix")
-        key = take_key(message, may_be_empty=is_prefix)
-        with_previous = take_flag(message, "previous")
-        first = take_number(message, "from_revision")
+        is_prefix = parse_flag(message, "prefix")
+        key = parse_key(message, may_be_empty=is_prefix)
+        with_previous = parse_flag(message, "previous")
+        first = parse_number(message, "from_revision")
         if first == 0:
             # A watch "from now" must start after every write acknowledged by any member.
             await self._replica.read_barrier()
@@ -87,22 +87,22 @@ class Streams:
         self._check(watch)
         yield {"ok": True, "event": "start", "next_revision": first}
         loop = asyncio.get_running_loop()
-        said_s = loop.time()
+        sent_s = loop.time()
         while True:
-            news = self._expect_news()
-            batch = watch.take(EVENT_CHANGE_COUNT)
+            changed = self._next_change()
+            batch = watch.read_batch(EVENT_CHANGE_COUNT)
             if batch is None:
                 self._check(watch)
                 continue
             if batch.changes:
                 for event in make_events(batch, with_previous=with_previous):
                     yield event
-                said_s = loop.time()
+                sent_s = loop.time()
             if batch.has_more:
                 await asyncio.sleep(0)
-            elif not await _wait(news, said_s + PROGRESS_S - loop.time()):
+            elif not await _wait(changed, sent_s + PROGRESS_S - loop.time()):
                 yield {"event": "progress", "revision": batch.revision}
-                said_s = loop.time()
+                sent_s = loop.time()
 
     def _check(self, watch: Watch) -> None:
         compacted = watch.find_compacted()
@@ -127,16 +127,16 @@ def _read_chunk(chunks: Iterator[bytes]) -> bytes:
     return next(chunks, _END)
 
 
-async def _wait(news: asyncio.Event, timeout_s: float) -> bool:
+async def _wait(changed: asyncio.Event, timeout_s: float) -> bool:
     try:
         async with asyncio.timeout(timeout_s):
-            await news.wait()
+            await changed.wait()
     except TimeoutError:
         return False
     return True
 
 
-def make_events(batch: Batch, *, with_previous: bool) -> Iterator[Message]:
+def make_events(batch: WatchBatch, *, with_previous: bool) -> Iterator[Message]:
     """Split changes into events that fit in a frame, each with its last complete `revision`."""
     changes: list[Message] = []
     size_bytes = 0
@@ -157,7 +157,7 @@ def describe_change(revision: int, change: Change, *, with_previous: bool) -> di
     """Format one key change for a watch event."""
     key, record, previous = change
     shown: dict[str, Any] = {"kind": "delete" if record is None else "put", "revision": revision}
-    shown.update({"key": key} if record is None else describe(key, record))
+    shown.update({"key": key} if record is None else describe_record(key, record))
     if with_previous:
-        shown["previous"] = None if previous is None else describe(key, previous)
+        shown["previous"] = None if previous is None else describe_record(key, previous)
     return shown

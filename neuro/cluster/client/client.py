@@ -24,7 +24,7 @@ from neuro.cluster.client.retry import (
     Attempts,
     ConnectionLost,
     MemberSilent,
-    WatchPlace,
+    WatchCursor,
     check_serves,
 )
 from neuro.cluster.protocol.errors import (
@@ -82,7 +82,7 @@ class Client:
         self._opening = asyncio.Lock()
         self._sequence = 0
         self._in_flight: set[int] = set()
-        self._room = asyncio.Semaphore(WRITES_IN_FLIGHT_MAX)
+        self._write_slots = asyncio.Semaphore(WRITES_IN_FLIGHT_MAX)
 
     async def __aenter__(self) -> Self:
         return self
@@ -116,7 +116,7 @@ class Client:
             OutcomeUnknown: The call timed out or the session expired after the write was sent.
             ClientError: See `neuro.cluster.client.errors`.
         """
-        async with self._room:
+        async with self._write_slots:
             session = self._session or await self._open_session(0)
             try:
                 return await self._write_once(session, op, arguments)
@@ -140,11 +140,11 @@ class Client:
         async with self._opening:
             if self._session == expired:
                 try:
-                    answer = await self._run({"op": "session_open"}, is_repeatable=True)
+                    response = await self._run({"op": "session_open"}, is_repeatable=True)
                 except OutcomeUnknown as error:
                     # An extra session is harmless, and no write has been sent.
                     raise RequestTimeout(error.message, remote_code="request_timeout") from error
-                self._session = int(answer["session"])
+                self._session = int(response["session"])
             return self._session
 
     async def _run(self, message: Message, *, is_repeatable: bool) -> Message:
@@ -154,20 +154,20 @@ class Client:
         deadline_s = loop.time() + self._timeout_ms / 1_000
         while (left_s := deadline_s - loop.time()) > 0:
             try:
-                answer = await self._ask(attempts, message, left_s)
+                response = await self._attempt(attempts, message, left_s)
             except ClientError as error:
-                if attempts.share_s(left_s) == left_s and attempts.says_nothing_new(error, left_s):
+                if attempts.share_s(left_s) == left_s and attempts.is_inconclusive(error, left_s):
                     break
-                self._judge(attempts, error, is_read=is_read)
-                if self._fails_fast and attempts.is_hopeless:
+                self._check_retry(attempts, error, is_read=is_read)
+                if self._fails_fast and attempts.is_exhausted:
                     break
             else:
                 self._prefer(attempts.endpoint)
-                return answer
+                return response
             await asyncio.sleep(min(attempts.pause_ms / 1_000, max(0.0, deadline_s - loop.time())))
         raise attempts.explain(self._timeout_ms, is_read=is_read)
 
-    async def _ask(self, attempts: Attempts, message: Message, left_s: float) -> Message:
+    async def _attempt(self, attempts: Attempts, message: Message, left_s: float) -> Message:
         endpoint = attempts.endpoint
         deadline_s = asyncio.get_running_loop().time() + left_s
         is_sent = False
@@ -178,7 +178,7 @@ class Client:
                 if self._fails_fast and not is_local:
                     check_serves(endpoint, await connection.request({"op": "status"}))
                 if not attempts.is_repeatable:
-                    await connection.greet()
+                    await connection.ping()
                     limit.reschedule(deadline_s)
                 is_sent = True
                 return await connection.request(message)
@@ -188,7 +188,7 @@ class Client:
             )
             raise MemberSilent(text, is_certain=not is_sent) from None
 
-    def _judge(self, attempts: Attempts, error: ClientError, *, is_read: bool) -> None:
+    def _check_retry(self, attempts: Attempts, error: ClientError, *, is_read: bool) -> None:
         """Return if the request should be retried; otherwise raise the error for the caller."""
         is_expired = isinstance(error, SessionExpired)
         if attempts.may_retry(error):
@@ -236,9 +236,9 @@ class Client:
         """
         deleted = 0
         while True:
-            answer = await self.write("delete", key=key, prefix=prefix)
-            deleted += int(answer["deleted"])
-            if not answer["more"]:
+            response = await self.write("delete", key=key, prefix=prefix)
+            deleted += int(response["deleted"])
+            if not response["more"]:
                 return deleted
 
     async def cas(self, key: str, value: bytes, *, lease: int = 0, **expected: Any) -> Message:
@@ -316,7 +316,7 @@ class Client:
             Compacted: The revision was compacted. Read the keys again and watch from there.
         """
         message = {"op": "watch", "key": key, "prefix": prefix, "previous": previous}
-        place = WatchPlace(from_revision)
+        cursor = WatchCursor(from_revision)
         attempts = Attempts(self._endpoints, self._preferred, is_repeatable=True)
         has_begun = is_reported = False
         while True:
@@ -327,16 +327,16 @@ class Client:
                     connection = await ClientConnection.open(endpoint, self._tls)
                 try:
                     number = connection.open_stream(
-                        {**message, "from_revision": place.next_revision}
+                        {**message, "from_revision": cursor.next_revision}
                     )
                     while True:
                         async with asyncio.timeout(WATCH_SILENCE_S):
                             event = await connection.next_event(number)
                         has_begun, is_reported = True, False
-                        for change in place.take(event):
+                        for change in cursor.advance(event):
                             yield change
                         attempts = Attempts(
-                            self._endpoints, self._find(endpoint), is_repeatable=True
+                            self._endpoints, self._index_of(endpoint), is_repeatable=True
                         )
                 finally:
                     await connection.close()
@@ -345,13 +345,13 @@ class Client:
             except ClientError as error:
                 if not attempts.may_retry(error):
                     raise
-            if not has_begun and attempts.is_hopeless:
+            if not has_begun and attempts.is_exhausted:
                 raise attempts.explain(self._timeout_ms, is_read=True)
             if on_outage is not None and not is_reported and attempts.pause_ms > PAUSE_MS_MIN:
                 is_reported = True
                 on_outage(attempts.explain(self._timeout_ms, is_read=True))
-            place.resume()
+            cursor.resume()
             await asyncio.sleep(max(attempts.pause_ms, PAUSE_MS_MAX // 10) / 1_000)
 
-    def _find(self, endpoint: Address) -> int:
+    def _index_of(self, endpoint: Address) -> int:
         return self._endpoints.index(endpoint) if endpoint in self._endpoints else 0

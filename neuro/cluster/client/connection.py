@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.client.retry import ConnectionLost, make_unreachable, make_unwelcome
+from neuro.cluster.client.retry import ConnectionLost, make_rejected_error, make_unreachable
 from neuro.cluster.protocol.errors import ClientError, make_client_error
 from neuro.cluster.protocol.request_limits import check_request
 from neuro.errors import FrameError
@@ -42,7 +42,7 @@ class ClientConnection:
         self._waiting: dict[int, asyncio.Future[Message]] = {}
         self._streams: dict[int, asyncio.Queue[Message | ClientError]] = {}
         self._loop = asyncio.get_running_loop()
-        self._heard_s = -FRESH_S
+        self._received_s = -FRESH_S
         self._task = asyncio.create_task(self._receive())
 
     @classmethod
@@ -59,18 +59,18 @@ class ClientConnection:
             raise make_unreachable(endpoint, error) from error
         connection = cls(reader, writer)
         try:
-            await connection.greet()
+            await connection.ping()
         except ConnectionLost as error:
             await connection.close()
-            raise make_unwelcome(endpoint, has_tls=tls is not None) from error
+            raise make_rejected_error(endpoint, has_tls=tls is not None) from error
         except BaseException:
             await connection.close()
             raise
         return connection
 
-    async def greet(self) -> None:
+    async def ping(self) -> None:
         """Wait for a response to a status request, unless the member sent data recently."""
-        if self._loop.time() - self._heard_s > FRESH_S:
+        if self._loop.time() - self._received_s > FRESH_S:
             await self.request({"op": "status"})
 
     @property
@@ -94,18 +94,18 @@ class ClientConnection:
             ConnectionLost: The connection ended before the response arrived.
             ClientError: The server rejected the request.
         """
-        number = self._take_number()
-        answer: asyncio.Future[Message] = self._loop.create_future()
-        self._waiting[number] = answer
+        number = self._next_request_id()
+        response: asyncio.Future[Message] = self._loop.create_future()
+        self._waiting[number] = response
         try:
             self._send({"id": number, **message})
-            return await answer
+            return await response
         finally:
             self._waiting.pop(number, None)
 
     def open_stream(self, message: Message) -> int:
         """Send a streaming request and return its ID for `next_event`."""
-        number = self._take_number()
+        number = self._next_request_id()
         self._streams[number] = asyncio.Queue(EVENT_COUNT_MAX)
         self._send({"id": number, **message})
         return number
@@ -122,7 +122,7 @@ class ClientConnection:
             raise event
         return event
 
-    def _take_number(self) -> int:
+    def _next_request_id(self) -> int:
         self._last_number += 1
         return self._last_number
 
@@ -137,7 +137,7 @@ class ClientConnection:
         reason = "the server closed the connection"
         try:
             while data := await self._reader.read(_READ_BYTES):
-                self._heard_s = self._loop.time()
+                self._received_s = self._loop.time()
                 self._decoder.feed(data)
                 for message, _ in self._decoder:
                     await self._deliver(message)
@@ -148,21 +148,21 @@ class ClientConnection:
 
     async def _deliver(self, message: Message) -> None:
         number = message.get("id")
-        is_refusal = message.get("ok") is False
-        error = make_client_error(message.get("error") or {}) if is_refusal else None
-        answer = self._waiting.get(number) if isinstance(number, int) else None
-        if answer is not None and not answer.done():
+        is_error = message.get("ok") is False
+        error = make_client_error(message.get("error") or {}) if is_error else None
+        response = self._waiting.get(number) if isinstance(number, int) else None
+        if response is not None and not response.done():
             if error is not None:
-                answer.set_exception(error)
+                response.set_exception(error)
             else:
-                answer.set_result(message)
+                response.set_result(message)
         elif (events := self._streams.get(number)) is not None:  # type: ignore[arg-type]
             await events.put(message if error is None else error)
 
     def _abandon(self, reason: str) -> None:
-        for answer in self._waiting.values():
-            if not answer.done():
-                answer.set_exception(ConnectionLost(reason))
+        for response in self._waiting.values():
+            if not response.done():
+                response.set_exception(ConnectionLost(reason))
         for events in self._streams.values():
             if events.full():
                 events.get_nowait()

@@ -28,7 +28,7 @@ WATCH_SILENCE_S: Final = 15.0
 PAUSE_MS_MIN: Final = 20
 PAUSE_MS_MAX: Final = 500
 """Maximum backoff. An election takes 1 to 3 s and should see a few attempts, not hundreds."""
-ELSEWHERE: Final = frozenset(
+RETRYABLE_CODES: Final = frozenset(
     {
         "not_leader",
         "raft_busy",
@@ -100,13 +100,13 @@ class Attempts:
 
     def share_s(self, left_s: float) -> float:
         """Return how many of the remaining `left_s` seconds the next attempt may take."""
-        heard_count = len(self._endpoints) - len(self._silent)
-        return left_s / max(heard_count, 1 if self.redirect is None else 2)
+        responsive_count = len(self._endpoints) - len(self._silent)
+        return left_s / max(responsive_count, 1 if self.redirect is None else 2)
 
-    def says_nothing_new(self, error: ClientError, given_s: float) -> bool:
+    def is_inconclusive(self, error: ClientError, given_s: float) -> bool:
         """Whether a final attempt was too short to supersede the member's earlier error."""
-        is_unasked = isinstance(error, MemberSilent) and error.is_certain
-        return is_unasked and given_s * 1_000 < PAUSE_MS_MAX and self.endpoint in self._failures
+        is_unsent = isinstance(error, MemberSilent) and error.is_certain
+        return is_unsent and given_s * 1_000 < PAUSE_MS_MAX and self.endpoint in self._failures
 
     def may_retry(self, error: ClientError) -> bool:
         """Record an error, and return whether to retry at `endpoint` after `pause_ms`."""
@@ -114,7 +114,7 @@ class Attempts:
         self._failures[self.endpoint] = error
         if not error.is_certain:
             self.may_have_effect = True
-        if code not in ELSEWHERE or not (error.is_certain or self.is_repeatable):
+        if code not in RETRYABLE_CODES or not (error.is_certain or self.is_repeatable):
             return False
         if isinstance(error, MemberSilent):
             self._silent.add(self.endpoint)
@@ -133,29 +133,29 @@ class Attempts:
         return min(PAUSE_MS_MIN << round_count, PAUSE_MS_MAX)
 
     @property
-    def is_hopeless(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether every endpoint was tried twice and all of them are unreachable."""
-        return self._tried >= 2 * len(self._endpoints) and self._is_nobody_there
+        return self._tried >= 2 * len(self._endpoints) and self._are_all_unreachable
 
     @property
-    def _is_nobody_there(self) -> bool:
+    def _are_all_unreachable(self) -> bool:
         return all(isinstance(error, ClusterUnreachable) for error in self._failures.values())
 
     def explain(self, timeout_ms: int, *, is_read: bool) -> ClientError:
         """Build the final error of the request, listing each member tried and its error."""
         failures = self._failures
-        said = "; ".join(_describe(endpoint, error) for endpoint, error in failures.items())
+        summary = "; ".join(_describe(endpoint, error) for endpoint, error in failures.items())
         if self.may_have_effect and not is_read:
-            text = f"no response within {timeout_ms} ms: {said}"
+            text = f"no response within {timeout_ms} ms: {summary}"
             return OutcomeUnknown(text, remote_code="outcome_unknown")
-        if failures and self._is_nobody_there:
+        if failures and self._are_all_unreachable:
             code = next(reversed(failures.values())).remote_code
             endpoints = ",".join(str(endpoint) for endpoint in failures)
-            return ClusterUnreachable(said, remote_code=code, endpoints=endpoints)
+            return ClusterUnreachable(summary, remote_code=code, endpoints=endpoints)
         if any(_is_leaderless(error) for error in failures.values()):
-            text = f"no leader within {timeout_ms} ms: {said}"
+            text = f"no leader within {timeout_ms} ms: {summary}"
             return RequestTimeout(text, remote_code="no_leader")
-        text = f"no response within {timeout_ms} ms: {said}"
+        text = f"no response within {timeout_ms} ms: {summary}"
         return RequestTimeout(text, remote_code="request_timeout")
 
 
@@ -184,31 +184,31 @@ def check_serves(endpoint: Address, status: dict[str, Any]) -> None:
         raise NotLeader(text, remote_code="not_leader", details={"leader": {"node": 0}})
 
 
-class WatchPlace:
+class WatchCursor:
     """Position in a watch, for resuming on any member without lost or duplicate changes."""
 
-    __slots__ = ("_skip_count", "_told_count", "next_revision")
+    __slots__ = ("_delivered_count", "_skip_count", "next_revision")
 
     def __init__(self, next_revision: int) -> None:
         """Start at `next_revision`; 0 starts with the next change."""
         self.next_revision = next_revision
-        self._told_count = 0
+        self._delivered_count = 0
         """Changes of `next_revision` already delivered. A large revision spans several events."""
         self._skip_count = 0
 
     def resume(self) -> None:
         """Prepare for the server to restart the watch at `next_revision`."""
-        self._skip_count = self._told_count
+        self._skip_count = self._delivered_count
 
-    def take(self, event: dict[str, Any]) -> list[dict[str, Any]]:
+    def advance(self, event: dict[str, Any]) -> list[dict[str, Any]]:
         """Move past a watch event and return its changes that were not yet delivered."""
         changes: list[dict[str, Any]] = event.get("changes", [])
         new = changes[self._skip_count :]
         self._skip_count = max(0, self._skip_count - len(changes))
         following = event.get("next_revision") or event["revision"] + 1
         if following != self.next_revision:
-            self.next_revision, self._told_count = following, 0
-        self._told_count += sum(change["revision"] == following for change in new)
+            self.next_revision, self._delivered_count = following, 0
+        self._delivered_count += sum(change["revision"] == following for change in new)
         return new
 
 
@@ -237,7 +237,7 @@ def make_unreachable(endpoint: Address, error: OSError) -> ClusterUnreachable:
     return ClusterUnreachable(text, remote_code=code, endpoints=str(endpoint))
 
 
-def make_unwelcome(endpoint: Address, *, has_tls: bool) -> ClusterUnreachable:
+def make_rejected_error(endpoint: Address, *, has_tls: bool) -> ClusterUnreachable:
     """Build the error for a connection that the server closed before its first response."""
     text, code = f"`{endpoint}` requires TLS, or is not a node's client port", "tls_missing"
     if has_tls:

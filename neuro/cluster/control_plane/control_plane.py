@@ -12,10 +12,10 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Any
 
-from neuro.cluster.control_plane.node_registration import GroupMember, PlaneSettings
-from neuro.cluster.control_plane.purge_log import GroupPurgeLog
+from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, NodeRegistration
+from neuro.cluster.control_plane.purge_log import ClusterPurgeLog
 from neuro.cluster.control_plane.replicated_log import LeaseLost
-from neuro.cluster.control_plane.secret_store import GroupSecrets
+from neuro.cluster.control_plane.secret_store import ClusterSecrets
 from neuro.cluster.metadata import Op, commands
 from neuro.cluster.metadata.access_patterns import PatternsInvalid, pack_patterns, read_patterns
 from neuro.cluster.metadata.directory_api import NodeInfo
@@ -24,38 +24,42 @@ from neuro.errors import NeuroCacheError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
-    from neuro.cluster.control_plane.replicated_log import GroupLog
+    from neuro.cluster.control_plane.replicated_log import ReplicatedLog
     from neuro.cluster.metadata import NodeRecord
     from neuro.cluster.metadata.access_patterns import AccessPattern
-    from neuro.cluster.metadata.directory_api import CacheEntry, Holding
-    from neuro.cluster.metadata.node_registry import Registry
+    from neuro.cluster.metadata.directory_api import Announcement, CacheEntry
+    from neuro.cluster.metadata.node_registry import NodeRegistry
 
 _log = logging.getLogger("neuro.cluster")
 
 
-class GroupPlane:
+class ClusterControlPlane:
     """Implementation of `ControlPlane`, `Metadata` and `Membership` on a replicated log."""
 
     def __init__(
-        self, log: GroupLog, content_address: str, *, settings: PlaneSettings | None = None
+        self,
+        log: ReplicatedLog,
+        content_address: str,
+        *,
+        settings: ControlPlaneSettings | None = None,
     ) -> None:
         self._log = log
         self._address = content_address
-        self._settings = settings or PlaneSettings()
-        self.member = GroupMember(self, self._settings)
-        self.purges = GroupPurgeLog(log, self.member, self._settings)
-        self.patterns = GroupPatterns(log, propose_ms=self._settings.propose_ms)
-        self.secrets = GroupSecrets(log, propose_ms=self._settings.propose_ms)
-        self._seen: tuple[Registry, int] | None = None
+        self._settings = settings or ControlPlaneSettings()
+        self.member = NodeRegistration(self, self._settings)
+        self.purges = ClusterPurgeLog(log, self.member, self._settings)
+        self.patterns = ClusterPatterns(log, propose_ms=self._settings.propose_ms)
+        self.secrets = ClusterSecrets(log, propose_ms=self._settings.propose_ms)
+        self._seen: tuple[NodeRegistry, int] | None = None
         self._seen_nodes: tuple[NodeInfo, ...] = ()
         self._leave: Callable[[], None] | None = None
         self._watch: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         """Start following the log, and register this node once the cluster has other members."""
-        self._leave = self._log.watch(self._note_applied)
+        self._leave = self._log.watch(self._on_applied)
         self.purges.start()
-        self._watch = asyncio.create_task(self._join_company(), name="wait for peers")
+        self._watch = asyncio.create_task(self._register_when_clustered(), name="wait for peers")
 
     async def stop(self) -> None:
         """Deregister this node and stop the background tasks. The log keeps running."""
@@ -68,17 +72,17 @@ class GroupPlane:
             self._leave()
             self._leave = None
 
-    async def _join_company(self) -> None:
-        await self._log.wait_company()
+    async def _register_when_clustered(self) -> None:
+        await self._log.wait_for_peers()
         self.member.start()
 
     @property
-    def metadata(self) -> GroupPlane:
+    def metadata(self) -> ClusterControlPlane:
         """The object directory interface, which this object implements."""
         return self
 
     @property
-    def membership(self) -> GroupPlane:
+    def membership(self) -> ClusterControlPlane:
         """The node membership interface, which this object implements."""
         return self
 
@@ -98,9 +102,9 @@ class GroupPlane:
         """Look up a cache key in the local replica of the object directory."""
         return self._log.machine.find(key_hash)
 
-    def announce(self, holding: Holding) -> None:
+    def announce(self, announcement: Announcement) -> None:
         """Queue an announcement that this node has cached an object."""
-        self.member.announce(holding)
+        self.member.announce(announcement)
 
     def withdraw(self, key_hash: bytes) -> None:
         """Queue an announcement that this node no longer has an object."""
@@ -142,45 +146,45 @@ class GroupPlane:
 
     # ------------------------------------------------------------- log
 
-    def _note_applied(self) -> None:
+    def _on_applied(self) -> None:
         epoch = self.member.epoch
         known = self._log.machine.registry.nodes.get(self._log.node)
         if known is not None and known.epoch == epoch and not known.is_alive:
             self.member.lose_lease(epoch)
-        self.purges.note_applied()
-        self.secrets.note_applied()
+        self.purges.on_applied()
+        self.secrets.on_applied()
 
     # ------------------------------------------------------------- channel
 
     async def join(self, load: int) -> int:
         """Register this node with a new lease and return its epoch."""
         head = commands.JOIN_HEAD.pack(self._settings.lease_ttl_ms, load, self.purges.position)
-        facts = await self._say(Op.JOIN, 0, head + self._address.encode())
-        return int(facts["epoch"])
+        result = await self._propose(Op.JOIN, 0, head + self._address.encode())
+        return int(result["epoch"])
 
     async def renew(self, epoch: int, load: int) -> None:
         """Extend this node's lease and report its load."""
-        await self._say(Op.RENEW, epoch, commands.LOAD.pack(load))
+        await self._propose(Op.RENEW, epoch, commands.LOAD.pack(load))
 
     async def leave(self, epoch: int) -> None:
         """End this node's lease, if it has not expired already."""
         with contextlib.suppress(LeaseLost):
-            await self._say(Op.LEAVE, epoch)
+            await self._propose(Op.LEAVE, epoch)
 
     async def send_changes(self, epoch: int, changes: dict[bytes, bytes | None]) -> int:
         """Commit announcements and withdrawals; return how many the directory rejected."""
         announced = [record for record in changes.values() if record is not None]
         withdrawn = [key for key, record in changes.items() if record is None]
         body = commands.pack_changes(announced, withdrawn)
-        facts = await self._say(Op.CHANGES, epoch, body)
-        return int(facts.get("refused", 0))
+        result = await self._propose(Op.CHANGES, epoch, body)
+        return int(result.get("refused", 0))
 
     async def send_counts(self, epoch: int, counts: bytes) -> None:
         """Commit packed access counts."""
-        await self._say(Op.COUNTS, epoch, counts)
+        await self._propose(Op.COUNTS, epoch, counts)
 
-    async def _say(self, op: Op, epoch: int, body: bytes = b"") -> dict[str, Any]:
-        return await self._log.say(op, epoch, body, timeout_ms=self._settings.propose_ms)
+    async def _propose(self, op: Op, epoch: int, body: bytes = b"") -> dict[str, Any]:
+        return await self._log.propose(op, epoch, body, timeout_ms=self._settings.propose_ms)
 
 
 def _describe(record: NodeRecord) -> NodeInfo:
@@ -190,10 +194,10 @@ def _describe(record: NodeRecord) -> NodeInfo:
 # -- Sharing of access patterns through the log. Every replica keeps a bounded history.
 
 
-class GroupPatterns:
+class ClusterPatterns:
     """Shares access patterns between nodes through the replicated log; implements `Patterns`."""
 
-    def __init__(self, log: GroupLog, *, propose_ms: int) -> None:
+    def __init__(self, log: ReplicatedLog, *, propose_ms: int) -> None:
         self._log = log
         self._propose_ms = propose_ms
         self._sending: asyncio.Task[None] | None = None
@@ -237,7 +241,7 @@ class GroupPatterns:
 
     async def _send(self, body: bytes, count: int) -> None:
         try:
-            await self._log.say(Op.PATTERNS, 0, body, timeout_ms=self._propose_ms)
+            await self._log.propose(Op.PATTERNS, 0, body, timeout_ms=self._propose_ms)
         except NeuroCacheError as error:
             self.lost += count
             _log.debug("publishing access patterns failed", extra={"reason": error.message})

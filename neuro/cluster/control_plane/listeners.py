@@ -22,11 +22,11 @@ class Signal(Generic[Arguments]):
         """Register a callback and return a function that unregisters it."""
         self._listeners.append(listener)
 
-        def leave() -> None:
+        def unsubscribe() -> None:
             if listener in self._listeners:
                 self._listeners.remove(listener)
 
-        return leave
+        return unsubscribe
 
     def __call__(self, *args: Arguments.args, **kwargs: Arguments.kwargs) -> None:
         for listener in list(self._listeners):

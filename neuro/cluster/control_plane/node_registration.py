@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.cluster.control_plane.listeners import Signal
 from neuro.cluster.control_plane.replicated_log import LeaseLost
-from neuro.cluster.metadata.commands import COUNTED, HOLDING
+from neuro.cluster.metadata.commands import COUNTED, DIRECTORY_ENTRY
 from neuro.cluster.metadata.directory_api import LOAD_MAX
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
@@ -23,7 +23,7 @@ from neuro.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
 
-    from neuro.cluster.metadata.directory_api import Holding
+    from neuro.cluster.metadata.directory_api import Announcement
 
 _log = logging.getLogger("neuro.cluster")
 PENDING_MAX: Final = 131_072
@@ -67,10 +67,10 @@ class Channel(Protocol):
         ...
 
 
-class GroupMember:
+class NodeRegistration:
     """Keeps one node's lease alive and sends its object announcements to the cluster."""
 
-    def __init__(self, channel: Channel, settings: PlaneSettings) -> None:
+    def __init__(self, channel: Channel, settings: ControlPlaneSettings) -> None:
         self._channel = channel
         self._settings = settings
         self.pending = PendingChanges()
@@ -80,7 +80,7 @@ class GroupMember:
         self.load = 0
         self.batches_sent = 0
         self.changes_sent = 0
-        self.changes_refused = 0
+        self.changes_rejected = 0
         self.on_epoch: Signal[[int]] = Signal()
         self._has_pending = asyncio.Event()
         self._has_lease = asyncio.Event()
@@ -90,7 +90,7 @@ class GroupMember:
     def start(self) -> None:
         """Start the tasks that renew the lease and send announcements and access counts."""
         work: tuple[Callable[[], Coroutine[None, None, None]], ...]
-        work = (self._keep_lease, self._send_changes, self._send_counts)
+        work = (self._renew_lease, self._send_changes, self._send_counts)
         self._tasks = [keep_running(run, f"member {run.__name__}") for run in work]
 
     async def stop(self, *, leave_s: float = 0.5) -> None:
@@ -106,7 +106,7 @@ class GroupMember:
                 async with asyncio.timeout(leave_s):
                     await self._channel.leave(epoch)
 
-    def announce(self, holding: Holding) -> None:
+    def announce(self, holding: Announcement) -> None:
         """Queue an announcement that this node has cached an object."""
         self.pending.announce(holding)
         self._has_pending.set()
@@ -129,7 +129,7 @@ class GroupMember:
 
     # ------------------------------------------------------------- tasks
 
-    async def _keep_lease(self) -> None:
+    async def _renew_lease(self) -> None:
         while True:
             pause_s = self._settings.retry_s
             self._is_due.clear()
@@ -147,7 +147,7 @@ class GroupMember:
                 continue
             except NeuroCacheError as error:
                 _log.debug("lease renewal failed", extra={"reason": error.message})
-            if self.epoch and self.pending.take_loss():
+            if self.epoch and self.pending.pop_overflow():
                 # The queue overflowed. A new lease makes the cache announce everything again.
                 self.lose_lease(self.epoch)
                 continue
@@ -165,13 +165,13 @@ class GroupMember:
             epoch = self.epoch
             if not epoch:
                 continue
-            changes = self.pending.take(settings.changes_max)
+            changes = self.pending.pop(settings.changes_max)
             if not len(self.pending):
                 self._has_pending.clear()
             try:
-                self.changes_refused += await self._channel.send_changes(epoch, changes)
+                self.changes_rejected += await self._channel.send_changes(epoch, changes)
             except NeuroCacheError as error:
-                self.pending.put_back(changes)
+                self.pending.requeue(changes)
                 self._has_pending.set()
                 if isinstance(error, LeaseLost):
                     self.lose_lease(epoch)
@@ -185,7 +185,7 @@ class GroupMember:
     async def _send_counts(self) -> None:
         while True:
             await asyncio.sleep(self._settings.counts_s)
-            counts = pack_counts(self.counts.take(self._settings.counts_max))
+            counts = pack_counts(self.counts.pop_top(self._settings.counts_max))
             if counts and self.epoch:
                 with contextlib.suppress(NeuroCacheError):
                     await self._channel.send_counts(self.epoch, counts)
@@ -208,9 +208,9 @@ class PendingChanges:
     def __len__(self) -> int:
         return len(self._records)
 
-    def announce(self, holding: Holding) -> None:
+    def announce(self, holding: Announcement) -> None:
         """Queue an announcement of a cached object, replacing any change for its key."""
-        record = HOLDING.pack(
+        record = DIRECTORY_ENTRY.pack(
             holding.key_hash,
             holding.content_hash,
             holding.size_bytes,
@@ -222,7 +222,7 @@ class PendingChanges:
         """Queue a withdrawal of a key, replacing any change for it."""
         self._put(key_hash, None)
 
-    def take(self, count_max: int) -> dict[bytes, bytes | None]:
+    def pop(self, count_max: int) -> dict[bytes, bytes | None]:
         """Remove and return up to `count_max` of the oldest changes; None marks a withdrawal."""
         if len(self._records) <= count_max:
             taken, self._records = self._records, {}
@@ -230,12 +230,12 @@ class PendingChanges:
         keys = [key for key, _ in zip(self._records, range(count_max), strict=False)]
         return {key: self._records.pop(key) for key in keys}
 
-    def put_back(self, taken: dict[bytes, bytes | None]) -> None:
+    def requeue(self, taken: dict[bytes, bytes | None]) -> None:
         """Requeue changes that could not be sent. Newer changes for the same keys win."""
         self._records = {**taken, **self._records}
         self._trim()
 
-    def take_loss(self) -> bool:
+    def pop_overflow(self) -> bool:
         """Return whether changes were dropped since the last call, and reset the flag."""
         lost, self.lost_some = self.lost_some, False
         return lost
@@ -267,7 +267,7 @@ class AccessCounts:
         elif len(self._counts) < self._count_max:
             self._counts[key_hash] = count
 
-    def take(self, count_max: int) -> list[tuple[bytes, int]]:
+    def pop_top(self, count_max: int) -> list[tuple[bytes, int]]:
         """Return the `count_max` most accessed keys with their counts, and reset all counters."""
         counts, self._counts = self._counts, {}
         return heapq.nlargest(count_max, counts.items(), key=lambda item: item[1])
@@ -282,7 +282,7 @@ def pack_counts(counts: Iterable[tuple[bytes, int]]) -> bytes:
 
 
 @dataclass(frozen=True, slots=True)
-class PlaneSettings:
+class ControlPlaneSettings:
     """Intervals, batch sizes and timeouts of a node's control plane."""
 
     lease_ttl_ms: int = 10_000
@@ -299,7 +299,7 @@ class PlaneSettings:
     retry_s: float = 0.25
     propose_ms: int = 3_000
     purge_attempt_ms: int = 1_000
-    refuse_after_s: float = 4.0
+    purge_timeout_s: float = 4.0
     """How long a purge is retried: twice the longest election timeout, to survive a failover."""
 
     @property

@@ -15,9 +15,14 @@ from typing import TYPE_CHECKING
 
 from neuro.cache.purge_rule import Purge, PurgeInvalid
 from neuro.cluster.control_plane.listeners import Signal
-from neuro.cluster.control_plane.replicated_log import CommandRefused, LogUnavailable
+from neuro.cluster.control_plane.replicated_log import CommandRejected, LogUnavailable
 from neuro.cluster.metadata import Op, commands
-from neuro.cluster.metadata.directory_api import PurgeProgress, PurgeRefused, PurgeUncertain, Replay
+from neuro.cluster.metadata.directory_api import (
+    PurgeProgress,
+    PurgeRejected,
+    PurgeUncertain,
+    Replay,
+)
 from neuro.cluster.replica import OutcomeUnknown
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
@@ -25,17 +30,19 @@ from neuro.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.control_plane.node_registration import GroupMember, PlaneSettings
-    from neuro.cluster.control_plane.replicated_log import GroupLog
-    from neuro.cluster.metadata.node_registry import Registry
+    from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, NodeRegistration
+    from neuro.cluster.control_plane.replicated_log import ReplicatedLog
+    from neuro.cluster.metadata.node_registry import NodeRegistry
 
 _log = logging.getLogger("neuro.cluster")
 
 
-class GroupPurgeLog:
+class ClusterPurgeLog:
     """Implementation of `SharedPurgeLog` that stores purges in the replicated log."""
 
-    def __init__(self, log: GroupLog, member: GroupMember, settings: PlaneSettings) -> None:
+    def __init__(
+        self, log: ReplicatedLog, member: NodeRegistration, settings: ControlPlaneSettings
+    ) -> None:
         self._log = log
         self._member = member
         self._settings = settings
@@ -44,25 +51,25 @@ class GroupPurgeLog:
         self.has_left = False
         self._log_identity = self._identity = log.identity
         self._seen_sequence = 0
-        self._seen: tuple[Registry, int] | None = None
+        self._seen: tuple[NodeRegistry, int] | None = None
         self._on_purges: Signal[[]] = Signal()
-        self._has_news = asyncio.Event()
+        self._position_changed = asyncio.Event()
         self._waiters: list[asyncio.Event] = []
-        self._leave: Callable[[], None] = lambda: None
+        self._unsubscribe: Callable[[], None] = lambda: None
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
         """Start the tasks that catch up on purges, report progress and detect removal."""
-        self._leave = self._member.on_epoch.watch(lambda _: self._has_news.set())
+        self._unsubscribe = self._member.on_epoch.watch(lambda _: self._position_changed.set())
         self._tasks = [
             keep_running(self._become_current, "purge catch-up"),
-            keep_running(self._tell_position, "report purge position"),
-            keep_running(self._notice_removal, "detect member removal"),
+            keep_running(self._report_position, "report purge position"),
+            keep_running(self._detect_removal, "detect member removal"),
         ]
 
     async def stop(self) -> None:
         """Stop the background tasks."""
-        self._leave()
+        self._unsubscribe()
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
@@ -84,34 +91,34 @@ class GroupPurgeLog:
         message = purge.to_bytes()
         try:
             return await self._append(message)
-        except CommandRefused as error:
+        except CommandRejected as error:
             raise PurgeInvalid(f"the cluster rejected the purge: {error.message}") from error
         except OutcomeUnknown as error:
             raise PurgeUncertain(
                 f"the purge may or may not have been committed ({error.message}): send it again"
             ) from error
         except NeuroCacheError as error:
-            raise PurgeRefused(f"nothing was purged: {error.message}") from error
+            raise PurgeRejected(f"nothing was purged: {error.message}") from error
 
     async def _append(self, message: bytes) -> int:
         """Propose a purge, retrying across a leader change. A duplicate purge is harmless."""
         settings, loop = self._settings, asyncio.get_running_loop()
-        deadline = loop.time() + settings.refuse_after_s
-        is_doubtful = False
+        deadline = loop.time() + settings.purge_timeout_s
+        is_uncertain = False
         while True:
             try:
-                facts = await self._log.say(
+                result = await self._log.propose(
                     Op.PURGE, 0, message, timeout_ms=settings.purge_attempt_ms
                 )
             except (LogUnavailable, OutcomeUnknown) as error:
-                is_doubtful = is_doubtful or isinstance(error, OutcomeUnknown)
+                is_uncertain = is_uncertain or isinstance(error, OutcomeUnknown)
                 if loop.time() >= deadline:
-                    if is_doubtful:
+                    if is_uncertain:
                         raise OutcomeUnknown(error.message) from error
                     raise
                 await asyncio.sleep(settings.retry_s / 5)
                 continue
-            return int(facts["sequence"])
+            return int(result["sequence"])
 
     def replay(self, after: int) -> Replay:
         """Return the purges after sequence number `after`, and whether the list is complete."""
@@ -133,27 +140,27 @@ class GroupPurgeLog:
         """Record that this node's cache has applied all purges up to `sequence`."""
         if sequence > self.position:
             self.position = sequence
-            self._has_news.set()
+            self._position_changed.set()
 
     async def wait_applied(self, sequence: int, timeout_s: float) -> PurgeProgress:
         """Wait until all live nodes have applied a purge or time runs out; return the progress."""
-        news = asyncio.Event()
-        self._waiters.append(news)
+        changed = asyncio.Event()
+        self._waiters.append(changed)
         try:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
-                    while self._find_progress(sequence).pending:
-                        news.clear()
-                        await news.wait()
+                    while self._compute_progress(sequence).pending:
+                        changed.clear()
+                        await changed.wait()
         finally:
-            self._waiters.remove(news)
-        return self._find_progress(sequence)
+            self._waiters.remove(changed)
+        return self._compute_progress(sequence)
 
     def watch_purges(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` whenever the purge log changes; return an unsubscribe function."""
         return self._on_purges.watch(listener)
 
-    def note_applied(self) -> None:
+    def on_applied(self) -> None:
         """Notify waiters and listeners after the local replica has applied commands."""
         machine = self._log.machine
         seen = machine.registry, machine.registry.version
@@ -164,21 +171,21 @@ class GroupPurgeLog:
         last = machine.purges.last_sequence
         is_other = self._log.identity != self._log_identity
         if is_other:
-            self._take_identity(self._log.identity)
+            self._set_identity(self._log.identity)
         elif last < self._seen_sequence:
-            self._distrust_positions()
+            self._reset_positions()
         if is_other or last != self._seen_sequence:
             self._seen_sequence = last
             self._on_purges()
 
     # ------------------------------------------------------------- helpers
 
-    def _take_identity(self, identity: bytes) -> None:
+    def _set_identity(self, identity: bytes) -> None:
         """Switch to a different log, in which the old position is meaningless."""
         self._log_identity = self._identity = identity
         self.position = 0
 
-    def _distrust_positions(self) -> None:
+    def _reset_positions(self) -> None:
         """Change the log ID to force a full replay after the log has lost purges.
 
         After a restore from backup, sequence numbers are reused for different purges.
@@ -187,7 +194,7 @@ class GroupPurgeLog:
         self._identity = blake2b(self._identity, digest_size=len(self._identity)).digest()
         self.position = 0
 
-    def _find_progress(self, sequence: int) -> PurgeProgress:
+    def _compute_progress(self, sequence: int) -> PurgeProgress:
         applied: list[int] = []
         pending: list[int] = []
         down: list[int] = []
@@ -208,30 +215,30 @@ class GroupPurgeLog:
     async def _become_current(self) -> None:
         await self._log.wait_current()
         if self.position > self.last_sequence:
-            self._distrust_positions()
+            self._reset_positions()
         self.is_current = True
         self._on_purges()
 
-    async def _notice_removal(self) -> None:
+    async def _detect_removal(self) -> None:
         await self._log.wait_removal()
         self.has_left = True
         self._on_purges()
 
-    async def _tell_position(self) -> None:
+    async def _report_position(self) -> None:
         while True:
-            await self._has_news.wait()
-            self._has_news.clear()
-            epoch, told = self._member.epoch, self.position
+            await self._position_changed.wait()
+            self._position_changed.clear()
+            epoch, position = self._member.epoch, self.position
             if not epoch:
                 continue  # The position is sent when the node registers.
             try:
-                await self._log.say(
+                await self._log.propose(
                     Op.APPLIED,
                     epoch,
-                    commands.POSITION.pack(told),
+                    commands.POSITION.pack(position),
                     timeout_ms=self._settings.propose_ms,
                 )
             except NeuroCacheError as error:
                 _log.debug("reporting purge position failed", extra={"reason": error.message})
                 await asyncio.sleep(self._settings.retry_s)
-                self._has_news.set()
+                self._position_changed.set()

@@ -10,7 +10,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
 from neuro.cluster.control_plane.listeners import Signal
-from neuro.cluster.control_plane.replicated_log import LogUnavailable, take_facts
+from neuro.cluster.control_plane.replicated_log import LogUnavailable, unwrap_result
 from neuro.cluster.metadata import Op, make_command
 from neuro.errors import NeuroCacheError
 from neuro.raft import NotLeader
@@ -18,35 +18,35 @@ from neuro.raft import NotLeader
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from neuro.cluster.kv import Outcome
+    from neuro.cluster.kv import CommandResult
     from neuro.cluster.member.replicated_state import ReplicatedState
-    from neuro.cluster.metadata import MetadataMachine
-    from neuro.cluster.metadata.node_registry import Registry
+    from neuro.cluster.metadata import MetadataStateMachine
+    from neuro.cluster.metadata.node_registry import NodeRegistry
     from neuro.cluster.replica import Replica
 
 _IDENTITY_BYTES = 16
-GROUP_POLL_S = 1.0
+MEMBERSHIP_POLL_S = 1.0
 CURRENT_RETRY_S = 0.05
-_TAKE_SPACE = (Op.CHANGES, Op.PATTERNS)
+_NEEDS_SPACE = (Op.CHANGES, Op.PATTERNS)
 """Commands that are rejected while a disk is full."""
 
 
 class RaftLog:
     """Adapter from one Raft member to `ReplicatedLog`. Call `close` when done."""
 
-    def __init__(self, replica: Replica[Outcome], state: ReplicatedState) -> None:
+    def __init__(self, replica: Replica[CommandResult], state: ReplicatedState) -> None:
         self._replica = replica
         self._state = state
         status = replica.status()
         self.node = status.node
         self._cluster_id = status.cluster_id
-        self._group = ""
+        self._bootstrap_id = ""
         self._on_applied: Signal[[]] = Signal()
-        self._seen: tuple[bytes, Registry, int] | None = None
+        self._seen: tuple[bytes, NodeRegistry, int] | None = None
         self.close = replica.subscribe(self)
 
     @property
-    def machine(self) -> MetadataMachine:
+    def machine(self) -> MetadataStateMachine:
         """The metadata state machine of the local replica."""
         return self._state.metadata
 
@@ -57,9 +57,9 @@ class RaftLog:
         The name alone is not unique, because it has a default. A joining node learns the bootstrap
         ID with its first configuration, and then discards positions from any other cluster's log.
         """
-        if not self._group:
-            self._group = self._replica.status().configuration.group
-        name = self._cluster_id + self._group
+        if not self._bootstrap_id:
+            self._bootstrap_id = self._replica.status().configuration.group
+        name = self._cluster_id + self._bootstrap_id
         return blake2b(name.encode(), digest_size=_IDENTITY_BYTES).digest()
 
     @property
@@ -70,12 +70,12 @@ class RaftLog:
     async def wait_removal(self) -> None:
         """Wait until this node has been removed from the cluster."""
         while not self._replica.status().is_removed:
-            await asyncio.sleep(GROUP_POLL_S)
+            await asyncio.sleep(MEMBERSHIP_POLL_S)
 
-    async def wait_company(self) -> None:
+    async def wait_for_peers(self) -> None:
         """Wait for a second member, so that a single node does not fill its log with renewals."""
         while len(self._replica.status().configuration.members()) < 2:
-            await asyncio.sleep(GROUP_POLL_S)
+            await asyncio.sleep(MEMBERSHIP_POLL_S)
 
     async def wait_current(self) -> None:
         """Wait until a read barrier succeeds, so the local replica is up to date."""
@@ -87,20 +87,20 @@ class RaftLog:
             else:
                 return
 
-    async def say(
+    async def propose(
         self, op: Op, epoch: int, body: bytes = b"", *, timeout_ms: int
     ) -> dict[str, Any]:
         """Commit a metadata command through Raft and return its result; see `ReplicatedLog`."""
         payload = make_command(op, self.node, epoch, body)
         try:
             applied = await self._replica.propose(
-                payload, frees_space=op not in _TAKE_SPACE, timeout_ms=timeout_ms
+                payload, frees_space=op not in _NEEDS_SPACE, timeout_ms=timeout_ms
             )
         except NotLeader as error:
             raise LogUnavailable(error.message) from error
-        return take_facts(op, applied.result)
+        return unwrap_result(op, applied.result)
 
-    async def forget_past(self) -> None:
+    async def compact_history(self) -> None:
         """Take a snapshot and discard all log entries that it covers."""
         await self._replica.take_snapshot(keeps_tail=False)
 

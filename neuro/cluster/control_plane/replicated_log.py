@@ -20,8 +20,8 @@ from neuro.cluster.replica import ReplicaError
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from neuro.cluster.kv import Outcome
-    from neuro.cluster.metadata import MetadataMachine, Op
+    from neuro.cluster.kv import CommandResult
+    from neuro.cluster.metadata import MetadataStateMachine, Op
 
 NO_IDENTITY = bytes(16)
 """Placeholder ID of a log that has not been reached since startup."""
@@ -39,14 +39,14 @@ class LogUnavailable(ReplicaError):
     code = "log_unavailable"
 
 
-class CommandRefused(ReplicaError):
+class CommandRejected(ReplicaError):
     """The command was committed, but the state machine rejected it with the code `reason`."""
 
     code = "command_refused"
     reason: str = ""
 
 
-class GroupLog(Protocol):
+class ReplicatedLog(Protocol):
     """One node's view of the cluster's ordered command log. Use from one event loop only."""
 
     @property
@@ -60,7 +60,7 @@ class GroupLog(Protocol):
         ...
 
     @property
-    def machine(self) -> MetadataMachine:
+    def machine(self) -> MetadataStateMachine:
         """The local state machine. A snapshot restore replaces the object."""
         ...
 
@@ -73,7 +73,7 @@ class GroupLog(Protocol):
         """Wait until this node is known to have been permanently removed from the cluster."""
         ...
 
-    async def wait_company(self) -> None:
+    async def wait_for_peers(self) -> None:
         """Wait until the cluster may have other nodes."""
         ...
 
@@ -81,7 +81,7 @@ class GroupLog(Protocol):
         """Wait until the local state has caught up with all acknowledged commands once."""
         ...
 
-    async def say(
+    async def propose(
         self, op: Op, epoch: int, body: bytes = b"", *, timeout_ms: int
     ) -> dict[str, Any]:
         """Append a command and return its result once it has been applied locally.
@@ -96,7 +96,7 @@ class GroupLog(Protocol):
         """
         ...
 
-    async def forget_past(self) -> None:
+    async def compact_history(self) -> None:
         """Discard this node's copy of past commands, keeping only the current state.
 
         Raises:
@@ -109,7 +109,7 @@ class GroupLog(Protocol):
         ...
 
 
-def take_facts(op: Op, outcome: Outcome) -> dict[str, Any]:
+def unwrap_result(op: Op, outcome: CommandResult) -> dict[str, Any]:
     """Return the result data of a successfully applied command.
 
     Raises:
@@ -118,9 +118,9 @@ def take_facts(op: Op, outcome: Outcome) -> dict[str, Any]:
     if outcome.code == codes.LEASE_NOT_FOUND:
         raise LeaseLost("this node's lease has expired")
     if not outcome.is_ok:
-        limit = f" ({outcome.facts['limit']})" if "limit" in outcome.facts else ""
-        raise CommandRefused(
+        limit = f" ({outcome.details['limit']})" if "limit" in outcome.details else ""
+        raise CommandRejected(
             f"the cluster rejected the {op.name} command: {describe_rejection(outcome)}{limit}",
             reason=outcome.code,
         )
-    return outcome.facts
+    return outcome.details

@@ -10,7 +10,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.control_plane.listeners import Signal
-from neuro.cluster.control_plane.replicated_log import CommandRefused
+from neuro.cluster.control_plane.replicated_log import CommandRejected
 from neuro.cluster.kv.command_result import COMPARE_FAILED
 from neuro.cluster.metadata import Op, commands
 from neuro.cluster.metadata.auxiliary_tables import ANY_REVISION
@@ -18,16 +18,16 @@ from neuro.cluster.metadata.auxiliary_tables import ANY_REVISION
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from neuro.cluster.control_plane.replicated_log import GroupLog
+    from neuro.cluster.control_plane.replicated_log import ReplicatedLog
 
-_TURN: Final = "turn"
+_LOCK: Final = "turn"
 
 
-class GroupSecrets:
+class ClusterSecrets:
     """Named secrets replicated to all nodes. Any write may raise `ReplicaError`."""
 
     def __init__(
-        self, log: GroupLog, *, propose_ms: int, now_s: Callable[[], float] = time.time
+        self, log: ReplicatedLog, *, propose_ms: int, now_s: Callable[[], float] = time.time
     ) -> None:
         self._log = log
         self._propose_ms = propose_ms
@@ -51,8 +51,8 @@ class GroupSecrets:
     async def swap(self, name: str, value: bytes, revision: int) -> bool:
         """Store a secret if it is still at `revision`, and return whether it was stored."""
         try:
-            await self._say(name, value, revision)
-        except CommandRefused as error:
+            await self._propose(name, value, revision)
+        except CommandRejected as error:
             if error.reason != COMPARE_FAILED:
                 raise
             return False
@@ -60,17 +60,17 @@ class GroupSecrets:
 
     async def put(self, name: str, value: bytes | None) -> None:
         """Store a secret, or delete it if `value` is None. Returns once a quorum has it."""
-        await self._say(name, value or b"", ANY_REVISION)
+        await self._propose(name, value or b"", ANY_REVISION)
 
-    async def bring(self, name: str, value: bytes, *, is_newest: bool) -> bool:
+    async def import_secret(self, name: str, value: bytes, *, is_newest: bool) -> bool:
         """Copy a local secret into the cluster, overwriting an existing one only if `is_newest`.
 
         Returns:
             False if the cluster's secret store is full.
         """
         try:
-            await self._say(name, value, ANY_REVISION if is_newest else 0)
-        except CommandRefused as error:
+            await self._propose(name, value, ANY_REVISION if is_newest else 0)
+        except CommandRejected as error:
             return error.reason == COMPARE_FAILED
         return True
 
@@ -78,15 +78,15 @@ class GroupSecrets:
         """Delete secrets, and compact this node's log so that it no longer contains them."""
         for name in names:
             await self.put(name, None)
-        await self._log.forget_past()
+        await self._log.compact_history()
 
-    async def take_turn(self, seconds: int) -> bool:
+    async def try_lock(self, seconds: int) -> bool:
         """Try to acquire the cluster-wide lock for `seconds`, and return whether it is held.
 
         The lock ends with its holder's lease, or by wall clock. If clocks differ by minutes, two
         nodes may hold it at once.
         """
-        revision, node, until_s = self._find_turn()
+        revision, node, until_s = self._read_lock()
         now_s = int(self._now_s())
         if node != self._log.node and now_s < until_s <= now_s + seconds:
             holder = self._log.machine.registry.nodes.get(node)
@@ -94,17 +94,17 @@ class GroupSecrets:
             if holder is None or holder.is_alive:
                 return False
         try:
-            await self._say(_TURN, b"%d %d" % (self._log.node, now_s + seconds), revision)
-        except CommandRefused:
+            await self._propose(_LOCK, b"%d %d" % (self._log.node, now_s + seconds), revision)
+        except CommandRejected:
             return False
         return True
 
-    async def end_turn(self) -> None:
+    async def unlock(self) -> None:
         """Release the cluster-wide lock if this node holds it."""
-        revision, node, _ = self._find_turn()
+        revision, node, _ = self._read_lock()
         if node == self._log.node:
-            with contextlib.suppress(CommandRefused):
-                await self._say(_TURN, b"", revision)
+            with contextlib.suppress(CommandRejected):
+                await self._propose(_LOCK, b"", revision)
 
     async def wait_current(self) -> None:
         """Wait until the local replica has caught up once since startup."""
@@ -114,19 +114,19 @@ class GroupSecrets:
         """Call `listener` whenever a secret changes; return an unsubscribe function."""
         return self._on_change.watch(listener)
 
-    def note_applied(self) -> None:
+    def on_applied(self) -> None:
         """Notify listeners if newly applied commands changed a secret."""
         revision = self._log.machine.secrets.revision
         if revision != self._seen_revision:
             self._seen_revision = revision
             self._on_change()
 
-    def _find_turn(self) -> tuple[int, int, int]:
+    def _read_lock(self) -> tuple[int, int, int]:
         """Return the lock's revision, holder and Unix expiry time, or zeros if it is free."""
-        revision, value = self._log.machine.secrets.items(_TURN).get(_TURN, (0, b"0 0"))
+        revision, value = self._log.machine.secrets.items(_LOCK).get(_LOCK, (0, b"0 0"))
         node, until_s = map(int, value.split())
         return revision, node, until_s
 
-    async def _say(self, name: str, value: bytes, expected: int) -> None:
+    async def _propose(self, name: str, value: bytes, expected: int) -> None:
         body = commands.pack_secret(name, value, expected)
-        await self._log.say(Op.SECRET, 0, body, timeout_ms=self._propose_ms)
+        await self._log.propose(Op.SECRET, 0, body, timeout_ms=self._propose_ms)

@@ -40,17 +40,19 @@ _HTTP_OK: Final = 200
 _HTTP_NOT_FOUND: Final = 404
 DENIED: Final = 7
 _INVALID, _EXHAUSTED, _OUT_OF_RANGE, _UNAUTHENTICATED = 3, 8, 11, 16
-_REFUSALS: Final = frozenset({_INVALID, 5, DENIED, _EXHAUSTED, 9, _OUT_OF_RANGE, _UNAUTHENTICATED})
+_REJECTION_CODES: Final = frozenset(
+    {_INVALID, 5, DENIED, _EXHAUSTED, 9, _OUT_OF_RANGE, _UNAUTHENTICATED}
+)
 """gRPC status codes which guarantee that the request had no effect."""
-_TOKEN_WORDS: Final = ("invalid auth token", "user name is empty", "auth store is old")
+_TOKEN_ERRORS: Final = ("invalid auth token", "user name is empty", "auth store is old")
 READ_BYTES: Final = 256 << 10
-ANSWER_BYTES_MAX: Final = 64 << 20
+RESPONSE_BYTES_MAX: Final = 64 << 20
 """Response size limit. Pages are kept below 4 MiB, so a larger response is not from etcd."""
 IDLE_COUNT_MAX: Final = 4
 """Idle connections kept: one each for announcements, the lease, purges and purge positions."""
 
 
-class EtcdRefused(ReplicaError):
+class EtcdRejected(ReplicaError):
     """etcd rejected the request with gRPC code `status`. Nothing was changed."""
 
     code = "etcd_refused"
@@ -94,10 +96,10 @@ class Events(NamedTuple):
 
     revision: int
     items: list[Item]
-    is_whole: bool
+    is_complete: bool
 
 
-def text(data: bytes) -> str:
+def encode_base64(data: bytes) -> str:
     """Encode bytes as base64 for etcd's JSON API."""
     return b64encode(data).decode("ascii")
 
@@ -110,7 +112,7 @@ class EtcdClient:
         self._timeout_s = timeout_s
         self._endpoints = [Endpoint(address, access.tls) for address in access.endpoints]
         self._token = ""
-        self.is_well = False
+        self.is_healthy = False
         """Whether the last request got a response. Callers avoid starting writes while False."""
         self.request_count = 0
         self.failure_count = 0
@@ -134,12 +136,12 @@ class EtcdClient:
             LogUnavailable: No member responds.
             EtcdRejected: The server is not etcd, or is too old.
         """
-        status, answer = await self._send("GET", "/version", b"", is_read=True)
-        version = str(answer.get("etcdserver", "")) if status == _HTTP_OK else ""
+        status, response = await self._send("GET", "/version", b"", is_read=True)
+        version = str(response.get("etcdserver", "")) if status == _HTTP_OK else ""
         numbers = tuple(int(part) for part in version.split(".")[:2] if part.isdecimal())
         if len(numbers) < len(VERSION_MIN) or numbers < VERSION_MIN:
             found = f"runs version {version}" if numbers else "is not etcd"
-            raise EtcdRefused(
+            raise EtcdRejected(
                 f"the server at {self.endpoint} {found}: etcd 3.4 or later is required"
             )
 
@@ -153,20 +155,20 @@ class EtcdClient:
         items: list[Item] = []
         limit = 8
         while True:
-            wanted = {"key": text(key), "range_end": text(end), "limit": limit}
+            wanted = {"key": encode_base64(key), "range_end": encode_base64(end), "limit": limit}
             try:
-                answer = await self._call(
+                response = await self._call(
                     "/v3/kv/range", {**wanted, "revision": revision}, is_read=True
                 )
-            except EtcdRefused as error:
+            except EtcdRejected as error:
                 if error.status != _EXHAUSTED or limit == 1:
                     raise
                 limit = max(1, limit // 8)  # The values are larger than in earlier pages.
                 continue
-            found = [_item(kv) for kv in answer.get("kvs", ())]
+            found = [_item(kv) for kv in response.get("kvs", ())]
             items += found
-            revision = revision or int(answer["header"]["revision"])
-            if not answer.get("more"):
+            revision = revision or int(response["header"]["revision"])
+            if not response.get("more"):
                 return Page(revision, items)
             key = found[-1].key + b"\0"
             # Size the next page on the assumption that its values are similar.
@@ -182,8 +184,8 @@ class EtcdClient:
             LogUnavailable, EtcdRejected: The transaction had no effect.
             OutcomeUnknown: It may have been applied, or may still be.
         """
-        answer = await self._call("/v3/kv/txn", {"compare": compare, "success": success})
-        return bool(answer.get("succeeded")), int(answer["header"]["revision"])
+        response = await self._call("/v3/kv/txn", {"compare": compare, "success": success})
+        return bool(response.get("succeeded")), int(response["header"]["revision"])
 
     async def put(self, key: bytes, value: bytes) -> int:
         """Write a key and return its revision. For large values this costs half of a `txn`.
@@ -192,32 +194,41 @@ class EtcdClient:
             LogUnavailable, EtcdRejected: Nothing was written.
             OutcomeUnknown: It may have been written, or may still be.
         """
-        answer = await self._call("/v3/kv/put", {"key": text(key), "value": text(value)})
-        return int(answer["header"]["revision"])
+        response = await self._call(
+            "/v3/kv/put", {"key": encode_base64(key), "value": encode_base64(value)}
+        )
+        return int(response["header"]["revision"])
 
     async def delete(self, key: bytes, end: bytes) -> None:
         """Delete a key range in batches, so that no long transaction blocks other clients."""
         while True:
-            answer = await self._call(
+            response = await self._call(
                 "/v3/kv/range",
-                {"key": text(key), "range_end": text(end), "limit": 1_000, "keys_only": True},
+                {
+                    "key": encode_base64(key),
+                    "range_end": encode_base64(end),
+                    "limit": 1_000,
+                    "keys_only": True,
+                },
                 is_read=True,
             )
-            found = answer.get("kvs")
+            found = response.get("kvs")
             if not found:
                 return
             last = b64decode(found[-1]["key"]) + b"\0"
-            await self._call("/v3/kv/deleterange", {"key": text(key), "range_end": text(last)})
+            await self._call(
+                "/v3/kv/deleterange", {"key": encode_base64(key), "range_end": encode_base64(last)}
+            )
 
     async def grant_lease(self, ttl_s: int) -> int:
         """Create a lease with a TTL of `ttl_s` seconds and return its ID."""
-        answer = await self._call("/v3/lease/grant", {"TTL": ttl_s})
-        return int(answer["ID"])
+        response = await self._call("/v3/lease/grant", {"TTL": ttl_s})
+        return int(response["ID"])
 
-    async def keep_lease(self, lease: int) -> bool:
+    async def renew_lease(self, lease: int) -> bool:
         """Renew a lease. Return False if it has already expired."""
-        answer = await self._call("/v3/lease/keepalive", {"ID": str(lease)}, is_read=True)
-        return int(answer.get("result", answer).get("TTL", 0)) > 0
+        response = await self._call("/v3/lease/keepalive", {"ID": str(lease)}, is_read=True)
+        return int(response.get("result", response).get("TTL", 0)) > 0
 
     async def revoke_lease(self, lease: int) -> None:
         """Revoke a lease, which deletes the keys attached to it."""
@@ -236,34 +247,38 @@ class EtcdClient:
             EtcdCompacted: `start` was compacted or is in the future.
             EtcdRejected: etcd rejected or canceled the watch.
         """
-        request = {"key": text(key), "range_end": text(end), "start_revision": start}
+        request = {
+            "key": encode_base64(key),
+            "range_end": encode_base64(end),
+            "start_revision": start,
+        }
         body = json.dumps({"create_request": {**request, "fragment": True}}).encode()
         if not self._token:
             await self.authenticate()
         endpoint = self._endpoints[0]
         try:
             async with asyncio.timeout(CONNECT_S):
-                exchange = await endpoint.take()
+                connection = await endpoint.acquire()
         except (TimeoutError, LogUnavailable) as error:
-            self._pass_over(endpoint)
+            self._fail_over(endpoint)
             raise LogUnavailable(f"etcd at {endpoint.address} does not respond") from error
         try:
-            async for line in exchange.listen("/v3/watch", body, self._fields()):
+            async for line in connection.listen("/v3/watch", body, self._headers()):
                 if line:
-                    yield _take_events(_parse(line), start)
-        except EtcdRefused:
+                    yield _parse_events(_parse(line), start)
+        except EtcdRejected:
             self._token = ""  # The token may have expired; watches report that in many forms.
             raise
         except (OutcomeUnknown, asyncio.CancelledError):
-            self._pass_over(endpoint)
+            self._fail_over(endpoint)
             raise
         finally:
-            exchange.close()
+            connection.close()
         raise LogUnavailable(f"etcd at {endpoint.address} closed the watch")
 
     # ------------------------------------------------------------- one request
 
-    def _pass_over(self, endpoint: Endpoint) -> None:
+    def _fail_over(self, endpoint: Endpoint) -> None:
         """Move a failed member to the end of the endpoint list."""
         if self._endpoints[0] is endpoint:
             self._endpoints.append(self._endpoints.pop(0))
@@ -279,33 +294,33 @@ class EtcdClient:
         if access.password is None:
             return
         body = json.dumps({"name": access.user, "password": access.password.reveal()}).encode()
-        status, answer = await self._send("POST", "/v3/auth/authenticate", body, is_read=True)
+        status, response = await self._send("POST", "/v3/auth/authenticate", body, is_read=True)
         if status != _HTTP_OK:
-            raise EtcdRefused(
-                f"etcd authentication failed for user `{access.user}`: {_reason(answer)}",
+            raise EtcdRejected(
+                f"etcd authentication failed for user `{access.user}`: {_reason(response)}",
                 status=DENIED,
             )
-        self._token = str(answer["token"])
+        self._token = str(response["token"])
 
-    def _fields(self) -> dict[str, str]:
+    def _headers(self) -> dict[str, str]:
         return {"Authorization": self._token} if self._token else {}
 
     async def _call(
         self, path: str, message: dict[str, Any], *, is_read: bool = False
     ) -> dict[str, Any]:
         body = json.dumps(message).encode()
-        status, answer = await self._send("POST", path, body, is_read=is_read)
-        if status != _HTTP_OK and any(word in _reason(answer) for word in _TOKEN_WORDS):
+        status, response = await self._send("POST", path, body, is_read=is_read)
+        if status != _HTTP_OK and any(phrase in _reason(response) for phrase in _TOKEN_ERRORS):
             # A token expires after a while, and is lost with the member that issued it.
             if self._access.password is None:
-                raise EtcdRefused(
+                raise EtcdRejected(
                     "etcd requires a user name and a password", status=_UNAUTHENTICATED
                 )
             await self.authenticate()
-            status, answer = await self._send("POST", path, body, is_read=is_read)
+            status, response = await self._send("POST", path, body, is_read=is_read)
         if status != _HTTP_OK:
-            raise _failure(status, answer, self.endpoint)
-        return answer
+            raise _failure(status, response, self.endpoint)
+        return response
 
     async def _send(
         self, method: str, path: str, body: bytes, *, is_read: bool
@@ -317,19 +332,19 @@ class EtcdClient:
             endpoint = self._endpoints[0]
             try:
                 async with asyncio.timeout(self._timeout_s):
-                    status, data = await endpoint.ask(method, path, body, self._fields())
-                answer = _parse(data)
-                if status == _HTTP_OK or _is_refusal(status, answer):
-                    self.is_well = True
-                    return status, answer
-                failure = _failure(status, answer, str(endpoint.address))
+                    status, data = await endpoint.request(method, path, body, self._headers())
+                response = _parse(data)
+                if status == _HTTP_OK or _is_rejection(status, response):
+                    self.is_healthy = True
+                    return status, response
+                failure = _failure(status, response, str(endpoint.address))
             except TimeoutError:
                 failure = OutcomeUnknown(f"etcd at {endpoint.address} does not respond")
             except (LogUnavailable, OutcomeUnknown) as error:
                 failure = error
             self.failure_count += 1
-            self.is_well = False
-            self._pass_over(endpoint)
+            self.is_healthy = False
+            self._fail_over(endpoint)
             if isinstance(failure, OutcomeUnknown) and not is_read:
                 raise failure
         raise LogUnavailable(failure.message) from failure
@@ -337,10 +352,10 @@ class EtcdClient:
 
 def _parse(data: bytes) -> dict[str, Any]:
     try:
-        answer = json.loads(data)
+        response = json.loads(data)
     except ValueError:
-        answer = None
-    return answer if isinstance(answer, dict) else {"message": data[:200].decode("latin-1")}
+        response = None
+    return response if isinstance(response, dict) else {"message": data[:200].decode("latin-1")}
 
 
 def _item(kv: dict[str, Any], *, is_deleted: bool = False) -> Item:
@@ -348,35 +363,35 @@ def _item(kv: dict[str, Any], *, is_deleted: bool = False) -> Item:
     return Item(b64decode(kv["key"]), value, int(kv["mod_revision"]), is_deleted)
 
 
-def _reason(answer: dict[str, Any]) -> str:
-    return str(answer.get("message") or answer.get("error") or "no reason given")
+def _reason(response: dict[str, Any]) -> str:
+    return str(response.get("message") or response.get("error") or "no reason given")
 
 
-def _is_refusal(status: int, answer: dict[str, Any]) -> bool:
-    return status == _HTTP_NOT_FOUND or answer.get("code") in _REFUSALS
+def _is_rejection(status: int, response: dict[str, Any]) -> bool:
+    return status == _HTTP_NOT_FOUND or response.get("code") in _REJECTION_CODES
 
 
-def _failure(status: int, answer: dict[str, Any], endpoint: str) -> ReplicaError:
-    reason, code = _reason(answer), answer.get("code", 0)
+def _failure(status: int, response: dict[str, Any], endpoint: str) -> ReplicaError:
+    reason, code = _reason(response), response.get("code", 0)
     if code == _OUT_OF_RANGE:
         return EtcdCompacted(reason)
-    if _is_refusal(status, answer):
-        return EtcdRefused(f"etcd at {endpoint} rejected the request: {reason}", status=code)
+    if _is_rejection(status, response):
+        return EtcdRejected(f"etcd at {endpoint} rejected the request: {reason}", status=code)
     # "No leader" is the only transient error that etcd returns before attempting the request.
     kind = LogUnavailable if "no leader" in reason else OutcomeUnknown
     return kind(f"etcd at {endpoint} is temporarily unavailable: {reason}")
 
 
-def _take_events(line: dict[str, Any], start: int) -> Events:
+def _parse_events(line: dict[str, Any], start: int) -> Events:
     if "result" not in line:
         error = line.get("error", line)
-        raise EtcdRefused(f"etcd rejected the watch: {_reason(error)}")
+        raise EtcdRejected(f"etcd rejected the watch: {_reason(error)}")
     result = line["result"]
     revision = int(result["header"].get("revision", 0))
     if result.get("canceled"):
         if int(result.get("compact_revision", 0)):
             raise EtcdCompacted("the watched revision has been compacted")
-        raise EtcdRefused(f"etcd canceled the watch: {result.get('cancel_reason', '')}")
+        raise EtcdRejected(f"etcd canceled the watch: {result.get('cancel_reason', '')}")
     if result.get("created") and revision < start - 1:
         raise EtcdCompacted("etcd's revision decreased: it was restored from a backup")
     items = [
@@ -390,7 +405,7 @@ def _take_events(line: dict[str, Any], start: int) -> Events:
 # docs/development/decisions/0001-dependencies.md explains why gRPC is not used directly.
 
 
-class Exchange:
+class HttpConnection:
     """One HTTP/1.1 connection to etcd, carrying one request at a time."""
 
     def __init__(
@@ -402,7 +417,7 @@ class Exchange:
         self._http = h11.Connection(h11.CLIENT)
 
     @classmethod
-    async def open(cls, address: Address, tls: ssl.SSLContext | None) -> Exchange:
+    async def open(cls, address: Address, tls: ssl.SSLContext | None) -> HttpConnection:
         """Connect to an etcd member.
 
         Raises:
@@ -428,8 +443,8 @@ class Exchange:
         with contextlib.suppress(OSError, RuntimeError):
             self._writer.close()
 
-    async def ask(
-        self, method: str, path: str, body: bytes, fields: dict[str, str]
+    async def request(
+        self, method: str, path: str, body: bytes, headers: dict[str, str]
     ) -> tuple[int, bytes]:
         """Send a request and return the response status and complete body.
 
@@ -438,26 +453,26 @@ class Exchange:
         """
         pieces: list[bytes] = []
         size_bytes = 0
-        status = await self._begin(method, path, body, fields)
+        status = await self._begin(method, path, body, headers)
         async for piece in self._read_body():
             pieces.append(piece)
             size_bytes += len(piece)
-            if size_bytes > ANSWER_BYTES_MAX:
+            if size_bytes > RESPONSE_BYTES_MAX:
                 raise OutcomeUnknown(
-                    f"the response from etcd at {self._address} exceeds {ANSWER_BYTES_MAX >> 20} "
+                    f"the response from etcd at {self._address} exceeds {RESPONSE_BYTES_MAX >> 20} "
                     "MiB"
                 )
         if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
             self._http.start_next_cycle()
         return status, b"".join(pieces)
 
-    async def listen(self, path: str, body: bytes, fields: dict[str, str]) -> AsyncIterator[bytes]:
+    async def listen(self, path: str, body: bytes, headers: dict[str, str]) -> AsyncIterator[bytes]:
         """Send a POST request and yield the lines of its streaming response.
 
         Raises:
             OutcomeUnknown: The connection broke.
         """
-        await self._begin("POST", path, body, fields)
+        await self._begin("POST", path, body, headers)
         pending: list[bytes] = []
         async for piece in self._read_body():
             first, *others = piece.split(b"\n")
@@ -467,7 +482,7 @@ class Exchange:
                 pending = [other]
         yield b"".join(pending)
 
-    async def _begin(self, method: str, path: str, body: bytes, fields: dict[str, str]) -> int:
+    async def _begin(self, method: str, path: str, body: bytes, headers: dict[str, str]) -> int:
         head = h11.Request(
             method=method,
             target=path,
@@ -475,7 +490,7 @@ class Exchange:
                 ("Host", str(self._address)),
                 ("Content-Type", "application/json"),
                 ("Content-Length", str(len(body))),
-                *fields.items(),
+                *headers.items(),
             ],
         )
         try:
@@ -516,11 +531,11 @@ class Endpoint:
     def __init__(self, address: Address, tls: ssl.SSLContext | None) -> None:
         self.address = address
         self._tls = tls
-        self._idle: list[Exchange] = []
+        self._idle: list[HttpConnection] = []
         self._keeps_idle = True
 
-    async def ask(
-        self, method: str, path: str, body: bytes, fields: dict[str, str]
+    async def request(
+        self, method: str, path: str, body: bytes, headers: dict[str, str]
     ) -> tuple[int, bytes]:
         """Send a request on a pooled connection and return the status and body.
 
@@ -530,30 +545,30 @@ class Endpoint:
             LogUnavailable: The request was not sent.
             OutcomeUnknown: The connection broke while the request was in flight.
         """
-        exchange = await self.take()
+        connection = await self.acquire()
         try:
-            answer = await exchange.ask(method, path, body, fields)
+            response = await connection.request(method, path, body, headers)
         except BaseException:
-            exchange.close()
+            connection.close()
             raise
-        if self._keeps_idle and exchange.is_reusable and len(self._idle) < IDLE_COUNT_MAX:
-            self._idle.append(exchange)
+        if self._keeps_idle and connection.is_reusable and len(self._idle) < IDLE_COUNT_MAX:
+            self._idle.append(connection)
         else:
-            exchange.close()
-        return answer
+            connection.close()
+        return response
 
-    async def take(self) -> Exchange:
+    async def acquire(self) -> HttpConnection:
         """Return an idle or new connection, which the caller must close.
 
         Raises:
             LogUnavailable: The member is unreachable.
         """
         while self._idle:
-            exchange = self._idle.pop()
-            if exchange.is_reusable:
-                return exchange
-            exchange.close()
-        return await Exchange.open(self.address, self._tls)
+            connection = self._idle.pop()
+            if connection.is_reusable:
+                return connection
+            connection.close()
+        return await HttpConnection.open(self.address, self._tls)
 
     def close(self) -> None:
         """Close idle connections now, and busy ones when their response arrives."""

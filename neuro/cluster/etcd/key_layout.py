@@ -67,11 +67,11 @@ class Head:
         return made
 
 
-class Layout:
+class KeyLayout:
     """Builder of the etcd key names of one cluster."""
 
-    def __init__(self, group: str) -> None:
-        self.prefix = f"/neurocache/{group}/".encode()
+    def __init__(self, cluster: str) -> None:
+        self.prefix = f"/neurocache/{cluster}/".encode()
         self.head = self.prefix + b"head"
         self.watched_end = self.prefix + b"o"  # Sorts after head, log and nodes; before state.
         self.log = self.prefix + b"log/"

@@ -21,13 +21,13 @@ from neuro.cluster.control_plane.replicated_log import (
     NO_IDENTITY,
     LeaseLost,
     LogUnavailable,
-    take_facts,
+    unwrap_result,
 )
-from neuro.cluster.etcd.client import DENIED, EtcdCompacted, EtcdRefused, Item
-from neuro.cluster.etcd.key_layout import Head, Layout, end_of
+from neuro.cluster.etcd.client import DENIED, EtcdCompacted, EtcdRejected, Item
+from neuro.cluster.etcd.key_layout import Head, KeyLayout, end_of
 from neuro.cluster.etcd.snapshots import has_lease, is_unchanged, load_state, put
-from neuro.cluster.feature_versions import FIRST_VERSION, MembersTooOld, find_needed
-from neuro.cluster.metadata import MetadataMachine, Op, commands, make_command
+from neuro.cluster.feature_versions import FIRST_VERSION, MembersTooOld, get_required_version
+from neuro.cluster.metadata import MetadataStateMachine, Op, commands, make_command
 from neuro.cluster.replica import OutcomeUnknown
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.cluster.etcd.client import EtcdClient
-    from neuro.cluster.kv import Outcome
+    from neuro.cluster.kv import CommandResult
 
 _log = logging.getLogger("neuro.cluster")
 
@@ -49,7 +49,7 @@ _MS_PER_S: Final = 1_000
 class EtcdLog:
     """One node's replica of the command log stored in etcd; implements `ReplicatedLog`."""
 
-    def __init__(self, client: EtcdClient, group: str, node: int, *, silence_s: float) -> None:
+    def __init__(self, client: EtcdClient, cluster: str, node: int, *, silence_s: float) -> None:
         """Create the log without connecting.
 
         Args:
@@ -58,9 +58,9 @@ class EtcdLog:
         """
         self._client = client
         self._silence_s = silence_s
-        self.layout = Layout(group)
+        self.layout = KeyLayout(cluster)
         self.node = node
-        self.machine = MetadataMachine()
+        self.machine = MetadataStateMachine()
         self.identity = NO_IDENTITY
         self.head: tuple[Head, int] | None = None
         """The last seen head record and its revision, or None before the first load."""
@@ -69,39 +69,39 @@ class EtcdLog:
         self.log_bytes = 0
         """Approximate size in etcd of the commands since the last snapshot."""
         self.restore_count = 0
-        self.fault = "not connected to etcd yet"
+        self.last_error = "not connected to etcd yet"
         """Why the watch is not working, or empty while it is."""
         self.removed = ()
         """Always empty: the etcd backend does not record permanent removals."""
         self._is_loaded = False  # Also False while the state must be reloaded.
         self._lease = 0
-        self._is_whole = True
+        self._is_complete = True
         self._done: set[bytes] = set()  # Keys applied at the newest revision.
-        self._word_count = 0
+        self._command_count = 0
         self._writer = b"%d-%s" % (node, secrets.token_hex(4).encode())
-        self._waiting: dict[bytes, asyncio.Future[Outcome]] = {}
+        self._waiting: dict[bytes, asyncio.Future[CommandResult]] = {}
         self._on_applied: Signal[[]] = Signal()
         self._is_current = asyncio.Event()
         self._head_moved = asyncio.Event()
-        self._patience: asyncio.Timeout | None = None
-        self._follower: asyncio.Task[None] | None = None
+        self._watch_timeout: asyncio.Timeout | None = None
+        self._watch_task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         """Start watching etcd in the background, retrying until it is reachable."""
-        self._follower = keep_running(self._follow, "etcd watch")
+        self._watch_task = keep_running(self._follow, "etcd watch")
 
     async def stop(self) -> None:
         """Stop watching. A lease not released by a LEAVE command is left to expire."""
-        if self._follower is not None:
-            self._follower.cancel()
-            await asyncio.wait([self._follower])
+        if self._watch_task is not None:
+            self._watch_task.cancel()
+            await asyncio.wait([self._watch_task])
         self._client.close()
 
     @property
-    def is_keeper(self) -> bool:
+    def is_maintainer(self) -> bool:
         """Whether this node runs snapshots and compaction, as the live node with the lowest ID."""
         live = self.machine.registry.live()
-        return self._is_loaded and not self.fault and bool(live) and live[0].node == self.node
+        return self._is_loaded and not self.last_error and bool(live) and live[0].node == self.node
 
     # ------------------------------------------------------------- ReplicatedLog
 
@@ -109,28 +109,28 @@ class EtcdLog:
         """Wait forever, because the etcd backend does not record removals."""
         await asyncio.Event().wait()
 
-    async def wait_company(self) -> None:
+    async def wait_for_peers(self) -> None:
         """Return immediately, because other nodes can join through etcd at any time."""
 
     async def wait_current(self) -> None:
         """Wait until the cluster state has been loaded from etcd once."""
         await self._is_current.wait()
 
-    async def forget_past(self) -> None:
+    async def compact_history(self) -> None:
         """Do nothing: the history is in etcd, where `EtcdMaintenance` compacts it."""
 
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` after commands are applied or restored; return an unsubscriber."""
         return self._on_applied.watch(listener)
 
-    async def say(
+    async def propose(
         self, op: Op, epoch: int, body: bytes = b"", *, timeout_ms: int
     ) -> dict[str, Any]:
         """Commit a command and return its result. Lease commands map to etcd leases."""
         is_begun = False
         try:
             async with asyncio.timeout(timeout_ms / _MS_PER_S):
-                if not self._client.is_well:
+                if not self._client.is_healthy:
                     # Probe with a read first, to avoid a write with an unknown outcome.
                     await self._client.read(self.layout.head)
                 is_begun = True
@@ -143,14 +143,14 @@ class EtcdLog:
                     return await self._join(body)
                 return await self._append(op, epoch, body)
         except TimeoutError as error:
-            self._client.is_well = False
+            self._client.is_healthy = False
             kind = OutcomeUnknown if is_begun else LogUnavailable
             raise kind("the request to etcd timed out") from error
 
     async def _join(self, body: bytes) -> dict[str, Any]:
         ttl_ms, load, _ = commands.JOIN_HEAD.unpack_from(body)
         if self._lease:
-            with contextlib.suppress(EtcdRefused):  # The lease has already expired.
+            with contextlib.suppress(EtcdRejected):  # The lease has already expired.
                 await self._client.revoke_lease(self._lease)
         self._lease = await self._client.grant_lease(-(-ttl_ms // _MS_PER_S))
         beat = put(self.layout.node(self.node), commands.LOAD.pack(load), self._lease)
@@ -158,7 +158,7 @@ class EtcdLog:
         return await self._append(Op.JOIN, 0, body, lease=self._lease, others=[beat])
 
     async def _renew(self, body: bytes) -> dict[str, Any]:
-        if not await self._client.keep_lease(self._lease):
+        if not await self._client.renew_lease(self._lease):
             raise LeaseLost("this node's lease has expired")
         key = self.layout.node(self.node)
         beat = put(key, body, self._lease)
@@ -174,33 +174,35 @@ class EtcdLog:
         self, op: Op, epoch: int, body: bytes, *, lease: int = 0, others: Sequence[Any] = ()
     ) -> dict[str, Any]:
         command, own = make_command(op, self.node, epoch, body), self.layout.node(self.node)
-        if find_needed(command) > FIRST_VERSION:
+        if get_required_version(command) > FIRST_VERSION:
             raise MembersTooOld(
                 "this command requires a newer cluster version, and clusters on etcd do not "
                 "negotiate versions"
             )
         while self.head is not None:
             (head, revision), moved = self.head, self._head_moved
-            self._word_count += 1
+            self._command_count += 1
             start = self.layout.log_of(head.generation)
-            key = b"%b%b/%d" % (start, self._writer, self._word_count)
+            key = b"%b%b/%d" % (start, self._writer, self._command_count)
             compare = [is_unchanged(self.layout.head, revision)]
             if epoch:
                 compare.append(has_lease(own, self._lease))
             outcome = await self._write(key, compare, put(key, command, lease), *others)
             if outcome is not None:
-                return take_facts(op, outcome)
+                return unwrap_result(op, outcome)
             page = await self._client.read(self.layout.head)
             if page.items and page.items[0].mod_revision == revision:
                 raise LeaseLost("this node's lease has expired")
             await moved.wait()  # A new snapshot moved the head; wait for the watch to report it.
-        raise LogUnavailable(f"the cluster state has not been loaded from etcd yet: {self.fault}")
+        raise LogUnavailable(
+            f"the cluster state has not been loaded from etcd yet: {self.last_error}"
+        )
 
     async def _write(
         self, key: bytes, compare: Sequence[Any], *writes: dict[str, Any]
-    ) -> Outcome | None:
+    ) -> CommandResult | None:
         """Write, and wait until the watch delivers `key`. Return None if a comparison failed."""
-        result: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        result: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
         self._waiting[key] = result
         is_written = False
         try:
@@ -208,10 +210,10 @@ class EtcdLog:
             return await result if is_written else None
         finally:
             del self._waiting[key]
-            if is_written and result.cancelled() and self._patience is not None:
+            if is_written and result.cancelled() and self._watch_timeout is not None:
                 # The write was committed but not delivered, so the watch is dead.
                 with contextlib.suppress(RuntimeError):  # The timeout has already ended.
-                    self._patience.reschedule(0)
+                    self._watch_timeout.reschedule(0)
 
     # ------------------------------------------------------------- replica
 
@@ -225,39 +227,39 @@ class EtcdLog:
                 _log.info("reloading cluster state from etcd", extra={"reason": error.message})
                 self._is_loaded = False
             except TimeoutError:
-                self._note_fault("the etcd watch timed out")
+                self._record_error("the etcd watch timed out")
             except NeuroCacheError as error:
-                is_denied = isinstance(error, EtcdRefused) and error.status == DENIED
+                is_denied = isinstance(error, EtcdRejected) and error.status == DENIED
                 hint = f"; the user needs `readwrite` on the prefix `{self.layout.prefix.decode()}`"
-                self._note_fault(error.message + (hint if is_denied else ""))
+                self._record_error(error.message + (hint if is_denied else ""))
             except (KeyError, ValueError, TypeError) as error:
-                self._note_fault(f"the data in etcd is not in NeuroCache's format: {error!r}")
+                self._record_error(f"the data in etcd is not in NeuroCache's format: {error!r}")
                 self._is_loaded = False
             await asyncio.sleep(RETRY_S)
 
-    def _note_fault(self, fault: str) -> None:
-        if fault != self.fault:
-            _log.warning("etcd watch failed", extra={"reason": fault})
-        self.fault = fault
+    def _record_error(self, last_error: str) -> None:
+        if last_error != self.last_error:
+            _log.warning("etcd watch failed", extra={"reason": last_error})
+        self.last_error = last_error
 
     async def _listen(self) -> None:
         """Apply watch events until the watch ends."""
         loop, layout = asyncio.get_running_loop(), self.layout
-        start = self.revision + self._is_whole
+        start = self.revision + self._is_complete
         watch = self._client.watch(layout.head, layout.watched_end, start)
-        async with asyncio.timeout(self._silence_s) as self._patience, aclosing(watch):
+        async with asyncio.timeout(self._silence_s) as self._watch_timeout, aclosing(watch):
             async for events in watch:
-                self._patience.reschedule(loop.time() + self._silence_s)
-                if self.fault:
+                self._watch_timeout.reschedule(loop.time() + self._silence_s)
+                if self.last_error:
                     _log.info("etcd watch established", extra={"revision": start})
-                    self.fault = ""
+                    self.last_error = ""
                 for item in events.items:
-                    self._take(item)
-                self._is_whole = events.is_whole
+                    self._apply_event(item)
+                self._is_complete = events.is_complete
                 if events.items:
                     self._on_applied()
 
-    def _take(self, item: Item) -> None:
+    def _apply_event(self, item: Item) -> None:
         if item.mod_revision != self.revision:
             self.revision = item.mod_revision
             self._done.clear()
@@ -270,9 +272,9 @@ class EtcdLog:
                 raise EtcdCompacted("the cluster was bootstrapped again")
             self._set_head(head, item.mod_revision)
         elif item.key.startswith(self.layout.nodes):
-            self._take_node(self.machine, item)
+            self._apply_node_event(self.machine, item)
         elif not item.is_deleted:
-            self._take_command(self.machine, item)
+            self._apply_command(self.machine, item)
 
     def _set_head(self, head: Head, revision: int, log_bytes: int = 0) -> None:
         self.head = head, revision
@@ -280,11 +282,11 @@ class EtcdLog:
         self._head_moved.set()
         self._head_moved = asyncio.Event()
 
-    def _take_command(self, machine: MetadataMachine, item: Item) -> None:
+    def _apply_command(self, machine: MetadataStateMachine, item: Item) -> None:
         self.log_bytes += len(item.value) + KEY_COST_BYTES
         self._settle(item.key, machine.apply(item.mod_revision, 0, item.value, 0))
 
-    def _take_node(self, machine: MetadataMachine, item: Item) -> None:
+    def _apply_node_event(self, machine: MetadataStateMachine, item: Item) -> None:
         node = self.layout.node_of(item.key)
         known = machine.registry.nodes.get(node)
         if known is not None and known.is_alive:
@@ -292,7 +294,7 @@ class EtcdLog:
             command = make_command(op, node, known.epoch, item.value)
             self._settle(item.key, machine.apply(item.mod_revision, 0, command, 0))
 
-    def _settle(self, key: bytes, outcome: Outcome) -> None:
+    def _settle(self, key: bytes, outcome: CommandResult) -> None:
         waiting = self._waiting.get(key)
         if waiting is not None and not waiting.done():
             waiting.set_result(outcome)
@@ -314,16 +316,16 @@ class EtcdLog:
         live = {layout.node_of(item.key) for item in nodes.items}
         for record in machine.registry.live():
             if record.node not in live:
-                self._take_node(machine, Item(layout.node(record.node), b"", revision, True))
+                self._apply_node_event(machine, Item(layout.node(record.node), b"", revision, True))
         self.log_bytes = 0
         for item in sorted(log.items, key=lambda item: item.mod_revision):
             if item.mod_revision > head.revision:
-                self._take_command(machine, item)
+                self._apply_command(machine, item)
                 await asyncio.sleep(0)
         for item in nodes.items:
-            self._take_node(machine, item)
+            self._apply_node_event(machine, item)
         # Update together, because a snapshot needs a consistent head, state and revision.
-        self.machine, self.revision, self._is_whole = machine, revision, True
+        self.machine, self.revision, self._is_complete = machine, revision, True
         self._set_head(head, page.items[0].mod_revision, self.log_bytes)
         self._is_loaded = True
         self.identity = bytes.fromhex(head.identity)

@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgpack
 
-from neuro.cluster.etcd.client import text
+from neuro.cluster.etcd.client import encode_base64
 from neuro.cluster.etcd.key_layout import EtcdStateWrong, end_of
-from neuro.cluster.metadata import MetadataMachine
-from neuro.cluster.metadata.auxiliary_tables import PatternRecord, SecretRecord
+from neuro.cluster.metadata import MetadataStateMachine
+from neuro.cluster.metadata.auxiliary_tables import PatternTable, SecretTable
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
-from neuro.cluster.metadata.snapshot_chunks import gather_shards, load_piece
+from neuro.cluster.metadata.snapshot_chunks import gather_shards, load_chunk
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
 
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from neuro.cluster.etcd.client import EtcdClient
-    from neuro.cluster.etcd.key_layout import Head, Layout
+    from neuro.cluster.etcd.key_layout import Head, KeyLayout
 
-PIECE_BYTES: Final = 256 << 10
+CHUNK_BYTES: Final = 256 << 10
 """Chunk size, about 25 ms of work for etcd. Even with one extra shard, a chunk is far below etcd's
 1.5 MiB request limit.
 """
@@ -46,23 +46,23 @@ LOG_BYTES_MIN: Final = 8 << 20
 class LogState(Protocol):
     """The state of the etcd-backed log that snapshots and compaction depend on."""
 
-    layout: Layout
+    layout: KeyLayout
     node: int
-    machine: MetadataMachine
+    machine: MetadataStateMachine
     head: tuple[Head, int] | None
     revision: int
     log_bytes: int
 
     @property
-    def is_keeper(self) -> bool:
+    def is_maintainer(self) -> bool:
         """Whether this node is the one that maintains the log."""
 
 
 async def store_state(
     client: EtcdClient,
-    layout: Layout,
+    layout: KeyLayout,
     head: tuple[Head, int],
-    state: tuple[MetadataMachine, int],
+    state: tuple[MetadataStateMachine, int],
     writer: int,
 ) -> bool:
     """Write a snapshot to etcd, and return whether it became the cluster's current one.
@@ -75,7 +75,7 @@ async def store_state(
         ReplicaError: etcd failed. The previous snapshot and the log are unchanged.
     """
     (known, known_revision), (machine, revision) = head, state
-    pieces = _freeze(machine)  # Before any await, because the state keeps changing.
+    chunks = _freeze(machine)  # Before any await, because the state keeps changing.
     generation = known.generation + 1
     start = layout.state_of(generation, writer)
     # Existing chunks are from an interrupted attempt, or from this writer's successful snapshot
@@ -84,9 +84,9 @@ async def store_state(
     if not is_due:
         return False
     digest, revisions = blake2b(digest_size=16), list[int]()
-    for piece in pieces:
-        revisions.append(await client.put(_piece(start, len(revisions)), piece))
-        digest.update(piece)
+    for chunk in chunks:
+        revisions.append(await client.put(chunk_key(start, len(revisions)), chunk))
+        digest.update(chunk)
     made = replace(
         known,
         generation=generation,
@@ -96,7 +96,7 @@ async def store_state(
         digest=digest.hexdigest(),
     )
     # Also compare the first chunk, so a delayed request cannot commit another attempt's chunks.
-    is_same = is_unchanged(_piece(start, 0), revisions[0])
+    is_same = is_unchanged(chunk_key(start, 0), revisions[0])
     is_ours, _ = await client.txn(
         [is_unchanged(layout.head, known_revision), is_same], [put(layout.head, made.to_bytes())]
     )
@@ -107,36 +107,36 @@ async def store_state(
 
 
 async def load_state(
-    client: EtcdClient, layout: Layout, head: Head, revision: int
-) -> MetadataMachine:
+    client: EtcdClient, layout: KeyLayout, head: Head, revision: int
+) -> MetadataStateMachine:
     """Load the snapshot that `head` references, or an empty state if there is none.
 
     Raises:
         EtcdStateWrong: The snapshot is corrupt.
         ReplicaError: etcd failed or has compacted `revision`.
     """
-    machine = MetadataMachine()
+    machine = MetadataStateMachine()
     if not head.revision:
         return machine
     start, digest = layout.state_of(head.generation, head.writer), blake2b(digest_size=16)
     beginning, number = b"", -1
     try:
         for count in range(head.piece_count):
-            page = await client.read(_piece(start, count), revision=revision)
-            piece = page.items[0].value
-            digest.update(piece)
+            page = await client.read(chunk_key(start, count), revision=revision)
+            chunk = page.items[0].value
+            digest.update(chunk)
             if number >= 0:
-                number = load_piece(machine.entries, number, piece)
+                number = load_chunk(machine.entries, number, chunk)
                 continue
-            beginning += piece
+            beginning += chunk
             size_bytes = _SIZE.size + _SIZE.unpack_from(beginning)[0]
             if len(beginning) >= size_bytes:
-                whole = msgpack.unpackb(beginning[_SIZE.size :], strict_map_key=True)
-                fields, patterns, *secrets = whole
+                decoded = msgpack.unpackb(beginning[_SIZE.size :], strict_map_key=True)
+                fields, patterns, *secrets = decoded
                 machine.restore_head(fields)
-                machine.patterns = PatternRecord.from_fields(patterns)
+                machine.patterns = PatternTable.from_fields(patterns)
                 if secrets:
-                    machine.secrets = SecretRecord.from_fields(*secrets)
+                    machine.secrets = SecretTable.from_fields(*secrets)
                 number = 0
     except (ValueError, TypeError, IndexError, struct.error) as error:
         raise EtcdStateWrong("cannot parse the cluster state in etcd") from error
@@ -147,29 +147,45 @@ async def load_state(
 
 def put(key: bytes, value: bytes, lease: int = 0) -> dict[str, Any]:
     """Build an etcd transaction operation that writes a key."""
-    return {"request_put": {"key": text(key), "value": text(value), "lease": str(lease)}}
+    return {
+        "request_put": {
+            "key": encode_base64(key),
+            "value": encode_base64(value),
+            "lease": str(lease),
+        }
+    }
 
 
 def delete(prefix: bytes) -> dict[str, Any]:
     """Build an etcd transaction operation that deletes all keys with a prefix."""
-    return {"request_delete_range": {"key": text(prefix), "range_end": text(end_of(prefix))}}
+    return {
+        "request_delete_range": {
+            "key": encode_base64(prefix),
+            "range_end": encode_base64(end_of(prefix)),
+        }
+    }
 
 
 def is_unchanged(key: bytes, revision: int) -> dict[str, Any]:
     """Build an etcd comparison that a key was last modified at `revision` (0: absent)."""
-    return {"key": text(key), "target": "MOD", "result": "EQUAL", "mod_revision": str(revision)}
+    return {
+        "key": encode_base64(key),
+        "target": "MOD",
+        "result": "EQUAL",
+        "mod_revision": str(revision),
+    }
 
 
 def has_lease(key: bytes, lease: int) -> dict[str, Any]:
     """Build an etcd comparison that a key exists and is attached to `lease`."""
-    return {"key": text(key), "target": "LEASE", "result": "EQUAL", "lease": str(lease)}
+    return {"key": encode_base64(key), "target": "LEASE", "result": "EQUAL", "lease": str(lease)}
 
 
-def _piece(start: bytes, number: int) -> bytes:
+def chunk_key(start: bytes, number: int) -> bytes:
     return start + b"%06d" % number
 
 
-def _freeze(machine: MetadataMachine) -> Iterator[bytes]:
+def _freeze(machine: MetadataStateMachine) -> Iterator[bytes]:
     """Capture the state now and return its chunks, which can be read while it changes."""
     # Up to 8 MiB each of purges and access patterns.
     fields = [machine.head_fields(), machine.patterns.to_fields()]
@@ -179,9 +195,9 @@ def _freeze(machine: MetadataMachine) -> Iterator[bytes]:
     framed, shards = _SIZE.pack(len(head)) + head, machine.freeze_entries()
 
     def drain() -> Iterator[bytes]:
-        for at in range(0, len(framed), PIECE_BYTES):
-            yield framed[at : at + PIECE_BYTES]
-        yield from gather_shards(shards, PIECE_BYTES)
+        for at in range(0, len(framed), CHUNK_BYTES):
+            yield framed[at : at + CHUNK_BYTES]
+        yield from gather_shards(shards, CHUNK_BYTES)
 
     return drain()
 
@@ -189,7 +205,7 @@ def _freeze(machine: MetadataMachine) -> Iterator[bytes]:
 # -- Periodic snapshots and compaction, run by the live node with the lowest ID.
 
 
-class EtcdUpkeep:
+class EtcdMaintenance:
     """Background task that bounds the cluster's data in etcd by snapshots and compaction."""
 
     def __init__(
@@ -203,7 +219,7 @@ class EtcdUpkeep:
     ) -> None:
         """Create the task. etcd keeps `history_s` seconds of history; 0 disables compaction."""
         self._client = client
-        self._group_log = log
+        self._replicated_log = log
         self._history_s = history_s
         self._log_bytes_min = log_bytes_min
         self._round_s = round_s
@@ -224,16 +240,16 @@ class EtcdUpkeep:
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(self._round_s)
-            if not self._group_log.is_keeper:
+            if not self._replicated_log.is_maintainer:
                 continue
             try:
                 await self._store_state()
-                await self._forget_history()
+                await self._compact_history()
             except NeuroCacheError as error:
                 _log.warning("etcd maintenance failed", extra={"reason": error.message})
 
     async def _store_state(self) -> None:
-        log = self._group_log
+        log = self._replicated_log
         # Wait until the log is as large as the state, so snapshots at most double the writes.
         limit = max(self._log_bytes_min, len(log.machine.entries) * 80)
         if log.head is None or log.log_bytes < limit:
@@ -243,11 +259,11 @@ class EtcdUpkeep:
             self.stored_count += 1
             _log.info("cluster snapshot stored in etcd", extra={"revision": state[1]})
 
-    async def _forget_history(self) -> None:
+    async def _compact_history(self) -> None:
         """Compact history older than `history_s`, which etcd otherwise keeps indefinitely."""
         now_s, (marked_s, revision) = time.monotonic(), self._mark
         if not self._history_s or now_s - marked_s < self._history_s:
             return
-        self._mark = now_s, self._group_log.revision
+        self._mark = now_s, self._replicated_log.revision
         if revision:
             await self._client.compact(revision)

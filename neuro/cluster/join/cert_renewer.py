@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from neuro.cluster.join.join_protocol import NoAnswer, ask_door, write_knock
-from neuro.cluster.join.join_token import EnrolmentError, hash_authority
+from neuro.cluster.join.join_protocol import NoResponse, encode_request, send_request
+from neuro.cluster.join.join_token import JoinError, hash_ca
 from neuro.cluster.pki.ca import CertificateError, read_key
 from neuro.cluster.pki.cert_renewal import replace_certificates
 from neuro.cluster.pki.trust_store import read_certificate
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from neuro.cluster.member.driver import Driver
     from neuro.cluster.pki.ca import TlsFiles
 
-LOOK_S: Final = 5.0
+POLL_S: Final = 5.0
 """Seconds between checks. Short, to react to a resume or clock change; a check reads one file."""
-AGAIN_S_MAX: Final = 600.0
+RETRY_S_MAX: Final = 600.0
 _log = logging.getLogger("neuro.cluster")
 
 
@@ -43,54 +43,56 @@ def is_due(certificate: x509.Certificate, now: datetime) -> bool:
     return not begin <= now < end - (end - begin) / 3
 
 
-async def keep_certificate(files: TlsFiles, driver: Driver[Any]) -> None:
+async def run_renewal_loop(files: TlsFiles, driver: Driver[Any]) -> None:
     """Renew this member's certificate whenever it is due, until canceled."""
-    pause_s = LOOK_S
+    pause_s = POLL_S
     while True:
         try:
             if is_due(read_certificate(files.certificate), datetime.now(UTC)):
-                await _ask_members(files, driver)
-            pause_s = LOOK_S
-        except (EnrolmentError, CertificateError) as error:
-            facts = {"reason": error.message, "fix": getattr(error, "hint", "")}
-            _log.warning("member certificate renewal failed", extra=facts)
-            pause_s = min(2 * pause_s, AGAIN_S_MAX)
+                await _renew_from_members(files, driver)
+            pause_s = POLL_S
+        except (JoinError, CertificateError) as error:
+            details = {"reason": error.message, "fix": getattr(error, "hint", "")}
+            _log.warning("member certificate renewal failed", extra=details)
+            pause_s = min(2 * pause_s, RETRY_S_MAX)
         await asyncio.sleep(pause_s)
 
 
-async def _ask_members(files: TlsFiles, driver: Driver[Any]) -> None:
+async def _renew_from_members(files: TlsFiles, driver: Driver[Any]) -> None:
     """Request renewal from each member. Self-sign last, as that cannot detect a wrong clock."""
-    own, group = driver.node.id, driver.node.configuration
-    others = {*(group.members() or driver.seeds)} - {own, *group.witnesses}
-    failure: EnrolmentError = NoAnswer("no member is known")
+    own, configuration = driver.node.id, driver.node.configuration
+    others = {*(configuration.members() or driver.seeds)} - {own, *configuration.witnesses}
+    failure: JoinError = NoResponse("no member is known")
     for node in (*sorted(others), own):
-        door = split_member_address(driver.address_of(node))[1]
-        is_refused = not isinstance(failure, NoAnswer)
-        if not door or (node == own and (is_refused or own in group.witnesses)):
+        endpoint = split_member_address(driver.address_of(node))[1]
+        is_rejected = not isinstance(failure, NoResponse)
+        if not endpoint or (node == own and (is_rejected or own in configuration.witnesses)):
             continue
         try:
-            return await renew_at(door, files)
-        except EnrolmentError as error:
-            failure = failure if is_refused else error
+            return await renew_at(endpoint, files)
+        except JoinError as error:
+            failure = failure if is_rejected else error
     raise failure
 
 
-async def renew_at(door: str, files: TlsFiles) -> None:
+async def renew_at(endpoint: str, files: TlsFiles) -> None:
     """Renew the certificate at the join endpoint `endpoint`, and replace the files.
 
     Raises:
         JoinError: The member did not sign, or its clock differs too much from this host's.
         CertificateError: A file cannot be read or written.
     """
-    authority = read_certificate(files.ca)
+    ca_certificate = read_certificate(files.ca)
     old = base64.b64encode(read_certificate(files.certificate).public_bytes(Encoding.DER))
-    knock = write_knock({"op": "renew", "certificate": old.decode()}, read_key(files.key), None)
-    answer = await ask_door(parse_address(door), knock, hash_authority(authority))
-    answer.check_clock()
-    if answer.authority.not_valid_after_utc > authority.not_valid_after_utc:
+    request = encode_request(
+        {"op": "renew", "certificate": old.decode()}, read_key(files.key), None
+    )
+    response = await send_request(parse_address(endpoint), request, hash_ca(ca_certificate))
+    response.check_clock()
+    if response.ca_certificate.not_valid_after_utc > ca_certificate.not_valid_after_utc:
         further = x509.load_pem_x509_certificates(files.ca.read_bytes())[1:]
-        replace_certificates(files.ca, answer.authority, *further)
-    new = x509.load_pem_x509_certificate(answer.fields["certificate"].encode())
+        replace_certificates(files.ca, response.ca_certificate, *further)
+    new = x509.load_pem_x509_certificate(response.fields["certificate"].encode())
     replace_certificates(files.certificate, new)
     until = f"{new.not_valid_after_utc:%Y-%m-%d}"
-    _log.info("member certificate renewed", extra={"by": door, "expires_at": until})
+    _log.info("member certificate renewed", extra={"by": endpoint, "expires_at": until})

@@ -31,10 +31,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from neuro.cluster.join.join_token import (
-    EnrolmentError,
+    JoinError,
     derive_key,
-    hash_authority,
-    name_invitation,
+    derive_token_id,
+    hash_ca,
 )
 from neuro.units import format_duration_ms
 
@@ -43,14 +43,14 @@ if TYPE_CHECKING:
 
 MARK: Final = b"K"
 """First byte of a join request. It differs from TLS and frames, so the KV port can be shared."""
-KNOCK_BYTES_MAX: Final = 4_096
-ANSWER_BYTES_MAX: Final = 65_536
+REQUEST_BYTES_MAX: Final = 4_096
+RESPONSE_BYTES_MAX: Final = 65_536
 """Response size limit: enough for the addresses of 64 members and two certificates."""
-ANSWER_S: Final = 20.0
-CLOCKS_DIFFER_S_MAX: Final = 3_600
+RESPONSE_TIMEOUT_S: Final = 20.0
+CLOCK_SKEW_S_MAX: Final = 3_600
 """Maximum clock skew. Certificates are backdated by a day; a wrong time zone is the usual cause."""
-_KNOCK: Final = b"neurocache knock\0"
-_ANSWER: Final = b"neurocache answer\0"
+REQUEST_CONTEXT: Final = b"neurocache knock\0"
+RESPONSE_CONTEXT: Final = b"neurocache answer\0"
 _ECDSA: Final = ec.ECDSA(hashes.SHA256())
 _UNREADABLE: Final = (
     *(ValueError, TypeError, KeyError, RecursionError),
@@ -59,19 +59,19 @@ _UNREADABLE: Final = (
 _MINUTE_S: Final = 60
 
 
-class NoAnswer(EnrolmentError):
+class NoResponse(JoinError):
     """No authentic response came from the cluster. The same request may be retried."""
 
     code = "door_silent"
 
 
 @dataclass(frozen=True, slots=True)
-class Knock:
+class JoinRequest:
     """A verified join request: its sender holds `key`, and the join token's secret if any."""
 
     fields: dict[str, Any]
     key: ec.EllipticCurvePublicKey
-    invitation: str
+    token_id: str
 
     @property
     def key_name(self) -> str:
@@ -80,71 +80,71 @@ class Knock:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class JoinResponse:
     """A verified join response. `ahead_s` is how far the local clock is ahead of the cluster's."""
 
     fields: dict[str, Any]
-    authority: x509.Certificate
+    ca_certificate: x509.Certificate
     ahead_s: int
     own_host: str
     """Local IP address of the connection."""
 
     def check_clock(self) -> None:
         """Raise `JoinError` if the clock skew is too large for certificates to validate."""
-        if abs(self.ahead_s) >= CLOCKS_DIFFER_S_MAX - _MINUTE_S:
+        if abs(self.ahead_s) >= CLOCK_SKEW_S_MAX - _MINUTE_S:
             span = format_duration_ms(round(abs(self.ahead_s) / _MINUTE_S) * _MINUTE_S * 1_000)
             side = "ahead of" if self.ahead_s > 0 else "behind"
-            raise EnrolmentError(
+            raise JoinError(
                 f"this host's clock is {span} {side} the cluster's",
                 hint="correct the wrong clock with `timedatectl set-ntp true`",
             )
 
 
-def write_knock(
+def encode_request(
     fields: dict[str, Any], key: ec.EllipticCurvePrivateKey, secret: bytes | None
 ) -> bytes:
     """Encode a join request, signed with the host key and the join token's `secret` if any."""
-    said = {**fields, "key": _name_key(key.public_key()), "nonce": secrets.token_hex(16)}
+    payload = {**fields, "key": _name_key(key.public_key()), "nonce": secrets.token_hex(16)}
     if secret is not None:
-        said["invitation"] = name_invitation(secret)
-    body = json.dumps(said).encode()
-    parts = [body, key.sign(_KNOCK + body, _ECDSA)]
+        payload["invitation"] = derive_token_id(secret)
+    body = json.dumps(payload).encode()
+    parts = [body, key.sign(REQUEST_CONTEXT + body, _ECDSA)]
     if secret is not None:
-        parts.append(derive_key(secret).sign(_KNOCK + body))
+        parts.append(derive_key(secret).sign(REQUEST_CONTEXT + body))
     return MARK + _join(parts)
 
 
-def read_knock(line: bytes) -> Knock | None:
+def decode_request(line: bytes) -> JoinRequest | None:
     """Decode a join request. Return None if it is malformed or a signature is invalid."""
     try:
-        body, by_machine, *more = _split(line.removeprefix(MARK))
+        body, host_signature, *more = _split(line.removeprefix(MARK))
         fields = json.loads(body)
         point = bytes.fromhex(fields["key"])
         key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point)
-        key.verify(by_machine, _KNOCK + body, _ECDSA)
+        key.verify(host_signature, REQUEST_CONTEXT + body, _ECDSA)
         if "invitation" not in fields:
-            return Knock(fields, key, "")
-        (by_invitation,) = more
-        invitation = bytes.fromhex(fields["invitation"])
-        Ed25519PublicKey.from_public_bytes(invitation).verify(by_invitation, _KNOCK + body)
+            return JoinRequest(fields, key, "")
+        (token_signature,) = more
+        token_id = bytes.fromhex(fields["invitation"])
+        Ed25519PublicKey.from_public_bytes(token_id).verify(token_signature, REQUEST_CONTEXT + body)
     except _UNREADABLE:
         return None
-    return Knock(fields, key, invitation.hex())
+    return JoinRequest(fields, key, token_id.hex())
 
 
-def write_answer(
-    knock: bytes,
+def encode_response(
+    request: bytes,
     fields: dict[str, Any],
-    authority: x509.Certificate,
+    ca_certificate: x509.Certificate,
     key: ec.EllipticCurvePrivateKey,
 ) -> bytes:
     """Encode a join response, signed with the CA key and bound to the raw `request`."""
     body = json.dumps({**fields, "now_s": int(time.time())}).encode()
-    der = authority.public_bytes(Encoding.DER)
-    return _join([body, key.sign(_bind(knock, der, body), _ECDSA), der])
+    der = ca_certificate.public_bytes(Encoding.DER)
+    return _join([body, key.sign(_bind(request, der, body), _ECDSA), der])
 
 
-async def ask_door(door: Address, knock: bytes, authority_hash: bytes) -> Answer:
+async def send_request(endpoint: Address, request: bytes, ca_hash: bytes) -> JoinResponse:
     """Send a join request, and verify the response against the CA key hash `ca_hash`.
 
     Raises:
@@ -152,51 +152,56 @@ async def ask_door(door: Address, knock: bytes, authority_hash: bytes) -> Answer
         JoinError: The cluster rejected the request.
     """
     try:
-        async with asyncio.timeout(ANSWER_S):
-            reader, writer = await asyncio.open_connection(*door, limit=ANSWER_BYTES_MAX)
+        async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(*endpoint, limit=RESPONSE_BYTES_MAX)
             try:
                 own_host = writer.get_extra_info("sockname")[0]
-                writer.write(knock)
+                writer.write(request)
                 line = await reader.readline()
             finally:
                 writer.close()
     except (OSError, ValueError) as error:
-        raise NoAnswer(
-            f"no response from the join endpoint `{door}`: {str(error) or 'timed out'}",
+        raise NoResponse(
+            f"no response from the join endpoint `{endpoint}`: {str(error) or 'timed out'}",
             hint="check that the member is running and that its firewall allows this host on TCP "
-            f"port {door.port}",
+            f"port {endpoint.port}",
         ) from error
-    found = _read_answer(line, knock, authority_hash)
+    found = _decode_response(line, request, ca_hash)
     if found is None:
-        raise NoAnswer(
-            f"the response from `{door}` is not signed by the cluster's CA",
+        raise NoResponse(
+            f"the response from `{endpoint}` is not signed by the cluster's CA",
             hint="check that a member with `cluster.managed_ca` runs at that address; no secret "
             "was sent",
         )
-    fields, authority = found
+    fields, ca_certificate = found
     if "error" in fields:
-        raise EnrolmentError(fields["error"], hint=fields["hint"])
-    return Answer(fields, authority, int(time.time()) - fields["now_s"], own_host)
+        raise JoinError(fields["error"], hint=fields["hint"])
+    return JoinResponse(fields, ca_certificate, int(time.time()) - fields["now_s"], own_host)
 
 
-def _read_answer(
-    line: bytes, knock: bytes, authority_hash: bytes
+def _decode_response(
+    line: bytes, request: bytes, ca_hash: bytes
 ) -> tuple[dict[str, Any], x509.Certificate] | None:
     try:
         body, signature, der = _split(line)
-        authority = x509.load_der_x509_certificate(der)
-        key = authority.public_key()
-        is_meant = hash_authority(authority) == authority_hash
+        ca_certificate = x509.load_der_x509_certificate(der)
+        key = ca_certificate.public_key()
+        is_meant = hash_ca(ca_certificate) == ca_hash
         if not is_meant or not isinstance(key, ec.EllipticCurvePublicKey):
             return None
-        key.verify(signature, _bind(knock, der, body), _ECDSA)
-        return json.loads(body), authority
+        key.verify(signature, _bind(request, der, body), _ECDSA)
+        return json.loads(body), ca_certificate
     except _UNREADABLE:
         return None
 
 
-def _bind(knock: bytes, authority: bytes, body: bytes) -> bytes:
-    return _ANSWER + hashlib.sha256(knock).digest() + hashlib.sha256(authority).digest() + body
+def _bind(request: bytes, ca_certificate: bytes, body: bytes) -> bytes:
+    return (
+        RESPONSE_CONTEXT
+        + hashlib.sha256(request).digest()
+        + hashlib.sha256(ca_certificate).digest()
+        + body
+    )
 
 
 def _name_key(key: ec.EllipticCurvePublicKey) -> str:

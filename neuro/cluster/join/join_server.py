@@ -23,18 +23,18 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from neuro.cluster.api.handlers import take_flag, take_number
-from neuro.cluster.join.join_protocol import KNOCK_BYTES_MAX, read_knock, write_answer
-from neuro.cluster.join.join_token import INVITE, EnrolmentError, hash_authority
+from neuro.cluster.api.handlers import parse_flag, parse_number
+from neuro.cluster.join.join_protocol import REQUEST_BYTES_MAX, decode_request, encode_response
+from neuro.cluster.join.join_token import REISSUE_HINT, JoinError, hash_ca
 from neuro.cluster.join.token_registry import (
     VALID_S,
     VALID_S_MAX,
-    Invitation,
-    Invitations,
+    TokenRecord,
+    TokenRegistry,
     plan_changes,
 )
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.cert_renewal import sign_again
+from neuro.cluster.pki.cert_renewal import reissue
 from neuro.cluster.protocol.errors import InvalidRequest
 from neuro.cluster.protocol.permissions import ClientRole
 from neuro.cluster.replica import format_member_address, split_member_address
@@ -47,33 +47,33 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.cluster.api.handlers import Message
-    from neuro.cluster.control_plane.secret_store import GroupSecrets
-    from neuro.cluster.join.join_protocol import Knock
+    from neuro.cluster.control_plane.secret_store import ClusterSecrets
+    from neuro.cluster.join.join_protocol import JoinRequest
     from neuro.cluster.member.driver import Driver
-    from neuro.cluster.pki.trust_store import Trust
+    from neuro.cluster.pki.trust_store import TrustStore
     from neuro.raft import Configuration
 
-AUTHORITY: Final = "enrolment/authority"
-INVITATIONS: Final = "enrolment/invitations"
+CA_SECRET: Final = "enrolment/authority"  # noqa: S105 (a key name)
+TOKENS_SECRET: Final = "enrolment/invitations"  # noqa: S105 (a key name)
 MEMBER_DAYS: Final = 90
-KNOCK_S: Final = 5.0
-LOOK_S: Final = 0.5
+REQUEST_TIMEOUT_S: Final = 5.0
+POLL_S: Final = 0.5
 _REACH_S: Final = 2.0
 _ADDRESS_LENGTH_MAX: Final = 260
 _NAME_LENGTH: Final = 64
 _log = logging.getLogger("neuro.cluster")
 ResultT = TypeVar("ResultT")
-Authority = tuple[x509.Certificate, ec.EllipticCurvePrivateKey]
+CaKeyPair = tuple[x509.Certificate, ec.EllipticCurvePrivateKey]
 
 
-class Doorkeeper:
+class JoinServer:
     """Serves join requests and join token operations on one data member."""
 
     def __init__(
         self,
         driver: Driver[Any],
-        secrets: GroupSecrets,
-        trust: Trust,
+        secrets: ClusterSecrets,
+        trust: TrustStore,
         directory: Path,
         options: Mapping[str, str],
     ) -> None:
@@ -83,9 +83,11 @@ class Doorkeeper:
         self._secrets = secrets
         self._trust = trust
         self._options = options
-        self._told: dict[int, str] = {}  # Last logged reason why each node is not a member yet.
+        self._logged_reasons: dict[
+            int, str
+        ] = {}  # Last logged reason why each node is not a member yet.
 
-    async def bring_authority(self) -> None:
+    async def import_ca(self) -> None:
         """Store this host's CA key in the cluster, if the key exists and the cluster has none.
 
         Raises:
@@ -93,16 +95,16 @@ class Doorkeeper:
             NeuroCacheError: The cluster cannot accept the write now.
         """
         await self._driver.read_barrier()
-        if self._find_authority() is None and (self._directory / "ca.key").exists():
-            certificate, key = ca.read_authority(self._directory)
+        if self._find_ca() is None and (self._directory / "ca.key").exists():
+            certificate, key = ca.read_ca(self._directory)
             both = ca.encode_key(key) + certificate.public_bytes(serialization.Encoding.PEM)
-            await self._secrets.bring(AUTHORITY, both, is_newest=False)
+            await self._secrets.import_secret(CA_SECRET, both, is_newest=False)
 
     # ------------------------------------------------------------- operators
 
-    async def invite(self, message: Message, _timeout_ms: int) -> Message:
+    async def create_token(self, message: Message, _timeout_ms: int) -> Message:
         """Handle `invite`: register a join token by public key; return endpoint, CA and expiry."""
-        name, valid_s = message.get("invitation"), take_number(message, "valid_s", VALID_S)
+        name, valid_s = message.get("invitation"), parse_number(message, "valid_s", VALID_S)
         if not isinstance(name, str) or len(name) != _NAME_LENGTH or not name.isascii():
             raise InvalidRequest(
                 f"invalid `invitation`: expected an Ed25519 public key as {_NAME_LENGTH} "
@@ -113,37 +115,41 @@ class Doorkeeper:
                 f"invalid join token lifetime {valid_s} s: expected 1 s to {VALID_S_MAX // 86400} "
                 "days"
             )
-        await self.bring_authority()
-        authority = self._find_authority()
-        if authority is None:
+        await self.import_ca()
+        ca_pair = self._find_ca()
+        if ca_pair is None:
             raise InvalidRequest(
                 "the cluster has no CA key: start one member with `ca.key` in the same directory "
                 "as its `ca.pem`"
             )
         now_s = int(time.time())
-        kind = take_flag(message, "witness"), take_number(message, "replaces")
-        wanted = Invitation(now_s + valid_s, *kind)
+        kind = parse_flag(message, "witness"), parse_number(message, "replaces")
+        wanted = TokenRecord(now_s + valid_s, *kind)
         try:
-            made = await self._change(lambda all_: all_.add(name, wanted, self._group, now_s))
-        except EnrolmentError as error:
+            made = await self._change(
+                lambda all_: all_.add(name, wanted, self._configuration, now_s)
+            )
+        except JoinError as error:
             raise InvalidRequest(f"{error.message}; {error.hint}") from error
         return {
             "door": split_member_address(self._driver.address_of(self._driver.node.id))[1],
-            "authority": hash_authority(authority[0]).hex(),
+            "authority": hash_ca(ca_pair[0]).hex(),
             "ends_s": made.ends_s,
         }
 
-    async def uninvite(self, _message: Message, _timeout_ms: int) -> Message:
+    async def revoke_tokens(self, _message: Message, _timeout_ms: int) -> Message:
         """Handle `uninvite`: revoke all join tokens that have not produced a member."""
-        return {"withdrawn": await self._change(lambda all_: all_.withdraw(self._group))}
+        return {
+            "withdrawn": await self._change(lambda all_: all_.revoke_unused(self._configuration))
+        }
 
-    def list_void(self) -> set[int]:
+    def list_abandoned_ids(self) -> set[int]:
         """Return the node IDs assigned to hosts that never joined and no longer can."""
-        return self._read().list_void(self._group)
+        return self._read().list_abandoned_ids(self._configuration)
 
     # ------------------------------------------------------------- joining hosts
 
-    async def answer(self, client: socket.socket) -> None:
+    async def serve(self, client: socket.socket) -> None:
         """Read one join request from a socket and respond. Invalid requests get no response.
 
         Raises:
@@ -151,48 +157,50 @@ class Doorkeeper:
         """
         loop, line = asyncio.get_running_loop(), b""
         host = client.getpeername()[0]
-        async with asyncio.timeout(KNOCK_S):
+        async with asyncio.timeout(REQUEST_TIMEOUT_S):
             while not line.endswith(b"\n"):
-                more = await loop.sock_recv(client, KNOCK_BYTES_MAX)
+                more = await loop.sock_recv(client, REQUEST_BYTES_MAX)
                 line += more
-                if not more or len(line) > KNOCK_BYTES_MAX:
+                if not more or len(line) > REQUEST_BYTES_MAX:
                     return
-        knock, authority = read_knock(line), self._find_authority()
-        if knock is None or authority is None:
+        request, ca_pair = decode_request(line), self._find_ca()
+        if request is None or ca_pair is None:
             return
         try:
-            fields = await self._hear(knock, host, authority)
-        except EnrolmentError as error:
+            fields = await self._handle(request, host, ca_pair)
+        except JoinError as error:
             fields = {"error": error.message, "hint": error.hint}
         except NeuroCacheError as error:
             text = f"the cluster cannot process the join request now: {error.message}"
             fields = {"error": text, "hint": "try again when a quorum of its members is running"}
-        async with asyncio.timeout(KNOCK_S):
-            await loop.sock_sendall(client, write_answer(line, fields, *authority))
+        async with asyncio.timeout(REQUEST_TIMEOUT_S):
+            await loop.sock_sendall(client, encode_response(line, fields, *ca_pair))
 
-    async def _hear(self, knock: Knock, host: str, authority: Authority) -> dict[str, Any]:
-        op = knock.fields.get("op")
+    async def _handle(self, request: JoinRequest, host: str, ca_pair: CaKeyPair) -> dict[str, Any]:
+        op = request.fields.get("op")
         if op == "renew":
-            return {"certificate": self._renew(knock, authority)}
-        name, key, now_s = knock.invitation, knock.key_name, int(time.time())
+            return {"certificate": self._renew(request, ca_pair)}
+        name, key, now_s = request.token_id, request.key_name, int(time.time())
         # Check the local replica first, so a request without a valid token causes no Raft traffic.
-        found = self._read().find(name, key, self._group, now_s)
+        found = self._read().find(name, key, self._configuration, now_s)
         if op == "look":
             return {"witness": found.is_witness, "seen": host}
         if op != "take":
-            raise EnrolmentError(
+            raise JoinError(
                 f"this member does not support the join operation {op!r:.40}",
                 hint="upgrade that member",
             )
-        address = self._read_address(knock)
-        taken = await self._change(lambda all_: all_.take(name, key, address, self._group, now_s))
+        address = self._read_address(request)
+        taken = await self._change(
+            lambda all_: all_.take(name, key, address, self._configuration, now_s)
+        )
         if not found.key:
-            facts = {"member": taken.node, "address": taken.address, "from": host}
-            _log.warning("join token redeemed", extra=facts)
+            details = {"member": taken.node, "address": taken.address, "from": host}
+            _log.warning("join token redeemed", extra=details)
         own = parse_address(taken.address.split()[0]).host
         role = ClientRole.READER if taken.is_witness else None
-        certificate = ca.sign_node(*authority, taken.node, knock.key, (own,), MEMBER_DAYS, role)
-        members = {node: self._driver.address_of(node) for node in self._group.members()}
+        certificate = ca.sign_node(*ca_pair, taken.node, request.key, (own,), MEMBER_DAYS, role)
+        members = {node: self._driver.address_of(node) for node in self._configuration.members()}
         members.pop(taken.replaces, None)
         return {
             "node": taken.node,
@@ -202,107 +210,107 @@ class Doorkeeper:
             "options": dict(self._options),
         }
 
-    def _read_address(self, knock: Knock) -> str:
+    def _read_address(self, request: JoinRequest) -> str:
         """Validate and return the Raft and client addresses that the joining host advertises."""
         own = split_member_address(self._driver.address_of(self._driver.node.id))[0]
         try:
-            raft, client = (parse_address(str(knock.fields.get(n))) for n in ("raft", "client"))
+            raft, client = (parse_address(str(request.fields.get(n))) for n in ("raft", "client"))
         except UnitError as error:
-            raise EnrolmentError(
+            raise JoinError(
                 error.message, hint="set this host's address with `--address HOST`"
             ) from error
         is_nowhere = False
         with contextlib.suppress(ValueError):  # The host is a DNS name.
             is_nowhere = ipaddress.ip_address(raft.host).is_unspecified
         is_hidden = raft.is_loopback and not parse_address(own).is_loopback
-        is_whole = raft.host == client.host and 0 not in (raft.port, client.port)
-        if is_nowhere or is_hidden or not is_whole or len(str(raft)) > _ADDRESS_LENGTH_MAX:
-            raise EnrolmentError(
+        is_consistent = raft.host == client.host and 0 not in (raft.port, client.port)
+        if is_nowhere or is_hidden or not is_consistent or len(str(raft)) > _ADDRESS_LENGTH_MAX:
+            raise JoinError(
                 "other members could not reach this host at the address that it advertises",
                 hint="set a reachable address with `--address HOST`",
             )
         return format_member_address(str(raft), str(client))
 
-    def _renew(self, knock: Knock, authority: Authority) -> str:
+    def _renew(self, request: JoinRequest, ca_pair: CaKeyPair) -> str:
         """Reissue a member's certificate, even an expired one: the host may have been off."""
         with contextlib.suppress(ValueError, x509.InvalidVersion, ca.CertificateError):
-            der = base64.b64decode(str(knock.fields.get("certificate")))
+            der = base64.b64decode(str(request.fields.get("certificate")))
             self._trust.check(der)
             old, node = x509.load_der_x509_certificate(der), ca.read_identity(der).node
-            if node in self._group.members() and old.public_key() == knock.key:
-                return _encode(sign_again(old, *authority, MEMBER_DAYS))
-        raise EnrolmentError("this host is not a member of the cluster", hint=INVITE)
+            if node in self._configuration.members() and old.public_key() == request.key:
+                return _encode(reissue(old, *ca_pair, MEMBER_DAYS))
+        raise JoinError("this host is not a member of the cluster", hint=REISSUE_HINT)
 
     # ------------------------------------------------------------- the leader
 
-    async def admit_machines(self) -> None:
+    async def run_admission_loop(self) -> None:
         """While leader, apply the membership changes for redeemed tokens. Runs until canceled."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             if self._driver.node.leader == self._driver.node.id:
                 await asyncio.gather(*map(self._admit, self._read().known.values()))
-                await self._forget_ended()
+                await self._delete_expired()
 
-    async def _forget_ended(self) -> None:
+    async def _delete_expired(self) -> None:
         """Expire tokens through the log, so a lagging member does not reject joined hosts."""
         now_s = int(time.time())
-        if self._read().forget_ended(now_s):
+        if self._read().delete_expired(now_s):
             with contextlib.suppress(NeuroCacheError):  # The next poll or the next leader retries.
-                await self._change(lambda all_: all_.forget_ended(now_s))
+                await self._change(lambda all_: all_.delete_expired(now_s))
 
-    async def _admit(self, invitation: Invitation) -> None:
-        node = invitation.node
-        if not plan_changes(invitation, self._group, int(time.time())):
+    async def _admit(self, token: TokenRecord) -> None:
+        node = token.node
+        if not plan_changes(token, self._configuration, int(time.time())):
             return
         try:
-            if node not in self._group.members():
-                await _reach(split_member_address(invitation.address)[1])
-            changes = plan_changes(invitation, self._group, int(time.time()))
-            if changes and invitation in self._read().known.values():
+            if node not in self._configuration.members():
+                await _reach(split_member_address(token.address)[1])
+            changes = plan_changes(token, self._configuration, int(time.time()))
+            if changes and token in self._read().known.values():
                 await self._driver.change_members(changes)
                 done = [f"{change.kind.name.lower()} {change.node}" for change in changes]
                 _log.warning(
                     "cluster membership changed", extra={"by": "join token", "changes": done}
                 )
         except (OSError, NeuroCacheError) as error:
-            reason = str(error) or f"no response from `{invitation.address}`"
-            if self._told.get(node) != reason:
+            reason = str(error) or f"no response from `{token.address}`"
+            if self._logged_reasons.get(node) != reason:
                 _log.info("joining node not added yet", extra={"member": node, "reason": reason})
-            self._told[node] = reason
+            self._logged_reasons[node] = reason
 
     # ------------------------------------------------------------- the log
 
     @property
-    def _group(self) -> Configuration:
+    def _configuration(self) -> Configuration:
         return self._driver.node.configuration
 
-    def _read(self) -> Invitations:
-        return Invitations.from_bytes(self._secrets.find(INVITATIONS)[1])
+    def _read(self) -> TokenRegistry:
+        return TokenRegistry.from_bytes(self._secrets.find(TOKENS_SECRET)[1])
 
-    async def _change(self, change: Callable[[Invitations], ResultT]) -> ResultT:
+    async def _change(self, change: Callable[[TokenRegistry], ResultT]) -> ResultT:
         """Apply `change` to the token registry with compare-and-swap, retrying on conflict."""
         while True:
             await self._driver.read_barrier()
-            revision, before = self._secrets.find(INVITATIONS)
-            invitations = Invitations.from_bytes(before)
-            result = change(invitations)
-            after = invitations.to_bytes()
-            if after == before or await self._secrets.swap(INVITATIONS, after, revision):
+            revision, before = self._secrets.find(TOKENS_SECRET)
+            registry = TokenRegistry.from_bytes(before)
+            result = change(registry)
+            after = registry.to_bytes()
+            if after == before or await self._secrets.swap(TOKENS_SECRET, after, revision):
                 return result
 
-    def _find_authority(self) -> Authority | None:
-        both = self._secrets.find(AUTHORITY)[1]
-        return _load_authority(both, datetime.now(UTC).year) if both else None
+    def _find_ca(self) -> CaKeyPair | None:
+        both = self._secrets.find(CA_SECRET)[1]
+        return _load_ca(both, datetime.now(UTC).year) if both else None
 
 
 @functools.lru_cache(maxsize=1)
-def _load_authority(both: bytes, _year: int) -> Authority:
+def _load_ca(both: bytes, _year: int) -> CaKeyPair:
     """Load the CA, reissuing its certificate in its last 2 years. Renewals distribute it."""
     certificate = x509.load_pem_x509_certificate(both)
     key = serialization.load_pem_private_key(both, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     if certificate.not_valid_after_utc < datetime.now(UTC) + timedelta(days=2 * 365):
-        certificate = sign_again(certificate, certificate, key, ca.AUTHORITY_DAYS)
+        certificate = reissue(certificate, certificate, key, ca.CA_DAYS)
     return certificate, key
 
 

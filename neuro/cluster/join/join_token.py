@@ -25,16 +25,16 @@ if TYPE_CHECKING:
     from cryptography import x509
 
 PREFIX: Final = "nc1_"
-INVITE: Final = "run `neurocache ctl join-token create` on a member to get a new join command"
+REISSUE_HINT: Final = "run `neurocache ctl join-token create` on a member to get a new join command"
 _END_BYTES: Final = 4
 _SECRET_BYTES: Final = 16
 _HASH_BYTES: Final = 16
 _CHECK_BYTES: Final = 3
 """Checksum length. The checksum distinguishes a copying mistake from a rejected token."""
-_WORD = re.compile(rf"{PREFIX}([A-Za-z0-9_-]{{1,512}})")
+_TOKEN_PATTERN = re.compile(rf"{PREFIX}([A-Za-z0-9_-]{{1,512}})")
 
 
-class EnrolmentError(NeuroCacheError):
+class JoinError(NeuroCacheError):
     """A join or certificate renewal failed. `hint` suggests a fix."""
 
     code = "not_enrolled"
@@ -42,42 +42,42 @@ class EnrolmentError(NeuroCacheError):
 
 
 @dataclass(frozen=True, slots=True)
-class Token:
+class JoinToken:
     """A decoded join token. `ends_s` (Unix time) is informational; the cluster enforces expiry."""
 
-    door: Address
-    authority: bytes
+    endpoint: Address
+    ca_hash: bytes
     secret: bytes = field(repr=False)
     ends_s: int
 
     def to_text(self) -> str:
         """Encode the token as one string that needs no shell quoting."""
-        raw = self.ends_s.to_bytes(_END_BYTES) + self.secret + self.authority
-        raw += str(self.door).encode("ascii")
-        return PREFIX + base64.urlsafe_b64encode(raw + _sum_up(raw)).decode().rstrip("=")
+        raw = self.ends_s.to_bytes(_END_BYTES) + self.secret + self.ca_hash
+        raw += str(self.endpoint).encode("ascii")
+        return PREFIX + base64.urlsafe_b64encode(raw + _checksum(raw)).decode().rstrip("=")
 
     @classmethod
-    def from_text(cls, text: str) -> Token:
+    def from_text(cls, text: str) -> JoinToken:
         """Decode a token encoded by `to_text`.
 
         Raises:
             JoinError: The token is malformed. The message does not include it.
         """
-        found, hash_at = _WORD.fullmatch(text.strip()), _END_BYTES + _SECRET_BYTES
+        found, hash_at = _TOKEN_PATTERN.fullmatch(text.strip()), _END_BYTES + _SECRET_BYTES
         with contextlib.suppress(ValueError):
-            whole = base64.urlsafe_b64decode(f"{found[1]}==" if found else "")
-            raw = whole[:-_CHECK_BYTES]
-            door = parse_address(raw[hash_at + _HASH_BYTES :].decode("ascii"))
-            if whole[-_CHECK_BYTES:] == _sum_up(raw):
-                authority, secret = raw[hash_at : hash_at + _HASH_BYTES], raw[_END_BYTES:hash_at]
-                return cls(door, authority, secret, int.from_bytes(raw[:_END_BYTES]))
-        raise EnrolmentError(
+            decoded = base64.urlsafe_b64decode(f"{found[1]}==" if found else "")
+            raw = decoded[:-_CHECK_BYTES]
+            endpoint = parse_address(raw[hash_at + _HASH_BYTES :].decode("ascii"))
+            if decoded[-_CHECK_BYTES:] == _checksum(raw):
+                ca_hash, secret = raw[hash_at : hash_at + _HASH_BYTES], raw[_END_BYTES:hash_at]
+                return cls(endpoint, ca_hash, secret, int.from_bytes(raw[:_END_BYTES]))
+        raise JoinError(
             "invalid or incomplete join token",
             hint=f"copy it again: it is one word that starts with {PREFIX}",
         )
 
 
-def draw_secret() -> bytes:
+def generate_secret() -> bytes:
     """Generate the random secret of a new join token."""
     return secrets.token_bytes(_SECRET_BYTES)
 
@@ -88,16 +88,16 @@ def derive_key(secret: bytes) -> Ed25519PrivateKey:
     return Ed25519PrivateKey.from_private_bytes(seed)
 
 
-def name_invitation(secret: bytes) -> str:
+def derive_token_id(secret: bytes) -> str:
     """Return the ID under which the cluster stores a token: its public key in hexadecimal."""
     return derive_key(secret).public_key().public_bytes_raw().hex()
 
 
-def hash_authority(certificate: x509.Certificate) -> bytes:
+def hash_ca(certificate: x509.Certificate) -> bytes:
     """Return the truncated SHA-256 of a CA's public key, which a join token pins."""
     key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return hashlib.sha256(key).digest()[:_HASH_BYTES]
 
 
-def _sum_up(raw: bytes) -> bytes:
+def _checksum(raw: bytes) -> bytes:
     return hashlib.sha256(raw).digest()[:_CHECK_BYTES]

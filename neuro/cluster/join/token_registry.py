@@ -10,7 +10,7 @@ import json
 from dataclasses import asdict, dataclass, field, replace
 from typing import Final
 
-from neuro.cluster.join.join_token import INVITE, EnrolmentError
+from neuro.cluster.join.join_token import REISSUE_HINT, JoinError
 from neuro.config.sections.node import NODE_ID_MAX
 from neuro.raft import Change, ChangeKind, Configuration
 
@@ -24,7 +24,7 @@ KEPT_S: Final = 86_400
 
 
 @dataclass(frozen=True, slots=True)
-class Invitation:
+class TokenRecord:
     """State of one join token, valid until Unix time `ends_s`.
 
     `key`, `node` and `address` describe the host that redeemed it, and are empty until then.
@@ -39,10 +39,10 @@ class Invitation:
 
 
 @dataclass(slots=True)
-class Invitations:
+class TokenRegistry:
     """All join tokens by ID. `last_node` is the highest node ID assigned, joined or not."""
 
-    known: dict[str, Invitation] = field(default_factory=dict)
+    known: dict[str, TokenRecord] = field(default_factory=dict)
     last_node: int = 0
 
     def to_bytes(self) -> bytes:
@@ -50,28 +50,30 @@ class Invitations:
         return json.dumps(asdict(self), separators=(",", ":")).encode()
 
     @classmethod
-    def from_bytes(cls, data: bytes) -> Invitations:
+    def from_bytes(cls, data: bytes) -> TokenRegistry:
         """Decode a registry encoded by `to_bytes`. Empty input gives an empty registry."""
         if not data:
             return cls()
         fields = json.loads(data)
-        known = {name: Invitation(**each) for name, each in fields["known"].items()}
+        known = {name: TokenRecord(**each) for name, each in fields["known"].items()}
         return cls(known, fields["last_node"])
 
-    def add(self, name: str, wanted: Invitation, group: Configuration, now_s: int) -> Invitation:
+    def add(
+        self, name: str, wanted: TokenRecord, configuration: Configuration, now_s: int
+    ) -> TokenRecord:
         """Register a token and return its record. The replacement of a witness is a witness.
 
         Raises:
             JoinError: The token could never be used, or there are too many tokens.
         """
         if wanted.replaces:
-            if wanted.replaces not in group.members():
-                raise EnrolmentError(
+            if wanted.replaces not in configuration.members():
+                raise JoinError(
                     f"node {wanted.replaces} is not a member", hint="neurocache ctl members list"
                 )
-            wanted = replace(wanted, is_witness=wanted.replaces in group.witnesses)
-        elif wanted.is_witness and len(group.voters) < 2 * len(group.witnesses) + 2:
-            raise EnrolmentError(
+            wanted = replace(wanted, is_witness=wanted.replaces in configuration.witnesses)
+        elif wanted.is_witness and len(configuration.voters) < 2 * len(configuration.witnesses) + 2:
+            raise JoinError(
                 "cannot add a witness: the first requires 2 voters that store data, and each "
                 "further witness requires one more",
                 hint="join another node first: `neurocache ctl join-token create`",
@@ -81,35 +83,39 @@ class Invitations:
         self.known = {
             other: each
             for other, each in self.known.items()
-            if now_s <= each.ends_s or plan_changes(each, group, now_s)
+            if now_s <= each.ends_s or plan_changes(each, configuration, now_s)
         }
         if len(self.known) >= COUNT_MAX:
-            raise EnrolmentError(
+            raise JoinError(
                 f"too many active join tokens: the limit is {COUNT_MAX}",
                 hint="neurocache ctl join-token revoke",
             )
         self.known[name] = wanted
         return wanted
 
-    def withdraw(self, group: Configuration) -> int:
+    def revoke_unused(self, configuration: Configuration) -> int:
         """Delete all tokens that have not produced a member, and return how many."""
-        came = {*group.members(), *group.removed}
+        came = {*configuration.members(), *configuration.removed}
         before = len(self.known)
         self.known = {name: each for name, each in self.known.items() if each.node in came}
         return before - len(self.known)
 
-    def forget_ended(self, now_s: int) -> int:
+    def delete_expired(self, now_s: int) -> int:
         """Delete tokens that expired more than `KEPT_S` ago, and return how many."""
         before = len(self.known)
         self.known = {n: each for n, each in self.known.items() if now_s <= each.ends_s + KEPT_S}
         return before - len(self.known)
 
-    def list_void(self, group: Configuration) -> set[int]:
+    def list_abandoned_ids(self, configuration: Configuration) -> set[int]:
         """Return the node IDs assigned to hosts that never joined and no longer can."""
         coming = (each.node for each in self.known.values())
-        return set(range(1, self.last_node + 1)) - {*group.members(), *group.removed, *coming}
+        return set(range(1, self.last_node + 1)) - {
+            *configuration.members(),
+            *configuration.removed,
+            *coming,
+        }
 
-    def find(self, name: str, key: str, group: Configuration, now_s: int) -> Invitation:
+    def find(self, name: str, key: str, configuration: Configuration, now_s: int) -> TokenRecord:
         """Return token `name` after checking that the host with public key `key` may use it.
 
         Raises:
@@ -117,70 +123,74 @@ class Invitations:
         """
         found = self.known.get(name)
         if found is None:
-            raise EnrolmentError("this join token has expired or was revoked", hint=INVITE)
+            raise JoinError("this join token has expired or was revoked", hint=REISSUE_HINT)
         if found.key not in ("", key):
-            raise EnrolmentError(
+            raise JoinError(
                 f"this join token was already used by another host, as node {found.node} at "
                 f"`{found.address.split()[0]}`",
-                hint=f"{INVITE}. If that host is not yours, see `Leaked join token` in "
+                hint=f"{REISSUE_HINT}. If that host is not yours, see `Leaked join token` in "
                 "docs/reference/join-protocol.md",
             )
         if now_s > found.ends_s:
-            raise EnrolmentError("this join token has expired", hint=INVITE)
-        if found.node in group.removed:
-            raise EnrolmentError(f"node {found.node} was removed from the cluster", hint=INVITE)
+            raise JoinError("this join token has expired", hint=REISSUE_HINT)
+        if found.node in configuration.removed:
+            raise JoinError(f"node {found.node} was removed from the cluster", hint=REISSUE_HINT)
         return found
 
     def take(
-        self, name: str, key: str, address: str, group: Configuration, now_s: int
-    ) -> Invitation:
+        self, name: str, key: str, address: str, configuration: Configuration, now_s: int
+    ) -> TokenRecord:
         """Bind a token to a host's key and assign a node ID. Idempotent for the same key.
 
         Raises:
             JoinError: `find` rejects the token, or another member has the address.
         """
-        found = self.find(name, key, group, now_s)
+        found = self.find(name, key, configuration, now_s)
         if found.key:
             return found
-        for node in _find_dwellers(group, address):
+        for node in _list_nodes_at(configuration, address):
             if node != found.replaces:
-                raise EnrolmentError(
+                raise JoinError(
                     f"the address `{address.split(maxsplit=1)[0]}` is already used by node {node}",
                     hint="set this host's own address with `--address HOST`; to replace that "
                     "node, use the join command printed by `neurocache ctl members replace "
                     f"{node}`",
                 )
-        node = max(self.last_node, *group.members(), *group.removed) + 1
+        node = max(self.last_node, *configuration.members(), *configuration.removed) + 1
         if node > NODE_ID_MAX:
-            raise EnrolmentError(f"the cluster has used all {NODE_ID_MAX} node IDs")
+            raise JoinError(f"the cluster has used all {NODE_ID_MAX} node IDs")
         self.last_node = node
         taken = self.known[name] = replace(found, key=key, node=node, address=address)
         return taken
 
 
-def plan_changes(invitation: Invitation, group: Configuration, now_s: int) -> list[Change]:
+def plan_changes(token: TokenRecord, configuration: Configuration, now_s: int) -> list[Change]:
     """Return the next membership changes for a joining host; empty when none remain.
 
     A member being replaced stays until the new one can vote, unless they share an address.
     """
-    node, members = invitation.node, group.members()
-    if not node or node in group.removed or now_s > invitation.ends_s + KEPT_S:
+    node, members = token.node, configuration.members()
+    if not node or node in configuration.removed or now_s > token.ends_s + KEPT_S:
         return []
-    old = invitation.replaces
+    old = token.replaces
     leaving = [Change(ChangeKind.REMOVE, old)] if old in members else []
     if node not in members:
-        if old in _find_dwellers(group, invitation.address):
+        if old in _list_nodes_at(configuration, token.address):
             return leaving
-        if invitation.is_witness:
-            return [Change(ChangeKind.ADD_WITNESS, node, address=invitation.address), *leaving]
-        return [Change(ChangeKind.ADD_LEARNER, node, not leaving, invitation.address)]
-    if node not in group.learners:
+        if token.is_witness:
+            return [Change(ChangeKind.ADD_WITNESS, node, address=token.address), *leaving]
+        return [Change(ChangeKind.ADD_LEARNER, node, not leaving, token.address)]
+    if node not in configuration.learners:
         return leaving
     if leaving:
-        return [Change(ChangeKind.ADD_VOTER, node), *leaving] if group.is_voter(old) else leaving
-    return [] if node in group.promotable else [Change(ChangeKind.ADD_LEARNER, node, True)]
+        return (
+            [Change(ChangeKind.ADD_VOTER, node), *leaving]
+            if configuration.is_voter(old)
+            else leaving
+        )
+    return [] if node in configuration.promotable else [Change(ChangeKind.ADD_LEARNER, node, True)]
 
 
-def _find_dwellers(group: Configuration, address: str) -> list[int]:
+def _list_nodes_at(configuration: Configuration, address: str) -> list[int]:
     taken = set(address.split())
-    return [node for node, other in group.addresses if not taken.isdisjoint(other.split())]
+    return [node for node, other in configuration.addresses if not taken.isdisjoint(other.split())]

@@ -13,26 +13,26 @@ it, `watch` streams changes, `ticker` advances time, and `limits` lists the size
 
 from __future__ import annotations
 
-from neuro.cluster.kv.command_result import Outcome
+from neuro.cluster.kv.command_result import CommandResult
 from neuro.cluster.kv.commands import Command, Op, make_payload
-from neuro.cluster.kv.limits import explain_key
-from neuro.cluster.kv.revision_history import Change, ChangeGroup, Record
-from neuro.cluster.kv.state_machine import KeyValueMachine, Page
+from neuro.cluster.kv.limits import find_key_error
+from neuro.cluster.kv.revision_history import Change, ChangeSet, Record
+from neuro.cluster.kv.state_machine import KvStateMachine, Page
 from neuro.cluster.kv.ticker import Ticker
-from neuro.cluster.kv.watch import Batch, Watch
+from neuro.cluster.kv.watch import Watch, WatchBatch
 
 __all__ = [
-    "Batch",
+    "WatchBatch",
     "Change",
-    "ChangeGroup",
+    "ChangeSet",
     "Command",
-    "KeyValueMachine",
+    "KvStateMachine",
     "Op",
-    "Outcome",
+    "CommandResult",
     "Page",
     "Record",
     "Ticker",
     "Watch",
-    "explain_key",
+    "find_key_error",
     "make_payload",
 ]

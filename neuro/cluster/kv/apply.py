@@ -14,7 +14,7 @@ from operator import eq, gt, lt, ne
 from typing import Any, Final
 
 from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.command_result import Refusal
+from neuro.cluster.kv.command_result import CommandRejected
 from neuro.cluster.kv.commands import Op
 from neuro.cluster.kv.limits import (
     DELETE_COUNT_MAX,
@@ -25,31 +25,33 @@ from neuro.cluster.kv.limits import (
     TXN_BYTES_MAX,
     TXN_ITEM_COUNT_MAX,
     VALUE_BYTES_MAX,
-    explain_key,
+    find_key_error,
 )
 from neuro.cluster.kv.revision_history import Change, Record
 from neuro.cluster.kv.state import State, measure_key
 
-Facts = dict[str, Any]
+Details = dict[str, Any]
 RELATIONS: Final = {"=": eq, "!=": ne, "<": lt, ">": gt}
-NUMBERS: Final = ("version", "create_revision", "mod_revision", "lease")
+NUMERIC_FIELDS: Final = ("version", "create_revision", "mod_revision", "lease")
 _ABSENT: Final = Record(b"", 0, 0, 0, 0)
 
 
 def check_key(key: object) -> str:
     """Return `key` if it is a valid key, or raise `CommandRejected`."""
-    reason = explain_key(key)
+    reason = find_key_error(key)
     if reason is not None:
-        raise Refusal(codes.INVALID_KEY, reason=reason)
+        raise CommandRejected(codes.INVALID_KEY, reason=reason)
     return str(key)
 
 
 def check_value(value: object) -> bytes:
     """Return `value` if it is bytes within the size limit, or raise `CommandRejected`."""
     if type(value) is not bytes:
-        raise invalid("a value is bytes")
+        raise make_invalid_request("a value is bytes")
     if len(value) > VALUE_BYTES_MAX:
-        raise Refusal(codes.VALUE_TOO_LARGE, size_bytes=len(value), bytes_max=VALUE_BYTES_MAX)
+        raise CommandRejected(
+            codes.VALUE_TOO_LARGE, size_bytes=len(value), bytes_max=VALUE_BYTES_MAX
+        )
     return value
 
 
@@ -60,7 +62,7 @@ def check_number(number: object, name: str) -> int:
         CommandRejected: It is not. The reason refers to the argument as `name`.
     """
     if type(number) is not int or not 0 <= number <= INTEGER_MAX:
-        raise invalid(f"`{name}` is a whole number, 0 or more")
+        raise make_invalid_request(f"`{name}` is a whole number, 0 or more")
     return number
 
 
@@ -74,10 +76,10 @@ def check_lease(state: State, lease: object) -> int:
     return number
 
 
-def check_room(state: State, added_bytes: int) -> None:
+def check_capacity(state: State, added_bytes: int) -> None:
     """Raise `CommandRejected` if `added_bytes` more would exceed the KV store's size limit."""
     if state.size_bytes + added_bytes > STATE_BYTES_MAX:
-        raise Refusal(codes.LIMIT_REACHED, limit="state bytes", maximum=STATE_BYTES_MAX)
+        raise CommandRejected(codes.LIMIT_REACHED, limit="state bytes", maximum=STATE_BYTES_MAX)
 
 
 def measure_put(key: str, value: bytes) -> int:
@@ -85,12 +87,12 @@ def measure_put(key: str, value: bytes) -> int:
     return measure_key(key) + len(value) + RECORD_OVERHEAD_BYTES
 
 
-def invalid(reason: str) -> Refusal:
+def make_invalid_request(reason: str) -> CommandRejected:
     """Build the `invalid_request` rejection for a malformed command."""
-    return Refusal(codes.INVALID_REQUEST, reason=reason)
+    return CommandRejected(codes.INVALID_REQUEST, reason=reason)
 
 
-def describe_record(record: Record) -> Facts:
+def describe_record(record: Record) -> Details:
     """Return a record's revisions, version and lease ID for a response, without its value."""
     return {
         "create_revision": record.create_revision,
@@ -100,20 +102,20 @@ def describe_record(record: Record) -> Facts:
     }
 
 
-def _put(state: State, _index: int, key: object, value: object, lease: object) -> Facts:
+def _put(state: State, _index: int, key: object, value: object, lease: object) -> Details:
     name, content = check_key(key), check_value(value)
-    holder = check_lease(state, lease)
-    check_room(state, measure_put(name, content))
-    return _store(state, name, content, holder)
+    lease_id = check_lease(state, lease)
+    check_capacity(state, measure_put(name, content))
+    return _store(state, name, content, lease_id)
 
 
-def _store(state: State, key: str, value: bytes, lease: int) -> Facts:
+def _store(state: State, key: str, value: bytes, lease: int) -> Details:
     change = state.put(key, value, lease, state.revision + 1)
     state.commit([change])
     return describe_record(state.records[key])
 
 
-def _delete(state: State, _index: int, key: object, is_prefix: object) -> Facts:
+def _delete(state: State, _index: int, key: object, is_prefix: object) -> Details:
     if is_prefix is True:
         prefix = check_key(key) if key != "" else ""
         found: list[str] = []
@@ -128,7 +130,7 @@ def _delete(state: State, _index: int, key: object, is_prefix: object) -> Facts:
         return {"deleted": len(found), "more": has_more}
     name = check_key(key)
     if name not in state.records:
-        raise Refusal(codes.NOT_FOUND)
+        raise CommandRejected(codes.NOT_FOUND)
     state.commit([state.delete(name)])
     return {"deleted": 1, "more": False}
 
@@ -141,11 +143,11 @@ def _cas(
     expected: object,
     value: object,
     lease: object,
-) -> Facts:
+) -> Details:
     name, content = check_key(key), check_value(value)
-    holder = check_lease(state, lease)
+    lease_id = check_lease(state, lease)
     if revision is None and expected is None:
-        raise invalid("a comparison needs a revision or a value")
+        raise make_invalid_request("a comparison needs a revision or a value")
     record = state.records.get(name)
     holds = True
     if revision is not None:
@@ -154,77 +156,77 @@ def _cas(
     if expected is not None:
         holds = holds and record is not None and record.value == check_value(expected)
     if not holds:
-        raise Refusal(
+        raise CommandRejected(
             codes.COMPARE_FAILED,
             mod_revision=record.mod_revision if record else 0,
             exists=record is not None,
         )
-    check_room(state, measure_put(name, content))
-    return _store(state, name, content, holder)
+    check_capacity(state, measure_put(name, content))
+    return _store(state, name, content, lease_id)
 
 
-def _lease_grant(state: State, index: int, ttl_ms: object) -> Facts:
+def _lease_grant(state: State, index: int, ttl_ms: object) -> Details:
     state.leases.grant(index, ttl_ms)
     return {"lease": index, "ttl_ms": ttl_ms}
 
 
-def _lease_keepalive(state: State, _index: int, lease: object) -> Facts:
+def _lease_keepalive(state: State, _index: int, lease: object) -> Details:
     found = state.leases.renew(lease)
     return {"lease": lease, "ttl_ms": found.ttl_ms}
 
 
-def _lease_revoke(state: State, _index: int, lease: object) -> Facts:
+def _lease_revoke(state: State, _index: int, lease: object) -> Details:
     state.leases.find(lease)
     number = check_number(lease, "lease")
-    return {"lease": number, "deleted": _end_lease(state, number)}
+    return {"lease": number, "deleted": _remove_lease(state, number)}
 
 
-def _end_lease(state: State, lease: int) -> int:
+def _remove_lease(state: State, lease: int) -> int:
     """Remove a lease, delete its keys in a single revision, and return how many there were."""
     keys = state.leases.remove(lease)
     state.commit([state.delete(key) for key in keys])
     return len(keys)
 
 
-def _session_open(state: State, index: int) -> Facts:
+def _session_open(state: State, index: int) -> Details:
     state.sessions.open(index, state.time_ms)
     return {"session": index}
 
 
-def _session_close(state: State, _index: int, session: object) -> Facts:
+def _session_close(state: State, _index: int, session: object) -> Details:
     if not state.sessions.close(session):
-        raise Refusal(codes.SESSION_EXPIRED, session=session if type(session) is int else 0)
+        raise CommandRejected(codes.SESSION_EXPIRED, session=session if type(session) is int else 0)
     return {}
 
 
-def _tick(state: State, _index: int, measured_from_ms: object, elapsed_ms: object) -> Facts:
+def _tick(state: State, _index: int, measured_from_ms: object, elapsed_ms: object) -> Details:
     elapsed = check_number(elapsed_ms, "elapsed")
     if measured_from_ms != state.time_ms or elapsed == 0:
         return {"expired": 0, "time_ms": state.time_ms}
     state.time_ms += min(elapsed, TICK_ELAPSED_MS_MAX)
     expired = deleted = 0
-    for lease in state.leases.take_expired(state.time_ms):
-        deleted += _end_lease(state, lease)
+    for lease in state.leases.pop_expired(state.time_ms):
+        deleted += _remove_lease(state, lease)
         expired += 1
         if deleted >= DELETE_COUNT_MAX or expired >= DELETE_COUNT_MAX:
             break
-    state.leases.start_waiting(state.time_ms)
+    state.leases.assign_deadlines(state.time_ms)
     state.sessions.expire(state.time_ms)
     return {"expired": expired, "time_ms": state.time_ms}
 
 
-def _compact(state: State, _index: int, revision: object) -> Facts:
+def _compact(state: State, _index: int, revision: object) -> Details:
     number = check_number(revision, "revision")
     if number > state.revision:
-        raise invalid("that revision is yet to come")
+        raise make_invalid_request("that revision is yet to come")
     if number < state.history.compacted:
-        raise Refusal(codes.COMPACTED, compacted=state.history.compacted)
+        raise CommandRejected(codes.COMPACTED, compacted=state.history.compacted)
     state.history.compact(number)
     return {"compacted": state.history.compacted}
 
 
-Step = Callable[..., Facts]
-STEPS: Final[dict[int, tuple[Step, int]]] = {
+Handler = Callable[..., Details]
+HANDLERS: Final[dict[int, tuple[Handler, int]]] = {
     Op.PUT: (_put, 3),
     Op.DELETE: (_delete, 2),
     Op.CAS: (_cas, 5),
@@ -244,7 +246,7 @@ STEPS: Final[dict[int, tuple[Step, int]]] = {
 
 def run_transaction(
     state: State, _index: int, compares: object, then_ops: object, else_ops: object
-) -> Facts:
+) -> Details:
     """Evaluate the comparisons, then run one of two lists of operations as a single revision.
 
     Args:
@@ -261,55 +263,61 @@ def run_transaction(
     Raises:
         CommandRejected: The transaction is malformed or exceeds a limit. Nothing was changed.
     """
-    tests = [_check_compare(item) for item in _check_list(compares)]
-    both = [
+    comparisons = [_check_compare(item) for item in _check_list(compares)]
+    branches = [
         [_check_operation(state, item) for item in _check_list(ops)] for ops in (then_ops, else_ops)
     ]
-    for branch in both:
+    for branch in branches:
         written = [item[1] for item in branch if item[0] != "get"]
         if len(set(written)) != len(written):
-            raise invalid("a transaction writes a key at most once")
-    succeeded = all(_holds(state, *test) for test in tests)
-    chosen = both[0] if succeeded else both[1]
+            raise make_invalid_request("a transaction writes a key at most once")
+    succeeded = all(_evaluate_comparison(state, *test) for test in comparisons)
+    chosen = branches[0] if succeeded else branches[1]
     _check_sizes(state, chosen)
     changes: list[Change] = []
-    results = [_run(state, item, changes) for item in chosen]
+    results = [_run_operation(state, item, changes) for item in chosen]
     state.commit(changes)
     return {"succeeded": succeeded, "results": results}
 
 
 def _check_list(items: object) -> list[Any]:
     if not isinstance(items, list):
-        raise invalid("a transaction is three lists")
+        raise make_invalid_request("a transaction is three lists")
     if len(items) > TXN_ITEM_COUNT_MAX:
-        raise Refusal(codes.LIMIT_REACHED, limit="transaction items", maximum=TXN_ITEM_COUNT_MAX)
+        raise CommandRejected(
+            codes.LIMIT_REACHED, limit="transaction items", maximum=TXN_ITEM_COUNT_MAX
+        )
     return items
 
 
 def _check_compare(item: object) -> tuple[str, str, str, bytes | int]:
     if not isinstance(item, list) or len(item) != 4:
-        raise invalid("a comparison is key, field, relation, operand")
+        raise make_invalid_request("a comparison is key, field, relation, operand")
     key, field, relation, operand = item
     if not isinstance(relation, str) or relation not in RELATIONS:
-        raise invalid("a relation is one of `=`, `!=`, `<`, `>`")
+        raise make_invalid_request("a relation is one of `=`, `!=`, `<`, `>`")
     if field == "value":
         return check_key(key), field, relation, check_value(operand)
-    if field not in NUMBERS:
-        raise invalid("a field is `value`, `version`, `create_revision`, `mod_revision`, `lease`")
+    if field not in NUMERIC_FIELDS:
+        raise make_invalid_request(
+            "a field is `value`, `version`, `create_revision`, `mod_revision`, `lease`"
+        )
     return check_key(key), field, relation, check_number(operand, field)
 
 
 def _check_operation(state: State, item: object) -> tuple[Any, ...]:
     if not isinstance(item, list) or not item:
-        raise invalid("an operation is a list")
+        raise make_invalid_request("an operation is a list")
     if item[0] == "put" and len(item) == 4:
         return "put", check_key(item[1]), check_value(item[2]), check_lease(state, item[3])
     if item[0] in ("get", "delete") and len(item) == 2:
         return item[0], check_key(item[1])
-    raise invalid("an operation is `put` key value lease, `delete` key, or `get` key")
+    raise make_invalid_request("an operation is `put` key value lease, `delete` key, or `get` key")
 
 
-def _holds(state: State, key: str, field: str, relation: str, operand: bytes | int) -> bool:
+def _evaluate_comparison(
+    state: State, key: str, field: str, relation: str, operand: bytes | int
+) -> bool:
     record = state.records.get(key)
     if field == "value" and record is None:
         return relation == "!="
@@ -329,11 +337,11 @@ def _check_sizes(state: State, operations: list[tuple[Any, ...]]) -> None:
             record = state.records.get(key)
             total_bytes += written.get(key, len(record.value) if record else 0)
     if total_bytes > TXN_BYTES_MAX:
-        raise Refusal(codes.LIMIT_REACHED, limit="transaction bytes", maximum=TXN_BYTES_MAX)
-    check_room(state, added_bytes)
+        raise CommandRejected(codes.LIMIT_REACHED, limit="transaction bytes", maximum=TXN_BYTES_MAX)
+    check_capacity(state, added_bytes)
 
 
-def _run(state: State, item: tuple[Any, ...], changes: list[Change]) -> Facts:
+def _run_operation(state: State, item: tuple[Any, ...], changes: list[Change]) -> Details:
     kind, key = item[0], item[1]
     if kind == "put":
         changes.append(state.put(key, item[2], item[3], state.revision + 1))

@@ -23,7 +23,7 @@ SESSION_FULL: Final = "session_full"
 COMPACTED: Final = "compacted"
 
 
-class Outcome(NamedTuple):
+class CommandResult(NamedTuple):
     """Result of applying one command, identical on every member.
 
     Attributes:
@@ -34,7 +34,7 @@ class Outcome(NamedTuple):
 
     code: str
     revision: int
-    facts: dict[str, Any]
+    details: dict[str, Any]
 
     @property
     def is_ok(self) -> bool:
@@ -42,13 +42,13 @@ class Outcome(NamedTuple):
         return self.code == OK
 
 
-class Refusal(Exception):
+class CommandRejected(Exception):
     """Exception that aborts a command before it has changed the state.
 
     The state machine converts it to a `CommandResult`, so callers of `apply` never see it.
     """
 
-    def __init__(self, code: str, **facts: Any) -> None:
+    def __init__(self, code: str, **details: Any) -> None:
         super().__init__(code)
         self.code = code
-        self.facts = facts
+        self.details = details

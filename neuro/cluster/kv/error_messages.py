@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.kv import command_result as codes
 
 if TYPE_CHECKING:
-    from neuro.cluster.kv.command_result import Outcome
+    from neuro.cluster.kv.command_result import CommandResult
 
 _BY_CODE: Final = {
     codes.NOT_FOUND: "key not found",
@@ -75,8 +75,8 @@ def translate_reason(reason: str) -> str:
     return reason
 
 
-def describe_rejection(outcome: Outcome) -> str:
+def describe_rejection(result: CommandResult) -> str:
     """Return the message for an outcome whose code is not `ok`."""
-    if reason := outcome.facts.get("reason"):
+    if reason := result.details.get("reason"):
         return translate_reason(reason)
-    return _BY_CODE.get(outcome.code, outcome.code.replace("_", " "))
+    return _BY_CODE.get(result.code, result.code.replace("_", " "))

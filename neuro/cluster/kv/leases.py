@@ -12,14 +12,14 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.command_result import Refusal
+from neuro.cluster.kv.command_result import CommandRejected
 from neuro.cluster.kv.limits import (
     LEASE_COUNT_MAX,
     LEASE_TTL_MS_MAX,
     LEASE_TTL_MS_MIN,
 )
 
-KEYS_SHOWN_MAX: Final = 5_000
+LISTED_KEYS_MAX: Final = 5_000
 """Most keys listed when a lease is described, so that the response fits in one frame. The lease
 itself may have more.
 """
@@ -43,14 +43,14 @@ class Lease:
 class Leases:
     """Table of all leases by ID. An ID is the log index of the grant, so it is never reused."""
 
-    __slots__ = ("_by_id", "_deadlines", "_waiting")
+    __slots__ = ("_by_id", "_deadlines", "_pending")
 
     def __init__(self) -> None:
         self._by_id: dict[int, Lease] = {}
         self._deadlines: list[tuple[int, int]] = []
         # Leases that get a deadline at the next tick. This is a dict because the iteration order
         # must not depend on hashes.
-        self._waiting: dict[int, None] = {}
+        self._pending: dict[int, None] = {}
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -66,7 +66,7 @@ class Leases:
         """
         found = self._by_id.get(lease) if type(lease) is int else None
         if found is None:
-            raise Refusal(codes.LEASE_NOT_FOUND, lease=lease if type(lease) is int else 0)
+            raise CommandRejected(codes.LEASE_NOT_FOUND, lease=lease if type(lease) is int else 0)
         return found
 
     def grant(self, lease: int, ttl_ms: object) -> None:
@@ -76,14 +76,14 @@ class Leases:
             CommandRejected: The TTL is out of range, or there are too many leases.
         """
         if type(ttl_ms) is not int or not LEASE_TTL_MS_MIN <= ttl_ms <= LEASE_TTL_MS_MAX:
-            raise Refusal(
+            raise CommandRejected(
                 codes.INVALID_REQUEST,
                 reason=f"a lease lasts {LEASE_TTL_MS_MIN} to {LEASE_TTL_MS_MAX} ms",
             )
         if len(self._by_id) >= LEASE_COUNT_MAX:
-            raise Refusal(codes.LIMIT_REACHED, limit="leases", maximum=LEASE_COUNT_MAX)
+            raise CommandRejected(codes.LIMIT_REACHED, limit="leases", maximum=LEASE_COUNT_MAX)
         self._by_id[lease] = Lease(ttl_ms)
-        self._waiting[lease] = None
+        self._pending[lease] = None
 
     def renew(self, lease: object) -> Lease:
         """Restart a lease's TTL at the next tick, and return the lease.
@@ -93,13 +93,13 @@ class Leases:
         """
         found = self.find(lease)
         found.deadline_ms = None
-        self._waiting[int(lease)] = None  # type: ignore[call-overload]
+        self._pending[int(lease)] = None  # type: ignore[call-overload]
         return found
 
     def remove(self, lease: int) -> list[str]:
         """Remove a lease and return its keys, sorted. The caller must delete them."""
         keys = sorted(self._by_id.pop(lease).keys)
-        self._waiting.pop(lease, None)
+        self._pending.pop(lease, None)
         return keys
 
     def attach(self, lease: int, key: str) -> None:
@@ -113,7 +113,7 @@ class Leases:
         if found is not None:
             found.keys.discard(key)
 
-    def take_expired(self, time_ms: int) -> Iterator[int]:
+    def pop_expired(self, time_ms: int) -> Iterator[int]:
         """Yield the IDs of the leases that have expired by `time_ms`, earliest first.
 
         The caller must remove each lease before it requests the next one.
@@ -125,15 +125,15 @@ class Leases:
                 yield lease
             heapq.heappop(self._deadlines)
 
-    def start_waiting(self, time_ms: int) -> None:
+    def assign_deadlines(self, time_ms: int) -> None:
         """Set the deadlines of the leases that were granted or renewed since the last tick."""
-        for lease in self._waiting:
+        for lease in self._pending:
             found = self._by_id[lease]
             found.deadline_ms = time_ms + found.ttl_ms
             heapq.heappush(self._deadlines, (found.deadline_ms, lease))
-        self._waiting.clear()
+        self._pending.clear()
         if len(self._deadlines) > 2 * len(self._by_id) + 64:
-            self._deadlines = _find_deadlines(self._by_id)
+            self._deadlines = _build_deadline_heap(self._by_id)
 
     def describe(self, lease: int, time_ms: int) -> dict[str, Any]:
         """Return a lease's TTL, remaining time and first `LISTED_KEYS_MAX` keys for a response.
@@ -145,16 +145,16 @@ class Leases:
         """
         found = self.find(lease)
         deadline_ms = found.deadline_ms
-        left_ms = found.ttl_ms if deadline_ms is None else max(0, deadline_ms - time_ms)
+        remaining_ms = found.ttl_ms if deadline_ms is None else max(0, deadline_ms - time_ms)
         return {
             "lease": lease,
             "ttl_ms": found.ttl_ms,
-            "left_ms": left_ms,
-            "keys": heapq.nsmallest(KEYS_SHOWN_MAX, found.keys),
+            "left_ms": remaining_ms,
+            "keys": heapq.nsmallest(LISTED_KEYS_MAX, found.keys),
             "key_count": len(found.keys),
         }
 
-    def freeze(self) -> list[list[Any]]:
+    def to_rows(self) -> list[list[Any]]:
         """Return snapshot rows `[id, ttl_ms, deadline_ms]`, sorted by ID.
 
         Attached keys are omitted, because each record stores its lease ID.
@@ -162,7 +162,7 @@ class Leases:
         return [[lease, self._by_id[lease].ttl_ms, self._by_id[lease].deadline_ms]
                 for lease in sorted(self._by_id)]  # fmt: skip
 
-    def thaw(self, row: list[Any]) -> None:
+    def restore_row(self, row: list[Any]) -> None:
         """Add a lease from a snapshot row that `to_rows` produced.
 
         Raises:
@@ -174,12 +174,12 @@ class Leases:
         added = self._by_id[lease] = Lease(ttl_ms)
         added.deadline_ms = deadline_ms
         if deadline_ms is None:
-            self._waiting[lease] = None
+            self._pending[lease] = None
         else:
             heapq.heappush(self._deadlines, (deadline_ms, lease))
 
 
-def _find_deadlines(by_id: dict[int, Lease]) -> list[tuple[int, int]]:
+def _build_deadline_heap(by_id: dict[int, Lease]) -> list[tuple[int, int]]:
     """Rebuild the deadline heap without the stale entries of renewed or removed leases."""
     return sorted(
         (found.deadline_ms, lease)

@@ -58,7 +58,7 @@ longer.
 INTEGER_MAX: Final = (1 << 63) - 1
 
 
-def explain_key(key: object) -> str | None:
+def find_key_error(key: object) -> str | None:
     """Return the reason why `key` is not a valid key, or None if it is valid.
 
     A valid key is 1 to `KEY_BYTES_MAX` bytes of UTF-8 without control characters. The reasons are
@@ -79,6 +79,6 @@ def explain_key(key: object) -> str | None:
         return f"a key has at most {KEY_BYTES_MAX} bytes, this one {size_bytes}"
     # isprintable() is a single C call and is true for most keys, but it is also false for some
     # valid ones.
-    if not key.isprintable() and any(letter < " " or letter == "\x7f" for letter in key):
+    if not key.isprintable() and any(character < " " or character == "\x7f" for character in key):
         return "a key has no control characters"
     return None

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Any
 
 from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.command_result import Outcome, Refusal
+from neuro.cluster.kv.command_result import CommandRejected, CommandResult
 from neuro.cluster.kv.limits import (
     RECORD_OVERHEAD_BYTES,
     SESSION_COUNT_MAX,
@@ -33,7 +33,7 @@ class Session:
 
     def __init__(self, used_ms: int) -> None:
         self.floor = 1
-        self.results: dict[int, Outcome] = {}
+        self.results: dict[int, CommandResult] = {}
         self.size_bytes = 0
         self.used_ms = used_ms
 
@@ -53,19 +53,19 @@ class Sessions:
     def open(self, session: int, time_ms: int) -> None:
         """Create a session, evicting the least recently used one if the table is full."""
         if len(self._by_id) >= SESSION_COUNT_MAX:
-            self._forget(next(iter(self._by_id)))
+            self._remove(next(iter(self._by_id)))
         self._by_id[session] = Session(time_ms)
 
     def close(self, session: object) -> bool:
         """Remove a session, and return whether it existed."""
         if type(session) is not int or session not in self._by_id:
             return False
-        self._forget(session)
+        self._remove(session)
         return True
 
-    def recall(
+    def find_result(
         self, session: int, sequence: int, acknowledged: int, time_ms: int
-    ) -> Outcome | None:
+    ) -> CommandResult | None:
         """Return the stored result if this command is a retry, or None if it is new.
 
         Also marks the session as used at `time_ms`, and discards its results below `acknowledged`.
@@ -76,23 +76,23 @@ class Sessions:
         """
         found = self._by_id.pop(session, None)
         if found is None:
-            raise Refusal(codes.SESSION_EXPIRED, session=session)
+            raise CommandRejected(codes.SESSION_EXPIRED, session=session)
         self._by_id[session] = found
         found.used_ms = time_ms
         if acknowledged > found.floor:
             found.floor = acknowledged
             for done in [number for number in found.results if number < acknowledged]:
-                self._count(found, -measure(found.results.pop(done)))
+                self._add_size(found, -measure_result(found.results.pop(done)))
         if sequence < found.floor:
-            raise Refusal(codes.SESSION_STALE, sequence=sequence, floor=found.floor)
-        known = found.results.get(sequence)
-        if known is None and len(found.results) >= SESSION_RESULT_COUNT_MAX:
-            raise Refusal(codes.SESSION_FULL, maximum=SESSION_RESULT_COUNT_MAX)
-        if known is None and found.size_bytes >= SESSION_RESULT_BYTES_MAX:
-            raise Refusal(codes.SESSION_FULL, bytes_max=SESSION_RESULT_BYTES_MAX)
-        return known
+            raise CommandRejected(codes.SESSION_STALE, sequence=sequence, floor=found.floor)
+        stored = found.results.get(sequence)
+        if stored is None and len(found.results) >= SESSION_RESULT_COUNT_MAX:
+            raise CommandRejected(codes.SESSION_FULL, maximum=SESSION_RESULT_COUNT_MAX)
+        if stored is None and found.size_bytes >= SESSION_RESULT_BYTES_MAX:
+            raise CommandRejected(codes.SESSION_FULL, bytes_max=SESSION_RESULT_BYTES_MAX)
+        return stored
 
-    def remember(self, session: int, sequence: int, result: Outcome) -> None:
+    def store_result(self, session: int, sequence: int, result: CommandResult) -> None:
         """Store a command's result until the client acknowledges it.
 
         If all sessions together exceed `SESSIONS_BYTES_MAX`, the least recently used ones are
@@ -102,9 +102,9 @@ class Sessions:
         if found is None:
             return
         found.results[sequence] = result
-        self._count(found, measure(result))
+        self._add_size(found, measure_result(result))
         while self._size_bytes > SESSIONS_BYTES_MAX and len(self._by_id) > 1:
-            self._forget(next(iter(self._by_id)))
+            self._remove(next(iter(self._by_id)))
 
     def expire(self, time_ms: int) -> int:
         """Remove the sessions that have been idle for `SESSION_TTL_MS`, and return how many."""
@@ -114,24 +114,24 @@ class Sessions:
                 break
             expired.append(session)
         for session in expired:
-            self._forget(session)
+            self._remove(session)
         return len(expired)
 
-    def _forget(self, session: int) -> None:
+    def _remove(self, session: int) -> None:
         self._size_bytes -= self._by_id.pop(session).size_bytes
 
-    def _count(self, session: Session, added_bytes: int) -> None:
+    def _add_size(self, session: Session, added_bytes: int) -> None:
         session.size_bytes += added_bytes
         self._size_bytes += added_bytes
 
-    def freeze(self) -> list[list[Any]]:
+    def to_rows(self) -> list[list[Any]]:
         """Return snapshot rows `[id, floor, used_ms, [[sequence, result], ...]]` in LRU order."""
         return [
             [session, found.floor, found.used_ms, list(found.results.items())]
             for session, found in self._by_id.items()
         ]
 
-    def thaw(self, row: list[Any]) -> None:
+    def restore_row(self, row: list[Any]) -> None:
         """Add a session from a snapshot row that `to_rows` produced.
 
         Raises:
@@ -143,17 +143,17 @@ class Sessions:
             raise TypeError("a session's numbers are whole")
         added = self._by_id[session] = Session(used_ms)
         added.floor = floor
-        added.results = {sequence: Outcome(*result) for sequence, result in results}
-        self._count(added, sum(map(measure, added.results.values())))
+        added.results = {sequence: CommandResult(*result) for sequence, result in results}
+        self._add_size(added, sum(map(measure_result, added.results.values())))
 
 
-def measure(result: Outcome) -> int:
+def measure_result(result: CommandResult) -> int:
     """Return the bytes that a stored result counts toward the session limits.
 
     This is a fixed overhead, plus an overhead and any value read for each operation of a
     transaction.
     """
     size_bytes = RECORD_OVERHEAD_BYTES
-    for read in result.facts.get("results", ()):
+    for read in result.details.get("results", ()):
         size_bytes += RECORD_OVERHEAD_BYTES + len(read.get("value", b""))
     return size_bytes

@@ -17,16 +17,16 @@ from typing import Any, Final
 
 import msgpack
 
-from neuro.cluster.kv.command_result import Refusal
+from neuro.cluster.kv.command_result import CommandRejected
 from neuro.cluster.kv.leases import Leases
 from neuro.cluster.kv.limits import HISTORY_BYTES_MAX, INTEGER_MAX, RECORD_OVERHEAD_BYTES
 from neuro.cluster.kv.ordered_keys import OrderedKeys
-from neuro.cluster.kv.revision_history import Change, ChangeGroup, History, Record, make_group
+from neuro.cluster.kv.revision_history import Change, ChangeSet, History, Record, make_change_set
 from neuro.cluster.kv.sessions import Sessions
-from neuro.cluster.kv.state import State, measure
+from neuro.cluster.kv.state import State, measure_record
 
-FORM_VERSION: Final = 2
-_FORMS_READ: Final = (1, 2)
+FORMAT_VERSION: Final = 2
+_READABLE_VERSIONS: Final = (1, 2)
 """Readable format versions. Version 1 stored the previous record with every change; the same parser
 reads both.
 """
@@ -39,48 +39,48 @@ _DIGEST_BYTES: Final = 16
 _CORRUPT_ROW: Final = "corrupt row in the KV snapshot"
 
 
-def freeze(state: State) -> Iterator[bytes]:
+def encode_snapshot(state: State) -> Iterator[bytes]:
     """Capture the current state and return an iterator over the chunks of its snapshot.
 
     Another thread may consume the iterator while further commands are applied.
     """
     history = state.history
     rows = chain(
-        [["state", FORM_VERSION, state.applied_index, state.chain, state.time_ms]],
-        (["lease", *row] for row in state.leases.freeze()),
-        (["session", *row] for row in state.sessions.freeze()),
+        [["state", FORMAT_VERSION, state.applied_index, state.chain, state.time_ms]],
+        (["lease", *row] for row in state.leases.to_rows()),
+        (["session", *row] for row in state.sessions.to_rows()),
         [["history", history.compacted]],
     )
-    groups = _make_group_rows(history.freeze())
+    change_sets = _make_history_rows(history.snapshot())
     records = state.records.copy()
-    keys = (["key", key, *records[key]] for key in chain.from_iterable(state.keys.freeze()))
-    return _write_blocks(chain(rows, groups, keys))
+    keys = (["key", key, *records[key]] for key in chain.from_iterable(state.keys.snapshot()))
+    return _write_blocks(chain(rows, change_sets, keys))
 
 
-def _make_group_rows(groups: Iterable[ChangeGroup]) -> Iterator[list[Any]]:
+def _make_history_rows(change_sets: Iterable[ChangeSet]) -> Iterator[list[Any]]:
     """Yield the `["group", revision, changes]` rows of the revision history.
 
     Only the first change of a key includes the previous record. For later changes the reader takes
     it from the preceding change, so the history stores each value once.
     """
     seen: set[str] = set()
-    for group in groups:
-        for changes in _split_group(group):
-            yield ["group", group.revision, [c[:2] if c.key in seen else c for c in changes]]
+    for change_set in change_sets:
+        for changes in _split_change_set(change_set):
+            yield ["group", change_set.revision, [c[:2] if c.key in seen else c for c in changes]]
             seen.update(change.key for change in changes)
 
 
-def _split_group(group: ChangeGroup) -> Iterator[Sequence[Change]]:
+def _split_change_set(change_set: ChangeSet) -> Iterator[Sequence[Change]]:
     """Yield the changes of one revision in parts of about `HISTORY_BYTES_MAX`.
 
     One revision can hold most of the state, for example when a lease with many keys expires.
     """
-    if group.size_bytes <= HISTORY_BYTES_MAX:
-        yield group.changes
+    if change_set.size_bytes <= HISTORY_BYTES_MAX:
+        yield change_set.changes
         return
     part: list[Change] = []
     size_bytes = 0
-    for change in group.changes:
+    for change in change_set.changes:
         part.append(change)
         size_bytes += RECORD_OVERHEAD_BYTES + 4 * len(change.key)  # UTF-8: 4 bytes at most.
         size_bytes += sum(len(record.value) for record in change[1:] if record)
@@ -115,7 +115,7 @@ def _close_block(block: list[bytes], digest: blake2b) -> bytes:
     return data
 
 
-def thaw(chunks: Iterable[bytes]) -> State:
+def decode_snapshot(chunks: Iterable[bytes]) -> State:
     """Rebuild the KV state from the chunks of a snapshot. Empty input gives the empty state.
 
     Raises:
@@ -123,13 +123,13 @@ def thaw(chunks: Iterable[bytes]) -> State:
     """
     state = State()
     keys: list[str] = []
-    for _ in _thaw_blocks(chunks, state, keys):
+    for _ in _decode_blocks(chunks, state, keys):
         pass
     state.keys = OrderedKeys(keys)
     return state
 
 
-def verify(chunks: Iterable[bytes]) -> None:
+def verify_snapshot(chunks: Iterable[bytes]) -> None:
     """Check that a snapshot can be decoded, without keeping its keys in memory.
 
     Raises:
@@ -137,36 +137,36 @@ def verify(chunks: Iterable[bytes]) -> None:
     """
     state = State()
     keys: list[str] = []
-    for _ in _thaw_blocks(chunks, state, keys):
+    for _ in _decode_blocks(chunks, state, keys):
         state.records.clear()
         keys.clear()
 
 
-def _thaw_blocks(chunks: Iterable[bytes], state: State, keys: list[str]) -> Iterator[None]:
+def _decode_blocks(chunks: Iterable[bytes], state: State, keys: list[str]) -> Iterator[None]:
     """Load the snapshot into `state` and append its keys to `keys`, yielding after each block."""
-    known: dict[str, Record | None] = {}
-    is_begun = False
+    latest: dict[str, Record | None] = {}
+    has_header = False
     try:
         for block in _read_blocks(chunks):
             for kind, *parts in _read_rows(block):
-                if not is_begun:
-                    _thaw_head(state, kind, parts)
-                    is_begun = True
+                if not has_header:
+                    _restore_header(state, kind, parts)
+                    has_header = True
                 elif kind == "key":
                     keys.append(_restore_key(state, parts))
                 elif kind == "group":
-                    state.history.restore(_parse_group(parts, known))
+                    state.history.restore(_parse_change_set(parts, latest))
                 elif kind == "lease":
-                    state.leases.thaw(parts)
+                    state.leases.restore_row(parts)
                 elif kind == "session":
-                    state.sessions.thaw(parts)
+                    state.sessions.restore_row(parts)
                 elif kind == "history":
                     (compacted,) = parts
                     state.history = History(int(compacted))
                 else:
                     raise ValueError(f"unknown row {kind!r} in the KV snapshot")
             yield
-    except (TypeError, KeyError, AttributeError, AssertionError, Refusal) as error:
+    except (TypeError, KeyError, AttributeError, AssertionError, CommandRejected) as error:
         raise ValueError("inconsistent rows in the KV snapshot") from error
 
 
@@ -187,11 +187,11 @@ def _restore_key(state: State, parts: list[Any]) -> str:
     key, record = _parse_key(parts[0] if parts else None), _parse_record(parts[1:])
     state.records[key] = record
     state.leases.attach(record.lease, key)
-    state.size_bytes += measure(key, record)
+    state.size_bytes += measure_record(key, record)
     return key
 
 
-def _parse_group(parts: list[Any], latest: dict[str, Record | None]) -> ChangeGroup:
+def _parse_change_set(parts: list[Any], latest: dict[str, Record | None]) -> ChangeSet:
     """Parse a `group` row, and update `latest`, each key's record after the preceding rows."""
     revision, items = parts
     if not _is_uint63(revision) or type(items) is not list:
@@ -202,7 +202,7 @@ def _parse_group(parts: list[Any], latest: dict[str, Record | None]) -> ChangeGr
         record, previous = (records[0], latest[key]) if len(records) == 1 else records
         changes.append(Change(_parse_key(key), record, previous))
         latest[key] = record
-    return make_group(revision, tuple(changes))
+    return make_change_set(revision, tuple(changes))
 
 
 def _parse_key(key: object) -> str:
@@ -222,8 +222,8 @@ def _is_uint63(number: object) -> bool:
     return type(number) is int and 0 <= number <= INTEGER_MAX
 
 
-def _thaw_head(state: State, kind: object, parts: list[Any]) -> None:
-    if kind != "state" or len(parts) != 4 or parts[0] not in _FORMS_READ:
+def _restore_header(state: State, kind: object, parts: list[Any]) -> None:
+    if kind != "state" or len(parts) != 4 or parts[0] not in _READABLE_VERSIONS:
         raise ValueError("unsupported KV snapshot version")
     _, index, chain, time_ms = parts
     if not type(index) is type(time_ms) is int or type(chain) is not bytes or len(chain) != 16:

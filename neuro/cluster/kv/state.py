@@ -9,7 +9,7 @@ from __future__ import annotations
 from neuro.cluster.kv.leases import Leases
 from neuro.cluster.kv.limits import RECORD_OVERHEAD_BYTES
 from neuro.cluster.kv.ordered_keys import OrderedKeys
-from neuro.cluster.kv.revision_history import Change, History, Record, make_group
+from neuro.cluster.kv.revision_history import Change, History, Record, make_change_set
 from neuro.cluster.kv.sessions import Sessions
 
 CHAIN_START = bytes(16)
@@ -55,7 +55,7 @@ class State:
         if previous is None:
             record = Record(value, revision, revision, 1, lease)
             self.keys.add(key)
-            self.size_bytes += measure(key, record)
+            self.size_bytes += measure_record(key, record)
         else:
             record = Record(value, previous.create_revision, revision, previous.version + 1, lease)
             self.size_bytes += len(value) - len(previous.value)
@@ -71,16 +71,16 @@ class State:
         previous = self.records.pop(key)
         self.keys.remove(key)
         self.leases.detach(previous.lease, key)
-        self.size_bytes -= measure(key, previous)
+        self.size_bytes -= measure_record(key, previous)
         return Change(key, None, previous)
 
     def commit(self, changes: list[Change]) -> None:
         """Record one command's changes as the next revision. An empty list does nothing."""
         if changes:
-            self.history.append(make_group(self.revision + 1, tuple(changes)))
+            self.history.append(make_change_set(self.revision + 1, tuple(changes)))
 
 
-def measure(key: str, record: Record) -> int:
+def measure_record(key: str, record: Record) -> int:
     """Return the bytes that a key and its record count toward the KV store's size limit."""
     return measure_key(key) + len(record.value) + RECORD_OVERHEAD_BYTES
 

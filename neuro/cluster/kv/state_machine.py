@@ -14,22 +14,22 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.apply import STEPS, run_transaction
-from neuro.cluster.kv.command_result import Outcome, Refusal
+from neuro.cluster.kv.apply import HANDLERS, run_transaction
+from neuro.cluster.kv.command_result import CommandRejected, CommandResult
 from neuro.cluster.kv.commands import Command, Op, parse_payload
 from neuro.cluster.kv.revision_history import Change, Record
-from neuro.cluster.kv.snapshot_codec import freeze, thaw, verify
+from neuro.cluster.kv.snapshot_codec import decode_snapshot, encode_snapshot, verify_snapshot
 from neuro.cluster.kv.state import State
 from neuro.cluster.kv.watch import Watch
 
 _pack = msgpack.Packer().pack
-_STEPS = {**STEPS, Op.TXN: (run_transaction, 3)}
+_HANDLERS = {**HANDLERS, Op.TXN: (run_transaction, 3)}
 PAGE_COUNT_MAX: Final = 1_000
 PAGE_BYTES_MAX: Final = 1 << 20
 """Most value bytes in one page of scan results. The first item is always included."""
 
 
-class KeyValueMachine:
+class KvStateMachine:
     """Deterministic state machine of the replicated key-value store.
 
     The same log produces the same results, state hashes and snapshots on every member.
@@ -85,7 +85,7 @@ class KeyValueMachine:
         """Number of open client sessions."""
         return len(self._state.sessions)
 
-    def apply(self, index: int, term: int, payload: bytes) -> Outcome:
+    def apply(self, index: int, term: int, payload: bytes) -> CommandResult:
         """Apply the committed log entry at `index`, update the state hash, and return the result.
 
         A malformed or rejected command returns a result with an error code instead of raising.
@@ -97,44 +97,44 @@ class KeyValueMachine:
         state.chain = blake2b(link, digest_size=16).digest()
         return result
 
-    def _execute(self, index: int, payload: bytes) -> Outcome:
+    def _execute(self, index: int, payload: bytes) -> CommandResult:
         state = self._state
         try:
             command = parse_payload(payload)
         except ValueError as error:
-            return Outcome(codes.INVALID_REQUEST, state.revision, {"reason": str(error)})
+            return CommandResult(codes.INVALID_REQUEST, state.revision, {"reason": str(error)})
         if not command.session:
             return self._run(index, command)
         try:
-            known = state.sessions.recall(
+            stored = state.sessions.find_result(
                 command.session, command.sequence, command.acknowledged, state.time_ms
             )
-        except Refusal as refusal:
-            return Outcome(refusal.code, state.revision, refusal.facts)
-        if known is not None:
-            return known
+        except CommandRejected as rejection:
+            return CommandResult(rejection.code, state.revision, rejection.details)
+        if stored is not None:
+            return stored
         result = self._run(index, command)
-        state.sessions.remember(command.session, command.sequence, result)
+        state.sessions.store_result(command.session, command.sequence, result)
         return result
 
-    def _run(self, index: int, command: Command) -> Outcome:
+    def _run(self, index: int, command: Command) -> CommandResult:
         state = self._state
-        step, argument_count = _STEPS.get(command.op, (None, 0))
-        if step is None or len(command.arguments) != argument_count:
+        handler, argument_count = _HANDLERS.get(command.op, (None, 0))
+        if handler is None or len(command.arguments) != argument_count:
             reason = "no such command, or not its arguments"
-            return Outcome(codes.INVALID_REQUEST, state.revision, {"reason": reason})
+            return CommandResult(codes.INVALID_REQUEST, state.revision, {"reason": reason})
         try:
-            facts = step(state, index, *command.arguments)
-        except Refusal as refusal:
-            return Outcome(refusal.code, state.revision, refusal.facts)
-        return Outcome(codes.OK, state.revision, facts)
+            details = handler(state, index, *command.arguments)
+        except CommandRejected as rejection:
+            return CommandResult(rejection.code, state.revision, rejection.details)
+        return CommandResult(codes.OK, state.revision, details)
 
     def snapshot(self) -> Iterator[bytes]:
         """Capture the current state and return its snapshot as chunks.
 
         Another thread may consume the iterator while further commands are applied.
         """
-        return freeze(self._state)
+        return encode_snapshot(self._state)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with the contents of a snapshot.
@@ -142,13 +142,13 @@ class KeyValueMachine:
         Raises:
             ValueError: The snapshot is invalid. The state is unchanged.
         """
-        self._state = thaw(chunks)
+        self._state = decode_snapshot(chunks)
 
     def verify(self, chunks: Iterable[bytes]) -> None:
         """Raise `ValueError` if a snapshot is invalid, without changing the state."""
-        verify(chunks)
+        verify_snapshot(chunks)
 
-    def take_over(self, other: KeyValueMachine) -> None:
+    def adopt_state(self, other: KvStateMachine) -> None:
         """Replace the state with that of `other`, which must not be used afterward."""
         self._state = other._state
 
@@ -179,7 +179,7 @@ class KeyValueMachine:
 
     def changes_at(self, revision: int) -> tuple[Change, ...]:
         """Return the key changes of a revision that has not been compacted."""
-        return self._state.history.group_at(revision).changes
+        return self._state.history.get_change_set(revision).changes
 
     def watch(self, key: str, *, is_prefix: bool, next_revision: int) -> Watch:
         """Create a cursor over the changes to a key or prefix, starting at `next_revision`."""
@@ -193,7 +193,7 @@ class KeyValueMachine:
         """Return a lease's TTL, remaining time and keys, or None if it does not exist."""
         try:
             return self._state.leases.describe(lease, self._state.time_ms)
-        except Refusal:
+        except CommandRejected:
             return None
 
 
@@ -217,22 +217,24 @@ def read_page(state: State, prefix: str, after: str, count_max: int, revision: i
 
     The keys are read as of `revision`, which must still be in the history.
     """
-    undone = state.history.find_differences(revision) if revision < state.revision else {}
+    previous_records = (
+        state.history.compute_previous_records(revision) if revision < state.revision else {}
+    )
     names = state.keys.iterate_prefix(prefix, after)
-    if undone:
-        gone = (
+    if previous_records:
+        deleted_keys = (
             key
-            for key, record in undone.items()
+            for key, record in previous_records.items()
             if record is not None
             and key not in state.records
             and key > after
             and key.startswith(prefix)
         )
-        names = merge(names, sorted(gone))
+        names = merge(names, sorted(deleted_keys))
     items: list[tuple[str, Record]] = []
     size_bytes = 0
     for key in names:
-        record = undone[key] if key in undone else state.records[key]
+        record = previous_records[key] if key in previous_records else state.records[key]
         if record is None:
             continue
         size_bytes += len(record.value)

@@ -31,7 +31,7 @@ class ChangeHistory(Protocol):
         """Return the changes that one revision made."""
 
 
-class Batch(NamedTuple):
+class WatchBatch(NamedTuple):
     """The `(revision, change)` pairs that one read of a watch returned.
 
     All revisions up to `revision` have been examined. `has_more` is true if newer ones exist.
@@ -45,13 +45,13 @@ class Batch(NamedTuple):
 class Watch:
     """Cursor over the changes to one key, or to all keys with the prefix `key`."""
 
-    __slots__ = ("_machine", "is_prefix", "key", "next_revision")
+    __slots__ = ("_state_machine", "is_prefix", "key", "next_revision")
 
     def __init__(
-        self, machine: ChangeHistory, key: str, *, is_prefix: bool, next_revision: int
+        self, state_machine: ChangeHistory, key: str, *, is_prefix: bool, next_revision: int
     ) -> None:
         """Start at `next_revision`, which may be in the future."""
-        self._machine = machine
+        self._state_machine = state_machine
         self.key = key
         self.is_prefix = is_prefix
         self.next_revision = next_revision
@@ -62,10 +62,10 @@ class Watch:
 
     def find_compacted(self) -> int | None:
         """Return the compacted revision if compaction has overtaken this watch, or else None."""
-        compacted = self._machine.compacted_revision
+        compacted = self._state_machine.compacted_revision
         return compacted if self.next_revision <= compacted else None
 
-    def take(self, count_max: int) -> Batch | None:
+    def read_batch(self, count_max: int) -> WatchBatch | None:
         """Return the next matching changes and advance the cursor.
 
         A revision is never split, so the batch may exceed `count_max` changes. An empty batch still
@@ -76,13 +76,15 @@ class Watch:
         """
         if self.find_compacted() is not None:
             return None
-        last = self._machine.revision
+        last = self._state_machine.revision
         changes: list[tuple[int, Change]] = []
         stop = min(last, self.next_revision + SCAN_COUNT_MAX - 1)
         while self.next_revision <= stop and len(changes) < count_max:
-            group = self._machine.changes_at(self.next_revision)
+            revision_changes = self._state_machine.changes_at(self.next_revision)
             changes.extend(
-                (self.next_revision, change) for change in group if self.matches(change.key)
+                (self.next_revision, change)
+                for change in revision_changes
+                if self.matches(change.key)
             )
             self.next_revision += 1
-        return Batch(tuple(changes), self.next_revision - 1, self.next_revision <= last)
+        return WatchBatch(tuple(changes), self.next_revision - 1, self.next_revision <= last)

@@ -14,11 +14,11 @@ from typing import Final, Protocol
 
 from neuro.errors import NeuroCacheError, StartError
 
-PIECE_BYTES: Final = 1 << 20
+SYNC_CHUNK_BYTES: Final = 1 << 20
 """Background writers sync after this many bytes. The disk handles writes in order, so a larger
 backlog would delay the WAL's next fsync.
 """
-_ZERO_BYTES: Final = bytes(PIECE_BYTES)
+_ZERO_BYTES: Final = bytes(SYNC_CHUNK_BYTES)
 LOCK_NAME: Final = "lock"
 
 
@@ -142,7 +142,7 @@ class RealFile:
         try:
             os.posix_fallocate(self._fd, start, size_bytes - start)
             # Unwritten extents would cost a metadata commit in every later sync.
-            for offset in range(start, size_bytes, PIECE_BYTES):
+            for offset in range(start, size_bytes, SYNC_CHUNK_BYTES):
                 self.write(offset, _ZERO_BYTES[: size_bytes - offset])
                 os.fdatasync(self._fd)
             os.fsync(self._fd)
@@ -228,14 +228,14 @@ class RealDisk:
 
 def replace_file(disk: Disk, name: str, data: bytes) -> None:
     """Replace a small file atomically and durably, so a crash leaves the old or new version."""
-    draft = f"{name}.tmp"
-    file = disk.create(draft)
+    temporary = f"{name}.tmp"
+    file = disk.create(temporary)
     try:
         file.write(0, data)
         file.sync()
     finally:
         file.close()
-    disk.rename(draft, name)
+    disk.rename(temporary, name)
     disk.sync_directory()
 
 

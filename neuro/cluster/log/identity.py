@@ -24,19 +24,19 @@ NAME: Final = "identity.json"
 COPY_NAME: Final = "identity-copy.json"
 FILE_BYTES: Final = 4_096
 """Both files are padded with spaces to this size. A cluster name has at most 63 characters."""
-_GROUP_BYTES: Final = 8
+_BOOTSTRAP_ID_BYTES: Final = 8
 
 
-def name_group(cluster_id: str, founders: Sequence[NodeId]) -> str:
+def make_bootstrap_id(cluster_id: str, initial_members: Sequence[NodeId]) -> str:
     """Return the bootstrap ID (`Configuration.group`) for a cluster with these initial members.
 
     Several members must derive it from their shared configuration. A single member picks a random
     one, so that bootstrapping again after a disk loss cannot be confused with the old cluster.
     """
-    if len(founders) == 1:
-        return secrets.token_hex(_GROUP_BYTES)
-    common = json.dumps([cluster_id, *sorted(founders)])
-    return blake2b(common.encode(), digest_size=_GROUP_BYTES).hexdigest()
+    if len(initial_members) == 1:
+        return secrets.token_hex(_BOOTSTRAP_ID_BYTES)
+    common = json.dumps([cluster_id, *sorted(initial_members)])
+    return blake2b(common.encode(), digest_size=_BOOTSTRAP_ID_BYTES).hexdigest()
 
 
 class IdentityError(NeuroCacheError):
@@ -95,7 +95,7 @@ def save_identity(disk: Disk, identity: Identity) -> None:
     content = text.encode().ljust(FILE_BYTES)
     if NAME in disk.names():
         # Repair the copy after any earlier crash before overwriting the primary file.
-        _write(disk, COPY_NAME, _find_whole(disk)[0])
+        _write(disk, COPY_NAME, _read_intact(disk)[0])
     _write(disk, NAME, content)
     _write(disk, COPY_NAME, content)
 
@@ -106,7 +106,7 @@ def load_identity(disk: Disk) -> Identity | None:
     Raises:
         IdentityError: Both the file and its copy are corrupt.
     """
-    return _find_whole(disk)[1] if NAME in disk.names() else None
+    return _read_intact(disk)[1] if NAME in disk.names() else None
 
 
 def verify_identity(disk: Disk) -> Identity | None:
@@ -121,7 +121,7 @@ def verify_identity(disk: Disk) -> Identity | None:
     return identity
 
 
-def _find_whole(disk: Disk) -> tuple[bytes, Identity]:
+def _read_intact(disk: Disk) -> tuple[bytes, Identity]:
     content = _read(disk, NAME)
     try:
         return content, _decode(content)

@@ -32,13 +32,13 @@ class MembershipRecord:
     peers: dict[NodeId, str] = field(default_factory=dict)
     """Addresses of the other members, including learners and witnesses."""
 
-    def allows_bootstrap(self, founders: Configuration) -> bool:
+    def allows_bootstrap(self, initial: Configuration) -> bool:
         """Whether bootstrapping with these initial members cannot create a second cluster.
 
         The original initial members may bootstrap again if the cluster has no other member: none
         of them votes until all have an empty log (see `VoteGate`).
         """
-        is_unchanged = self.group == founders.group and self.peers.keys() <= set(founders.voters)
+        is_unchanged = self.group == initial.group and self.peers.keys() <= set(initial.voters)
         return not self.peers or is_unchanged
 
     def save(self, data_dir: Path) -> None:

@@ -16,7 +16,7 @@ from neuro.cluster.log.disk import Disk
 from neuro.cluster.log.identity import (
     IdentityError,
     load_identity,
-    name_group,
+    make_bootstrap_id,
     new_identity,
     save_identity,
     verify_identity,
@@ -62,7 +62,7 @@ class DumpLine:
 
 
 @dataclass(frozen=True, slots=True)
-class Verified:
+class VerifyResult:
     """Summary of a data directory that passed verification."""
 
     cluster_id: str
@@ -88,7 +88,7 @@ def dump(disk: Disk) -> Iterator[DumpLine]:
             yield _describe(segment.name, batch.offset, record)
 
 
-def verify(disk: Disk) -> Verified:
+def verify(disk: Disk) -> VerifyResult:
     """Check every byte of a member's identity, WAL and snapshot, and return a summary.
 
     Raises:
@@ -105,7 +105,7 @@ def verify(disk: Disk) -> Verified:
     latest = snapshots.latest
     needs_reset(found, latest)
     raw_bytes = sum(len(chunk) for chunk in snapshots.read(latest)) if latest else 0
-    return Verified(
+    return VerifyResult(
         cluster_id=identity.cluster_id,
         node=identity.node,
         segment_count=len(found.segments),
@@ -146,7 +146,7 @@ def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
             voters=(identity.node,),
             removed=tuple(sorted(others)),
             addresses=((identity.node, addresses),) if addresses else (),
-            group=name_group(cluster_id, (identity.node,)),
+            group=make_bootstrap_id(cluster_id, (identity.node,)),
         )
         last, last_term = found.base.index, found.base.term
         if found.entries:
@@ -194,7 +194,7 @@ def restore(disk: Disk, backup: Path, cluster_id: str, node: NodeId, address: st
             voters=(node,),
             removed=tuple(sorted(others)),
             addresses=((node, address),) if address else (),
-            group=name_group(cluster_id, (node,)),
+            group=make_bootstrap_id(cluster_id, (node,)),
         )
         meta = SnapshotMeta(head.meta.index, head.meta.term, configuration)
         identity = new_identity(cluster_id, node, is_voteless=False)

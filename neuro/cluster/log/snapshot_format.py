@@ -74,7 +74,7 @@ def encode_snapshot(
     head = json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
     crc = crc32c(head)
     yield MAGIC + _HEAD.pack(len(head), crc) + head
-    compress = _take_compressor().compress
+    compress = _get_compressor().compress
     total = 0
     for chunk in _regroup(chunks):
         stored = compress(chunk)
@@ -85,7 +85,7 @@ def encode_snapshot(
     yield _CHUNK.pack(0, 0, crc32c(end, crc)) + end
 
 
-def _take_compressor() -> zstandard.ZstdCompressor:
+def _get_compressor() -> zstandard.ZstdCompressor:
     """Return this thread's compressor. Creating one costs zeroing 1 MB."""
     try:
         compressor: zstandard.ZstdCompressor = _kept.compressor
@@ -110,7 +110,7 @@ class SnapshotReader:
             SnapshotCorrupt: The header is invalid or has an unsupported format version.
         """
         self._offset = 0
-        magic = self._take(len(MAGIC))
+        magic = self._read_exact(len(MAGIC))
         if magic[:-1] == MAGIC[:-1] and magic != MAGIC:
             raise SnapshotCorrupt(
                 f"`{self._name}` has snapshot format {magic[-1]}, but this build supports format "
@@ -118,14 +118,14 @@ class SnapshotReader:
                 file=self._name,
             )
         if magic != MAGIC:
-            raise self._fault()
-        size_bytes, crc = _HEAD.unpack(self._take(_HEAD.size))
+            raise self._make_error()
+        size_bytes, crc = _HEAD.unpack(self._read_exact(_HEAD.size))
         if size_bytes > HEAD_BYTES_MAX:
-            raise self._fault()
-        head = self._take(size_bytes)
+            raise self._make_error()
+        head = self._read_exact(size_bytes)
         self._crc = crc32c(head)
         if self._crc != crc:
-            raise self._fault()
+            raise self._make_error()
         fields = json.loads(head)
         return SnapshotHead(
             decode_meta(fields["meta"]),
@@ -143,36 +143,36 @@ class SnapshotReader:
         decompress = zstandard.ZstdDecompressor().decompress
         total = 0
         while True:
-            stored_bytes, raw_bytes, crc = _CHUNK.unpack(self._take(_CHUNK.size))
+            stored_bytes, raw_bytes, crc = _CHUNK.unpack(self._read_exact(_CHUNK.size))
             if stored_bytes == 0:
                 break
             if raw_bytes > CHUNK_BYTES_MAX or stored_bytes > 2 * CHUNK_BYTES_MAX:
-                raise self._fault()
-            stored = self._take(stored_bytes)
+                raise self._make_error()
+            stored = self._read_exact(stored_bytes)
             self._crc = crc32c(stored, self._crc)
             if self._crc != crc:
-                raise self._fault()
+                raise self._make_error()
             try:
                 chunk = decompress(stored, max_output_size=CHUNK_BYTES_MAX)
             except zstandard.ZstdError:
-                raise self._fault() from None
+                raise self._make_error() from None
             if len(chunk) != raw_bytes:
-                raise self._fault()
+                raise self._make_error()
             total += raw_bytes
             yield chunk
-        end = self._take(_TOTAL.size)
-        is_whole = crc32c(end, self._crc) == crc and _TOTAL.unpack(end)[0] == total
-        if not is_whole or raw_bytes or self._read(self._offset, 1):
-            raise self._fault()
+        end = self._read_exact(_TOTAL.size)
+        is_complete = crc32c(end, self._crc) == crc and _TOTAL.unpack(end)[0] == total
+        if not is_complete or raw_bytes or self._read(self._offset, 1):
+            raise self._make_error()
 
-    def _take(self, size_bytes: int) -> bytes:
+    def _read_exact(self, size_bytes: int) -> bytes:
         data = self._read(self._offset, size_bytes)
         if len(data) != size_bytes:
-            raise self._fault()
+            raise self._make_error()
         self._offset += size_bytes
         return data
 
-    def _fault(self) -> SnapshotCorrupt:
+    def _make_error(self) -> SnapshotCorrupt:
         return SnapshotCorrupt(
             f"`{self._name}` is corrupt before byte {self._offset}",
             file=self._name,

@@ -14,7 +14,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Final
 
-from neuro.cluster.log.disk import PIECE_BYTES, Disk, DiskFile, DiskFull
+from neuro.cluster.log.disk import SYNC_CHUNK_BYTES, Disk, DiskFile, DiskFull
 from neuro.cluster.log.snapshot_format import (
     CHUNK_BYTES_MAX,
     SnapshotCorrupt,
@@ -27,7 +27,7 @@ from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
 
-DRAFT_PREFIX: Final = "snapshot-draft-"
+TEMPORARY_PREFIX: Final = "snapshot-draft-"
 INCOMING_PREFIX: Final = "incoming-"
 Verify = Callable[[Iterable[bytes]], None]
 """Callback that parses a state's chunks as a restart would, raising `ValueError` if invalid."""
@@ -78,7 +78,7 @@ class SnapshotStore:
         self._lock = threading.Lock()
         self.latest = self._find_latest()
         """The newest durable snapshot, which is sent to lagging peers."""
-        self.is_doubted = False
+        self.is_suspect = False
         """Whether a transfer to a peer failed, which may indicate a corrupt file."""
         self._damaged = ""
 
@@ -101,14 +101,14 @@ class SnapshotStore:
             SnapshotCorrupt: The written file failed verification and is removed.
             OSError: The disk failed.
         """
-        draft = f"{DRAFT_PREFIX}{meta.index}"
-        file = self._disk.create(draft)
+        temporary = f"{TEMPORARY_PREFIX}{meta.index}"
+        file = self._disk.create(temporary)
         try:
             offset = synced_bytes = 0
             for part in encode_snapshot(meta, control, chunks):
                 file.write(offset, part)
                 offset += len(part)
-                if offset - synced_bytes >= PIECE_BYTES:
+                if offset - synced_bytes >= SYNC_CHUNK_BYTES:
                     file.sync()
                     synced_bytes = offset
                     if self._disk.free_bytes() < reserve_bytes:
@@ -119,17 +119,17 @@ class SnapshotStore:
             is_full = isinstance(error, DiskFull) or error.errno in (errno.ENOSPC, errno.EDQUOT)
             if not is_full:
                 raise
-            self._disk.remove(draft)
+            self._disk.remove(temporary)
             raise DiskFull("not enough disk space for a snapshot") from error
         file.close()
         if verify is not None:
             try:
-                with closing(self._disk.open(draft)) as written:
-                    _read_back(draft, written, verify)
+                with closing(self._disk.open(temporary)) as written:
+                    _read_back(temporary, written, verify)
             except SnapshotCorrupt:
-                self._disk.remove(draft)
+                self._disk.remove(temporary)
                 raise
-        return self._adopt(draft, meta)
+        return self._adopt(temporary, meta)
 
     def read(self, stored: StoredSnapshot) -> Iterator[bytes]:
         """Yield the decompressed state chunks of a snapshot, verifying their checksums.
@@ -254,7 +254,7 @@ class SnapshotStore:
         name = _incoming_name(offer)
         try:
             with closing(self._disk.open(name)) as file:
-                head = _read_back(name, file, verify or _pass_over)
+                head = _read_back(name, file, verify or _drain)
                 if head.meta != offer.message.snapshot or head.id != offer.digest:
                     raise SnapshotCorrupt(
                         f"`{name}` does not match the offered snapshot", file=name
@@ -304,17 +304,17 @@ class SnapshotStore:
             file.close()
         self._disk.remove(f"{INCOMING_PREFIX}{digest.hex()}")
 
-    def _adopt(self, draft: str, meta: SnapshotMeta) -> StoredSnapshot:
+    def _adopt(self, temporary: str, meta: SnapshotMeta) -> StoredSnapshot:
         """Rename a durable file to its final name, then delete the older snapshots."""
         with self._lock:
             latest = self.latest
-            is_whole = latest is not None and latest.name != self._damaged
-            if latest is not None and (latest.meta.index, is_whole) > (meta.index, False):
+            is_intact = latest is not None and latest.name != self._damaged
+            if latest is not None and (latest.meta.index, is_intact) > (meta.index, False):
                 # A snapshot from the leader overtook the local one while it was being written.
-                self._disk.remove(draft)
+                self._disk.remove(temporary)
                 return latest
             name = f"snapshot-{meta.index:020d}-{meta.term:020d}"
-            self._disk.rename(draft, name)
+            self._disk.rename(temporary, name)
             self._disk.sync_directory()
             self.latest = self._describe(name)
             self._damaged = ""
@@ -325,8 +325,8 @@ class SnapshotStore:
 
     def _find_latest(self) -> StoredSnapshot | None:
         names = self._names()
-        drafts = [name for name in self._disk.names() if name.startswith(DRAFT_PREFIX)]
-        for leftover in (*drafts, *names[:-1]):
+        temporaries = [name for name in self._disk.names() if name.startswith(TEMPORARY_PREFIX)]
+        for leftover in (*temporaries, *names[:-1]):
             self._disk.remove(leftover)
         return self._describe(names[-1]) if names else None
 
@@ -357,11 +357,11 @@ def _read_back(name: str, file: DiskFile, verify: Verify) -> SnapshotHead:
         verify(chunks)
     except ValueError as error:
         raise SnapshotCorrupt(f"`{name}` contains no valid state ({error})", file=name) from error
-    _pass_over(chunks)  # The state parser may stop before the end of the file.
+    _drain(chunks)  # The state parser may stop before the end of the file.
     return head
 
 
-def _pass_over(chunks: Iterable[bytes]) -> None:
+def _drain(chunks: Iterable[bytes]) -> None:
     for _ in chunks:
         pass
 

@@ -29,12 +29,12 @@ from neuro.raft import (
     HardState,
     NodeId,
     SnapshotMeta,
-    found_group,
+    bootstrap_snapshot,
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Founding:
+class BootstrapOptions:
     """Parameters for initializing an empty data directory.
 
     `initial_members` is the configuration of a new cluster, or None to join an existing one.
@@ -44,13 +44,13 @@ class Founding:
 
     cluster_id: str
     node: NodeId
-    founders: Configuration | None
+    initial_members: Configuration | None
     empty_state: Callable[[], Iterable[bytes]]
     incarnation: int = 0
 
 
 @dataclass(slots=True)
-class Opened:
+class InitialState:
     """The Raft state recovered from a data directory at startup."""
 
     base: SnapshotMeta
@@ -70,8 +70,8 @@ class Storage:
 
     @classmethod
     def open(
-        cls, disk: Disk, founding: Founding, segment_bytes: int = SEGMENT_BYTES
-    ) -> tuple[Storage, Opened]:
+        cls, disk: Disk, bootstrap: BootstrapOptions, segment_bytes: int = SEGMENT_BYTES
+    ) -> tuple[Storage, InitialState]:
         """Open a member's data directory, initializing it if it is empty.
 
         Raises:
@@ -84,23 +84,23 @@ class Storage:
         if identity is None or not identity.is_complete:
             if identity is None and segment_sequences(disk):
                 raise IdentityError("the directory has a Raft log but no `identity.json`")
-            identity = _found(disk, founding, segment_bytes)
-        if (identity.cluster_id, identity.node) != (founding.cluster_id, founding.node):
+            identity = initialize(disk, bootstrap, segment_bytes)
+        if (identity.cluster_id, identity.node) != (bootstrap.cluster_id, bootstrap.node):
             raise WrongMember(
                 f"it belongs to node {identity.node} of cluster `{identity.cluster_id}`, not to "
-                f"node {founding.node} of `{founding.cluster_id}`",
+                f"node {bootstrap.node} of `{bootstrap.cluster_id}`",
                 cluster_id=identity.cluster_id,
                 node=identity.node,
             )
-        wal, found = Wal.open(disk, segment_bytes)
-        if found.disk_id != identity.disk_id:
+        wal, recovered = Wal.open(disk, segment_bytes)
+        if recovered.disk_id != identity.disk_id:
             raise IdentityError(
                 "the Raft log and `identity.json` come from different data directories"
             )
         snapshots = SnapshotStore(disk)
         storage = cls(disk, identity.started(), wal, snapshots)
         save_identity(disk, storage.identity)
-        return storage, storage._reconcile(found)
+        return storage, storage._reconcile(recovered)
 
     def commit(self, records: list[Record], installs: Sequence[SnapshotOffer] = ()) -> None:
         """Write records to the WAL with one sync, and delete the segments they make obsolete.
@@ -138,55 +138,58 @@ class Storage:
         self.snapshots.close()
         self.disk.close()
 
-    def _reconcile(self, found: Recovered) -> Opened:
+    def _reconcile(self, recovered: Recovered) -> InitialState:
         """Finish resetting the log to a snapshot if a crash interrupted that."""
         latest = self.snapshots.latest
-        opened = Opened(found.base, found.entries, found.hard_state, found.torn_bytes)
-        if needs_reset(found, latest) and latest is not None:
+        opened = InitialState(
+            recovered.base, recovered.entries, recovered.hard_state, recovered.torn_bytes
+        )
+        if needs_reset(recovered, latest) and latest is not None:
             self.wal.commit([Reset(latest.meta)])
             self.wal.remove_unneeded()
             opened.base, opened.entries = latest.meta, []
         return opened
 
 
-def needs_reset(found: Recovered, latest: StoredSnapshot | None) -> bool:
+def needs_reset(recovered: Recovered, latest: StoredSnapshot | None) -> bool:
     """Whether a crash occurred after installing the latest snapshot but before the log reset.
 
     Raises:
         IdentityError: The snapshot and the log are inconsistent.
     """
     if latest is None:
-        if found.base.index:
+        if recovered.base.index:
             raise IdentityError(
-                f"the snapshot at index {found.base.index}, where the Raft log starts, is missing"
+                f"the snapshot at index {recovered.base.index}, where the Raft log starts, is "
+                "missing"
             )
         return False
-    if _term_at(found, latest.meta.index) == latest.meta.term:
+    if _term_at(recovered, latest.meta.index) == latest.meta.term:
         return False
-    if latest.meta.index <= found.base.index:
+    if latest.meta.index <= recovered.base.index:
         raise IdentityError(
             f"the snapshot (index {latest.meta.index}) is older than the start of the Raft log "
-            f"(index {found.base.index})"
+            f"(index {recovered.base.index})"
         )
     return True
 
 
-def _term_at(found: Recovered, index: int) -> int | None:
-    if index == found.base.index:
-        return found.base.term
-    position = index - found.base.index - 1
-    return found.entries[position].term if 0 <= position < len(found.entries) else None
+def _term_at(recovered: Recovered, index: int) -> int | None:
+    if index == recovered.base.index:
+        return recovered.base.term
+    position = index - recovered.base.index - 1
+    return recovered.entries[position].term if 0 <= position < len(recovered.entries) else None
 
 
-def _found(disk: Disk, founding: Founding, segment_bytes: int) -> Identity:
+def initialize(disk: Disk, bootstrap: BootstrapOptions, segment_bytes: int) -> Identity:
     """Initialize an empty directory, replacing any files from an interrupted attempt."""
-    founders = founding.founders
-    is_voteless = founders is None or founders.voters != (founding.node,)
+    initial_members = bootstrap.initial_members
+    is_voteless = initial_members is None or initial_members.voters != (bootstrap.node,)
     identity = new_identity(
-        founding.cluster_id,
-        founding.node,
+        bootstrap.cluster_id,
+        bootstrap.node,
         is_voteless=is_voteless,
-        incarnation=founding.incarnation,
+        incarnation=bootstrap.incarnation,
     )
     save_identity(disk, identity)
     for name in disk.names():
@@ -194,9 +197,9 @@ def _found(disk: Disk, founding: Founding, segment_bytes: int) -> Identity:
             disk.remove(name)
     disk.sync_directory()
     base = EMPTY_BASE
-    if founders is not None:
-        base = found_group(founders)
-        SnapshotStore(disk).write(base, {}, founding.empty_state())
+    if initial_members is not None:
+        base = bootstrap_snapshot(initial_members)
+        SnapshotStore(disk).write(base, {}, bootstrap.empty_state())
     Wal.create(disk, identity.disk_id, base, segment_bytes).close()
     identity = replace(identity, is_complete=True)
     save_identity(disk, identity)

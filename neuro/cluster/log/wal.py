@@ -41,7 +41,7 @@ from neuro.raft import EMPTY_BASE, Entry, HardState, LogIndex, SnapshotMeta
 SEGMENT_BYTES: Final = 16 << 20
 """Segment file size. Zeroing one takes tens of milliseconds, off the write path."""
 SPARE_NAME: Final = "wal-spare"
-DRAFT_NAME: Final = "wal-draft"
+TEMPORARY_NAME: Final = "wal-draft"
 SYNC_SAMPLE_COUNT: Final = 1_024
 SYNC_BUCKET_COUNT: Final = 26
 """Sync latency buckets: powers of two in microseconds up to about 30 s, plus an overflow bucket."""
@@ -69,7 +69,7 @@ class WalStatus:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class WritePlan:
     """A single file write that commits a batch once it is synced."""
 
     descriptor: int
@@ -121,7 +121,7 @@ class Wal:
         """
         found = recover(disk)
         disk.remove(SPARE_NAME)
-        disk.remove(DRAFT_NAME)
+        disk.remove(TEMPORARY_NAME)
         last = found.segments[-1]
         file = disk.open(last.name)
         # The last batch may exist only in the page cache: its writer was killed before the sync, or
@@ -172,16 +172,16 @@ class Wal:
         body = encode_records(records)
         size_bytes = HEADER_BYTES + len(body) + HEADER_BYTES
         try:
-            if not self._has_room(size_bytes):
+            if not self._has_space(size_bytes):
                 self._roll(size_bytes)
             self._write(body, len(records))
             self._sync()
         except OSError as error:
             self._failure = error
             raise
-        self._note_all(records)
+        self._track_records(records)
 
-    def plan(self, records: list[Record]) -> Plan | None:
+    def plan(self, records: list[Record]) -> WritePlan | None:
         """Encode a commit for the caller to write and sync, and then pass to `record_written`.
 
         No other commit may run in between. Return None if `commit` must be used, because a new
@@ -193,17 +193,17 @@ class Wal:
         if descriptor is None:
             return None
         body = encode_records(records)
-        if not self._has_room(HEADER_BYTES + len(body) + HEADER_BYTES):
+        if not self._has_space(HEADER_BYTES + len(body) + HEADER_BYTES):
             return None
-        return Plan(descriptor, self._segments[-1].used_bytes, self._frame(body, len(records)))
+        return WritePlan(descriptor, self._segments[-1].used_bytes, self._frame(body, len(records)))
 
-    def note_written(self, plan: Plan, records: list[Record], sync_us: int) -> None:
+    def record_written(self, plan: WritePlan, records: list[Record], sync_us: int) -> None:
         """Update the WAL's position and statistics after a planned write was synced."""
-        self._note_batch(plan.data)
-        self._note_sync(sync_us)
-        self._note_all(records)
+        self._record_batch(plan.data)
+        self._record_sync(sync_us)
+        self._track_records(records)
 
-    def note_failed(self, error: OSError) -> None:
+    def record_failure(self, error: OSError) -> None:
         """Mark the WAL as unusable after a planned write or its sync failed."""
         self._failure = error
 
@@ -243,7 +243,7 @@ class Wal:
                 file.close()
         self._file = self._spare = None
 
-    def _has_room(self, size_bytes: int) -> bool:
+    def _has_space(self, size_bytes: int) -> bool:
         return self._segments[-1].used_bytes + size_bytes <= self._segments[-1].size_bytes
 
     def _frame(self, body: bytes, count: int) -> bytes:
@@ -255,9 +255,9 @@ class Wal:
         if self._file is None:
             raise WalFailed("the WAL is closed")
         self._file.write(self._segments[-1].used_bytes, batch)
-        self._note_batch(batch)
+        self._record_batch(batch)
 
-    def _note_batch(self, batch: bytes) -> None:
+    def _record_batch(self, batch: bytes) -> None:
         self._segments[-1].used_bytes += len(batch)
         self._previous_crc = body_crc(batch)
 
@@ -266,47 +266,47 @@ class Wal:
             raise WalFailed("the WAL is closed")
         started_ns = time.perf_counter_ns()
         self._file.sync()
-        self._note_sync((time.perf_counter_ns() - started_ns) // 1_000)
+        self._record_sync((time.perf_counter_ns() - started_ns) // 1_000)
 
-    def _note_sync(self, taken_us: int) -> None:
+    def _record_sync(self, taken_us: int) -> None:
         self._sync_count += 1
         self._sync_us.append(taken_us)
         self._sync_us_sum += taken_us
         self._sync_us_counts[min(taken_us.bit_length(), SYNC_BUCKET_COUNT - 1)] += 1
 
-    def _roll(self, room_bytes: int) -> None:
+    def _roll(self, batch_bytes: int) -> None:
         """Start a new segment, syncing its header before giving it its final name."""
         sequence = self._segments[-1].sequence + 1 if self._segments else 1
         head = SegmentHead(self._disk_id, sequence, self._base, self._hard_state)
         body = encode_records([head])
-        needed_bytes = room_bytes + len(body) + 2 * HEADER_BYTES
+        needed_bytes = batch_bytes + len(body) + 2 * HEADER_BYTES
         size_bytes = max(self._segment_bytes, needed_bytes)
-        file = self._take_file(size_bytes)
+        file = self._allocate_file(size_bytes)
         if self._file is not None:
             self._file.close()
         self._file = file
         self._segments.append(Segment(sequence, _new_nonce(), size_bytes, 0))
         self._write(body, 1)
         self._sync()
-        self._disk.rename(DRAFT_NAME, segment_name(sequence))
+        self._disk.rename(TEMPORARY_NAME, segment_name(sequence))
         self._disk.sync_directory()
 
-    def _take_file(self, size_bytes: int) -> DiskFile:
+    def _allocate_file(self, size_bytes: int) -> DiskFile:
         spare, self._spare = self._spare, None
         if spare is not None:
-            self._disk.rename(SPARE_NAME, DRAFT_NAME)
+            self._disk.rename(SPARE_NAME, TEMPORARY_NAME)
             file = spare
         else:
-            file = self._disk.create(DRAFT_NAME)
+            file = self._disk.create(TEMPORARY_NAME)
         try:
             file.allocate(size_bytes)
         except DiskFull:
             file.close()
-            self._disk.remove(DRAFT_NAME)
+            self._disk.remove(TEMPORARY_NAME)
             raise
         return file
 
-    def _note_all(self, records: list[Record]) -> None:
+    def _track_records(self, records: list[Record]) -> None:
         highest = 0
         for record in records:
             if isinstance(record, Entry):

@@ -26,11 +26,11 @@ from neuro.raft.messages import AppendReply
 
 FULL_RETRY_S: Final = 0.25
 Action = Callable[[], None]
-Told = Callable[[BaseException | None], None]
-ToldOfWrite = Callable[[OSError | None, int], None]
+Callback = Callable[[BaseException | None], None]
+WriteCallback = Callable[[OSError | None, int], None]
 
 
-class Writer:
+class WalWriter:
     """Queue that batches a member's Readies into WAL commits. Use from the event loop only."""
 
     def __init__(
@@ -38,7 +38,7 @@ class Writer:
         storage: Storage,
         on_durable: Callable[[list[Ready]], None],
         on_failed: Callable[[BaseException], None],
-        take_offer: Callable[[SnapshotMeta], SnapshotOffer],
+        pop_offer: Callable[[SnapshotMeta], SnapshotOffer],
         reserve_bytes: int,
     ) -> None:
         """Create an idle writer.
@@ -52,7 +52,7 @@ class Writer:
         self._storage = storage
         self._on_durable = on_durable
         self._on_failed = on_failed
-        self._take_offer = take_offer
+        self._pop_offer = pop_offer
         self._reserve_bytes = reserve_bytes
         self._loop = asyncio.get_running_loop()
         self._disk_thread = DiskThread(self._loop)
@@ -67,7 +67,7 @@ class Writer:
         self._is_over = False
         self.is_full = False
         """Whether a commit is waiting for disk space."""
-        self.is_short = False
+        self.is_low_on_space = False
         """Whether preallocating the next segment would use the space reserve."""
 
     @property
@@ -126,7 +126,7 @@ class Writer:
         installs: list[SnapshotOffer] = []
         for ready in readies:
             if ready.snapshot is not None:
-                installs.append(self._take_offer(ready.snapshot))
+                installs.append(self._pop_offer(ready.snapshot))
                 records.append(Reset(ready.snapshot))
                 self._base = None
             records.extend(ready.entries)
@@ -168,9 +168,9 @@ class Writer:
 
         def finish_write(error: OSError | None, sync_us: int) -> None:
             if error is None:
-                wal.note_written(plan, records, sync_us)
+                wal.record_written(plan, records, sync_us)
             else:
-                wal.note_failed(error)
+                wal.record_failure(error)
             finish(error)
 
         self._disk_thread.write(plan.descriptor, plan.offset, plan.data, finish_write)
@@ -190,21 +190,21 @@ class Writer:
             return
         self._is_preparing = True
         spare = self._loop.run_in_executor(self._background, self._make_spare)
-        spare.add_done_callback(self._note_spare)
+        spare.add_done_callback(self._on_spare_done)
 
     def _make_spare(self) -> None:
         if self._storage.disk.free_bytes() < self._reserve_bytes:
             raise DiskFull("free disk space is below the reserve")
         self._storage.wal.prepare_spare()
 
-    def _note_spare(self, done: asyncio.Future[None]) -> None:
+    def _on_spare_done(self, done: asyncio.Future[None]) -> None:
         if self._is_over or done.cancelled():
             return
         error = done.exception()
-        self.is_short = isinstance(error, DiskFull)
+        self.is_low_on_space = isinstance(error, DiskFull)
         if error is None:
             self._is_preparing = False
-        elif self.is_short:
+        elif self.is_low_on_space:
             self._loop.call_later(FULL_RETRY_S, self._retry_spare)
         else:
             self._is_over = True
@@ -282,33 +282,33 @@ class DiskThread:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._queue: SimpleQueue[tuple[Action, Told] | None] = SimpleQueue()
+        self._queue: SimpleQueue[tuple[Action, Callback] | None] = SimpleQueue()
         self.is_closing = False
         self._worker = Thread(target=self._run, name="wal", daemon=True)
         self._worker.start()
         self._native = native.SyncThread()
-        self._told_of_write: ToldOfWrite | None = None
+        self._write_callback: WriteCallback | None = None
         loop.add_reader(self._native.fileno(), self._end_write)
 
-    def write(self, descriptor: int, offset: int, data: bytes, told: ToldOfWrite) -> None:
+    def write(self, descriptor: int, offset: int, data: bytes, callback: WriteCallback) -> None:
         """Write `data` at `offset` and sync the file in the background, one call at a time.
 
         Args:
             callback: Called on the event loop with the error or None, and the sync time in
                 microseconds. Never called after `close`.
         """
-        self._told_of_write = told
+        self._write_callback = callback
         self._native.start(descriptor, offset, data)
 
     def _end_write(self) -> None:
-        ended, told = self._native.finish(), self._told_of_write
-        if ended is None or told is None:
+        ended, callback = self._native.finish(), self._write_callback
+        if ended is None or callback is None:
             return
-        self._told_of_write = None
+        self._write_callback = None
         number, sync_us = ended
-        told(OSError(number, os.strerror(number)) if number else None, sync_us)
+        callback(OSError(number, os.strerror(number)) if number else None, sync_us)
 
-    def start(self, action: Action, told: Told) -> None:
+    def start(self, action: Action, callback: Callback) -> None:
         """Queue a blocking action for the disk thread.
 
         Args:
@@ -316,7 +316,7 @@ class DiskThread:
             callback: Called on the event loop with the action's exception or None. Not called for
                 actions that `close` drops.
         """
-        self._queue.put((action, told))
+        self._queue.put((action, callback))
 
     async def close(self) -> None:
         """Wait for the operation in progress and drop the queued ones."""
@@ -328,7 +328,7 @@ class DiskThread:
 
     def _run(self) -> None:
         while (item := self._queue.get()) is not None and not self.is_closing:
-            action, told = item
+            action, callback = item
             error: BaseException | None = None
             try:
                 action()
@@ -336,4 +336,4 @@ class DiskThread:
                 error = raised
             # The event loop may already be closed.
             with contextlib.suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(told, error)
+                self._loop.call_soon_threadsafe(callback, error)

@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 
 from neuro.cluster.feature_versions import VERSION
 from neuro.cluster.replica import CONTROL_MARK, StateMachine
-from neuro.cluster.system_state import HASH_INTERVAL, WITHHELD, Control, HashCheck
+from neuro.cluster.system_state import HASH_INTERVAL, WITHHELD, HashCheck, SystemState
 from neuro.invariants import check
 from neuro.raft import Configuration, Entry, EntryKind, LogIndex, Term
 
@@ -24,10 +24,10 @@ class Applier(Generic[ResultT]):
 
     def __init__(self, machine: StateMachine[ResultT], known_version: int = VERSION) -> None:
         self.machine = machine
-        self.control = Control(known_version)
+        self.control = SystemState(known_version)
         self.applied_index: LogIndex = 0
         self.bytes_since_snapshot = 0
-        self.is_blind = False
+        self.lacks_data = False
         """True on a witness, which receives entries without data and so has no valid state."""
 
     def apply(self, entry: Entry) -> tuple[ResultT | None, HashCheck | None]:
@@ -38,24 +38,24 @@ class Applier(Generic[ResultT]):
         self.bytes_since_snapshot += entry.size_bytes
         result: ResultT | None = None
         is_due = index % HASH_INTERVAL == 0
-        if kind is EntryKind.COMMAND and not self.is_blind:
+        if kind is EntryKind.COMMAND and not self.lacks_data:
             if data.startswith(_MARK):
                 is_due = self.control.apply(data) or is_due
             else:
                 result = self.machine.apply(entry.index, entry.term, entry.data)
         elif kind is EntryKind.WITHHELD:
-            self.is_blind = True
+            self.lacks_data = True
         elif kind is EntryKind.CONFIGURATION:
-            self.control.keep_members(Configuration.from_bytes(data))
+            self.control.update_members(Configuration.from_bytes(data))
         due: HashCheck | None = None
-        if is_due and not self.is_blind:
+        if is_due and not self.lacks_data:
             due = self.control.record_hash(index, self.machine.state_hash)
         return result, due
 
     def apply_all(
         self,
         entries: tuple[Entry, ...],
-        note: Callable[[LogIndex, Term, Sequence[ResultT | None]], None],
+        on_applied: Callable[[LogIndex, Term, Sequence[ResultT | None]], None],
     ) -> HashCheck | None:
         """Apply committed entries in order, and return the last hash check that became due.
 
@@ -71,13 +71,13 @@ class Applier(Generic[ResultT]):
                 result, hash_check = self.apply(entry)
                 results.append(result)
                 due = hash_check or due
-            note(first, term, results)
+            on_applied(first, term, results)
         return due
 
     def freeze(self) -> tuple[dict[str, object], Iterator[bytes]]:
         """Capture the current system state and state machine chunks for a snapshot."""
         self.bytes_since_snapshot = 0
-        if self.is_blind:
+        if self.lacks_data:
             return WITHHELD, iter(())
         return self.control.to_fields(), self.machine.snapshot()
 
@@ -88,12 +88,12 @@ class Applier(Generic[ResultT]):
             ValueError, SnapshotCorrupt: The snapshot is invalid.
         """
         self.machine.restore(chunks)
-        self.note_restored(index, control)
+        self.record_restored(index, control)
 
-    def note_restored(self, index: LogIndex, control: dict[str, object]) -> None:
+    def record_restored(self, index: LogIndex, control: dict[str, object]) -> None:
         """Update the applier after the state machine has loaded a snapshot at `index`."""
         self.control.restore(control)
-        self.is_blind = control == WITHHELD
+        self.lacks_data = control == WITHHELD
         self.applied_index = index
         self.bytes_since_snapshot = 0
 

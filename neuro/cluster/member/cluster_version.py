@@ -9,9 +9,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from neuro.cluster.feature_versions import FIRST_VERSION, BuildTooOld, MembersTooOld, find_needed
+from neuro.cluster.feature_versions import (
+    FIRST_VERSION,
+    BuildTooOld,
+    MembersTooOld,
+    get_required_version,
+)
 from neuro.cluster.replica import CONTROL_MARK, ReplicaError
-from neuro.cluster.system_state import Control, encode_version, encode_versions
+from neuro.cluster.system_state import SystemState, encode_version, encode_versions
 from neuro.raft import Busy, Role
 
 if TYPE_CHECKING:
@@ -23,12 +28,12 @@ if TYPE_CHECKING:
 _CONTROL_MARK = bytes([CONTROL_MARK])
 
 
-class GroupVersion:
+class ClusterVersion:
     """Tracks the feature versions of peers and gates commands on them, for one member."""
 
     def __init__(self, driver: MemberHost) -> None:
         self._driver = driver
-        self._heard: dict[NodeId, int] = {}
+        self._reported: dict[NodeId, int] = {}
 
     def admit(self, payload: bytes) -> None:
         """Check that a command may be proposed at the cluster's feature version.
@@ -42,7 +47,7 @@ class GroupVersion:
             raise ReplicaError(
                 "invalid command: it starts with the byte reserved for control entries"
             )
-        needed = find_needed(payload)
+        needed = get_required_version(payload)
         driver, control = self._driver, self._driver.applier.control
         if needed <= control.version:
             return
@@ -69,12 +74,12 @@ class GroupVersion:
         try:
             for payload in payloads:
                 if payload[:1] == _CONTROL_MARK:
-                    Control(self._driver.settings.version).apply(payload)
+                    SystemState(self._driver.settings.version).apply(payload)
         except BuildTooOld:
             return False
         return True
 
-    def hear(self, peer: NodeId, version: int) -> None:
+    def record_peer_version(self, peer: NodeId, version: int) -> None:
         """Record the feature version that a peer reports.
 
         Raises:
@@ -86,16 +91,16 @@ class GroupVersion:
                 f"node {peer} runs a build that supports version {version}, but the cluster uses "
                 f"version {needed}: upgrade that node"
             )
-        self._heard[peer] = version
+        self._reported[peer] = version
 
-    def tell(self) -> None:
+    def publish(self) -> None:
         """If this member leads, propose the members' versions when they have changed."""
         driver, known = self._driver, self._driver.applier.control.versions
         own = driver.settings.version
         if driver.node.role is not Role.LEADER or own == FIRST_VERSION:
             return
-        heard = {**known, **self._heard, driver.node.id: own}
+        reported = {**known, **self._reported, driver.node.id: own}
         members = sorted(driver.node.configuration.members())
-        told = {node: heard[node] for node in members if node in heard}
-        if told != known:
-            driver.propose_control(encode_versions(told))
+        current = {node: reported[node] for node in members if node in reported}
+        if current != known:
+            driver.propose_control(encode_versions(current))

@@ -14,20 +14,20 @@ class DeadlineTimer:
 
     def __init__(
         self,
-        find_deadline_ms: Callable[[], int],
+        get_deadline_ms: Callable[[], int],
         now_ms: Callable[[], int],
         on_due: Callable[[], None],
     ) -> None:
-        self._find_deadline_ms = find_deadline_ms
+        self._get_deadline_ms = get_deadline_ms
         self._now_ms = now_ms
         self._on_due = on_due
         self._loop = asyncio.get_running_loop()
         self._handle: asyncio.TimerHandle | None = None
         self._wakes_ms = 0
 
-    def plan(self) -> None:
+    def reschedule(self) -> None:
         """Read the deadline and reschedule if it is earlier. Call whenever it may have changed."""
-        due_ms = self._find_deadline_ms()
+        due_ms = self._get_deadline_ms()
         if self._handle is not None:
             if self._wakes_ms <= due_ms:
                 return
@@ -44,7 +44,7 @@ class DeadlineTimer:
 
     def _wake(self) -> None:
         self._handle = None
-        if self._find_deadline_ms() <= self._now_ms():
+        if self._get_deadline_ms() <= self._now_ms():
             self._on_due()
         else:
-            self.plan()
+            self.reschedule()

@@ -19,21 +19,21 @@ from typing import Generic, TypeVar
 from neuro.clock import Clock, SystemClock
 from neuro.cluster.log.disk import Disk
 from neuro.cluster.log.snapshots import StoredSnapshot
-from neuro.cluster.log.storage import Founding, Opened, Storage
+from neuro.cluster.log.storage import BootstrapOptions, InitialState, Storage
 from neuro.cluster.log.wal import SEGMENT_BYTES
-from neuro.cluster.log.wal_writer import Writer
+from neuro.cluster.log.wal_writer import WalWriter
 from neuro.cluster.member.applier import Applier
-from neuro.cluster.member.cluster_version import GroupVersion
+from neuro.cluster.member.cluster_version import ClusterVersion
 from neuro.cluster.member.deadline_timer import DeadlineTimer
 from neuro.cluster.member.housekeeping import Housekeeper
 from neuro.cluster.member.membership_changes import change_members, transfer_leadership
-from neuro.cluster.member.message_router import Messenger
-from neuro.cluster.member.pending_requests import Intake, SubmissionDesk
+from neuro.cluster.member.message_router import MessageRouter
+from neuro.cluster.member.pending_requests import Intake, PendingRequests
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.snapshotter import Snapshotter
 from neuro.cluster.member.status_reporter import describe_member, describe_snapshot
-from neuro.cluster.member.vote_gate import Ballot
-from neuro.cluster.member.waiters import Conditions, Waiting
+from neuro.cluster.member.vote_gate import VoteGate
+from neuro.cluster.member.waiters import Conditions, Waiters
 from neuro.cluster.replica import (
     REPLICA_TIMEOUT_MS,
     Alarm,
@@ -52,10 +52,10 @@ from neuro.cluster.replica import (
     Waiter,
 )
 from neuro.cluster.system_state import blocks_growth
-from neuro.cluster.transport_api import MemberTransport, SnapshotOffer, find_peers
+from neuro.cluster.transport_api import MemberTransport, SnapshotOffer, list_peers
 from neuro.errors import NeuroCacheError
 from neuro.raft import (
-    NOBODY,
+    NO_NODE,
     Change,
     Configuration,
     Leadership,
@@ -84,8 +84,8 @@ class Driver(Generic[ResultT]):
     def __init__(
         self,
         storage: Storage,
-        opened: Opened,
-        founding: Founding,
+        opened: InitialState,
+        bootstrap: BootstrapOptions,
         machine: StateMachine[ResultT],
         transport: MemberTransport,
         *,
@@ -101,9 +101,9 @@ class Driver(Generic[ResultT]):
         self.settings = settings
         self.clock = clock
         self.applier = Applier(machine, settings.version)
-        self.version = GroupVersion(self)
-        self.waiting: Waiting[ResultT] = Waiting()
-        self.ballot = Ballot(storage.identity, founding.founders)
+        self.version = ClusterVersion(self)
+        self.waiters: Waiters[ResultT] = Waiters()
+        self.vote_gate = VoteGate(storage.identity, bootstrap.initial_members)
         self.listeners: tuple[ReplicaListener, ...] = ()
         self.leader_change_count = self.restore_count = 0
         self.client_port = 0  # 0 until the client API is listening.
@@ -125,20 +125,20 @@ class Driver(Generic[ResultT]):
             store=LogStore(opened.entries, opened.base.index, opened.base.term),
             hard_state=opened.hard_state,
             snapshot=latest.meta if latest else None,
-            has_withheld=self.applier.is_blind,
+            has_withheld=self.applier.lacks_data,
         )
-        self.node.block_campaigns(is_blocked=self.ballot.is_joining)
-        self.writer = Writer(
+        self.node.block_campaigns(is_blocked=self.vote_gate.is_joining)
+        self.writer = WalWriter(
             storage,
             self.on_durable,
             self.fail,
             self.incoming.pop,
             self.settings.space_reserve_bytes,
         )
-        self.desk = SubmissionDesk(
+        self.pending = PendingRequests(
             self.settings.proposals_pending_max, self.settings.proposals_pending_bytes_max
         )
-        self.intake: Intake[ResultT] = Intake(self.node, self.waiting)
+        self.intake: Intake[ResultT] = Intake(self.node, self.waiters)
         self._pump_handle: asyncio.Handle | None = None
         self._timer = DeadlineTimer(self.node.next_deadline_ms, lambda: self.now_ms, self._on_due)
         self._configuration: Configuration | None = None
@@ -148,14 +148,14 @@ class Driver(Generic[ResultT]):
         """Durable Readies deferred during a snapshot restore, or None if none is running."""
         self._introduce_peers()
         self._snapshotter = Snapshotter(self)
-        self.messenger = Messenger(self, self._snapshotter)
-        self._housekeeper = Housekeeper(self, self._snapshotter.reclaim, self._snapshotter.mend)
+        self.router = MessageRouter(self, self._snapshotter)
+        self._housekeeper = Housekeeper(self, self._snapshotter.reclaim, self._snapshotter.repair)
 
     @classmethod
     async def start(
         cls,
         disk: Disk,
-        founding: Founding,
+        bootstrap: BootstrapOptions,
         machine: StateMachine[ResultT],
         transport: MemberTransport,
         *,
@@ -175,12 +175,12 @@ class Driver(Generic[ResultT]):
             IdentityError, WalCorrupt, SnapshotCorrupt: The directory is unusable.
             OSError, DiskFull: The disk failed.
         """
-        storage, opened = await asyncio.to_thread(Storage.open, disk, founding, segment_bytes)
+        storage, opened = await asyncio.to_thread(Storage.open, disk, bootstrap, segment_bytes)
         try:
             member = cls(
                 storage,
                 opened,
-                founding,
+                bootstrap,
                 machine,
                 transport,
                 options=options or Options(commit_delay_ms=COMMIT_DELAY_MS),
@@ -188,7 +188,7 @@ class Driver(Generic[ResultT]):
                 seeds=seeds or {},
                 clock=clock or SystemClock(),
             )
-            await transport.start(member.messenger)
+            await transport.start(member.router)
         except BaseException:
             storage.close()
             raise
@@ -218,8 +218,8 @@ class Driver(Generic[ResultT]):
     def _begin(self) -> None:
         """Start the pump. A sole voter or a bootstrapping member campaigns immediately."""
         configuration = self.node.configuration
-        is_alone = configuration.voters == (self.node.id,) and not configuration.is_joint
-        if is_alone or (self.ballot.is_voteless and configuration.is_voter(self.node.id)):
+        is_sole_voter = configuration.voters == (self.node.id,) and not configuration.is_joint
+        if is_sole_voter or (self.vote_gate.is_voteless and configuration.is_voter(self.node.id)):
             self.node.campaign(self.now_ms)
         self.wake()
 
@@ -247,9 +247,9 @@ class Driver(Generic[ResultT]):
         self.ended.set_result(reason)
         stopped = ReplicaStopped(f"the Raft member has stopped ({reason})", reason=reason)
         unknown = OutcomeUnknown(f"the Raft member has stopped ({reason})")
-        self.waiting.fail_all(unknown, stopped)
-        self.intake.refuse(stopped)
-        self.desk.close()
+        self.waiters.fail_all(unknown, stopped)
+        self.intake.fail(stopped)
+        self.pending.close()
         self.conditions.fail_all(unknown)
         self._timer.cancel()
 
@@ -272,7 +272,7 @@ class Driver(Generic[ResultT]):
         self.version.admit(payload)
         if not frees_space:
             self._check_space()
-        self.intake.commands.append(self.desk.enter_command(waiter, payload, timeout_ms))
+        self.intake.commands.append(self.pending.enter_command(waiter, payload, timeout_ms))
         self.wake()
 
     async def propose(
@@ -288,7 +288,7 @@ class Driver(Generic[ResultT]):
     ) -> None:
         """Notify `waiter` once a read of the local state is linearizable."""
         self._check_serves()
-        self.intake.readers.append(self.desk.enter_read(waiter, timeout_ms))
+        self.intake.readers.append(self.pending.enter_read(waiter, timeout_ms))
         self.wake()
 
     async def read_barrier(self, *, timeout_ms: int = REPLICA_TIMEOUT_MS) -> LogIndex:
@@ -307,14 +307,14 @@ class Driver(Generic[ResultT]):
         self, target: NodeId, *, timeout_ms: int = REPLICA_TIMEOUT_MS
     ) -> None:
         """Transfer leadership to `target` and wait until it leads."""
-        self.check_runs()
-        self._housekeeper.check_heir(target)
+        self.check_running()
+        self._housekeeper.check_transfer_target(target)
         await transfer_leadership(self, target, timeout_ms)
 
     async def take_snapshot(self, *, keeps_tail: bool = True) -> SnapshotInfo:
         """Snapshot the current state and compact the log."""
-        self.check_runs()
-        return describe_snapshot(await self._snapshotter.take(keeps_tail=keeps_tail))
+        self.check_running()
+        return describe_snapshot(await self._snapshotter.take_snapshot(keeps_tail=keeps_tail))
 
     def open_snapshot(self) -> Iterator[bytes]:
         """Return the bytes of the latest snapshot file, for a backup."""
@@ -335,7 +335,7 @@ class Driver(Generic[ResultT]):
 
     def leader_hint(self) -> LeaderHint:
         """Return the ID and address of the current leader, as far as known."""
-        leader = NOBODY if self.is_over else self.node.leader
+        leader = NO_NODE if self.is_over else self.node.leader
         return LeaderHint(leader, self.address_of(leader) if leader else "")
 
     def alarms(self) -> tuple[Alarm, ...]:
@@ -354,17 +354,17 @@ class Driver(Generic[ResultT]):
         """Whether this member is low on disk space."""
         return self._housekeeper.lacks_space
 
-    def check_runs(self) -> None:
+    def check_running(self) -> None:
         """Raise `ReplicaStopped` if the member has stopped."""
         if self.is_over:
             raise ReplicaStopped(f"the Raft member has stopped ({self.ended.result()})")
 
     def _check_serves(self) -> None:
-        self.check_runs()
+        self.check_running()
         if self.is_corrupt:
             raise StateCorrupt(nodes=(self.node.id,))
         witnesses = self.node.configuration.witnesses
-        if self.applier.is_blind or (witnesses and self.node.id in witnesses):
+        if self.applier.lacks_data or (witnesses and self.node.id in witnesses):
             raise NotLeader("this member is a witness and stores no data", leader=self.node.leader)
 
     def _check_space(self) -> None:
@@ -386,10 +386,10 @@ class Driver(Generic[ResultT]):
             return
         try:
             if is_due:
-                self.node.report_snapshots_sending(self.messenger.sending, self.now_ms)
+                self.node.report_snapshots_sending(self.router.sending, self.now_ms)
                 self.node.tick(self.now_ms)
             if not self.intake.is_empty:
-                self.intake.hand_over(self.now_ms, is_disk_busy=self.writer.is_writing)
+                self.intake.flush(self.now_ms, is_disk_busy=self.writer.is_writing)
             while (ready := self.node.ready()) is not None:
                 self._perform(ready)
             self._after_pump()
@@ -397,34 +397,34 @@ class Driver(Generic[ResultT]):
             self.fail(error)
 
     def _perform(self, ready: Ready) -> None:
-        self.messenger.send(ready.messages)
+        self.router.send(ready.messages)
         if ready.must_sync:
             # Overlap the write with the work below. The entries applied now are already durable.
             self.writer.add(ready)
         if ready.leadership is not None:
-            self._note_leadership(ready.leadership)
+            self._on_leadership(ready.leadership)
         for proposal in ready.proposals:
-            self.waiting.place(proposal, self.applier.applied_index)
+            self.waiters.place(proposal, self.applier.applied_index)
         if ready.committed:
             self._apply(ready)
         for read in ready.reads:
-            self.waiting.note_read(read, self.node.leader)
+            self.waiters.record_read(read, self.node.leader)
         if ready.committed or ready.reads:
-            self.waiting.serve_reads(self.applier.applied_index)
+            self.waiters.serve_reads(self.applier.applied_index)
         if ready.must_sync:
             return
         if self.held is None and self.writer.try_absorb(ready):
             # Nothing must be written before sending its messages and advancing the core.
-            self.messenger.send(ready.messages_after_persist)
+            self.router.send(ready.messages_after_persist)
             self.node.advance(ready.number, self.now_ms)
         else:
             self.writer.add(ready)
 
     def _apply(self, ready: Ready) -> None:
-        due = self.applier.apply_all(ready.committed, self.waiting.note_applied)
-        if self.ballot.is_voteless:
+        due = self.applier.apply_all(ready.committed, self.waiters.record_applied)
+        if self.vote_gate.is_voteless:
             for entry in ready.committed:
-                self.ballot.note_applied(entry.term, self.node.term)
+                self.vote_gate.record_applied(entry.term, self.node.term)
         for listener in self.listeners:
             listener.on_applied(self.applier.applied_index)
         self._housekeeper.compare(due)
@@ -439,11 +439,11 @@ class Driver(Generic[ResultT]):
             return
         self.wake()
 
-    def _note_leadership(self, leadership: Leadership) -> None:
+    def _on_leadership(self, leadership: Leadership) -> None:
         self.leader_change_count += bool(leadership.leader)
         if not leadership.is_leader:
             self.conditions.check()
-            self.waiting.lose_leadership()
+            self.waiters.lose_leadership()
             self.conditions.lose_leadership(
                 OutcomeUnknown("leadership was lost during the membership change")
             )
@@ -464,7 +464,7 @@ class Driver(Generic[ResultT]):
             return
         try:
             for ready in readies:
-                self.messenger.send(ready.messages_after_persist)
+                self.router.send(ready.messages_after_persist)
             self.node.advance(readies[-1].number, self.now_ms)
         except Exception as error:  # noqa: BLE001  (see _run_pump)
             self.fail(error)
@@ -476,8 +476,8 @@ class Driver(Generic[ResultT]):
         held, self.held = self.held or [], None
         if self.is_over:
             return
-        self.applier.note_restored(latest.meta.index, latest.head.control)
-        self._note_restored(latest)
+        self.applier.record_restored(latest.meta.index, latest.head.control)
+        self._after_restore(latest)
         self.restore_count += 1
         for listener in self.listeners:
             listener.on_restored(latest.meta.index)
@@ -491,26 +491,26 @@ class Driver(Generic[ResultT]):
         configuration = self.node.configuration
         if configuration is not self._configuration:
             self._configuration = configuration
-            peers = find_peers(configuration, self.seeds, self.node.id)
+            peers = list_peers(configuration, self.seeds, self.node.id)
             self.transport.set_peers(peers, configuration.group)
 
     def _after_pump(self) -> None:
         self.conditions.check()
         self._introduce_peers()
-        if self.ballot.is_voteless and self.ballot.is_decided and not self._is_voting_soon:
+        if self.vote_gate.is_voteless and self.vote_gate.is_decided and not self._is_voting_soon:
             self._is_voting_soon = True
-            task = self.loop.create_task(self._open_ballot())
+            task = self.loop.create_task(self._enable_voting())
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
-        self._timer.plan()
+        self._timer.reschedule()
 
-    async def _open_ballot(self) -> None:
-        floor = self.ballot.vote_floor
+    async def _enable_voting(self) -> None:
+        floor = self.vote_gate.vote_floor
         try:
             await self.writer.run(lambda: self.storage.allow_votes(floor))
         except (OSError, NeuroCacheError) as error:
             self.fail(error)
             return
-        self.ballot.open()
+        self.vote_gate.open()
         self.node.block_campaigns(is_blocked=False)
         if not self.is_over and self.node.id == min(self.node.configuration.voters, default=0):
             self.node.campaign(self.now_ms)
@@ -526,10 +526,10 @@ class Driver(Generic[ResultT]):
         if (latest := snapshots.latest) is None:
             return
         self.applier.restore(latest.meta.index, latest.head.control, snapshots.read(latest))
-        self._note_restored(latest)
+        self._after_restore(latest)
 
-    def _note_restored(self, latest: StoredSnapshot) -> None:
+    def _after_restore(self, latest: StoredSnapshot) -> None:
         """Complete the pending commands and reads that the snapshot covers."""
-        self.applier.control.keep_members(latest.meta.configuration)
-        self.waiting.note_restored(latest.meta.index)
-        self.waiting.serve_reads(latest.meta.index)
+        self.applier.control.update_members(latest.meta.configuration)
+        self.waiters.record_restored(latest.meta.index)
+        self.waiters.serve_reads(latest.meta.index)

@@ -13,12 +13,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from neuro.cluster.log.storage import Storage
-    from neuro.cluster.log.wal_writer import Writer
+    from neuro.cluster.log.wal_writer import WalWriter
     from neuro.cluster.member.applier import Applier
     from neuro.cluster.member.pending_requests import Intake
     from neuro.cluster.member.settings import DriverSettings
-    from neuro.cluster.member.vote_gate import Ballot
-    from neuro.cluster.member.waiters import Conditions, Waiting
+    from neuro.cluster.member.vote_gate import VoteGate
+    from neuro.cluster.member.waiters import Conditions, Waiters
     from neuro.cluster.replica import Alarm, LeaderHint
     from neuro.cluster.transport_api import MemberTransport, SnapshotOffer
     from neuro.raft import Message, Node, NodeId, Options, SnapshotMeta
@@ -30,14 +30,14 @@ class VersionTracker(Protocol):
     def can_apply(self, payloads: Iterable[bytes]) -> bool:
         """Return whether forwarded commands are acceptable at the cluster's feature version."""
 
-    def hear(self, peer: NodeId, version: int) -> None:
+    def record_peer_version(self, peer: NodeId, version: int) -> None:
         """Record the feature version that a peer reported."""
 
-    def tell(self) -> None:
+    def publish(self) -> None:
         """Propose a log entry with the members' versions if they have changed."""
 
 
-class MessageRouter(Protocol):
+class Router(Protocol):
     """The component that passes messages between the Raft core and the transport."""
 
     def step(self, message: Message, now_ms: int) -> None:
@@ -55,13 +55,13 @@ class MemberHost(Protocol):
     options: Options
     settings: DriverSettings
     storage: Storage
-    writer: Writer
+    writer: WalWriter
     transport: MemberTransport
     applier: Applier[Any]
     intake: Intake[Any]
-    waiting: Waiting[Any]
+    waiters: Waiters[Any]
     conditions: Conditions
-    ballot: Ballot
+    vote_gate: VoteGate
     seeds: dict[NodeId, str]
     incoming: dict[SnapshotMeta, SnapshotOffer]
     client_port: int
@@ -71,7 +71,7 @@ class MemberHost(Protocol):
     def version(self) -> VersionTracker: ...
 
     @property
-    def messenger(self) -> MessageRouter: ...
+    def router(self) -> Router: ...
 
     @property
     def now_ms(self) -> int: ...
@@ -85,7 +85,7 @@ class MemberHost(Protocol):
 
     def leader_hint(self) -> LeaderHint: ...
 
-    def check_runs(self) -> None: ...
+    def check_running(self) -> None: ...
 
     def fail(self, error: BaseException) -> None: ...
 

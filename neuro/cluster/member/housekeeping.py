@@ -11,8 +11,8 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from neuro.cluster.member.membership_changes import find_level_peers
-from neuro.cluster.member.status_reporter import Reporter
+from neuro.cluster.member.membership_changes import list_caught_up_peers
+from neuro.cluster.member.status_reporter import StatusReporter
 from neuro.cluster.replica import (
     Alarm,
     AlarmKind,
@@ -48,20 +48,20 @@ class Housekeeper:
     """Background task for a member's disk space checks, alarms and state hash checks."""
 
     def __init__(
-        self, driver: MemberHost, reclaim: Callable[[], None], mend_snapshot: Callable[[], None]
+        self, driver: MemberHost, reclaim: Callable[[], None], repair_snapshot: Callable[[], None]
     ) -> None:
         """Create the task without starting it. `reclaim` must fully compact the log."""
         self._driver = driver
         self._reclaim = reclaim
-        self._mend_snapshot = mend_snapshot
+        self._repair_snapshot = repair_snapshot
         self._reclaimed_ms = driver.now_ms - RECLAIM_PAUSE_MS
         self._task: asyncio.Task[None] | None = None
-        self._has_little = False
+        self._is_low_on_space = False
         self._pause_ms = min(COMPARE_PAUSE_MS, driver.settings.compare_ms)
         self._compared_ms = driver.now_ms - self._pause_ms
         self._compared_index = 0
-        self._told_index = 0
-        self._reporter = Reporter(driver)
+        self._reported_index = 0
+        self._reporter = StatusReporter(driver)
         self.free_bytes = driver.storage.disk.free_bytes()
 
     def start(self) -> None:
@@ -78,12 +78,12 @@ class Housekeeper:
     def lacks_space(self) -> bool:
         """Whether this member is low on disk space."""
         writer = self._driver.writer
-        return self._has_little or writer.is_short or writer.is_full
+        return self._is_low_on_space or writer.is_low_on_space or writer.is_full
 
     async def _run(self) -> None:
         driver = self._driver
         while not driver.is_over:
-            self._reporter.look()
+            self._reporter.poll()
             try:
                 self.free_bytes = await asyncio.to_thread(driver.storage.disk.free_bytes)
             except OSError as error:
@@ -91,19 +91,19 @@ class Housekeeper:
                 return
             reserve = driver.settings.space_reserve_bytes
             # Clearing the alarm takes twice the reserve, so that it does not flap.
-            limit = 2 * reserve if self._has_little else reserve
-            self._has_little = self.free_bytes < limit
+            limit = 2 * reserve if self._is_low_on_space else reserve
+            self._is_low_on_space = self.free_bytes < limit
             self._announce(AlarmKind.NO_SPACE, is_on=self.lacks_space)
-            self._give_room_back()
-            self._mend_snapshot()
+            self._reclaim_space()
+            self._repair_snapshot()
             with suppress(UnitError):  # `force-new` may have set an invalid address.
-                self._tell_client_port()
-            driver.version.tell()
-            self._hand_over()
-            self._ask_for_hashes()
+                self._publish_client_port()
+            driver.version.publish()
+            self._transfer_if_unhealthy()
+            self._request_hash_check()
             await asyncio.sleep(driver.settings.housekeeping_ms / 1_000)
 
-    def _give_room_back(self) -> None:
+    def _reclaim_space(self) -> None:
         """Compact the log on a full disk, since rejected puts would never trigger a snapshot."""
         driver = self._driver
         is_soon = driver.now_ms - self._reclaimed_ms < RECLAIM_PAUSE_MS
@@ -118,7 +118,7 @@ class Housekeeper:
         if is_member and is_on != (alarm in driver.applier.control.alarms):
             driver.propose_control(encode_alarm(alarm, is_on=is_on))
 
-    def _tell_client_port(self) -> None:
+    def _publish_client_port(self) -> None:
         """Publish this member's client port, which the other initial members cannot know.
 
         A configured non-default port is kept, because it may belong to a proxy.
@@ -143,25 +143,25 @@ class Housekeeper:
             recorded: The hash just recorded, if any. A leader starts a new check with it.
         """
         driver, control = self._driver, self._driver.applier.control
-        if recorded is None and not control.is_asked:
+        if recorded is None and not control.has_new_report:
             return
-        control.is_asked = False
+        control.has_new_report = False
         if driver.is_corrupt:
             # These requests were admitted before the corruption was known.
             corrupt = StateCorrupt(nodes=(driver.node.id,))
-            driver.waiting.fail_all(OutcomeUnknown("the member's state is corrupt"), corrupt)
-        said = control.find_answer(driver.node.id)
-        if said is None or said.index <= self._told_index:
+            driver.waiters.fail_all(OutcomeUnknown("the member's state is corrupt"), corrupt)
+        report = control.find_hash_to_report(driver.node.id)
+        if report is None or report.index <= self._reported_index:
             is_early = driver.now_ms - self._compared_ms < self._pause_ms
             if recorded is None or is_early or driver.node.role is not Role.LEADER:
                 return
-            said = recorded
+            report = recorded
             self._compared_ms = driver.now_ms
             self._compared_index = driver.applier.applied_index
-        self._told_index = said.index
-        driver.propose_control(encode_hash(said, driver.node.id))
+        self._reported_index = report.index
+        driver.propose_control(encode_hash(report, driver.node.id))
 
-    def check_heir(self, target: NodeId) -> None:
+    def check_transfer_target(self, target: NodeId) -> None:
         """Check that a leadership transfer would not go from a healthy to a corrupt member.
 
         Raises:
@@ -170,7 +170,7 @@ class Housekeeper:
         if self._driver.applier.control.is_corrupt(target) and not self._driver.is_corrupt:
             raise InvalidTransfer(f"the state of node {target} is corrupt", target=target)
 
-    def _ask_for_hashes(self) -> None:
+    def _request_hash_check(self) -> None:
         """Start a hash check if entries were applied or the idle interval has passed."""
         driver, control, settings = (
             self._driver,
@@ -187,7 +187,7 @@ class Housekeeper:
         if driver.node.role is Role.LEADER and driver.now_ms - self._compared_ms >= pause_ms:
             driver.propose_control(encode_hash_request())
 
-    def _hand_over(self) -> None:
+    def _transfer_if_unhealthy(self) -> None:
         """Transfer leadership to a healthy member if this one is corrupt or out of space.
 
         A full leader rejects all writes. Such a member may still win an election, because its log
@@ -198,8 +198,8 @@ class Housekeeper:
             return
         full = () if driver.is_corrupt else control.nodes_without_space()
         configuration = driver.node.configuration
-        peers = find_level_peers(driver, driver.options.election_timeout_ms_min)
-        heirs = [
+        peers = list_caught_up_peers(driver, driver.options.election_timeout_ms_min)
+        targets = [
             (match_index, node)
             for node, match_index in peers.items()
             if node in configuration.voters
@@ -207,7 +207,7 @@ class Housekeeper:
             and not control.is_corrupt(node)
             and node not in full
         ]
-        if heirs:
+        if targets:
             with suppress(RaftError):
-                driver.node.transfer_leadership(max(heirs)[1], driver.now_ms)
+                driver.node.transfer_leadership(max(targets)[1], driver.now_ms)
             driver.wake()

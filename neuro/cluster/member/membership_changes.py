@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from neuro.raft import LogIndex, NodeId
 
 
-class NotLevel(InvalidChange):
+class NotCaughtUp(InvalidChange):
     """The change depends on members that are down or lagging. It may succeed later."""
 
 
-def find_level_peers(driver: MemberHost, silent_ms_max: int) -> dict[NodeId, LogIndex]:
+def list_caught_up_peers(driver: MemberHost, silent_ms_max: int) -> dict[NodeId, LogIndex]:
     """Return the match index of each peer that responded recently and is replicating."""
     return {
         peer.node: peer.match_index
@@ -45,9 +45,9 @@ async def change_members(
     driver: MemberHost, changes: Sequence[Change], timeout_ms: int
 ) -> Configuration:
     """Validate and propose a membership change, and wait for the resulting configuration."""
-    driver.check_runs()
+    driver.check_running()
     await _admit_changes(driver, changes)
-    driver.check_runs()
+    driver.check_running()
     index = driver.node.propose_change(changes, driver.now_ms)
     driver.wake()
     try:
@@ -91,7 +91,7 @@ async def _admit_changes(driver: MemberHost, changes: Sequence[Change]) -> None:
             # The core's silence time for a peer can be stale by one heartbeat.
             _check_changes(driver, changes, goal, waited_ms - options.heartbeat_ms)
             return
-        except NotLevel:
+        except NotCaughtUp:
             if waited_ms >= options.election_timeout_ms_min:
                 raise
         await asyncio.sleep(options.heartbeat_ms / 1_000)
@@ -122,26 +122,26 @@ def _check_changes(
     after = change_configuration(before, changes)
     for change in changes:
         if change.kind not in (ChangeKind.REMOVE, ChangeKind.DEMOTE):
-            _check_newcomer(before, after, change)
-    peers = find_level_peers(driver, silent_ms_max)
+            _check_new_member(before, after, change)
+    peers = list_caught_up_peers(driver, silent_ms_max)
     for change in changes:
         is_promotion = change.kind is ChangeKind.ADD_VOTER and change.node in before.learners
         if is_promotion and peers.get(change.node, -1) < goal:
-            raise NotLevel(
+            raise NotCaughtUp(
                 f"node {change.node} has not caught up and cannot be promoted yet: start it with "
                 "`--join`, and wait until `ctl status` shows the leader's `applied_index` for it"
             )
     if after.voters == before.voters:
         return
     # A cluster that already lacks votes may still remove members that are down.
-    known = find_level_peers(driver, driver.options.election_timeout_ms_min)
+    known = list_caught_up_peers(driver, driver.options.election_timeout_ms_min)
     lacking = _count_lacking(before.voters, {node.id, *known})
     for voters in (after.voters, after.outgoing):
         if _count_lacking(voters, {node.id, *peers}) > lacking:
-            raise NotLevel(_explain_loss(before, voters, {node.id, *peers}))
+            raise NotCaughtUp(_explain_loss(before, voters, {node.id, *peers}))
 
 
-def _check_newcomer(before: Configuration, after: Configuration, change: Change) -> None:
+def _check_new_member(before: Configuration, after: Configuration, change: Change) -> None:
     node, addresses = change.node, dict(after.addresses)
     known = dict(before.addresses).get(node, "")
     is_member = node in before.members()
@@ -166,26 +166,26 @@ def _check_newcomer(before: Configuration, after: Configuration, change: Change)
             )
 
 
-def _count_lacking(voters: Collection[NodeId], level: Collection[NodeId]) -> int:
+def _count_lacking(voters: Collection[NodeId], caught_up: Collection[NodeId]) -> int:
     """Return how many more caught-up voters a quorum of `voters` would need."""
     if not voters:
         return 0
-    return max(0, majority_count(len(voters)) - len(set(voters).intersection(level)))
+    return max(0, majority_count(len(voters)) - len(set(voters).intersection(caught_up)))
 
 
 def _explain_loss(
-    before: Configuration, voters: Collection[NodeId], level: Collection[NodeId]
+    before: Configuration, voters: Collection[NodeId], caught_up: Collection[NodeId]
 ) -> str:
-    absent = sorted(set(voters).difference(level))
+    absent = sorted(set(voters).difference(caught_up))
     new = [node for node in absent if not before.is_voter(node)]
-    remedy = f"first restart or remove these nodes: {', '.join(map(str, absent))}"
+    fix = f"first restart or remove these nodes: {', '.join(map(str, absent))}"
     if new:
-        remedy = (
+        fix = (
             f"add node {new[0]} as a learner, which becomes a voter once it has caught up; a "
             "witness requires two running members that store data"
         )
     return (
         f"the cluster would lose its quorum: it would need {majority_count(len(voters))} of the "
         f"voters {', '.join(map(str, sorted(voters)))}, but only {len(voters) - len(absent)} "
-        f"would be available; {remedy}"
+        f"would be available; {fix}"
     )

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.cluster")  # Rate-limited by `RepetitionFilter`.
 
 
-class Messenger:
+class MessageRouter:
     """A member's `MemberReceiver`: feeds peer messages to the Raft core and sends its output."""
 
     def __init__(self, driver: MemberHost, snapshotter: Snapshotter) -> None:
@@ -35,13 +35,13 @@ class Messenger:
         if driver.is_over:
             return
         node, now_ms = driver.node, driver.now_ms
-        driver.version.hear(messages[0].sender, version)
+        driver.version.record_peer_version(messages[0].sender, version)
         try:
             for message in messages:
                 if message.to != node.id or message.sender == node.id:
                     continue
-                if not driver.ballot.admits(message, node):
-                    driver.transport.send(driver.ballot.answer(message, node, now_ms))
+                if not driver.vote_gate.admits(message, node):
+                    driver.transport.send(driver.vote_gate.respond(message, node, now_ms))
                     continue
                 self.step(message, now_ms)
         except Exception as error:  # noqa: BLE001  (a broken invariant ends the member)
@@ -90,7 +90,7 @@ class Messenger:
         for message in messages:
             if isinstance(message, InstallSnapshot):
                 self._send_snapshot(message)
-        if driver.ballot.is_voteless:
+        if driver.vote_gate.is_voteless:
             messages = [withhold_round(message) for message in messages]
         driver.transport.send([m for m in messages if not isinstance(m, InstallSnapshot)])
 
@@ -114,14 +114,14 @@ class Messenger:
         if is_delivered:
             driver.node.report_snapshot_delivered(peer, driver.now_ms)
         else:
-            driver.storage.snapshots.is_doubted = True
+            driver.storage.snapshots.is_suspect = True
             driver.node.report_snapshot_failed(peer, driver.now_ms)
         driver.wake()
 
     def begin_snapshot(self, offer: SnapshotOffer) -> int:
         """Validate an incoming snapshot offer and return the offset to resume from."""
-        self._driver.check_runs()
-        if not self._driver.node.heeds(offer.message):
+        self._driver.check_running()
+        if not self._driver.node.accepts(offer.message):
             raise ReplicaError("snapshot rejected: its sender cannot be the leader")
         if violation := self._driver.node.find_violation(offer.message):
             _log_violation(offer.message, violation)
@@ -130,12 +130,12 @@ class Messenger:
 
     def write_snapshot(self, offer: SnapshotOffer, offset: int, data: bytes) -> int:
         """Store a chunk of an incoming snapshot and return the contiguous bytes received."""
-        self._driver.check_runs()
+        self._driver.check_running()
         return self._snapshotter.write_incoming(offer, offset, data)
 
     async def finish_snapshot(self, offer: SnapshotOffer) -> None:
         """Verify a fully received snapshot and pass it to the Raft core."""
-        self._driver.check_runs()
+        self._driver.check_running()
         await self._snapshotter.finish_incoming(offer)
 
 

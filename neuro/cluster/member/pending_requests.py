@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeVar
 
-from neuro.cluster.member.waiters import Waiting
+from neuro.cluster.member.waiters import Waiters
 from neuro.cluster.replica import Applied, OutcomeUnknown, ReplicaTimeout, Waiter
 from neuro.errors import NeuroCacheError
 from neuro.raft import Busy, LogIndex, Node, RaftError, Role
@@ -25,16 +25,16 @@ OVERHEAD_BYTES: Final = 256
 class Submission(Generic[ResultT]):
     """One in-flight request. `payload` is None for a read and for a completed command."""
 
-    __slots__ = ("_desk", "_is_done", "_waiter", "payload", "timeout_ms")
+    __slots__ = ("_is_done", "_pending", "_waiter", "payload", "timeout_ms")
 
     def __init__(
         self,
-        desk: SubmissionDesk,
+        pending: PendingRequests,
         waiter: Waiter[ResultT],
         payload: bytes | None,
         timeout_ms: int,
     ) -> None:
-        self._desk = desk
+        self._pending = pending
         self._waiter = waiter
         self._is_done = False
         self.payload = payload
@@ -76,12 +76,12 @@ class Submission(Generic[ResultT]):
 
     def _end(self) -> None:
         self._is_done = True
-        self._desk.leave(self)
+        self._pending.leave(self)
         # Free the payload, since a waiter may reference this object for much longer.
         self.payload = None
 
 
-class SubmissionDesk:
+class PendingRequests:
     """Enforces count limits, size limits and deadlines on a member's in-flight requests."""
 
     def __init__(self, count_max: int, bytes_max: int) -> None:
@@ -221,7 +221,7 @@ def split_batches(
         yield payloads, batch
 
 
-def refuse_all(submissions: Iterable[Waiter[Any]], error: NeuroCacheError) -> None:
+def fail_all(submissions: Iterable[Waiter[Any]], error: NeuroCacheError) -> None:
     """Fail every waiter with the same error."""
     for submission in submissions:
         submission.set_exception(error)
@@ -233,9 +233,9 @@ def refuse_all(submissions: Iterable[Waiter[Any]], error: NeuroCacheError) -> No
 class Intake(Generic[ResultT]):
     """Buffer of client requests that have not been passed to the Raft core yet."""
 
-    def __init__(self, node: Node, waiting: Waiting[ResultT]) -> None:
+    def __init__(self, node: Node, waiters: Waiters[ResultT]) -> None:
         self._node = node
-        self._waiting = waiting
+        self._waiters = waiters
         self.commands: list[Command[ResultT]] = []
         self.readers: list[Submission[LogIndex]] = []
 
@@ -244,20 +244,20 @@ class Intake(Generic[ResultT]):
         """Whether no request is buffered."""
         return not (self.commands or self.readers)
 
-    def refuse(self, error: NeuroCacheError) -> None:
+    def fail(self, error: NeuroCacheError) -> None:
         """Fail all buffered requests with the same error."""
         for requests in (self.commands, self.readers):
-            refuse_all(requests, error)
+            fail_all(requests, error)
             requests.clear()
 
-    def hand_over(self, now_ms: int, *, is_disk_busy: bool) -> None:
+    def flush(self, now_ms: int, *, is_disk_busy: bool) -> None:
         """Pass the buffered reads to the Raft core, and the commands unless they should batch."""
         if self.readers:
             readers, self.readers = self.readers, []
             try:
-                self._waiting.ask_read(self._node.read_index(now_ms), readers)
+                self._waiters.add_read(self._node.read_index(now_ms), readers)
             except RaftError as error:
-                refuse_all(readers, error)
+                fail_all(readers, error)
         if self.commands and not self._must_gather(is_disk_busy=is_disk_busy):
             commands, self.commands = self.commands, []
             for payloads, batch in split_batches(commands, BATCH_BYTES_MAX):
@@ -283,6 +283,6 @@ class Intake(Generic[ResultT]):
         try:
             request = self._node.propose(payloads, now_ms)
         except RaftError as error:
-            refuse_all(batch, error)
+            fail_all(batch, error)
             return
-        self._waiting.ask(request, is_local, batch)
+        self._waiters.add_proposal(request, is_local, batch)

@@ -16,11 +16,11 @@ from typing import Any, Final
 
 import msgpack
 
-from neuro.cluster.kv import KeyValueMachine, Outcome
-from neuro.cluster.metadata import COMMAND_MARK, MetadataMachine
-from neuro.cluster.metadata.auxiliary_tables import PatternRecord, SecretRecord
+from neuro.cluster.kv import CommandResult, KvStateMachine
+from neuro.cluster.metadata import COMMAND_MARK, MetadataStateMachine
+from neuro.cluster.metadata.auxiliary_tables import PatternTable, SecretTable
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
-from neuro.cluster.metadata.snapshot_chunks import gather_shards, load_piece
+from neuro.cluster.metadata.snapshot_chunks import gather_shards, load_chunk
 from neuro.cluster.metadata.state_machine import CHAIN_START
 
 MAGIC: Final = b"NCS1"  # A KV snapshot's first byte is below 0x09.
@@ -40,8 +40,8 @@ class ReplicatedState:
     __slots__ = ("keys", "metadata")
 
     def __init__(self) -> None:
-        self.keys = KeyValueMachine()
-        self.metadata = MetadataMachine()
+        self.keys = KvStateMachine()
+        self.metadata = MetadataStateMachine()
 
     @property
     def state_hash(self) -> bytes:
@@ -66,7 +66,7 @@ class ReplicatedState:
         """Number of open KV client sessions."""
         return self.keys.session_count
 
-    def apply(self, index: int, term: int, payload: bytes) -> Outcome:
+    def apply(self, index: int, term: int, payload: bytes) -> CommandResult:
         """Apply a committed command to the KV store or the metadata, and return its result."""
         keys = self.keys
         if payload and payload[0] == COMMAND_MARK:
@@ -93,14 +93,14 @@ class ReplicatedState:
         Raises:
             ValueError: The snapshot is invalid. The state is unchanged.
         """
-        keys, metadata = KeyValueMachine(), MetadataMachine()
+        keys, metadata = KvStateMachine(), MetadataStateMachine()
         _read(chunks, keys.restore, metadata)
-        self.keys.take_over(keys)
+        self.keys.adopt_state(keys)
         self.metadata = metadata
 
     def verify(self, chunks: Iterable[bytes]) -> None:
         """Raise `ValueError` if `restore` would, using little memory and changing nothing."""
-        _read(chunks, self.keys.verify, MetadataMachine(), keeps_entries=False)
+        _read(chunks, self.keys.verify, MetadataStateMachine(), keeps_entries=False)
 
 
 def _joined(start: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:
@@ -119,9 +119,9 @@ def _write(
     digest = blake2b(MAGIC, digest_size=_DIGEST_BYTES)
 
     def frame(kind: int, data: bytes) -> bytes:
-        whole = bytes([kind]) + len(data).to_bytes(4, "big") + data
-        digest.update(whole)
-        return whole
+        framed = bytes([kind]) + len(data).to_bytes(4, "big") + data
+        digest.update(framed)
+        return framed
 
     yield MAGIC
     for piece in keys:
@@ -139,7 +139,7 @@ def _write(
 def _read(
     chunks: Iterable[bytes],
     read_keys: Callable[[Iterable[bytes]], None],
-    metadata: MetadataMachine,
+    metadata: MetadataStateMachine,
     *,
     keeps_entries: bool = True,
 ) -> None:
@@ -160,7 +160,7 @@ def _read(
 def _read_frames(
     frames: Iterator[tuple[int, bytes]],
     read_keys: Callable[[Iterable[bytes]], None],
-    metadata: MetadataMachine,
+    metadata: MetadataStateMachine,
     *,
     keeps_entries: bool,
 ) -> None:
@@ -187,27 +187,27 @@ def _read_frames(
         elif kind == _SECRETS and number == SHARD_COUNT:
             _load_secrets(metadata, data)
         elif kind == _SHARDS:
-            number = load_piece(metadata.entries, number, data)
+            number = load_chunk(metadata.entries, number, data)
             if not keeps_entries:
-                metadata.forget_entries()
+                metadata.clear_entries()
         else:
             raise ValueError("snapshot frames are out of order")
     if number != SHARD_COUNT:
         raise ValueError("the snapshot lacks some metadata shards")
 
 
-def _load_patterns(metadata: MetadataMachine, data: bytes) -> None:
+def _load_patterns(metadata: MetadataStateMachine, data: bytes) -> None:
     version, *fields = msgpack.unpackb(data)
     if version != PATTERNS_VERSION:
         raise ValueError(f"unsupported access pattern version {version} in the snapshot")
-    metadata.patterns = PatternRecord.from_fields(fields)
+    metadata.patterns = PatternTable.from_fields(fields)
 
 
-def _load_secrets(metadata: MetadataMachine, data: bytes) -> None:
+def _load_secrets(metadata: MetadataStateMachine, data: bytes) -> None:
     version, *fields = msgpack.unpackb(data)
     if version != SECRETS_VERSION:
         raise ValueError(f"unsupported secret store version {version} in the snapshot")
-    metadata.secrets = SecretRecord.from_fields(fields)
+    metadata.secrets = SecretTable.from_fields(fields)
 
 
 def _frames(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
@@ -221,13 +221,13 @@ def _frames(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
             end = _FRAME_HEAD_BYTES + length
             if len(pending) < end:
                 break
-            whole = bytes(pending[:end])
+            framed = bytes(pending[:end])
             del pending[:end]
             if kind == _END:
-                is_right = whole[_FRAME_HEAD_BYTES:] == digest.digest() and not pending
+                is_right = framed[_FRAME_HEAD_BYTES:] == digest.digest() and not pending
                 if not is_right or next(chunks, None) is not None:
                     raise ValueError("snapshot checksum mismatch")
                 return
-            digest.update(whole)
-            yield kind, whole[_FRAME_HEAD_BYTES:]
+            digest.update(framed)
+            yield kind, framed[_FRAME_HEAD_BYTES:]
     raise ValueError("the snapshot is truncated")

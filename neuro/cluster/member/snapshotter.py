@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.log.disk import PIECE_BYTES, DiskFull
+from neuro.cluster.log.disk import SYNC_CHUNK_BYTES, DiskFull
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
 from neuro.cluster.log.snapshots import StoredSnapshot
 from neuro.cluster.member.housekeeping import RECLAIM_PAUSE_MS
@@ -23,7 +23,7 @@ from neuro.invariants import check
 if TYPE_CHECKING:
     from neuro.cluster.member.host import MemberHost
 
-CORRUPT_PATIENCE: Final = 8
+CORRUPT_DELAY_FACTOR: Final = 8
 """Factor by which a corrupt member delays snapshots, since a restart from the last good one may
 repair it. Beyond that, bounding memory matters more, and the corruption is persisted.
 """
@@ -64,17 +64,17 @@ class Snapshotter:
         driver, settings = self._driver, self._driver.settings
         latest = self._store.latest
         since = driver.applier.applied_index - (latest.meta.index if latest else 0)
-        patience = CORRUPT_PATIENCE if driver.is_corrupt else 1
+        factor = CORRUPT_DELAY_FACTOR if driver.is_corrupt else 1
         is_much = (
-            since >= patience * settings.snapshot_entry_count
-            or driver.applier.bytes_since_snapshot >= patience * settings.snapshot_log_bytes
+            since >= factor * settings.snapshot_entry_count
+            or driver.applier.bytes_since_snapshot >= factor * settings.snapshot_log_bytes
         )
         if not is_much or self._task is not None or driver.node.is_installing:
             return False
         return driver.now_ms >= self._resume_ms
 
     def begin(
-        self, *, is_urgent: bool = False, is_asked_for: bool = False
+        self, *, is_urgent: bool = False, is_requested: bool = False
     ) -> asyncio.Task[StoredSnapshot]:
         """Capture the state and start writing it as a snapshot. A disk failure stops the member.
 
@@ -84,10 +84,10 @@ class Snapshotter:
             is_requested: An operator requested the snapshot. May also use the reserve.
         """
         applier = self._driver.applier
-        meta = self._driver.node.note_snapshot(applier.applied_index)
+        meta = self._driver.node.make_snapshot_meta(applier.applied_index)
         control, chunks = applier.freeze()
         store, verify = self._store.write, applier.machine.verify
-        may_use_reserve = is_urgent or is_asked_for
+        may_use_reserve = is_urgent or is_requested
         reserve_bytes = 0 if may_use_reserve else self._driver.settings.space_reserve_bytes
 
         async def write() -> StoredSnapshot:
@@ -110,7 +110,7 @@ class Snapshotter:
             return stored
 
         self._task = self._driver.loop.create_task(write())
-        self._task.add_done_callback(self._note_done)
+        self._task.add_done_callback(self._on_done)
         return self._task
 
     def reclaim(self) -> None:
@@ -120,20 +120,20 @@ class Snapshotter:
         if self._task is None and is_possible and not driver.is_over:
             self.begin(is_urgent=True)
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """After a failed transfer, replace the snapshot if it is corrupt or predates `force-new`.
 
         Otherwise every peer would receive the same bad file, and an idle cluster may take no new
         snapshot for hours.
         """
         now_ms, latest = self._driver.now_ms, self._store.latest
-        if not self._store.is_doubted or latest is None or now_ms < self._verify_ms:
+        if not self._store.is_suspect or latest is None or now_ms < self._verify_ms:
             return
-        self._store.is_doubted = False
+        self._store.is_suspect = False
         self._verify_ms = now_ms + VERIFY_PAUSE_MS
-        self._verifying = self._driver.loop.create_task(self._mend(latest))
+        self._verifying = self._driver.loop.create_task(self._repair(latest))
 
-    async def _mend(self, latest: StoredSnapshot) -> None:
+    async def _repair(self, latest: StoredSnapshot) -> None:
         driver = self._driver
         if latest.meta.configuration.group == driver.node.configuration.group:
             try:
@@ -149,7 +149,7 @@ class Snapshotter:
         if self._task is None and is_possible:
             self.begin()
 
-    async def take(self, *, keeps_tail: bool = True) -> StoredSnapshot:
+    async def take_snapshot(self, *, keeps_tail: bool = True) -> StoredSnapshot:
         """Take a snapshot of the current state and wait until it is durable.
 
         Raises:
@@ -171,7 +171,7 @@ class Snapshotter:
                 "cannot take a snapshot: this member's state is corrupt", nodes=(driver.node.id,)
             )
         try:
-            return await asyncio.shield(self.begin(is_urgent=not keeps_tail, is_asked_for=True))
+            return await asyncio.shield(self.begin(is_urgent=not keeps_tail, is_requested=True))
         except DiskFull as full:
             raise NoSpace("not enough disk space for a snapshot", nodes=(driver.node.id,)) from full
         except SnapshotCorrupt as error:
@@ -183,7 +183,7 @@ class Snapshotter:
         driver = self._driver
         if driver.is_over or driver.node.is_installing:
             return
-        driver.node.keep_snapshot(stored.meta)
+        driver.node.set_snapshot(stored.meta)
         entry_count_kept = catch_up_bytes = 0
         if not is_urgent:
             entry_count_kept = driver.settings.entry_count_kept
@@ -192,7 +192,7 @@ class Snapshotter:
         kept = driver.node.suggest_compaction(entry_count_kept, catch_up_bytes)
         driver.writer.compact(driver.node.compact(kept), is_urgent=is_urgent)
 
-    def _note_done(self, task: asyncio.Task[StoredSnapshot]) -> None:
+    def _on_done(self, task: asyncio.Task[StoredSnapshot]) -> None:
         self._task = None
         if not task.cancelled():
             task.exception()
@@ -224,22 +224,22 @@ class Snapshotter:
         """Prepare to receive a snapshot and return the offset to resume from."""
         if offer.message.witness:
             return 0
-        held = self._guard(lambda: self._store.begin_incoming(offer))
+        held = self._translate_errors(lambda: self._store.begin_incoming(offer))
         self._held_bytes = self._synced_bytes = held
         return held
 
     def write_incoming(self, offer: SnapshotOffer, offset: int, data: bytes) -> int:
         """Store a chunk of an incoming snapshot and return the contiguous bytes received."""
-        held = self._guard(lambda: self._store.write_incoming(offer, offset, data))
+        held = self._translate_errors(lambda: self._store.write_incoming(offer, offset, data))
         self._held_bytes = held
-        if held - self._synced_bytes >= PIECE_BYTES and self._syncing is None:
+        if held - self._synced_bytes >= SYNC_CHUNK_BYTES and self._syncing is None:
             self._syncing = self._driver.loop.create_task(self._sync_incoming(offer))
         return held
 
     async def _sync_incoming(self, offer: SnapshotOffer) -> None:
         run, sync = self._driver.loop.run_in_executor, self._store.sync_incoming
         try:
-            while self._held_bytes - self._synced_bytes >= PIECE_BYTES:
+            while self._held_bytes - self._synced_bytes >= SYNC_CHUNK_BYTES:
                 self._synced_bytes = self._held_bytes
                 await run(self._worker, sync, offer)
         except OSError as error:
@@ -266,7 +266,7 @@ class Snapshotter:
             raise ReplicaError("the incoming snapshot was superseded by another one")
         driver.incoming[offer.message.snapshot] = offer
         try:
-            driver.messenger.step(offer.message, driver.now_ms)
+            driver.router.step(offer.message, driver.now_ms)
         except Exception as error:  # noqa: BLE001  (a broken invariant ends the member, loudly)
             driver.fail(error)
         driver.wake()
@@ -275,7 +275,7 @@ class Snapshotter:
             driver.incoming.clear()
             self._store.discard_verified()
 
-    def _guard(self, action: Callable[[], int]) -> int:
+    def _translate_errors(self, action: Callable[[], int]) -> int:
         try:
             return action()
         except DiskFull as full:

@@ -9,8 +9,8 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.replica import AlarmKind, DiskStatus, ReplicaStatus, SnapshotInfo
-from neuro.cluster.transport_api import find_peers
-from neuro.raft import NOBODY, Role
+from neuro.cluster.transport_api import list_peers
+from neuro.raft import NO_NODE, Role
 from neuro.raft.messages import PreVote
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ def describe_member(driver: MemberHost, free_bytes: int) -> ReplicaStatus:
         alarms=driver.alarms(),
         state_hash=driver.applier.machine.state_hash.hex(),
         is_removed=node.is_removed,
-        is_voteless=driver.ballot.is_voteless,
+        is_voteless=driver.vote_gate.is_voteless,
         disk=DiskStatus(
             free_bytes=free_bytes,
             wal_bytes=wal.size_bytes,
@@ -76,35 +76,35 @@ def describe_snapshot(stored: StoredSnapshot) -> SnapshotInfo:
     return SnapshotInfo(meta.index, meta.term, stored.size_bytes, stored.head.taken_ms)
 
 
-class Reporter:
+class StatusReporter:
     """Logs changes in a member's leader, alarms and voting status."""
 
     def __init__(self, driver: MemberHost) -> None:
         self._driver = driver
-        self._told_leader: tuple[Term, NodeId] = (0, NOBODY)
-        self._told_alarms: set[Alarm] = set()
+        self._logged_leader: tuple[Term, NodeId] = (0, NO_NODE)
+        self._logged_alarms: set[Alarm] = set()
         self._leaderless_rounds = 0
         self._voteless_rounds = 0
-        self._is_removal_told = False
+        self._is_removal_logged = False
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Log whatever has changed since the last call."""
         node = self._driver.node
-        self._tell_alarms()
+        self._log_alarms()
         if node.is_removed:
-            self._tell_removal()
-        elif self._driver.ballot.is_voteless:
-            self._mind_vote()
+            self._log_removal()
+        elif self._driver.vote_gate.is_voteless:
+            self._check_voteless()
         else:
-            self._tell_leader()
+            self._log_leader()
 
-    def _tell_leader(self) -> None:
+    def _log_leader(self) -> None:
         node = self._driver.node
         leader = (node.term, node.leader)
-        if node.leader == NOBODY:
+        if node.leader == NO_NODE:
             self._leaderless_rounds += 1
             if self._leaderless_rounds == LEADERLESS_ROUND_COUNT:
-                self._told_leader = (0, NOBODY)
+                self._logged_leader = (0, NO_NODE)
                 _log.warning(
                     "no raft leader",
                     extra={
@@ -115,25 +115,25 @@ class Reporter:
                 )
             return
         self._leaderless_rounds = 0
-        if leader != self._told_leader:
-            self._told_leader = leader
+        if leader != self._logged_leader:
+            self._logged_leader = leader
             _log.info("raft leader elected", extra={"leader": node.leader, "term": node.term})
 
-    def _tell_alarms(self) -> None:
+    def _log_alarms(self) -> None:
         alarms = self._driver.applier.control.alarms
-        for alarm in sorted(alarms - self._told_alarms):
+        for alarm in sorted(alarms - self._logged_alarms):
             meaning, kind = _MEANING[alarm.kind], str(alarm.kind)
             _log.error(
                 "alarm raised", extra={"member": alarm.node, "alarm": kind, "reason": meaning}
             )
-        for alarm in sorted(self._told_alarms - alarms):
+        for alarm in sorted(self._logged_alarms - alarms):
             _log.info("alarm cleared", extra={"member": alarm.node, "alarm": str(alarm.kind)})
-        self._told_alarms = set(alarms)
+        self._logged_alarms = set(alarms)
 
-    def _tell_removal(self) -> None:
-        if self._is_removal_told:
+    def _log_removal(self) -> None:
+        if self._is_removal_logged:
             return
-        self._is_removal_told = True
+        self._is_removal_logged = True
         _log.error(
             "node removed from cluster",
             extra={
@@ -144,13 +144,13 @@ class Reporter:
             },
         )
 
-    def _mind_vote(self) -> None:
+    def _check_voteless(self) -> None:
         driver, node = self._driver, self._driver.node
-        peers = find_peers(node.configuration, driver.seeds, node.id)
+        peers = list_peers(node.configuration, driver.seeds, node.id)
         if not node.configuration.members():
             # A removed ID receives no messages, but peers report the removal in reply to a
             # pre-vote. An empty log cannot win that vote.
-            driver.messenger.send([PreVote(node.id, peer, node.term + 1, 0, 0) for peer in peers])
+            driver.router.send([PreVote(node.id, peer, node.term + 1, 0, 0) for peer in peers])
         self._voteless_rounds += 1
         if self._voteless_rounds != VOTELESS_ROUND_COUNT:
             return
@@ -169,7 +169,7 @@ class Reporter:
             "node cannot vote yet",
             extra={
                 "member": node.id,
-                "missing": list(driver.ballot.unheard),
+                "missing": list(driver.vote_gate.unheard),
                 "reason": "its data directory was empty, and it has neither reached all initial "
                 "members nor caught up with a leader",
                 "fix": "for a new cluster, start and connect all initial members; after a disk "

@@ -16,7 +16,7 @@ from neuro.errors import NeuroCacheError
 
 if TYPE_CHECKING:
     from neuro.clock import Clock
-    from neuro.cluster.kv import Outcome
+    from neuro.cluster.kv import CommandResult
     from neuro.cluster.replica import Replica
 
 POLL_S: Final = 0.1
@@ -44,30 +44,32 @@ class TimedMachine(Protocol):
         ...
 
 
-class MachineClock:
+class TickProposer:
     """Background task that proposes clock ticks while this member is the leader."""
 
-    def __init__(self, replica: Replica[Outcome], machine: TimedMachine, clock: Clock) -> None:
+    def __init__(
+        self, replica: Replica[CommandResult], machine: TimedMachine, clock: Clock
+    ) -> None:
         self._replica = replica
         self._machine = machine
         self._clock = clock
         self._ticker = Ticker()
         self._leads = False
-        self._leave: Callable[[], None] | None = None
+        self._unsubscribe: Callable[[], None] | None = None
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         """Start the task on the running event loop."""
         status = self._replica.status()
         self._leads = status.leader.node == status.node
-        self._leave = self._replica.subscribe(self)
+        self._unsubscribe = self._replica.subscribe(self)
         self._task = asyncio.create_task(self._run())
 
     async def close(self) -> None:
         """Stop the task and unsubscribe from the replica."""
-        if self._leave is not None:
-            self._leave()
-            self._leave = None
+        if self._unsubscribe is not None:
+            self._unsubscribe()
+            self._unsubscribe = None
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

@@ -16,7 +16,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from neuro.cluster.log.identity import Identity
-from neuro.raft import Configuration, Message, Node, NodeId, Term, found_group
+from neuro.raft import Configuration, Message, Node, NodeId, Term, bootstrap_snapshot
 from neuro.raft.messages import (
     AppendReply,
     Heartbeat,
@@ -31,19 +31,21 @@ from neuro.raft.messages import (
 _ELECTION = (PreVoteReply, RequestVote, TimeoutNow, VoteReply)
 
 
-class Ballot:
+class VoteGate:
     """Filter that hides election messages from a member that started with an empty disk."""
 
-    def __init__(self, identity: Identity, founders: Configuration | None) -> None:
+    def __init__(self, identity: Identity, initial_members: Configuration | None) -> None:
         self.is_voteless = identity.is_voteless
         self.vote_floor: Term = identity.vote_floor
         """The member never votes in this term or an earlier one."""
         self._node_id = identity.node
-        self._unheard: set[NodeId] = set(founders.voters) - {identity.node} if founders else set()
-        self._founding = found_group(founders) if founders else None
+        self._unheard: set[NodeId] = (
+            set(initial_members.voters) - {identity.node} if initial_members else set()
+        )
+        self._bootstrap_position = bootstrap_snapshot(initial_members) if initial_members else None
         self.is_decided = False
         """Whether the member may vote once this decision is durable."""
-        self.is_new_voice = False
+        self.saw_new_member = False
         """Whether an initial member was just seen for the first time and may not know this one."""
 
     @property
@@ -58,14 +60,14 @@ class Ballot:
         It may replay a configuration in which it was the only voter. It would then elect itself
         without any message, which `admits` could not prevent.
         """
-        return self.is_voteless and self._founding is None
+        return self.is_voteless and self._bootstrap_position is None
 
     def admits(self, message: Message, node: Node) -> bool:
         """Whether a message may be passed to the Raft core."""
         if not self.is_voteless:
             return not isinstance(message, RequestVote) or message.term > self.vote_floor
         if isinstance(message, PreVote):
-            self._note_founder(message)
+            self._record_initial_member(message)
             return False
         if isinstance(message, Heartbeat) and message.commit > node.last_index:
             # The leader assumes that this member has entries that its disk lacks.
@@ -75,7 +77,7 @@ class Ballot:
             return True
         return not isinstance(message, _ELECTION)
 
-    def answer(self, message: Message, node: Node, now_ms: int) -> tuple[Message, ...]:
+    def respond(self, message: Message, node: Node, now_ms: int) -> tuple[Message, ...]:
         """Return the replies to a message that was withheld from the Raft core.
 
         A leader that assumes lost entries gets a rejection. A newly seen initial member triggers a
@@ -83,12 +85,12 @@ class Ballot:
         """
         if isinstance(message, Heartbeat):
             return (deny_log(message, node),) if message.term >= node.term else ()
-        if isinstance(message, PreVote) and self.is_new_voice:
-            self.is_new_voice = False
+        if isinstance(message, PreVote) and self.saw_new_member:
+            self.saw_new_member = False
             node.campaign(now_ms)
         return ()
 
-    def note_applied(self, term: Term, current_term: Term) -> None:
+    def record_applied(self, term: Term, current_term: Term) -> None:
         """Allow voting in later terms once an entry of `current_term` has been applied."""
         if self.is_voteless and not self.is_decided and term == current_term:
             self.vote_floor = current_term
@@ -98,12 +100,15 @@ class Ballot:
         """Enable voting, after the decision has been made durable."""
         self.is_voteless = False
 
-    def _note_founder(self, message: PreVote) -> None:
-        founding = self._founding
-        if founding is None or self.is_decided:
+    def _record_initial_member(self, message: PreVote) -> None:
+        bootstrap_position = self._bootstrap_position
+        if bootstrap_position is None or self.is_decided:
             return
-        if (message.last_index, message.last_term) == (founding.index, founding.term):
-            self.is_new_voice = message.sender in self._unheard
+        if (message.last_index, message.last_term) == (
+            bootstrap_position.index,
+            bootstrap_position.term,
+        ):
+            self.saw_new_member = message.sender in self._unheard
             self._unheard.discard(message.sender)
             self.is_decided = not self._unheard
 
@@ -128,7 +133,7 @@ def withhold_round(message: Message) -> Message:
     A member that lost its disk may have voted for a newer leader, so its replies must not prove
     that an older one still leads.
     """
-    is_refusal = isinstance(message, AppendReply) and message.rejected
-    if isinstance(message, (AppendReply, HeartbeatReply)) and not is_refusal:
+    is_rejection = isinstance(message, AppendReply) and message.rejected
+    if isinstance(message, (AppendReply, HeartbeatReply)) and not is_rejection:
         return replace(message, round=0)
     return message

@@ -54,34 +54,34 @@ class _Placed(Generic[ResultT]):
         return self.first + len(self.waiters)
 
 
-class Waiting(Generic[ResultT]):
+class Waiters(Generic[ResultT]):
     """Matches applied entries and read indices to a member's waiting client requests."""
 
     def __init__(self) -> None:
-        self._asked: dict[RequestId, tuple[bool, Sequence[Waiter[Applied[ResultT]]]]] = {}
+        self._proposed: dict[RequestId, tuple[bool, Sequence[Waiter[Applied[ResultT]]]]] = {}
         self._placed: list[_Placed[ResultT]] = []
         self._recent: OrderedDict[LogIndex, tuple[Term, ResultT | None]] = OrderedDict()
         self._reads: dict[RequestId, Sequence[Waiter[LogIndex]]] = {}
-        self._ripe: list[tuple[LogIndex, int, Sequence[Waiter[LogIndex]]]] = []
-        self._ripe_count = 0
-        self._count_to_look_at = FINISHED_COUNT_MIN
+        self._indexed_reads: list[tuple[LogIndex, int, Sequence[Waiter[LogIndex]]]] = []
+        self._indexed_count = 0
+        self._sweep_threshold = FINISHED_COUNT_MIN
 
     # -- commands
 
-    def ask(
+    def add_proposal(
         self, request: RequestId, is_local: bool, futures: Sequence[Waiter[Applied[ResultT]]]
     ) -> None:
         """Register the waiters of a batch of commands that was proposed to the Raft core."""
-        self._asked[request] = (is_local, futures)
+        self._proposed[request] = (is_local, futures)
 
     def place(self, state: ProposalState, applied_index: LogIndex) -> None:
         """Assign a proposed batch its log indices, or fail it if it was rejected."""
-        asked = self._asked.pop(state.request, None)
-        if asked is None:
+        proposed = self._proposed.pop(state.request, None)
+        if proposed is None:
             return
-        is_local, futures = asked
+        is_local, futures = proposed
         if state.code is not Code.OK:
-            error = _refusal(state)
+            error = _make_rejection(state)
             for future in futures:
                 _fail(future, error)
             return
@@ -103,9 +103,11 @@ class Waiting(Generic[ResultT]):
                     ),
                 )
 
-    def note_applied(self, first: LogIndex, term: Term, results: Sequence[ResultT | None]) -> None:
+    def record_applied(
+        self, first: LogIndex, term: Term, results: Sequence[ResultT | None]
+    ) -> None:
         """Complete the waiters of applied entries from index `first`. Non-commands have None."""
-        if self._asked:
+        if self._proposed:
             for index, result in enumerate(results, first):
                 self._recent[index] = (term, result)
             while len(self._recent) > RECENT_COUNT_MAX:
@@ -119,7 +121,7 @@ class Waiting(Generic[ResultT]):
                     _settle_run(placed, first, term, results)
             self._placed = [placed for placed in self._placed if placed.end > end]
 
-    def note_restored(self, index: LogIndex) -> None:
+    def record_restored(self, index: LogIndex) -> None:
         """Fail the commands that a snapshot at `index` covers, since their results are unknown."""
         for placed in self._placed:
             for future in placed.waiters[: max(0, index + 1 - placed.first)]:
@@ -141,16 +143,16 @@ class Waiting(Generic[ResultT]):
 
     # -- reads
 
-    def ask_read(self, request: RequestId, futures: Sequence[Waiter[LogIndex]]) -> None:
+    def add_read(self, request: RequestId, futures: Sequence[Waiter[LogIndex]]) -> None:
         """Register the waiters of a read index request to the Raft core."""
         self._reads[request] = futures
 
-    def note_read(self, state: ReadState, leader: NodeId) -> None:
+    def record_read(self, state: ReadState, leader: NodeId) -> None:
         """Assign a batch of reads its read index, or fail it if the request was rejected."""
         futures = self._reads.pop(state.request, [])
         if state.code is Code.OK:
-            self._ripe_count += 1
-            heappush(self._ripe, (state.index, self._ripe_count, futures))
+            self._indexed_count += 1
+            heappush(self._indexed_reads, (state.index, self._indexed_count, futures))
             self._forget_finished()
             return
         error: NeuroCacheError = NotLeader("leadership changed during the read", leader=leader)
@@ -161,8 +163,8 @@ class Waiting(Generic[ResultT]):
 
     def serve_reads(self, applied_index: LogIndex) -> None:
         """Complete the reads whose read index has been applied."""
-        while self._ripe and self._ripe[0][0] <= applied_index:
-            for future in heappop(self._ripe)[2]:
+        while self._indexed_reads and self._indexed_reads[0][0] <= applied_index:
+            for future in heappop(self._indexed_reads)[2]:
                 if not future.done():
                     future.set_result(applied_index)
 
@@ -171,13 +173,13 @@ class Waiting(Generic[ResultT]):
 
         The sweep runs only when their number has doubled, so its amortized cost is constant.
         """
-        if len(self._placed) + len(self._ripe) < self._count_to_look_at:
+        if len(self._placed) + len(self._indexed_reads) < self._sweep_threshold:
             return
         self._placed = [placed for placed in self._placed if _is_awaited(placed.waiters)]
-        self._ripe = [item for item in self._ripe if _is_awaited(item[2])]
-        heapify(self._ripe)
-        left = len(self._placed) + len(self._ripe)
-        self._count_to_look_at = max(FINISHED_COUNT_MIN, 2 * left)
+        self._indexed_reads = [item for item in self._indexed_reads if _is_awaited(item[2])]
+        heapify(self._indexed_reads)
+        left = len(self._placed) + len(self._indexed_reads)
+        self._sweep_threshold = max(FINISHED_COUNT_MIN, 2 * left)
 
     # -- end
 
@@ -185,14 +187,20 @@ class Waiting(Generic[ResultT]):
         """Fail all pending commands with `unknown` and all pending reads with `untouched`."""
         for future in self._all_commands():
             _fail(future, unknown)
-        for reads in (*self._reads.values(), *(item[2] for item in self._ripe)):
+        for reads in (*self._reads.values(), *(item[2] for item in self._indexed_reads)):
             for read in reads:
                 _fail(read, untouched)
-        for holder in (self._asked, self._placed, self._reads, self._ripe, self._recent):
+        for holder in (
+            self._proposed,
+            self._placed,
+            self._reads,
+            self._indexed_reads,
+            self._recent,
+        ):
             holder.clear()
 
     def _all_commands(self) -> Iterator[Waiter[Applied[ResultT]]]:
-        for _, futures in self._asked.values():
+        for _, futures in self._proposed.values():
             yield from futures
         for placed in self._placed:
             yield from placed.waiters
@@ -242,7 +250,7 @@ def _settle(
         )
 
 
-def _refusal(state: ProposalState) -> NeuroCacheError:
+def _make_rejection(state: ProposalState) -> NeuroCacheError:
     """Return the error for a forwarded batch that the leader rejected.
 
     The transport may duplicate messages, so another copy may still be accepted. The outcome is

@@ -9,6 +9,6 @@ from __future__ import annotations
 
 from neuro.cluster.metadata.commands import COMMAND_MARK, Op, make_command
 from neuro.cluster.metadata.node_registry import NodeRecord
-from neuro.cluster.metadata.state_machine import MetadataMachine
+from neuro.cluster.metadata.state_machine import MetadataStateMachine
 
-__all__ = ["COMMAND_MARK", "MetadataMachine", "NodeRecord", "Op", "make_command"]
+__all__ = ["COMMAND_MARK", "MetadataStateMachine", "NodeRecord", "Op", "make_command"]

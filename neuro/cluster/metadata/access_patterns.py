@@ -17,7 +17,7 @@ from neuro.errors import NeuroCacheError
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-FORM_VERSION: Final = 1
+FORMAT_VERSION: Final = 1
 CLIENT_ID_BYTES: Final = 8
 STEPS_MAX: Final = 128
 """URLs per pattern: a few pages with their subresources. More would overweight one client."""
@@ -81,7 +81,7 @@ def pack_patterns(
             break
         steps = [numbers.setdefault(url, len(numbers)) for url in pattern.urls]
         rows.append([pattern.client_id, pattern.started_s, steps, list(pattern.times)])
-    packed: bytes = msgpack.packb([FORM_VERSION, list(numbers), rows])
+    packed: bytes = msgpack.packb([FORMAT_VERSION, list(numbers), rows])
     return packed, len(rows)
 
 
@@ -93,9 +93,10 @@ def read_patterns(data: bytes) -> tuple[AccessPattern, ...]:
     """
     try:
         version, *parts = msgpack.unpackb(data)
-        if version != FORM_VERSION:
+        if version != FORMAT_VERSION:
             raise PatternsInvalid(
-                f"unsupported access pattern format: got version {version}, expected {FORM_VERSION}"
+                f"unsupported access pattern format: got version {version}, expected "
+                f"{FORMAT_VERSION}"
             )
         urls, rows = parts
         return tuple(_read(urls, *row) for row in rows)

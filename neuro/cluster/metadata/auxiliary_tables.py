@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Any
 
 from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.command_result import Refusal
+from neuro.cluster.kv.command_result import CommandRejected
 from neuro.cluster.metadata import limits
 from neuro.cluster.metadata.limits import (
     PATTERNS_AGE_S_MAX,
@@ -26,7 +26,7 @@ Batch = tuple[int, bytes]
 ANY_REVISION = (1 << 64) - 1
 
 
-class PurgeRecord:
+class PurgeTable:
     """Bounded history of purge messages, numbered from 1."""
 
     __slots__ = ("_messages", "_size_bytes", "last_sequence")
@@ -60,7 +60,7 @@ class PurgeRecord:
         return [self.last_sequence, list(self._messages)]
 
     @classmethod
-    def from_fields(cls, fields: list[Any]) -> PurgeRecord:
+    def from_fields(cls, fields: list[Any]) -> PurgeTable:
         """Rebuild the table from the output of `to_fields`.
 
         Raises:
@@ -76,7 +76,7 @@ class PurgeRecord:
 # -- Recent access patterns, stored as opaque batches.
 
 
-class PatternRecord:
+class PatternTable:
     """Bounded history of encoded access pattern batches, in log order."""
 
     __slots__ = ("_batches", "last_sequence", "size_bytes")
@@ -112,7 +112,7 @@ class PatternRecord:
         return [self.last_sequence, list(self._batches)]
 
     @classmethod
-    def from_fields(cls, fields: list[Any]) -> PatternRecord:
+    def from_fields(cls, fields: list[Any]) -> PatternTable:
         """Rebuild the table from the output of `to_fields`.
 
         Raises:
@@ -131,7 +131,7 @@ class PatternRecord:
 # cannot read them, but anyone with a member's disk or a snapshot can.
 
 
-class SecretRecord:
+class SecretTable:
     """Replicated table of named secrets, each versioned by the log index of its last change."""
 
     __slots__ = ("_values", "revision", "size_bytes")
@@ -153,11 +153,11 @@ class SecretRecord:
         """
         revision, old = self._values.get(name, (0, b""))
         if expected not in (ANY_REVISION, revision):
-            raise Refusal(codes.COMPARE_FAILED, revision=revision)
+            raise CommandRejected(codes.COMPARE_FAILED, revision=revision)
         size_bytes = self.size_bytes + len(value) - len(old)
         is_full = size_bytes > limits.SECRETS_BYTES_MAX
         if value and (is_full or (not revision and len(self) >= limits.SECRETS_COUNT_MAX)):
-            raise Refusal(codes.LIMIT_REACHED, limit="secrets")
+            raise CommandRejected(codes.LIMIT_REACHED, limit="secrets")
         self._values.pop(name, None)
         if value:
             self._values[name] = index, value
@@ -175,7 +175,7 @@ class SecretRecord:
         return [self.revision, [[name, *found] for name, found in self._values.items()]]
 
     @classmethod
-    def from_fields(cls, fields: list[Any]) -> SecretRecord:
+    def from_fields(cls, fields: list[Any]) -> SecretTable:
         """Rebuild the table from the output of `to_fields`.
 
         Raises:

@@ -30,7 +30,7 @@ LOAD: Final = struct.Struct("<H")
 COUNT: Final = struct.Struct("<I")
 POSITION: Final = struct.Struct("<Q")
 STARTED: Final = struct.Struct("<Q")
-HOLDING: Final = struct.Struct("<16s32sQI")
+DIRECTORY_ENTRY: Final = struct.Struct("<16s32sQI")
 COUNTED: Final = struct.Struct("<16sI")
 KEY_BYTES: Final = 16
 _SECRET_HEAD: Final = struct.Struct("<QB")
@@ -112,7 +112,7 @@ def split_changes(body: bytes) -> tuple[bytes, bytes]:
     """
     if len(body) < COUNT.size:
         raise ValueError("no count")
-    end = COUNT.size + COUNT.unpack_from(body)[0] * HOLDING.size
+    end = COUNT.size + COUNT.unpack_from(body)[0] * DIRECTORY_ENTRY.size
     if end > len(body) or (len(body) - end) % KEY_BYTES:
         raise ValueError("records are cut")
     return body[COUNT.size : end], body[end:]

@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from neuro.cache.purge_rule import Purge
 
 KEY_HASH_BYTES: Final = 16
-_PERSON: Final = b"nc-cache-key"
+_HASH_CONTEXT: Final = b"nc-cache-key"
 LOAD_MAX: Final = 1_000
 
 
-class PurgeRefused(NeuroCacheError):
+class PurgeRejected(NeuroCacheError):
     """The purge was not committed, so nothing was purged on any node."""
 
     code = "purge_no_quorum"
@@ -44,11 +44,11 @@ def hash_key(key: bytes) -> bytes:
     The slab's own hash uses a per-arena secret, so nodes cannot compare it. Mirrored by `digestOf`
     in zig/src/slab/change_feed.zig.
     """
-    return blake2b(key, digest_size=KEY_HASH_BYTES, person=_PERSON).digest()
+    return blake2b(key, digest_size=KEY_HASH_BYTES, person=_HASH_CONTEXT).digest()
 
 
 @dataclass(frozen=True, slots=True)
-class Holding:
+class Announcement:
     """Announcement of an object cached on this node. `content_hash` is the body's SHA-256."""
 
     key_hash: bytes
@@ -91,7 +91,7 @@ class Metadata(Protocol):
         """Look up an object in the local replica. Return None if no live node has it."""
         ...
 
-    def announce(self, holding: Holding) -> None:
+    def announce(self, announcement: Announcement) -> None:
         """Announce that this node has cached an object. Sent in a batch within 100 ms."""
         ...
 

@@ -34,7 +34,7 @@ class NodeRecord(NamedTuple):
         return self.slot >= 0
 
 
-class Registry:
+class NodeRegistry:
     """Table of cache nodes by ID, with the allocation state of their directory slots."""
 
     __slots__ = ("_by_slot", "_dirty", "nodes", "version")
@@ -120,7 +120,7 @@ class Registry:
             self.end(node)
         return bool(late)
 
-    def note_swept(self, shard_count: int) -> None:
+    def record_swept(self, shard_count: int) -> None:
         """Record that `shard_count` more shards were swept, and free the finished slots."""
         self._dirty = {
             slot: left - shard_count for slot, left in self._dirty.items() if left > shard_count
@@ -134,7 +134,7 @@ class Registry:
         ]
 
     @classmethod
-    def from_fields(cls, fields: list[Any]) -> Registry:
+    def from_fields(cls, fields: list[Any]) -> NodeRegistry:
         """Rebuild the registry from the output of `to_fields`.
 
         Raises:

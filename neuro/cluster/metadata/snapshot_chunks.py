@@ -27,7 +27,7 @@ def gather_shards(shards: Iterable[bytes], size_bytes: int) -> Iterator[bytes]:
         yield b"".join(gathered)
 
 
-def load_piece(entries: native.MetadataTable, number: int, data: bytes) -> int:
+def load_chunk(entries: native.MetadataTable, number: int, data: bytes) -> int:
     """Load a chunk's shards into a table, starting at shard `number`; return the next number.
 
     Raises:

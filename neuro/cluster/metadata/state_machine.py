@@ -14,40 +14,40 @@ import msgpack
 from neuro import native
 from neuro.cache.purge_rule import MESSAGE_BYTES_MAX
 from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.command_result import Outcome, Refusal
+from neuro.cluster.kv.command_result import CommandRejected, CommandResult
 from neuro.cluster.metadata import commands, limits
-from neuro.cluster.metadata.auxiliary_tables import PatternRecord, PurgeRecord, SecretRecord
+from neuro.cluster.metadata.auxiliary_tables import PatternTable, PurgeTable, SecretTable
 from neuro.cluster.metadata.commands import Command, Op
 from neuro.cluster.metadata.directory_api import LOAD_MAX, CacheEntry
-from neuro.cluster.metadata.node_registry import SHARD_COUNT, NodeRecord, Registry
+from neuro.cluster.metadata.node_registry import SHARD_COUNT, NodeRecord, NodeRegistry
 
 CHAIN_START: Final = bytes(16)
 _NOTHING: Final[dict[str, Any]] = {}
 _pack = msgpack.Packer().pack
 
 
-class MetadataMachine:
+class MetadataStateMachine:
     """Deterministic state machine for the object directory, nodes, purges, patterns and secrets."""
 
     __slots__ = ("_cursor", "chain", "entries", "patterns", "purges", "registry", "secrets")
 
     def __init__(self, *, entry_count_max: int = limits.ENTRY_COUNT_MAX) -> None:
         self.entries = native.MetadataTable(entry_count_max)
-        self.registry = Registry()
-        self.purges = PurgeRecord()
-        self.patterns = PatternRecord()
-        self.secrets = SecretRecord()
+        self.registry = NodeRegistry()
+        self.purges = PurgeTable()
+        self.patterns = PatternTable()
+        self.secrets = SecretTable()
         self.chain = CHAIN_START
         self._cursor = 0
 
     # ------------------------------------------------------------- commands
 
-    def apply(self, index: int, term: int, payload: bytes, time_ms: int) -> Outcome:
+    def apply(self, index: int, term: int, payload: bytes, time_ms: int) -> CommandResult:
         """Apply a committed metadata command and return its result, which may be a rejection."""
         try:
-            result = Outcome(codes.OK, 0, self._execute(index, payload, time_ms))
-        except Refusal as refusal:
-            result = Outcome(refusal.code, 0, refusal.facts)
+            result = CommandResult(codes.OK, 0, self._execute(index, payload, time_ms))
+        except CommandRejected as rejection:
+            result = CommandResult(rejection.code, 0, rejection.details)
         self._sweep()
         link = b"%b%d %d %d %b%b" % (self.chain, index, term, len(payload), payload, _pack(result))
         self.chain = blake2b(link, digest_size=len(CHAIN_START)).digest()
@@ -67,7 +67,7 @@ class MetadataMachine:
                 raise ValueError("no such command")
             return step(self, command, index, time_ms)
         except ValueError as error:
-            raise Refusal(codes.INVALID_REQUEST, reason=str(error)) from None
+            raise CommandRejected(codes.INVALID_REQUEST, reason=str(error)) from None
 
     def _join(self, command: Command, index: int, time_ms: int) -> dict[str, Any]:
         head = commands.JOIN_HEAD
@@ -82,11 +82,11 @@ class MetadataMachine:
         registry.end(command.node)
         if (slot := registry.free_slot()) is None and registry.dirty_mask:
             self.entries.sweep(0, limits.ENTRY_COUNT_MAX, registry.dirty_mask)
-            registry.note_swept(SHARD_COUNT)
+            registry.record_swept(SHARD_COUNT)
             slot = registry.free_slot()
         if slot is None:
             self.entries.set_live(registry.live_mask)
-            raise Refusal(codes.LIMIT_REACHED, limit="nodes")
+            raise CommandRejected(codes.LIMIT_REACHED, limit="nodes")
         registry.join(
             NodeRecord(
                 *(command.node, index, slot, ttl_ms, time_ms + ttl_ms, load),
@@ -114,8 +114,8 @@ class MetadataMachine:
         record = self._find(command)
         announced, withdrawn = commands.split_changes(command.body)
         self.entries.withdraw(record.slot, withdrawn)
-        refused = self.entries.announce(record.slot, announced)
-        return {"refused": refused} if refused else _NOTHING
+        rejected = self.entries.announce(record.slot, announced)
+        return {"refused": rejected} if rejected else _NOTHING
 
     def _count(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
         self._find(command)
@@ -129,21 +129,21 @@ class MetadataMachine:
             raise ValueError("a purge is out of range")
         return {"sequence": self.purges.append(command.body)}
 
-    def _note_applied(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+    def _record_position(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
         record = self._find(command)
         (position,) = _unpack(commands.POSITION, command.body)
         if record.position < position <= self.purges.last_sequence:
             self.registry.put(record._replace(position=position))
         return _NOTHING
 
-    def _keep_patterns(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+    def _store_patterns(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
         head, body = commands.STARTED, command.body
         if not head.size < len(body) <= head.size + limits.PATTERNS_BATCH_BYTES_MAX:
             raise ValueError("access patterns are out of range")
         self.patterns.append(head.unpack_from(body)[0], body[head.size :])
         return _NOTHING
 
-    def _keep_secret(self, command: Command, index: int, _time_ms: int) -> dict[str, Any]:
+    def _store_secret(self, command: Command, index: int, _time_ms: int) -> dict[str, Any]:
         name, value, expected = commands.split_secret(command.body)
         if len(value) > limits.SECRET_BYTES_MAX:
             raise ValueError("a secret is out of range")
@@ -153,7 +153,7 @@ class MetadataMachine:
     def _find(self, command: Command) -> NodeRecord:
         record = self.registry.find(command.node, command.epoch)
         if record is None:
-            raise Refusal(codes.LEASE_NOT_FOUND, node=command.node)
+            raise CommandRejected(codes.LEASE_NOT_FOUND, node=command.node)
         return record
 
     def _sweep(self) -> None:
@@ -162,7 +162,7 @@ class MetadataMachine:
         if not mask:
             return
         swept = self.entries.sweep(self._cursor, limits.SWEEP_ENTRY_COUNT, mask)
-        self.registry.note_swept(swept)
+        self.registry.record_swept(swept)
         self._cursor = (self._cursor + swept) % SHARD_COUNT
 
     # ------------------------------------------------------------- reads
@@ -190,7 +190,7 @@ class MetadataMachine:
         """Capture the directory entries and return them serialized, one item per shard."""
         return self.entries.freeze()
 
-    def forget_entries(self) -> None:
+    def clear_entries(self) -> None:
         """Empty the directory, to save memory when only verifying a snapshot."""
         self.entries = native.MetadataTable(limits.ENTRY_COUNT_MAX)
 
@@ -202,22 +202,22 @@ class MetadataMachine:
         """
         chain, self._cursor, registry, purges = fields
         self.chain = bytes(chain)
-        self.registry = Registry.from_fields(registry)
-        self.purges = PurgeRecord.from_fields(purges)
+        self.registry = NodeRegistry.from_fields(registry)
+        self.purges = PurgeTable.from_fields(purges)
         self.entries.set_live(self.registry.live_mask)
 
 
-Step = Callable[[MetadataMachine, Command, int, int], dict[str, Any]]
+Step = Callable[[MetadataStateMachine, Command, int, int], dict[str, Any]]
 _STEPS: Final[dict[int, Step]] = {
-    Op.JOIN: MetadataMachine._join,
-    Op.RENEW: MetadataMachine._renew,
-    Op.LEAVE: MetadataMachine._leave,
-    Op.CHANGES: MetadataMachine._change,
-    Op.COUNTS: MetadataMachine._count,
-    Op.PURGE: MetadataMachine._purge,
-    Op.APPLIED: MetadataMachine._note_applied,
-    Op.PATTERNS: MetadataMachine._keep_patterns,
-    Op.SECRET: MetadataMachine._keep_secret,
+    Op.JOIN: MetadataStateMachine._join,
+    Op.RENEW: MetadataStateMachine._renew,
+    Op.LEAVE: MetadataStateMachine._leave,
+    Op.CHANGES: MetadataStateMachine._change,
+    Op.COUNTS: MetadataStateMachine._count,
+    Op.PURGE: MetadataStateMachine._purge,
+    Op.APPLIED: MetadataStateMachine._record_position,
+    Op.PATTERNS: MetadataStateMachine._store_patterns,
+    Op.SECRET: MetadataStateMachine._store_secret,
 }
 
 

@@ -33,7 +33,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from neuro.cluster.protocol.permissions import ClientRole
 from neuro.errors import NeuroCacheError
 
-AUTHORITY_DAYS: Final = 3_650
+CA_DAYS: Final = 3_650
 CERTIFICATE_DAYS: Final = 365
 BACKDATE: Final = timedelta(days=1)
 """How far certificates are backdated, to tolerate clock skew and wrong time zones."""
@@ -87,9 +87,7 @@ class TlsFiles:
     key: Path
 
 
-def init_authority(
-    directory: Path, *, name: str = "neurocache", days: int = AUTHORITY_DAYS
-) -> Path:
+def init_ca(directory: Path, *, name: str = "neurocache", days: int = CA_DAYS) -> Path:
     """Create a CA as `ca.pem` and `ca.key` in `directory`, and return the certificate's path.
 
     Raises:
@@ -101,7 +99,7 @@ def init_authority(
     certificate = (
         start_certificate(subject, subject, key.public_key(), days)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(make_key_usage(is_authority=True), critical=True)
+        .add_extension(make_key_usage(is_ca=True), critical=True)
         .sign(key, hashes.SHA256())
     )
     directory.mkdir(parents=True, exist_ok=True)
@@ -112,7 +110,7 @@ def init_authority(
 
 
 def issue_node(
-    authority: Path,
+    ca_dir: Path,
     node: int,
     *,
     hosts: Sequence[str] = (),
@@ -129,7 +127,7 @@ def issue_node(
     """
     if not 1 <= node <= NODE_ID_MAX:
         raise CertificateError(f"invalid node ID {node}: expected 1 to {NODE_ID_MAX}")
-    return _issue(authority, Identity(IdentityKind.NODE, str(node)), hosts, out, days)
+    return _issue(ca_dir, Identity(IdentityKind.NODE, str(node)), hosts, out, days)
 
 
 def sign_node(
@@ -146,7 +144,7 @@ def sign_node(
 
 
 def issue_client(
-    authority: Path,
+    ca_dir: Path,
     name: str,
     *,
     role: ClientRole = ClientRole.ADMIN,
@@ -160,7 +158,7 @@ def issue_client(
     """
     if _CLIENT_NAME.fullmatch(name) is None:
         raise CertificateError(f"invalid client name `{name}`: use a-z, 0-9, `.`, `_` and `-`")
-    return _issue(authority, Identity(IdentityKind.CLIENT, name), (), out, days, role)
+    return _issue(ca_dir, Identity(IdentityKind.CLIENT, name), (), out, days, role)
 
 
 def read_role(der: bytes) -> ClientRole:
@@ -263,7 +261,7 @@ def _load(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
 
 
 def _issue(
-    authority: Path,
+    ca_dir: Path,
     identity: Identity,
     hosts: Iterable[str],
     out: Path | None,
@@ -271,16 +269,16 @@ def _issue(
     role: ClientRole | None = None,
 ) -> TlsFiles:
     _check_days(days)
-    issuer, issuer_key = read_authority(authority)
-    _check_authority(authority, issuer, issuer_key, hosts)
+    issuer, issuer_key = read_ca(ca_dir)
+    _check_ca(ca_dir, issuer, issuer_key, hosts)
     key = ec.generate_private_key(ec.SECP256R1())
     certificate = _sign(issuer, issuer_key, identity, key.public_key(), hosts, days, role)
     stem = f"{identity.kind}-{identity.name}"
-    directory = out or authority
+    directory = out or ca_dir
     directory.mkdir(parents=True, exist_ok=True)
-    files = TlsFiles(authority / "ca.pem", directory / f"{stem}.pem", directory / f"{stem}.key")
+    files = TlsFiles(ca_dir / "ca.pem", directory / f"{stem}.pem", directory / f"{stem}.key")
     # Record the serial number first, or the certificate could not be revoked by name.
-    append_line(authority / ISSUED_NAME, f"{certificate.serial_number:x} {identity.urn}")
+    append_line(ca_dir / ISSUED_NAME, f"{certificate.serial_number:x} {identity.urn}")
     _write_new(files.key, encode_key(key), 0o600)
     _write_new(files.certificate, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
     return files
@@ -304,7 +302,7 @@ def _sign(
     builder = (
         start_certificate(_name(stem, role), issuer.subject, key, days)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(make_key_usage(is_authority=False), critical=True)
+        .add_extension(make_key_usage(is_ca=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
     )
@@ -327,7 +325,7 @@ def add_authority_key_id(
     return builder.add_extension(extension, critical=False)
 
 
-def _check_authority(
+def _check_ca(
     directory: Path,
     issuer: x509.Certificate,
     issuer_key: ec.EllipticCurvePrivateKey,
@@ -364,7 +362,7 @@ def _check_authority(
         ) from error
 
 
-def read_authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+def read_ca(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     """Load the CA certificate and private key from a directory.
 
     Raises:
@@ -431,12 +429,12 @@ def start_certificate(
     return builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
 
 
-def make_key_usage(*, is_authority: bool) -> x509.KeyUsage:
+def make_key_usage(*, is_ca: bool) -> x509.KeyUsage:
     """Build the Key Usage extension: certificate signing for a CA, otherwise signatures only."""
     return x509.KeyUsage(
-        digital_signature=not is_authority,
-        key_cert_sign=is_authority,
-        crl_sign=is_authority,
+        digital_signature=not is_ca,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
         content_commitment=False,
         key_encipherment=False,
         data_encipherment=False,
@@ -470,9 +468,9 @@ def make_host(host: str) -> x509.GeneralName:
 
 
 def _check_days(days: int) -> None:
-    if not 1 <= days <= AUTHORITY_DAYS:
+    if not 1 <= days <= CA_DAYS:
         raise CertificateError(
-            f"invalid certificate lifetime: expected 1 to {AUTHORITY_DAYS} days, got {days}"
+            f"invalid certificate lifetime: expected 1 to {CA_DAYS} days, got {days}"
         )
 
 

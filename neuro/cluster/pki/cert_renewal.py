@@ -18,13 +18,13 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cluster.pki.ca import (
-    AUTHORITY_DAYS,
+    CA_DAYS,
     CERTIFICATE_DAYS,
     ISSUED_NAME,
     CertificateError,
     add_authority_key_id,
     append_line,
-    read_authority,
+    read_ca,
     read_identity,
     start_certificate,
 )
@@ -38,7 +38,7 @@ _WARNING: Final = timedelta(days=14)
 _ISSUED = ("node-*.pem", "client-*.pem")
 
 
-def is_ending(begin: datetime, end: datetime, now: datetime) -> bool:
+def is_expiring_soon(begin: datetime, end: datetime, now: datetime) -> bool:
     """Whether a certificate expires within 14 days, or within 1/6 of a shorter validity.
 
     Automatic renewal happens with 1/3 left, so this means that an operator has to act.
@@ -46,7 +46,7 @@ def is_ending(begin: datetime, end: datetime, now: datetime) -> bool:
     return end - now < min(_WARNING, (end - begin) / 6)
 
 
-def find_lives(files: Iterable[Path]) -> dict[Path, tuple[datetime, datetime]]:
+def read_validity_periods(files: Iterable[Path]) -> dict[Path, tuple[datetime, datetime]]:
     """Return the (not before, not after) validity period of each certificate file.
 
     For a CA bundle, the certificate that expires last is used; for a chain, the leaf. Unreadable
@@ -56,16 +56,16 @@ def find_lives(files: Iterable[Path]) -> dict[Path, tuple[datetime, datetime]]:
     for file in files:
         try:
             certificates = x509.load_pem_x509_certificates(file.read_bytes())
-            counts = certificates[0]
-            if _is_authority(counts):
-                counts = max(certificates, key=lambda each: each.not_valid_after_utc)
+            relevant = certificates[0]
+            if _is_ca(relevant):
+                relevant = max(certificates, key=lambda each: each.not_valid_after_utc)
         except (OSError, ValueError):
             continue
-        found[file] = (counts.not_valid_before_utc, counts.not_valid_after_utc)
+        found[file] = (relevant.not_valid_before_utc, relevant.not_valid_after_utc)
     return found
 
 
-def renew(authority: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
+def renew(ca_dir: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
     """Renew certificate files in place, and return the new expiry time of each.
 
     Args:
@@ -75,14 +75,14 @@ def renew(authority: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
     Raises:
         CertificateError: No certificate is found, or one is foreign, revoked or inaccessible.
     """
-    issuer, key = read_authority(authority)
-    revoked = read_revoked(authority / REVOKED_NAME)
-    chosen = {file: read_certificate(file) for file in files or _find_issued(authority)}
+    issuer, key = read_ca(ca_dir)
+    revoked = read_revoked(ca_dir / REVOKED_NAME)
+    chosen = {file: read_certificate(file) for file in files or _find_issued(ca_dir)}
     if not files:
         chosen = {file: old for file, old in chosen.items() if old.serial_number not in revoked}
     if not chosen:
         raise CertificateError(
-            f"no certificates found next to `{authority / 'ca.pem'}`: pass the files to renew"
+            f"no certificates found next to `{ca_dir / 'ca.pem'}`: pass the files to renew"
         )
     for file, old in chosen.items():
         if not has_signed(issuer, old):
@@ -93,25 +93,25 @@ def renew(authority: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
     is_root = issuer.subject == issuer.issuer  # Only its own issuer can renew an intermediate.
     if not is_root and issuer.not_valid_after_utc < datetime.now(UTC):
         raise CertificateError(
-            f"the intermediate CA in `{authority / 'ca.pem'}` has expired: have its issuer renew it"
+            f"the intermediate CA in `{ca_dir / 'ca.pem'}` has expired: have its issuer renew it"
         )
     if is_root and issuer.not_valid_after_utc < datetime.now(UTC) + timedelta(CERTIFICATE_DAYS):
-        file = authority / "ca.pem"
+        file = ca_dir / "ca.pem"
         others = x509.load_pem_x509_certificates(file.read_bytes())[1:]
-        issuer = sign_again(issuer, issuer, key, AUTHORITY_DAYS)
+        issuer = reissue(issuer, issuer, key, CA_DAYS)
         replace_certificates(file, issuer, *others)
         ends[file] = issuer.not_valid_after_utc
     for file, old in chosen.items():
-        new = sign_again(old, issuer, key, CERTIFICATE_DAYS)
+        new = reissue(old, issuer, key, CERTIFICATE_DAYS)
         # Record the serial number first, or the certificate could not be revoked by name.
         urn = read_identity(new.public_bytes(Encoding.DER)).urn
-        append_line(authority / ISSUED_NAME, f"{new.serial_number:x} {urn}")
+        append_line(ca_dir / ISSUED_NAME, f"{new.serial_number:x} {urn}")
         replace_certificates(file, new)
         ends[file] = new.not_valid_after_utc
     return ends
 
 
-def _is_authority(certificate: x509.Certificate) -> bool:
+def _is_ca(certificate: x509.Certificate) -> bool:
     try:
         basic = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
     except x509.ExtensionNotFound:
@@ -119,11 +119,11 @@ def _is_authority(certificate: x509.Certificate) -> bool:
     return basic.value.ca
 
 
-def _find_issued(authority: Path) -> list[Path]:
-    return [file for pattern in _ISSUED for file in sorted(authority.glob(pattern))]
+def _find_issued(ca_dir: Path) -> list[Path]:
+    return [file for pattern in _ISSUED for file in sorted(ca_dir.glob(pattern))]
 
 
-def sign_again(
+def reissue(
     old: x509.Certificate, issuer: x509.Certificate, key: ec.EllipticCurvePrivateKey, days: int
 ) -> x509.Certificate:
     """Reissue a certificate with the same key and extensions, valid for `days` from now."""
@@ -145,12 +145,12 @@ def sign_again(
 
 def replace_certificates(file: Path, *certificates: x509.Certificate) -> None:
     """Replace a PEM file atomically, because a node may read it at any time."""
-    draft = file.with_name(f".{file.name}")
+    temporary = file.with_name(f".{file.name}")
     try:
-        with draft.open("wb") as stream:
+        with temporary.open("wb") as stream:
             stream.write(b"".join(each.public_bytes(Encoding.PEM) for each in certificates))
             stream.flush()
             os.fsync(stream.fileno())
-        draft.replace(file)
+        temporary.replace(file)
     except OSError as error:
         raise CertificateError(f"cannot write `{file}`: {error}", path=str(file)) from error

@@ -39,7 +39,7 @@ _SWEEP_COUNT_MIN: Final = 64
 _log = logging.getLogger("neuro.cluster")
 
 
-class Trust:
+class TrustStore:
     """The trusted CAs, the revoked certificates and the connections admitted under them."""
 
     def __init__(self, files: TlsFiles) -> None:
@@ -49,7 +49,7 @@ class Trust:
             CertificateError: A file cannot be loaded.
         """
         self._ca = files.ca
-        self._authorities: list[x509.Certificate] = []
+        self._ca_certificates: list[x509.Certificate] = []
         self._revoked: frozenset[int] = frozenset()
         self._admitted: list[asyncio.Transport] = []
         self._sweep_count = _SWEEP_COUNT_MIN
@@ -64,16 +64,16 @@ class Trust:
             CertificateError: A file cannot be loaded. Nothing is changed.
         """
         try:
-            authorities = x509.load_pem_x509_certificates(self._ca.read_bytes())
+            ca_certificates = x509.load_pem_x509_certificates(self._ca.read_bytes())
         except (OSError, ValueError) as error:
             raise CertificateError(
                 f"cannot load `{self._ca}`: {error}", path=str(self._ca)
             ) from error
-        self._revoked = read_revoked(find_revoked(self._ca))
-        self._authorities = authorities
-        self.judge_again()
+        self._revoked = read_revoked(get_revocation_path(self._ca))
+        self._ca_certificates = ca_certificates
+        self.recheck_connections()
 
-    def judge_again(self) -> None:
+    def recheck_connections(self) -> None:
         """Check all admitted connections again and close those that are no longer trusted."""
         self._sweep()
         for transport in self._admitted:
@@ -95,7 +95,7 @@ class Trust:
         name = certificate.subject.rfc4514_string()
         if certificate.serial_number in self._revoked:
             raise CertificateError(f"the certificate of `{name}` is revoked")
-        if not any(has_signed(authority, certificate) for authority in self._authorities):
+        if not any(has_signed(issuer, certificate) for issuer in self._ca_certificates):
             raise CertificateError(
                 f"the certificate of `{name}` was issued by a CA that is no longer trusted"
             )
@@ -122,7 +122,7 @@ class Trust:
         self._sweep_count = max(_SWEEP_COUNT_MIN, 2 * len(self._admitted))
 
 
-def find_revoked(ca: Path) -> Path:
+def get_revocation_path(ca: Path) -> Path:
     """Return the path of the revocation list for a CA certificate file."""
     return ca.with_name(REVOKED_NAME)
 
@@ -142,39 +142,39 @@ def read_revoked(path: Path) -> frozenset[int]:
         raise CertificateError(f"cannot load `{path}`: {error}", path=str(path)) from error
 
 
-def revoke(authority: Path, identity: Identity) -> list[int]:
+def revoke(ca_dir: Path, identity: Identity) -> list[int]:
     """Revoke all certificates issued to a node or client, and return their serial numbers.
 
     Raises:
         CertificateError: No such certificate is known, or the list cannot be written.
     """
-    stem = authority / f"{identity.kind}-{identity.name}.pem"
-    serials = _read_issued(authority / ISSUED_NAME, identity)
+    stem = ca_dir / f"{identity.kind}-{identity.name}.pem"
+    serials = _read_issued(ca_dir / ISSUED_NAME, identity)
     if stem.exists():
         serials |= {read_certificate(stem).serial_number}
     if not serials:
         raise CertificateError(
-            f"no certificate for {identity.kind} {identity.name} found in `{authority}`: pass the "
+            f"no certificate for {identity.kind} {identity.name} found in `{ca_dir}`: pass the "
             "certificate file instead"
         )
-    return _add(authority, identity, serials)
+    return _add(ca_dir, identity, serials)
 
 
-def revoke_file(authority: Path, certificate: Path) -> list[int]:
+def revoke_file(ca_dir: Path, certificate: Path) -> list[int]:
     """Revoke the certificate in a file, and return its serial number in a list.
 
     Raises:
         CertificateError: It is unreadable or from another CA, or the list cannot be written.
     """
     found = read_certificate(certificate)
-    if not has_signed(read_certificate(authority / "ca.pem"), found):
+    if not has_signed(read_certificate(ca_dir / "ca.pem"), found):
         raise CertificateError(f"`{certificate}` was not issued by this CA", path=str(certificate))
     identity = read_identity(found.public_bytes(Encoding.DER))
-    return _add(authority, identity, {found.serial_number})
+    return _add(ca_dir, identity, {found.serial_number})
 
 
-def _add(authority: Path, identity: Identity, serials: set[int]) -> list[int]:
-    path = authority / REVOKED_NAME
+def _add(ca_dir: Path, identity: Identity, serials: set[int]) -> list[int]:
+    path = ca_dir / REVOKED_NAME
     for serial in sorted(serials - read_revoked(path)):
         append_line(path, f"{serial:x} {identity.urn}")
     return sorted(serials)
@@ -182,8 +182,8 @@ def _add(authority: Path, identity: Identity, serials: set[int]) -> list[int]:
 
 def _read_issued(path: Path, identity: Identity) -> set[int]:
     try:
-        words = [line.split() for line in path.read_text(encoding="utf-8").splitlines()]
-        return {int(serial, 16) for serial, urn in words if urn == identity.urn}
+        rows = [line.split() for line in path.read_text(encoding="utf-8").splitlines()]
+        return {int(serial, 16) for serial, urn in rows if urn == identity.urn}
     except FileNotFoundError:
         return set()
     except (OSError, ValueError) as error:
@@ -208,10 +208,10 @@ def _certificate_of(transport: asyncio.Transport) -> bytes:
     return found or b""
 
 
-def has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
+def has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
     """Whether `certificate` was issued directly by `issuer`."""
     try:
-        certificate.verify_directly_issued_by(authority)
+        certificate.verify_directly_issued_by(issuer)
     except (ValueError, TypeError, InvalidSignature):
         return False
     return True

@@ -14,7 +14,7 @@ from typing import Any
 from neuro.cluster.protocol.errors import InvalidRequest
 
 
-def take_bytes(message: dict[str, Any], name: str) -> bytes | None:
+def parse_bytes(message: dict[str, Any], name: str) -> bytes | None:
     """Return the bytes in field `name` or `name_b64`, or None if neither is present.
 
     Raises:

@@ -22,12 +22,12 @@ VALUE_BYTES_MAX: Final = 65_536
 """Maximum size of a secret. A certificate chain with its key is about 5,000 bytes."""
 DIRECTORY_NAME: Final = "https/vault"
 """Location of the secrets, relative to the data directory."""
-_DRAFT: Final = "."
+_TEMPORARY_PREFIX: Final = "."
 """Name prefix of temporary files. No secret's name starts with it."""
 _NAME = re.compile(r"[a-z0-9][A-Za-z0-9._-]*(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*", re.ASCII)
 
 
-class Vault(Protocol):
+class SecretStore(Protocol):
     """Store of small secrets with `/`-separated names. Use from the event loop only."""
 
     def items(self, prefix: str) -> dict[str, bytes]:
@@ -42,11 +42,11 @@ class Vault(Protocol):
         """
         ...
 
-    async def take_turn(self, seconds: int) -> bool:
+    async def try_lock(self, seconds: int) -> bool:
         """Try to lock ACME issuance to this node for `seconds`; return whether that worked."""
         ...
 
-    async def end_turn(self) -> None:
+    async def unlock(self) -> None:
         """Release the ACME issuance lock if this node holds it."""
         ...
 
@@ -64,7 +64,7 @@ def check_name(name: str) -> None:
     check(_NAME.fullmatch(name) is not None, f"`{name}` must be a valid secret name")
 
 
-class FileVault:
+class LocalSecretStore:
     """`SecretStore` that keeps each secret in a local file, for a standalone node."""
 
     def __init__(self, data_dir: Path, directory: str = DIRECTORY_NAME) -> None:
@@ -79,7 +79,7 @@ class FileVault:
         self._values = {
             str(file.relative_to(self._root)): file.read_bytes()
             for file in sorted(self._root.rglob("*"))
-            if file.is_file() and not file.name.startswith(_DRAFT)
+            if file.is_file() and not file.name.startswith(_TEMPORARY_PREFIX)
         }
 
     def items(self, prefix: str) -> dict[str, bytes]:
@@ -98,11 +98,11 @@ class FileVault:
             self._values[name] = value
         self._on_change()
 
-    async def take_turn(self, seconds: int) -> bool:  # noqa: ARG002  (there is no other node)
+    async def try_lock(self, seconds: int) -> bool:  # noqa: ARG002  (there is no other node)
         """Return True, since a standalone node needs no ACME issuance lock."""
         return True
 
-    async def end_turn(self) -> None:
+    async def unlock(self) -> None:
         """Do nothing, since a standalone node needs no ACME issuance lock."""
 
     async def wait_current(self) -> None:
@@ -116,7 +116,7 @@ class FileVault:
 def _write(file: Path, value: bytes) -> None:
     """Write a file atomically and durably, readable only by its owner."""
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    new = file.with_name(f"{_DRAFT}{time.monotonic_ns()}")
+    new = file.with_name(f"{_TEMPORARY_PREFIX}{time.monotonic_ns()}")
     handle = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(handle, "wb") as stream:
         stream.write(value)

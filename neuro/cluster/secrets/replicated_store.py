@@ -13,51 +13,56 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.control_plane.listeners import Signal
-from neuro.cluster.control_plane.replicated_log import CommandRefused
+from neuro.cluster.control_plane.replicated_log import CommandRejected
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from neuro.cluster.control_plane.secret_store import GroupSecrets
-    from neuro.cluster.secrets.local_store import FileVault
+    from neuro.cluster.control_plane.secret_store import ClusterSecrets
+    from neuro.cluster.secrets.local_store import LocalSecretStore
 
 KEPT: Final = ("account/", "certificate/", "failure/", "tickets")
 """Prefixes of secrets that are also kept in files and never deleted. ACME challenge responses are
 not, since they are valid for only a minute.
 """
-_OF_OTHERS: Final = ("config/", "count/", "dns/")
+_IGNORED_PREFIXES: Final = ("config/", "count/", "dns/")
 """Prefixes that other components use. They change often and are ignored here."""
 _WAIT_S: Final = 5.0
 """Seconds that a write waits for the cluster before it fails."""
-_CARRY_S: Final = 60
+_UPLOAD_LOCK_S: Final = 60
 """Seconds to hold the ACME lock during an upload. Thousands of certificates take a few seconds."""
-_FOUNDING_S: Final = 2.0
+_BOOTSTRAP_WAIT_S: Final = 2.0
 """Seconds to wait in an empty cluster, in case another initial member uploads its secrets."""
-_AGAIN_S: Final = 1.0
+_RETRY_S: Final = 1.0
 _log = logging.getLogger("neuro.server")
 
 
-class CommonVault:
+class ReplicatedSecretStore:
     """`SecretStore` that shares secrets through the cluster and keeps a copy in local files."""
 
-    def __init__(self, own: FileVault, group: GroupSecrets, company: asyncio.Event | None) -> None:
+    def __init__(
+        self, local: LocalSecretStore, cluster: ClusterSecrets, company: asyncio.Event | None
+    ) -> None:
         """Create the store. `company` is set once there are other nodes; None assumes there are."""
-        self._own = own
-        self._group = group
+        self._local = local
+        self._cluster = cluster
         self._company = company or asyncio.Event()
         if company is None:
             self._company.set()
-        self._is_newest = self._is_alone  # Other nodes' files are from an earlier cluster.
-        self._turn_s = 0  # Duration of the lock taken while standalone.
+        self._is_newest = self._is_standalone  # Other nodes' files are from an earlier cluster.
+        self._lock_s = 0  # Duration of the lock taken while standalone.
         self._known: dict[str, bytes] = {}
         self._left_out: set[str] = set()  # Names that do not fit in the cluster.
         self._is_settled = asyncio.Event()  # Standalone, and the files are complete.
         self._is_joined = asyncio.Event()
         self._has_changed = asyncio.Event()
         self._on_change: Signal[[]] = Signal()
-        self._leave = [own.watch(self._note_own), group.watch(self._note_group)]
+        self._unsubscribe = [
+            local.watch(self._on_local_change),
+            cluster.watch(self._on_cluster_change),
+        ]
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -66,74 +71,74 @@ class CommonVault:
 
     async def close(self) -> None:
         """Stop synchronizing. Secrets remain readable."""
-        for leave in self._leave:
-            leave()
+        for unsubscribe in self._unsubscribe:
+            unsubscribe()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
     def items(self, prefix: str) -> dict[str, bytes]:
         """Return the secrets whose names start with `prefix`, preferring the cluster's values."""
-        own = self._own.items(prefix)
+        local = self._local.items(prefix)
         if not self._is_joined.is_set():
-            return own
-        kept = {name: value for name, value in own.items() if name.startswith(KEPT)}
-        return kept | self._group.items(prefix)
+            return local
+        kept = {name: value for name, value in local.items() if name.startswith(KEPT)}
+        return kept | self._cluster.items(prefix)
 
     async def put(self, name: str, value: bytes | None) -> None:
         """Store or delete a secret in the cluster, or in a file if standalone or it is full."""
         if value is None:
-            await self._own.put(name, None)
-        keeper = await self._find_keeper()
+            await self._local.put(name, None)
+        backend = await self._get_backend()
         try:
-            await keeper.put(name, value)
-        except CommandRefused:
+            await backend.put(name, value)
+        except CommandRejected:
             # The cluster's store is full. An older value there would shadow a local one.
-            if not name.startswith(KEPT) or self._group.items(name).get(name):
+            if not name.startswith(KEPT) or self._cluster.items(name).get(name):
                 raise
             self._leave_out(name)
-            await self._own.put(name, value)
+            await self._local.put(name, value)
             self._on_change()
 
-    async def take_turn(self, seconds: int) -> bool:
+    async def try_lock(self, seconds: int) -> bool:
         """Try to lock ACME issuance to this node for `seconds`; return whether that worked."""
-        keeper = await self._find_keeper()
-        self._turn_s = seconds
-        return await keeper.take_turn(seconds)
+        backend = await self._get_backend()
+        self._lock_s = seconds
+        return await backend.try_lock(seconds)
 
-    async def end_turn(self) -> None:
+    async def unlock(self) -> None:
         """Release the ACME issuance lock if this node holds it."""
-        self._turn_s = 0
-        await (await self._find_keeper()).end_turn()
+        self._lock_s = 0
+        await (await self._get_backend()).unlock()
 
     async def wait_current(self) -> None:
         """Wait until the local files and the cluster have been synchronized once."""
-        await (self._is_settled if self._is_alone else self._is_joined).wait()
+        await (self._is_settled if self._is_standalone else self._is_joined).wait()
 
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` whenever a secret changes; return an unsubscribe function."""
         return self._on_change.watch(listener)
 
     @property
-    def _is_alone(self) -> bool:
+    def _is_standalone(self) -> bool:
         return not self._company.is_set()
 
-    async def _find_keeper(self) -> FileVault | GroupSecrets:
+    async def _get_backend(self) -> LocalSecretStore | ClusterSecrets:
         """Return the store that writes currently go to.
 
         Raises:
             TimeoutError: The log is not readable yet, for example for lack of a quorum.
         """
-        keeper = self._own if self._is_alone else self._group
+        backend = self._local if self._is_standalone else self._cluster
         async with asyncio.timeout(_WAIT_S):
             await self.wait_current()
-        return keeper
+        return backend
 
-    def _note_own(self) -> None:
+    def _on_local_change(self) -> None:
         if self._is_settled.is_set() and not self._is_joined.is_set():
             self._on_change()
 
-    def _note_group(self) -> None:
+    def _on_cluster_change(self) -> None:
         """Notify listeners of cluster changes, except while the replica replays old entries."""
         known = self._read_ours()
         is_new, self._known = known != self._known, known
@@ -142,24 +147,26 @@ class CommonVault:
             self._on_change()
 
     def _read_ours(self) -> dict[str, bytes]:
-        found = self._group.items("")
-        return {name: value for name, value in found.items() if not name.startswith(_OF_OTHERS)}
+        found = self._cluster.items("")
+        return {
+            name: value for name, value in found.items() if not name.startswith(_IGNORED_PREFIXES)
+        }
 
     async def _run(self) -> None:
-        await self._group.wait_current()
+        await self._cluster.wait_current()
         if self._is_newest:
-            await _insist(self._settle)
+            await _retry_forever(self._settle)
             await self._company.wait()
-            await self._group.wait_current()
+            await self._cluster.wait_current()
         while True:
             self._has_changed.clear()
-            await _insist(self._carry_up)
+            await _retry_forever(self._upload)
             if not self._is_joined.is_set():
                 if not self._read_ours():
-                    await asyncio.sleep(_FOUNDING_S)
+                    await asyncio.sleep(_BOOTSTRAP_WAIT_S)
                 self._is_joined.set()
                 self._on_change()
-            await self._copy_down(self._group.items(""))
+            await self._save_locally(self._cluster.items(""))
             await self._has_changed.wait()
 
     async def _settle(self) -> None:
@@ -167,31 +174,31 @@ class CommonVault:
 
         If both have a value, the file wins, because it may have changed since the cluster ended.
         """
-        own, left = self._own.items(""), self._group.items("")
-        missing = {name: value for name, value in left.items() if name not in own}
-        is_whole = await self._copy_down(missing)
+        local, left = self._local.items(""), self._cluster.items("")
+        missing = {name: value for name, value in left.items() if name not in local}
+        is_complete = await self._save_locally(missing)
         self._is_settled.set()
         self._on_change()
         kept = [name for name in left if name.startswith(KEPT)]
-        if is_whole and kept:
-            await self._group.forget(kept)
+        if is_complete and kept:
+            await self._cluster.forget(kept)
 
-    async def _carry_up(self) -> None:
+    async def _upload(self) -> None:
         """Upload the secrets that only this node has, as after standalone use or a lost log."""
-        known, own = self._group.items(""), self._own.items("")
+        known, local = self._cluster.items(""), self._local.items("")
         if self._is_newest:
-            missing = [name for name, value in own.items() if known.get(name) != value]
+            missing = [name for name, value in local.items() if known.get(name) != value]
         else:
-            missing = [name for name in own if name.startswith(KEPT) and name not in known]
+            missing = [name for name in local if name.startswith(KEPT) and name not in known]
         missing = [name for name in missing if name not in self._left_out]
-        takes_turn = not self._is_joined.is_set() and bool(missing or self._turn_s)
-        if takes_turn:
-            await self._group.take_turn(self._turn_s or _CARRY_S)
+        needs_lock = not self._is_joined.is_set() and bool(missing or self._lock_s)
+        if needs_lock:
+            await self._cluster.try_lock(self._lock_s or _UPLOAD_LOCK_S)
         for name in missing:
-            if not await self._group.bring(name, own[name], is_newest=self._is_newest):
+            if not await self._cluster.import_secret(name, local[name], is_newest=self._is_newest):
                 self._leave_out(name)
-        if takes_turn and not self._turn_s:
-            await self._group.end_turn()
+        if needs_lock and not self._lock_s:
+            await self._cluster.unlock()
         self._is_newest = False
 
     def _leave_out(self, name: str) -> None:
@@ -203,13 +210,13 @@ class CommonVault:
             )
         self._left_out.add(name)
 
-    async def _copy_down(self, values: Mapping[str, bytes]) -> bool:
+    async def _save_locally(self, values: Mapping[str, bytes]) -> bool:
         """Save secrets to local files, and return whether all were written."""
-        own = self._own.items("")
+        local = self._local.items("")
         for name, value in values.items():
-            if name.startswith(KEPT) and own.get(name) != value:
+            if name.startswith(KEPT) and local.get(name) != value:
                 try:
-                    await self._own.put(name, value)
+                    await self._local.put(name, value)
                 except OSError as error:
                     reason = error.strerror
                     _log.warning("saving cluster secret to disk failed", extra={"reason": reason})
@@ -218,11 +225,11 @@ class CommonVault:
         return True
 
 
-async def _insist(work: Callable[[], Awaitable[None]]) -> None:
+async def _retry_forever(work: Callable[[], Awaitable[None]]) -> None:
     """Retry `work` until the cluster accepts it."""
     while True:
         try:
             return await work()
         except NeuroCacheError as error:
             _log.debug("secret not replicated yet", extra={"reason": error.message})
-            await asyncio.sleep(_AGAIN_S)
+            await asyncio.sleep(_RETRY_S)

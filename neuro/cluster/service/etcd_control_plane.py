@@ -12,12 +12,12 @@ import ssl
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.api.server import refuse_clients
-from neuro.cluster.control_plane.control_plane import GroupPlane
-from neuro.cluster.control_plane.node_registration import PlaneSettings
+from neuro.cluster.api.server import reject_clients
+from neuro.cluster.control_plane.control_plane import ClusterControlPlane
+from neuro.cluster.control_plane.node_registration import ControlPlaneSettings
 from neuro.cluster.etcd.client import EtcdAccess, EtcdClient
 from neuro.cluster.etcd.replicated_log import EtcdLog
-from neuro.cluster.etcd.snapshots import EtcdUpkeep
+from neuro.cluster.etcd.snapshots import EtcdMaintenance
 from neuro.cluster.pki.ca import CertificateError, make_server_context
 from neuro.cluster.service.member_certificates import (
     CertificateWatch,
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 _MS_PER_S: Final = 1_000
 
 
-class EtcdControl:
+class EtcdControlPlane:
     """Lifecycle of a node's etcd-backed control plane. Call `start` once, then `stop` once.
 
     Peers fetch objects from this node at `content_address`, unless it is empty.
@@ -57,14 +57,14 @@ class EtcdControl:
         self._client: EtcdClient | None = None
         self._log: EtcdLog | None = None
         self._certificates: list[CertificateWatch] = []
-        self._upkeep: EtcdUpkeep | None = None
+        self._maintenance: EtcdMaintenance | None = None
         self.content_tls: ContentTls | None = None
         self.status: StoreStatus | None = None
-        self.plane: GroupPlane | None = None
+        self.plane: ClusterControlPlane | None = None
         self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self.client_address = ""
 
-    def describe_door(self) -> None:
+    def describe_listener(self) -> None:
         """Return None, because a node that uses etcd has no Raft listener."""
 
     async def start(self) -> None:
@@ -84,22 +84,22 @@ class EtcdControl:
 
     async def _start_parts(self, stack: contextlib.AsyncExitStack) -> None:
         config = self._config
-        await self._refuse_store(stack)
-        settings = PlaneSettings()
+        await self._reject_kv_clients(stack)
+        settings = ControlPlaneSettings()
         client = self._client = EtcdClient(self._make_access(stack))
         silence_s = settings.lease_ttl_ms / _MS_PER_S
         log = self._log = EtcdLog(client, config.cluster.name, config.node.id, silence_s=silence_s)
         log.start()
         stack.push_async_callback(log.stop)
-        upkeep = EtcdUpkeep(client, log, history_s=config.etcd.history_ms / _MS_PER_S)
-        self._upkeep = upkeep
-        upkeep.start()
-        stack.push_async_callback(upkeep.stop)
-        self.plane = GroupPlane(log, self._content_address, settings=settings)
+        maintenance = EtcdMaintenance(client, log, history_s=config.etcd.history_ms / _MS_PER_S)
+        self._maintenance = maintenance
+        maintenance.start()
+        stack.push_async_callback(maintenance.stop)
+        self.plane = ClusterControlPlane(log, self._content_address, settings=settings)
         self.plane.start()
         stack.push_async_callback(self.plane.stop)
 
-    async def _refuse_store(self, stack: contextlib.AsyncExitStack) -> None:
+    async def _reject_kv_clients(self, stack: contextlib.AsyncExitStack) -> None:
         """Load the node's certificates, and reject KV clients with an explanatory error."""
         config, files, context = self._config, find_tls_files(self._config), None
         if files is not None:
@@ -121,7 +121,7 @@ class EtcdControl:
             "`neurocache ctl status` for nodes"
         )
         try:
-            server = await refuse_clients(bind.host, bind.port, reason, tls=context)
+            server = await reject_clients(bind.host, bind.port, reason, tls=context)
         except OSError as error:
             raise describe_bind_error(error, bind, "--client-bind") from error
         stack.callback(server.close)
@@ -160,24 +160,24 @@ class EtcdControl:
 
     def find_faults(self) -> Sequence[str]:
         """Return status codes for why this node may be missing cluster updates, if any."""
-        return ["etcd_unreachable"] if self._log is None or self._log.fault else []
+        return ["etcd_unreachable"] if self._log is None or self._log.last_error else []
 
     def describe(self) -> dict[str, Any]:
         """Return the state of the etcd connection, for the status document and metrics."""
-        client, log, upkeep = self._client, self._log, self._upkeep
-        if client is None or log is None or upkeep is None:
+        client, log, maintenance = self._client, self._log, self._maintenance
+        if client is None or log is None or maintenance is None:
             return {"kind": "etcd"}
         return {
             "kind": "etcd",
             "endpoint": client.endpoint,
-            "following": not log.fault,
-            "error": log.fault,
+            "following": not log.last_error,
+            "error": log.last_error,
             "revision": log.revision,
             "log_bytes": log.log_bytes,
             "requests": client.request_count,
             "failures": client.failure_count,
             "restores": log.restore_count,
-            "states_stored": upkeep.stored_count,
+            "states_stored": maintenance.stored_count,
         }
 
 

@@ -19,9 +19,9 @@ from neuro.cluster.pki.ca import (
     make_server_context,
     reload,
 )
-from neuro.cluster.pki.cert_renewal import find_lives
-from neuro.cluster.pki.trust_store import Trust, find_revoked
-from neuro.cluster.service.cert_expiry import EndWarning, describe_life
+from neuro.cluster.pki.cert_renewal import read_validity_periods
+from neuro.cluster.pki.trust_store import TrustStore, get_revocation_path
+from neuro.cluster.service.cert_expiry import ExpiryWarner, describe_expiry
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from neuro.config import Config
 
 POLL_S = 10.0
-RENEW: Final = "neurocache ctl ca renew ./ca"
-RENEW_ENROLLED: Final = (
+RENEW_HINT: Final = "neurocache ctl ca renew ./ca"
+MANAGED_RENEW_HINT: Final = (
     "renewal is automatic; search the log for `member certificate renewal failed`"
 )
 _log = logging.getLogger("neuro.server")
@@ -46,7 +46,7 @@ class ContentTls:
 
     server: ssl.SSLContext
     client: ssl.SSLContext
-    trust: Trust
+    trust: TrustStore
     files: TlsFiles
 
     @classmethod
@@ -56,7 +56,7 @@ class ContentTls:
         Raises:
             CertificateError: A file cannot be loaded.
         """
-        return cls(make_server_context(files), make_client_context(files), Trust(files), files)
+        return cls(make_server_context(files), make_client_context(files), TrustStore(files), files)
 
 
 def find_tls_files(config: Config) -> TlsFiles | None:
@@ -71,7 +71,7 @@ def watch_certificates(
     files: TlsFiles,
     contexts: Sequence[ssl.SSLContext],
     others: Sequence[Callable[[], None]] = (),
-    remedy: str = RENEW,
+    fix: str = RENEW_HINT,
 ) -> CertificateWatch:
     """Start and return a watcher that reloads `contexts` and calls `others` on file changes."""
     reloads: list[Callable[[], None]] = [partial(reload, context, files) for context in contexts]
@@ -79,8 +79,8 @@ def watch_certificates(
     watch = CertificateWatch(
         (files.ca, files.certificate, files.key),
         reloads,
-        optional=(find_revoked(files.ca),),
-        remedy=remedy,
+        optional=(get_revocation_path(files.ca),),
+        fix=fix,
     )
     watch.start()
     return watch
@@ -96,7 +96,7 @@ class CertificateWatch:
         poll_s: float = POLL_S,
         *,
         optional: Sequence[Path] = (),
-        remedy: str = "",
+        fix: str = "",
     ) -> None:
         """Create the watcher without starting it.
 
@@ -108,11 +108,11 @@ class CertificateWatch:
         self._optional = optional
         self._reloads = reloads
         self._poll_s = poll_s
-        self._remedy = remedy
+        self._fix = fix
         self._seen = self._stamp()
-        self._lives = find_lives(files)
-        self._warning = EndWarning()  # Expiry would disconnect all nodes at once.
-        self._fault = ""  # Why the newest files could not be loaded.
+        self._validity_periods = read_validity_periods(files)
+        self._warning = ExpiryWarner()  # Expiry would disconnect all nodes at once.
+        self._last_error = ""  # Why the newest files could not be loaded.
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -129,8 +129,8 @@ class CertificateWatch:
         """Return the expiry status of each certificate file, for the status document."""
         now = datetime.now(UTC)
         return [
-            {"file": str(file), **describe_life(begin, end, now), "fix": self._remedy}
-            for file, (begin, end) in self._lives.items()
+            {"file": str(file), **describe_expiry(begin, end, now), "fix": self._fix}
+            for file, (begin, end) in self._validity_periods.items()
         ]
 
     async def _run(self) -> None:
@@ -139,8 +139,8 @@ class CertificateWatch:
             stamp = self._stamp()
             if stamp and stamp != self._seen and self._reload():
                 self._seen = stamp
-                self._lives = find_lives(self._files)
-            self._warning.give(self.describe)
+                self._validity_periods = read_validity_periods(self._files)
+            self._warning.check(self.describe)
 
     def _reload(self) -> bool:
         """Run the reload callbacks and return whether they succeeded.
@@ -152,11 +152,11 @@ class CertificateWatch:
             for reload in self._reloads:
                 reload()
         except CertificateError as error:
-            if error.message != self._fault:
+            if error.message != self._last_error:
                 _log.warning("cluster certificate reload failed", extra={"reason": error.message})
-            self._fault = error.message
+            self._last_error = error.message
             return False
-        self._fault = ""
+        self._last_error = ""
         _log.info("cluster certificates reloaded")
         return True
 

@@ -9,22 +9,22 @@ import logging
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from neuro.cluster.protocol.errors import ClientError
-from neuro.errors import GroupRefused
+from neuro.errors import ClusterChangeRejected
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.service.etcd_control_plane import EtcdControl
-    from neuro.cluster.service.raft_control_plane import ControlPlane
+    from neuro.cluster.service.etcd_control_plane import EtcdControlPlane
+    from neuro.cluster.service.raft_control_plane import RaftControlPlane
 
-    Control = ControlPlane | EtcdControl
+    Control = RaftControlPlane | EtcdControlPlane
 
 TIMEOUT_MS: Final = 10_000
 """Timeout of one operation, including failover to other members."""
 _log = logging.getLogger("neuro.server")
 
 
-class GroupHand:
+class MembershipAdmin:
     """Runs an operator's membership commands. `find_control` returns the control plane, if any."""
 
     def __init__(self, find_control: Callable[[], Control | None]) -> None:
@@ -38,7 +38,7 @@ class GroupHand:
         Raises:
             GroupRefused: The transfer failed, or its outcome is unknown.
         """
-        return await self._ask(by, "transfer", target=node)
+        return await self._call(by, "transfer", target=node)
 
     async def remove(self, node: int, *, by: str) -> dict[str, Any]:
         """Remove a member permanently, logging `by` as the requester. Its ID is never reused.
@@ -46,7 +46,7 @@ class GroupHand:
         Raises:
             GroupRefused: The removal failed, or its outcome is unknown.
         """
-        return await self._ask(by, "member_change", changes=[{"kind": "remove", "node": node}])
+        return await self._call(by, "member_change", changes=[{"kind": "remove", "node": node}])
 
     async def drain(self, *, is_drained: bool, by: str) -> None:
         """Drain this node by failing `/readyz` and giving up leadership, or end the drain."""
@@ -59,20 +59,24 @@ class GroupHand:
         if is_drained and control is not None:
             await control.resign()
 
-    def _find_member(self) -> ControlPlane | None:
+    def _find_member(self) -> RaftControlPlane | None:
         """Return the Raft control plane, or None if there is none or the cluster uses etcd."""
         control = self._find_control()
-        return cast("ControlPlane", control) if hasattr(control, "open_client") else None
+        return cast("RaftControlPlane", control) if hasattr(control, "open_client") else None
 
-    async def _ask(self, by: str, op: str, **arguments: Any) -> dict[str, Any]:
+    async def _call(self, by: str, op: str, **arguments: Any) -> dict[str, Any]:
         control = self._find_member()
         if control is None:
-            raise GroupRefused("this node is not a member of a Raft cluster", reason="no_store")
+            raise ClusterChangeRejected(
+                "this node is not a member of a Raft cluster", reason="no_store"
+            )
         try:
             async with control.open_client(TIMEOUT_MS) as client:
-                answer = await client.call(op, **arguments)
+                response = await client.call(op, **arguments)
         except ClientError as error:
             reason, is_certain = error.remote_code or error.code, error.is_certain
-            raise GroupRefused(error.message, reason=reason, is_certain=is_certain) from error
+            raise ClusterChangeRejected(
+                error.message, reason=reason, is_certain=is_certain
+            ) from error
         _log.warning("cluster membership changed", extra={"by": by, "op": op, **arguments})
-        return {name: item for name, item in answer.items() if name not in ("id", "ok")}
+        return {name: item for name, item in response.items() if name not in ("id", "ok")}

@@ -15,40 +15,40 @@ from typing import TYPE_CHECKING, Any
 from neuro.clock import BootClock, SystemClock
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.client.client import Client
-from neuro.cluster.control_plane.control_plane import GroupPlane
+from neuro.cluster.control_plane.control_plane import ClusterControlPlane
 from neuro.cluster.control_plane.raft_log import RaftLog
-from neuro.cluster.feature_versions import find_spoken_version
+from neuro.cluster.feature_versions import get_supported_version
 from neuro.cluster.log.disk import DiskFull
-from neuro.cluster.log.identity import WrongMember, load_identity, name_group
+from neuro.cluster.log.identity import WrongMember, load_identity, make_bootstrap_id
 from neuro.cluster.log.slow_disk import open_disk
-from neuro.cluster.log.storage import Founding
+from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.driver import COMMIT_DELAY_MS, Driver
 from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.member.tick_proposer import MachineClock
+from neuro.cluster.member.tick_proposer import TickProposer
 from neuro.cluster.pki.ca import CertificateError, make_server_context
 from neuro.cluster.replica import format_member_address
-from neuro.cluster.service.join_service import Enrolment
+from neuro.cluster.service.join_service import JoinService
 from neuro.cluster.service.member_certificates import (
-    RENEW,
-    RENEW_ENROLLED,
+    MANAGED_RENEW_HINT,
+    RENEW_HINT,
     ContentTls,
     find_tls_files,
     watch_certificates,
 )
 from neuro.cluster.service.rejoin import MembershipRecorder, find_peers_to_rejoin
 from neuro.cluster.service.status import StoreStatus
-from neuro.cluster.transport import CarrierKind, Member, TransportSettings, make_transport
+from neuro.cluster.transport import Member, TransportProtocol, TransportSettings, make_transport
 from neuro.errors import NeuroCacheError, StartError
 from neuro.listener import describe_bind_error
-from neuro.raft import NOBODY, Configuration, Options
+from neuro.raft import NO_NODE, Configuration, Options
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from neuro.cluster.kv import Outcome
+    from neuro.cluster.kv import CommandResult
     from neuro.cluster.log.disk import Disk
     from neuro.cluster.pki.ca import TlsFiles
     from neuro.cluster.service.member_certificates import CertificateWatch
@@ -61,11 +61,11 @@ _log = logging.getLogger("neuro.server")
 DIRECTORY_NAME = "raft"
 _DAMAGE = ("wal_corrupt", "snapshot_corrupt", "identity_wrong")
 CATCH_UP_POLL_S = 0.05
-_HAND_OVER_S = 1.0
+_TRANSFER_TIMEOUT_S = 1.0
 """Seconds to wait for a leadership transfer. After that, a normal election takes over."""
 
 
-class ControlPlane:
+class RaftControlPlane:
     """Lifecycle of a node's Raft member and control plane. Call `start` once, then `stop` once.
 
     Peers fetch objects from this node at `content_address`, unless it is empty.
@@ -81,12 +81,12 @@ class ControlPlane:
         # Starts are rarer than clock ticks, so a wiped directory gets a higher incarnation than any
         # before it.
         self._first_incarnation = self._clock.wall_ms()
-        self._driver: Driver[Outcome] | None = None
+        self._driver: Driver[CommandResult] | None = None
         self._is_joining = config.cluster.join
         self._former_peers: dict[NodeId, str] = {}
         self._certificates: CertificateWatch | None = None
         self.status: StoreStatus | None = None
-        self.plane: GroupPlane | None = None
+        self.plane: ClusterControlPlane | None = None
         self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self.raft_address = config.cluster.raft_bind
         self.client_address = str(config.cluster.client_bind)
@@ -131,20 +131,20 @@ class ControlPlane:
         except NeuroCacheError as error:
             raise StartError(
                 f"cannot use the Raft data in `{directory}`: {error.message}",
-                hint=_find_remedy(error, directory, self._config),
+                hint=_suggest_fix(error, directory, self._config),
             ) from error
         stack.push_async_callback(driver.close)
-        if not driver.ballot.is_voteless:
-            self._check_founding(driver.node.configuration, directory)
+        if not driver.vote_gate.is_voteless:
+            self._check_bootstrap(driver.node.configuration, directory)
         recorder = MembershipRecorder(driver, self._config.node.data_dir)
         stack.push_async_callback(_cancel, keep_running(recorder.run, "record the membership"))
         self.raft_address, self.company = transport.address, transport.company
         api = ClientApi(driver, self._state.keys)
         stack.push_async_callback(api.close)
-        enrolment = None
+        join_service = None
         if config.managed_ca and tls is not None and self.content_tls is not None:
-            enrolment = Enrolment(tls, self.content_tls.trust, driver, transport)
-            stack.push_async_callback(enrolment.close)
+            join_service = JoinService(tls, self.content_tls.trust, driver, transport)
+            stack.push_async_callback(join_service.close)
         try:
             host, port = await api.start(
                 config.client_bind.host,
@@ -161,24 +161,26 @@ class ControlPlane:
         stack.callback(watch.cancel)
         if tls is not None and context is not None and self.content_tls is not None:
             contexts = (context, self.content_tls.server, self.content_tls.client)
-            others = [self.content_tls.trust.reload, transport.carrier.reload]
-            remedy = RENEW_ENROLLED if config.managed_ca else RENEW
-            self._certificates = watch_certificates(tls, contexts, others, remedy)
+            others = [self.content_tls.trust.reload, transport.channel_factory.reload]
+            fix = MANAGED_RENEW_HINT if config.managed_ca else RENEW_HINT
+            self._certificates = watch_certificates(tls, contexts, others, fix)
             stack.push_async_callback(self._certificates.close)
         stack.callback(asyncio.create_task(self._watch_failure(driver)).cancel)
         if not config.witness:
             secrets = self._start_plane(stack, driver).secrets
-            if enrolment is not None:
-                enrolment.keep_door(api, secrets, config)
+            if join_service is not None:
+                join_service.start_join_server(api, secrets, config)
 
-    def _start_plane(self, stack: contextlib.AsyncExitStack, driver: Driver[Outcome]) -> GroupPlane:
+    def _start_plane(
+        self, stack: contextlib.AsyncExitStack, driver: Driver[CommandResult]
+    ) -> ClusterControlPlane:
         """Start the clock ticks and the cache's control plane, which a witness does not run."""
-        clock = MachineClock(driver, self._state, self._clock)
+        clock = TickProposer(driver, self._state, self._clock)
         clock.start()
         stack.push_async_callback(clock.close)
         log = RaftLog(driver, self._state)
         stack.callback(log.close)
-        plane = self.plane = GroupPlane(log, self._content_address)
+        plane = self.plane = ClusterControlPlane(log, self._content_address)
         plane.start()
         stack.push_async_callback(plane.stop)
         return plane
@@ -209,7 +211,7 @@ class ControlPlane:
         """Return the IDs of all cluster members, including those that are down."""
         return () if self._driver is None else self._driver.node.configuration.members()
 
-    def describe_door(self) -> str | None:
+    def describe_listener(self) -> str | None:
         """Return the Raft listen address, or None while there are no other members."""
         return str(self.raft_address) if self.company.is_set() else None
 
@@ -221,11 +223,11 @@ class ControlPlane:
 
     def _decide_rejoin(self, disk: Disk) -> None:
         """Join instead of bootstrapping if the log is lost and other members may still run."""
-        identity, founders = load_identity(disk), self._founders()
+        identity, initial_members = load_identity(disk), self._initial_members()
         has_log = identity is not None and identity.is_complete and not identity.is_voteless
-        if has_log or founders is None:
+        if has_log or initial_members is None:
             return
-        peers = find_peers_to_rejoin(self._config, founders)
+        peers = find_peers_to_rejoin(self._config, initial_members)
         if peers is not None:
             self._is_joining, self._former_peers = True, peers
             fix = (
@@ -234,12 +236,12 @@ class ControlPlane:
             )
             _log.warning("raft log missing, rejoining", extra={"peers": sorted(peers), "fix": fix})
 
-    async def _start_driver(self, disk: Disk, transport: MemberTransport) -> Driver[Outcome]:
+    async def _start_driver(self, disk: Disk, transport: MemberTransport) -> Driver[CommandResult]:
         config = self._config
-        founding = Founding(
+        bootstrap = BootstrapOptions(
             config.cluster.name,
             config.node.id,
-            self._founders(),
+            self._initial_members(),
             lambda: ReplicatedState().snapshot(),
             self._first_incarnation,
         )
@@ -250,11 +252,11 @@ class ControlPlane:
         try:
             return await Driver.start(
                 disk,
-                founding,
+                bootstrap,
                 self._state,
                 transport,
                 options=Options(commit_delay_ms=COMMIT_DELAY_MS, lease_reads=has_lease),
-                settings=DriverSettings(version=find_spoken_version()),
+                settings=DriverSettings(version=get_supported_version()),
                 seeds=seeds,
                 # The boot clock includes suspended time, during which a lease may expire.
                 clock=BootClock() if has_lease else self._clock,
@@ -266,7 +268,7 @@ class ControlPlane:
                 raise describe_bind_error(error, bind, "--raft-bind") from error
             raise StartError(f"cannot access `{error.filename}`: {error.strerror}") from error
 
-    def _founders(self) -> Configuration | None:
+    def _initial_members(self) -> Configuration | None:
         """Return the initial configuration, identical on all initial members; None if joining."""
         config = self._config
         if self._is_joining:
@@ -280,23 +282,23 @@ class ControlPlane:
             return Configuration(
                 voters=(config.node.id,),
                 addresses=((config.node.id, address),) if known else (),
-                group=name_group(config.cluster.name, (config.node.id,)),
+                group=make_bootstrap_id(config.cluster.name, (config.node.id,)),
             )
         voters = tuple(peer.node for peer in peers)
         return Configuration(
             voters=voters,
             addresses=tuple((peer.node, _address_of(peer)) for peer in peers),
-            group=name_group(config.cluster.name, voters),
+            group=make_bootstrap_id(config.cluster.name, voters),
         )
 
-    def _check_founding(self, configuration: Configuration, directory: Path) -> None:
+    def _check_bootstrap(self, configuration: Configuration, directory: Path) -> None:
         """Reject `--peers` or `--join` on a node that already forms a single-node cluster.
 
         Other differences from `--peers` are allowed, because the log records the membership.
         """
         node, cluster = self._config.node.id, self._config.cluster
-        strangers = {peer.node for peer in cluster.peers or ()} - {node, *configuration.removed}
-        if not strangers or configuration.members() != (node,):
+        non_members = {peer.node for peer in cluster.peers or ()} - {node, *configuration.removed}
+        if not non_members or configuration.members() != (node,):
             return
         if cluster.join:
             raise StartError(
@@ -305,7 +307,7 @@ class ControlPlane:
                 "restart the node; to keep it standalone, start it without `--join` and "
                 "`--peers`",
             )
-        names = ", ".join(map(str, sorted(strangers)))
+        names = ", ".join(map(str, sorted(non_members)))
         own = next((_address_of(peer) for peer in cluster.peers or () if peer.node == node), "")
         move = ""
         if own != dict(configuration.addresses).get(node, ""):
@@ -340,12 +342,12 @@ class ControlPlane:
             advertise=str(own[0].raft) if own else "",
             tls=tls,
             is_insecure=config.node.insecure,
-            carrier=CarrierKind(config.cluster.transport),
+            protocol=TransportProtocol(config.cluster.transport),
             waits_for_peers=not self._is_joining,
-            version=find_spoken_version(),
+            version=get_supported_version(),
         )
 
-    async def _watch_start(self, driver: Driver[Outcome], status: StoreStatus) -> None:
+    async def _watch_start(self, driver: Driver[CommandResult], status: StoreStatus) -> None:
         """Mark the member as caught up once a linearizable read succeeds."""
         while not driver.is_over:
             try:
@@ -360,14 +362,14 @@ class ControlPlane:
             _log.info("kv store ready", extra={"leader": driver.node.leader})
             return
 
-    async def _watch_failure(self, driver: Driver[Outcome]) -> None:
+    async def _watch_failure(self, driver: Driver[CommandResult]) -> None:
         reason = await asyncio.shield(driver.ended)
         self.ended.set_result(reason)
         fields = {"reason": reason, "fix": "fix the cause, then restart the node"}
         _log.error("raft member failed", extra=fields, exc_info=driver.failure)
 
 
-def _find_remedy(error: NeuroCacheError, directory: Path, config: Config) -> str:
+def _suggest_fix(error: NeuroCacheError, directory: Path, config: Config) -> str:
     if isinstance(error, WrongMember):
         flags = []
         if error.cluster_id != config.cluster.name:
@@ -394,7 +396,7 @@ def _address_of(peer: Any) -> str:
     return format_member_address(str(peer.raft), str(peer.client))
 
 
-async def _resign(driver: Driver[Outcome]) -> None:
+async def _resign(driver: Driver[CommandResult]) -> None:
     """If leader, transfer leadership to the most up-to-date voter and wait briefly for it."""
     node = driver.node
     if node.leader != node.id or len(node.configuration.members()) == 1:
@@ -402,7 +404,7 @@ async def _resign(driver: Driver[Outcome]) -> None:
     node.resign(driver.now_ms)
     driver.wake()
     with contextlib.suppress(NeuroCacheError, TimeoutError):
-        async with asyncio.timeout(_HAND_OVER_S):
+        async with asyncio.timeout(_TRANSFER_TIMEOUT_S):
             await driver.conditions.add(
-                lambda: node.leader not in (NOBODY, node.id), needs_leadership=False
+                lambda: node.leader not in (NO_NODE, node.id), needs_leadership=False
             )

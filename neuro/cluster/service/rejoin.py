@@ -26,7 +26,7 @@ RETRY_S: Final = 10.0
 _log = logging.getLogger("neuro.server")
 
 
-def find_peers_to_rejoin(config: Config, founders: Configuration) -> dict[NodeId, str] | None:
+def find_peers_to_rejoin(config: Config, initial: Configuration) -> dict[NodeId, str] | None:
     """Decide whether a node without a Raft log must rejoin its cluster.
 
     Returns:
@@ -48,7 +48,7 @@ def find_peers_to_rejoin(config: Config, founders: Configuration) -> dict[NodeId
         # `neurocache up` writes a record before the first start, so this is a later start.
         is_made_by_up = config.cluster.managed_ca and config.cluster.initial_config is not None
         return {} if is_made_by_up else None
-    return None if record.allows_bootstrap(founders) else record.peers
+    return None if record.allows_bootstrap(initial) else record.peers
 
 
 class MembershipRecorder:
@@ -63,7 +63,7 @@ class MembershipRecorder:
     async def run(self) -> None:
         """Record the current membership, then every change, until canceled."""
         unsubscribe = self._driver.subscribe(self)
-        self._note_change()
+        self._check_change()
         try:
             while True:
                 await self._is_outdated.wait()
@@ -74,20 +74,20 @@ class MembershipRecorder:
 
     def on_applied(self, _index: LogIndex) -> None:
         """Check for a membership change."""
-        self._note_change()
+        self._check_change()
 
     def on_restored(self, _index: LogIndex) -> None:
         """Check for a membership change."""
-        self._note_change()
+        self._check_change()
 
     def on_leadership(self, _term: Term, _leader: NodeId, _is_leader: bool) -> None:
         """Check for a membership change."""
-        self._note_change()
+        self._check_change()
 
-    def _note_change(self) -> None:
+    def _check_change(self) -> None:
         # A member that is catching up replays old configurations, in which it may be alone.
-        ballot = self._driver.ballot
-        is_caught_up = not ballot.is_voteless or ballot.is_decided
+        vote_gate = self._driver.vote_gate
+        is_caught_up = not vote_gate.is_voteless or vote_gate.is_decided
         if is_caught_up and self._driver.node.configuration is not self._recorded:
             self._is_outdated.set()
 

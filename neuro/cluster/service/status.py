@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from neuro.clock import Clock
     from neuro.cluster.api.server import ClientApi
-    from neuro.cluster.kv import KeyValueMachine, Outcome
+    from neuro.cluster.kv import CommandResult, KvStateMachine
     from neuro.cluster.member.driver import Driver
     from neuro.cluster.replica import ReplicaStatus
     from neuro.cluster.transport import MemberTransport
@@ -28,8 +28,8 @@ class StoreStatus:
 
     def __init__(
         self,
-        driver: Driver[Outcome],
-        machine: KeyValueMachine,
+        driver: Driver[CommandResult],
+        machine: KvStateMachine,
         transport: MemberTransport,
         api: ClientApi,
         clock: Clock,
@@ -39,7 +39,7 @@ class StoreStatus:
         self._transport = transport
         self._api = api
         self._clock = clock
-        self._terms = TermLog(clock)
+        self._terms = LeaderHistory(clock)
         driver.subscribe(self._terms)
         self.has_caught_up = False
         """Whether a linearizable read has succeeded since startup."""
@@ -71,7 +71,7 @@ class StoreStatus:
 
     def describe(self) -> dict[str, Any]:
         """Return the `store` section of the status document, with durations in seconds."""
-        status, machine, desk = self._driver.status(), self._machine, self._driver.desk
+        status, machine, pending = self._driver.status(), self._machine, self._driver.pending
         snapshot = status.snapshot
         age_s = None
         if snapshot is not None and snapshot.taken_ms:
@@ -115,20 +115,20 @@ class StoreStatus:
                 "sync_p99_s": status.disk.sync_us_p99 / 1_000_000,
             },
             "queues": {
-                "commands": desk.command_count,
-                "command_bytes": desk.command_bytes,
+                "commands": pending.command_count,
+                "command_bytes": pending.command_bytes,
                 "uncommitted": status.last_index - status.commit_index,
                 "unapplied": status.commit_index - status.applied_index,
                 "clients": self._api.connection_count,
             },
             "counts": {
-                "commands": desk.commands_taken,
-                "reads": desk.reads_taken,
+                "commands": pending.commands_taken,
+                "reads": pending.reads_taken,
                 "leader_changes": self._driver.leader_change_count,
                 "restores": self._driver.restore_count,
                 "messages_sent": stats.messages_sent,
                 "messages_lost": stats.messages_lost,
-                "channels_refused": stats.channels_refused,
+                "channels_refused": stats.channels_rejected,
                 "snapshots_delivered": stats.snapshots_delivered,
                 "snapshots_failed": stats.snapshots_failed,
             },
@@ -186,7 +186,7 @@ def _kind_of(member: int, configuration: Any) -> str:
 # -- History of recent leader changes, as seen by this member.
 
 
-class TermLog:
+class LeaderHistory:
     """A `ReplicaListener` that records recent leader changes. Leader 0 means none."""
 
     def __init__(self, clock: Clock) -> None:

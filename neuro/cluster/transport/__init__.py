@@ -15,22 +15,22 @@ from __future__ import annotations
 from neuro.cluster.transport.channel import (
     InsecureTransport,
     MessageMalformed,
-    PeerRefused,
+    PeerRejected,
     TransportError,
 )
 from neuro.cluster.transport.frames import Member
 from neuro.cluster.transport.outbound import DialState
-from neuro.cluster.transport.settings import CarrierKind, TransportLimits, TransportSettings
+from neuro.cluster.transport.settings import TransportLimits, TransportProtocol, TransportSettings
 from neuro.cluster.transport.transport import MemberTransport, PeerStatus, TransportStats
 
 __all__ = [
-    "CarrierKind",
+    "TransportProtocol",
     "DialState",
     "InsecureTransport",
     "Member",
     "MemberTransport",
     "MessageMalformed",
-    "PeerRefused",
+    "PeerRejected",
     "PeerStatus",
     "TransportError",
     "TransportLimits",
@@ -48,10 +48,10 @@ def make_transport(settings: TransportSettings) -> MemberTransport:
         CertificateError: A certificate or key cannot be loaded.
     """
     settings.check_secure()
-    if settings.carrier is CarrierKind.QUIC and settings.tls is not None:
-        from neuro.cluster.transport.quic import QuicCarrier  # noqa: PLC0415 (loads aioquic)
+    if settings.protocol is TransportProtocol.QUIC and settings.tls is not None:
+        from neuro.cluster.transport.quic import QuicChannelFactory  # noqa: PLC0415 (loads aioquic)
 
-        return MemberTransport(settings, QuicCarrier(settings, settings.tls))
-    from neuro.cluster.transport.tcp import TcpCarrier  # noqa: PLC0415 (the other is not loaded)
+        return MemberTransport(settings, QuicChannelFactory(settings, settings.tls))
+    from neuro.cluster.transport.tcp import TcpChannelFactory  # noqa: PLC0415 (the other is not loaded)
 
-    return MemberTransport(settings, TcpCarrier(settings))
+    return MemberTransport(settings, TcpChannelFactory(settings))

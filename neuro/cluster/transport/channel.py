@@ -22,7 +22,7 @@ class ChannelOwner(Protocol):
     def data_arrived(self, data: bytes) -> None:
         """Handle the next bytes received on the channel."""
 
-    def room_returned(self) -> None:
+    def on_writable(self) -> None:
         """Resume writing, because the channel is no longer full."""
 
     def channel_closed(self, reason: str) -> None:
@@ -54,7 +54,7 @@ class Channel(Protocol):
         """Close the channel immediately, discarding unsent data."""
 
 
-class Carrier(Protocol):
+class ChannelFactory(Protocol):
     """A network protocol (TCP or QUIC) that accepts and opens channels."""
 
     async def listen(self, accept: Callable[[Channel], ChannelOwner]) -> Address:
@@ -116,7 +116,7 @@ class MessageMalformed(TransportError):
     reason: str = ""
 
 
-class PeerRefused(TransportError):
+class PeerRejected(TransportError):
     """One side rejected the peer handshake. `reason` is a stable code, such as `cluster_id`."""
 
     code = "peer_refused"

@@ -34,8 +34,8 @@ Value = Any
 
 def encode_message(message: Message) -> list[Value]:
     """Convert a Raft message to a list of plain values; the inverse of `decode_message`."""
-    number, _, take_fields, packers, _ = _BY_CLASS[type(message)]
-    value: list[Value] = [number, *take_fields(message)]
+    number, _, get_fields, packers, _ = _BY_CLASS[type(message)]
+    value: list[Value] = [number, *get_fields(message)]
     for position, pack in packers:
         value[position] = pack(value[position])
     return value
@@ -48,26 +48,26 @@ def decode_message(value: Value) -> Message:
         MessageMalformed: A field is invalid; `reason` names the first one.
     """
     if type(value) is not list or not value or type(value[0]) is not int:
-        _refuse("message_shape")
+        _reject("message_shape")
     known = _BY_NUMBER.get(value[0])
     if known is None:
-        _refuse("kind_unknown")
+        _reject("kind_unknown")
     _, make, _, _, readers = known
     if len(value) != len(readers) + 1:
-        _refuse("field_count")
+        _reject("field_count")
     message = make(*[read(item) for read, item in zip(readers, value[1:], strict=True)])
     if message.sender < 1 or message.to < 1:
-        _refuse("node_id")
+        _reject("node_id")
     if (
         type(message) is kinds.Append
         and message.entries
         and message.entries[0].index != message.prev_index + 1
     ):
-        _refuse("entry_index")
+        _reject("entry_index")
     return message
 
 
-def weigh_message(message: Message) -> tuple[int, int]:
+def estimate_size(message: Message) -> tuple[int, int]:
     """Return upper bounds on a message's encoded bytes and items, without encoding it."""
     size_bytes, items = 0, 0
     if isinstance(message, kinds.Append):
@@ -85,19 +85,19 @@ def weigh_message(message: Message) -> tuple[int, int]:
     return size_bytes + 9 * (items + MESSAGE_ITEMS), items + MESSAGE_ITEMS
 
 
-def _refuse(reason: str) -> NoReturn:
+def _reject(reason: str) -> NoReturn:
     raise MessageMalformed(f"malformed peer message: invalid {reason}", reason=reason)
 
 
 def _read_integer(value: Value) -> int:
     if type(value) is not int or not 0 <= value <= INTEGER_MAX:
-        _refuse("integer")
+        _reject("integer")
     return value
 
 
 def _read_flag(value: Value) -> bool:
     if type(value) is not bool:
-        _refuse("flag")
+        _reject("flag")
     return value
 
 
@@ -105,31 +105,31 @@ def _read_code(value: Value) -> Code:
     try:
         return Code(_read_integer(value))
     except ValueError:
-        _refuse("code")
+        _reject("code")
 
 
 def _read_kind(value: Value) -> EntryKind:
     try:
         return EntryKind(_read_integer(value))
     except ValueError:
-        _refuse("entry_kind")
+        _reject("entry_kind")
 
 
 def _read_requests(value: Value) -> tuple[int, ...]:
     if type(value) is not list:
-        _refuse("requests")
+        _reject("requests")
     return tuple(_read_integer(item) for item in value)
 
 
 def _read_bytes(value: Value) -> bytes:
     if type(value) is not bytes:
-        _refuse("bytes")
+        _reject("bytes")
     return value
 
 
 def _read_payloads(value: Value) -> tuple[bytes, ...]:
     if type(value) is not list:
-        _refuse("payloads")
+        _reject("payloads")
     return tuple(_read_bytes(item) for item in value)
 
 
@@ -157,7 +157,7 @@ _last_packed: Final = _Packed()
 
 def _read_entries(value: Value) -> tuple[Entry, ...]:
     if type(value) is not list or (value and (len(value) - 1) % ENTRY_ITEMS):
-        _refuse("entries")
+        _reject("entries")
     if not value:
         return ()
     # Native fast path for valid, ordinary entries.
@@ -167,7 +167,7 @@ def _read_entries(value: Value) -> tuple[Entry, ...]:
     first = _read_integer(value[0])
     count = (len(value) - 1) // ENTRY_ITEMS
     if first < 1 or count < 1 or first + count > INTEGER_MAX:
-        _refuse("entry_index")
+        _reject("entry_index")
     entries: list[Entry] = []
     for index, term, number, data in zip(
         range(first, first + count), value[1::3], value[2::3], value[3::3], strict=True
@@ -176,9 +176,9 @@ def _read_entries(value: Value) -> tuple[Entry, ...]:
         if kind is None:
             kind = _read_kind(number)
         if type(term) is not int or not 0 <= term <= INTEGER_MAX:
-            _refuse("integer")
+            _reject("integer")
         if type(data) is not bytes:
-            _refuse("bytes")
+            _reject("bytes")
         if kind is EntryKind.CONFIGURATION:
             _read_configuration(data)
         entries.append(Entry(index, term, kind, data))
@@ -191,7 +191,7 @@ def _pack_snapshot(snapshot: SnapshotMeta) -> list[Value]:
 
 def _read_snapshot(value: Value) -> SnapshotMeta:
     if type(value) is not list or len(value) != 3:
-        _refuse("snapshot")
+        _reject("snapshot")
     index, term, configuration = value
     return SnapshotMeta(
         _read_integer(index), _read_integer(term), _read_configuration(_read_bytes(configuration))
@@ -200,14 +200,14 @@ def _read_snapshot(value: Value) -> SnapshotMeta:
 
 def _read_configuration(data: bytes) -> Configuration:
     if len(data) > CONFIGURATION_BYTES_MAX:
-        _refuse("configuration_size")
+        _reject("configuration_size")
     try:
         configuration = Configuration.from_bytes(data)
         is_exact = configuration.to_bytes() == data
     except ValueError:
-        _refuse("configuration")
+        _reject("configuration")
     if not is_exact:
-        _refuse("configuration")
+        _reject("configuration")
     return configuration
 
 
@@ -244,17 +244,17 @@ KIND_NUMBERS: Final[dict[type[Message], int]] = {
     kinds.ReadReply: 14,
 }
 
-_TakeFields = Callable[[Message], tuple[Value, ...]]
+_GetFields = Callable[[Message], tuple[Value, ...]]
 _Packers = list[tuple[int, Callable[[Value], Value]]]
-_Kind = tuple[int, type[Message], _TakeFields, _Packers, list[_Read]]
+_Kind = tuple[int, type[Message], _GetFields, _Packers, list[_Read]]
 
 
 def _describe(kind: type[Message], number: int) -> _Kind:
     """Precompute the field getter, encoders and decoders of a message class."""
     names = [field.name for field in fields(kind)]
-    ways = [_FIELDS.get(name, _INTEGER) for name in names]
-    packers = [(at, pack) for at, (pack, _) in enumerate(ways, 1) if pack is not None]
-    return number, kind, attrgetter(*names), packers, [read for _, read in ways]
+    codecs = [_FIELDS.get(name, _INTEGER) for name in names]
+    packers = [(at, pack) for at, (pack, _) in enumerate(codecs, 1) if pack is not None]
+    return number, kind, attrgetter(*names), packers, [read for _, read in codecs]
 
 
 _BY_CLASS: Final = {kind: _describe(kind, number) for kind, number in KIND_NUMBERS.items()}

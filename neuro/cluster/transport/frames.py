@@ -27,7 +27,7 @@ from enum import StrEnum
 from typing import Any, Final, NoReturn
 
 from neuro.cluster.feature_versions import FIRST_VERSION, VERSION
-from neuro.cluster.transport.channel import MessageMalformed, PeerRefused
+from neuro.cluster.transport.channel import MessageMalformed, PeerRejected
 from neuro.cluster.transport.codec import INTEGER_MAX, decode_message, encode_message
 from neuro.cluster.transport_api import SnapshotOffer
 from neuro.framing import FRAME_BYTES_MAX, HEADER_BYTES, FrameDecoder, FrameEncoder
@@ -44,7 +44,7 @@ MESSAGES_PER_FRAME_MAX: Final = 4_096
 Frame = dict[str, Any]
 
 
-class Lane(StrEnum):
+class ChannelType(StrEnum):
     """Purpose of a peer connection: Raft messages or one snapshot transfer."""
 
     MESSAGES = "messages"
@@ -71,9 +71,9 @@ class Hello:
     version: int
     member: Member
     to: NodeId
-    lane: Lane
+    channel_type: ChannelType
     address: str
-    group: str
+    bootstrap_id: str
 
 
 _encoder: Final = FrameEncoder()
@@ -82,9 +82,9 @@ _encoder: Final = FrameEncoder()
 def encode_hello(hello: Hello) -> bytes:
     """Encode the hello frame that starts a peer connection."""
     who = hello.member
-    words: list[object] = [hello.version, who.cluster_id, who.node, who.incarnation]
-    words += [hello.to, str(hello.lane), hello.address, hello.group]
-    return _encoder.encode({"hello": words})
+    values: list[object] = [hello.version, who.cluster_id, who.node, who.incarnation]
+    values += [hello.to, str(hello.channel_type), hello.address, hello.bootstrap_id]
+    return _encoder.encode({"hello": values})
 
 
 def decode_hello(frame: Frame) -> Hello:
@@ -93,27 +93,29 @@ def decode_hello(frame: Frame) -> Hello:
     Raises:
         MessageMalformed: The frame is not a valid hello.
     """
-    words = frame.get("hello")
-    if len(frame) != 1 or type(words) is not list or not words:
-        _refuse("hello")
-    version = _integer(words[0])
+    values = frame.get("hello")
+    if len(frame) != 1 or type(values) is not list or not values:
+        _reject("hello")
+    version = _integer(values[0])
     if version != PROTOCOL_VERSION:
         # Other versions may have other fields. Only the version is needed to reject them.
-        return Hello(version, Member("", 0, 0), 0, Lane.MESSAGES, "", "")
-    if len(words) != 8:
-        _refuse("hello")
-    member = Member(_text(words[1]), _integer(words[2]), _integer(words[3]))
+        return Hello(version, Member("", 0, 0), 0, ChannelType.MESSAGES, "", "")
+    if len(values) != 8:
+        _reject("hello")
+    member = Member(_text(values[1]), _integer(values[2]), _integer(values[3]))
     try:
-        lane = Lane(_text(words[5]))
+        channel_type = ChannelType(_text(values[5]))
     except ValueError:
-        _refuse("lane")
-    return Hello(version, member, _integer(words[4]), lane, _text(words[6]), _text(words[7]))
+        _reject("lane")
+    return Hello(
+        version, member, _integer(values[4]), channel_type, _text(values[6]), _text(values[7])
+    )
 
 
 def encode_welcome(member: Member) -> bytes:
     """Encode the frame that accepts a peer's hello."""
-    words = [PROTOCOL_VERSION, member.cluster_id, member.node, member.incarnation]
-    return _encoder.encode({"welcome": words})
+    values = [PROTOCOL_VERSION, member.cluster_id, member.node, member.incarnation]
+    return _encoder.encode({"welcome": values})
 
 
 def decode_welcome(frame: Frame) -> Member:
@@ -122,25 +124,25 @@ def decode_welcome(frame: Frame) -> Member:
     Raises:
         MessageMalformed: The frame is not a valid welcome of this protocol version.
     """
-    words = frame.get("welcome")
-    if len(frame) != 1 or type(words) is not list or len(words) != 4:
-        _refuse("welcome")
-    if _integer(words[0]) != PROTOCOL_VERSION:
-        _refuse("version")
-    return Member(_text(words[1]), _integer(words[2]), _integer(words[3]))
+    values = frame.get("welcome")
+    if len(frame) != 1 or type(values) is not list or len(values) != 4:
+        _reject("welcome")
+    if _integer(values[0]) != PROTOCOL_VERSION:
+        _reject("version")
+    return Member(_text(values[1]), _integer(values[2]), _integer(values[3]))
 
 
-def encode_refusal(reason: str) -> bytes:
+def encode_rejection(reason: str) -> bytes:
     """Encode the frame that rejects a handshake or a transfer with a stable reason code."""
     return _encoder.encode({"refuse": reason[:TEXT_CHARS_MAX]})
 
 
-def decode_refusal(frame: Frame) -> str | None:
+def decode_rejection(frame: Frame) -> str | None:
     """Return the reason code of a rejection frame, or None for any other frame."""
     return _text(frame["refuse"]) if "refuse" in frame else None
 
 
-class Sealer:
+class FrameWriter:
     """Encodes post-handshake frames, tagging each with the sender's identity."""
 
     def __init__(self, member: Member, version: int = VERSION) -> None:
@@ -150,13 +152,13 @@ class Sealer:
             self._mark["v"] = version
 
     @property
-    def group(self) -> str:
+    def bootstrap_id(self) -> str:
         """Bootstrap ID of this member's cluster, or empty while it has no log."""
         return str(self._mark["g"])
 
-    @group.setter
-    def group(self, group: str) -> None:
-        self._mark["g"] = group
+    @bootstrap_id.setter
+    def bootstrap_id(self, bootstrap_id: str) -> None:
+        self._mark["g"] = bootstrap_id
 
     def messages(self, values: list[Any]) -> bytes:
         """Encode a frame with a batch of messages from `encode_message`.
@@ -168,8 +170,8 @@ class Sealer:
 
     def offer(self, offer: SnapshotOffer) -> bytes:
         """Encode the frame that starts a snapshot transfer."""
-        words = [encode_message(offer.message), offer.size_bytes, offer.digest]
-        return _encoder.encode({**self._mark, "offer": words})
+        values = [encode_message(offer.message), offer.size_bytes, offer.digest]
+        return _encoder.encode({**self._mark, "offer": values})
 
     def resume_at(self, offset: int) -> bytes:
         """Encode the reply that gives the offset at which a snapshot transfer resumes."""
@@ -188,7 +190,7 @@ class Sealer:
         return _encoder.encode({**self._mark, "done": True})
 
 
-_REFUSAL_HINTS: Final = {
+_REJECTION_HINTS: Final = {
     "cluster_id": "the cluster names differ; check `--cluster-name`",
     "another_group": "the nodes belong to different clusters with the same name",
     "not_this_node": "the address belongs to another node ID; check `--peers`",
@@ -200,27 +202,27 @@ _REFUSAL_HINTS: Final = {
 }
 
 
-def explain_refusal(reason: str) -> str:
+def explain_rejection(reason: str) -> str:
     """Return a rejection code from the wire, followed by its explanation if there is one."""
-    return f"{reason} ({_REFUSAL_HINTS[reason]})" if reason in _REFUSAL_HINTS else reason
+    return f"{reason} ({_REJECTION_HINTS[reason]})" if reason in _REJECTION_HINTS else reason
 
 
-def check_group(theirs: object, mine: str) -> None:
+def check_bootstrap_id(theirs: object, mine: str) -> None:
     """Raise `PeerRejected` if both bootstrap IDs are set and they differ."""
     if theirs != mine and theirs and mine:
-        raise PeerRefused(
+        raise PeerRejected(
             "its Raft log belongs to another cluster with the same name; start the node that "
             "should join with an empty data directory and `--join`",
             reason="another_group",
         )
 
 
-def check_mark(frame: Frame, member: Member) -> None:
+def check_sender(frame: Frame, member: Member) -> None:
     """Raise `MessageMalformed` unless a frame has the cluster and incarnation of `member`."""
     if frame.get("c") != member.cluster_id:
-        _refuse("cluster_id")
+        _reject("cluster_id")
     if frame.get("i") != member.incarnation or type(frame.get("i")) is not int:
-        _refuse("incarnation")
+        _reject("incarnation")
 
 
 def read_version(frame: Frame) -> int:
@@ -234,16 +236,16 @@ def decode_messages(frame: Frame, member: Member, to: NodeId) -> list[Message]:
     Raises:
         MessageMalformed: A message is invalid, so the entire batch must be dropped.
     """
-    check_mark(frame, member)
+    check_sender(frame, member)
     values = frame.get("m")
     if type(values) is not list or not 1 <= len(values) <= MESSAGES_PER_FRAME_MAX:
-        _refuse("batch")
+        _reject("batch")
     found = [decode_message(value) for value in values]
     for message in found:
         if message.sender != member.node or message.to != to:
-            _refuse("node_id")
+            _reject("node_id")
         if isinstance(message, InstallSnapshot):
-            _refuse("lane")
+            _reject("lane")
     return found
 
 
@@ -253,17 +255,17 @@ def decode_offer(frame: Frame, member: Member, to: NodeId) -> SnapshotOffer:
     Raises:
         MessageMalformed: The offer is invalid or has another sender or receiver.
     """
-    check_mark(frame, member)
-    words = frame.get("offer")
-    if type(words) is not list or len(words) != 3:
-        _refuse("offer")
-    message, size_bytes, digest = decode_message(words[0]), _integer(words[1]), words[2]
+    check_sender(frame, member)
+    values = frame.get("offer")
+    if type(values) is not list or len(values) != 3:
+        _reject("offer")
+    message, size_bytes, digest = decode_message(values[0]), _integer(values[1]), values[2]
     if not isinstance(message, InstallSnapshot):
-        _refuse("offer")
+        _reject("offer")
     if message.sender != member.node or message.to != to:
-        _refuse("node_id")
+        _reject("node_id")
     if type(digest) is not bytes or len(digest) > DIGEST_BYTES_MAX:
-        _refuse("digest")
+        _reject("digest")
     return SnapshotOffer(message, size_bytes, digest)
 
 
@@ -273,12 +275,12 @@ def decode_part(frame: Frame, member: Member) -> tuple[int, bytes] | None:
     Raises:
         MessageMalformed: The frame is neither a chunk nor the end.
     """
-    check_mark(frame, member)
+    check_sender(frame, member)
     if frame.get("end") is True:
         return None
     data = frame.get("part")
     if type(data) is not bytes:
-        _refuse("part")
+        _reject("part")
     return _integer(frame.get("at")), data
 
 
@@ -288,15 +290,15 @@ def decode_offset(frame: Frame, member: Member) -> int:
     Raises:
         MessageMalformed: The frame contains no valid offset.
     """
-    check_mark(frame, member)
+    check_sender(frame, member)
     return _integer(frame.get("at"))
 
 
 def decode_done(frame: Frame, member: Member) -> None:
     """Raise `MessageMalformed` unless the frame confirms a completed snapshot transfer."""
-    check_mark(frame, member)
+    check_sender(frame, member)
     if frame.get("done") is not True:
-        _refuse("done")
+        _reject("done")
 
 
 class FrameReader:
@@ -318,7 +320,7 @@ class FrameReader:
                 return
             size_bytes = HEADER_BYTES + int.from_bytes(self._first[:HEADER_BYTES], "big")
             if size_bytes > HELLO_BYTES_MAX:
-                _refuse("hello_size")
+                _reject("hello_size")
             if len(self._first) < size_bytes:
                 return
             data, self._first = bytes(self._first), None
@@ -327,17 +329,17 @@ class FrameReader:
             yield message
 
 
-def _refuse(reason: str) -> NoReturn:
+def _reject(reason: str) -> NoReturn:
     raise MessageMalformed(f"malformed peer frame: invalid {reason}", reason=reason)
 
 
 def _integer(value: object) -> int:
     if type(value) is not int or not 0 <= value <= INTEGER_MAX:
-        _refuse("integer")
+        _reject("integer")
     return value
 
 
 def _text(value: object) -> str:
     if type(value) is not str or len(value) > TEXT_CHARS_MAX:
-        _refuse("text")
+        _reject("text")
     return value

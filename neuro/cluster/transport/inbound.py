@@ -9,30 +9,30 @@ import asyncio
 import logging
 from typing import Final, Protocol
 
-from neuro.cluster.transport.channel import Channel, MessageMalformed, PeerRefused, TransportError
+from neuro.cluster.transport.channel import Channel, MessageMalformed, PeerRejected, TransportError
 from neuro.cluster.transport.frames import (
     PROTOCOL_VERSION,
+    ChannelType,
     Frame,
     FrameReader,
+    FrameWriter,
     Hello,
-    Lane,
     Member,
-    Sealer,
-    check_group,
+    check_bootstrap_id,
     decode_hello,
     decode_messages,
     decode_offer,
     decode_part,
-    encode_refusal,
+    encode_rejection,
     encode_welcome,
-    explain_refusal,
+    explain_rejection,
     read_version,
 )
 from neuro.cluster.transport_api import MemberReceiver, SnapshotOffer
 from neuro.errors import FrameError, NeuroCacheError
 from neuro.raft import messages as m
 
-_OF_A_WITNESS: Final = (m.PreVote, m.PreVoteReply, m.VoteReply, m.AppendReply, m.HeartbeatReply)
+_WITNESS_MESSAGES: Final = (m.PreVote, m.PreVoteReply, m.VoteReply, m.AppendReply, m.HeartbeatReply)
 """Messages accepted from a witness. By proposing or leading, it could issue itself a join token."""
 _log = logging.getLogger("neuro.cluster.transport")
 
@@ -41,7 +41,7 @@ class Host(Protocol):
     """The transport interface that an inbound channel uses."""
 
     member: Member
-    sealer: Sealer
+    frame_writer: FrameWriter
 
     @property
     def receiver(self) -> MemberReceiver:
@@ -50,7 +50,7 @@ class Host(Protocol):
     def admit(self, hello: Hello) -> None:
         """Raise `PeerRejected` unless the member and incarnation in `hello` may connect."""
 
-    def left(self, inbound: Inbound) -> None:
+    def on_closed(self, inbound: Inbound) -> None:
         """Unregister a closed inbound channel."""
 
 
@@ -85,14 +85,14 @@ class Inbound:
             for frame in self._reader.read(data):
                 if self._is_over:
                     return
-                self._take(frame)
-        except (PeerRefused, FrameError, MessageMalformed) as error:
-            self._refuse(error.reason, error)
+                self._handle_frame(frame)
+        except (PeerRejected, FrameError, MessageMalformed) as error:
+            self._reject(error.reason, error)
         except NeuroCacheError as unwanted:
             # The receiver declined the snapshot, or the peer's version is too old.
-            self._refuse(unwanted.code, unwanted)
+            self._reject(unwanted.code, unwanted)
 
-    def room_returned(self) -> None:
+    def on_writable(self) -> None:
         """Do nothing, since replies are too small to need flow control."""
 
     def channel_closed(self, reason: str) -> None:
@@ -102,32 +102,32 @@ class Inbound:
         if self._finishing is not None:
             self._finishing.cancel()
         _log.debug("peer channel closed", extra={"peer": self.peer, "reason": reason})
-        self._host.left(self)
+        self._host.on_closed(self)
 
-    def _take(self, frame: Frame) -> None:
+    def _handle_frame(self, frame: Frame) -> None:
         if self.hello is None:
-            self._greet(decode_hello(frame))
+            self._handle_hello(decode_hello(frame))
             return
-        check_group(frame.get("g"), self._host.sealer.group)
+        check_bootstrap_id(frame.get("g"), self._host.frame_writer.bootstrap_id)
         peer, node = self.hello.member, self._host.member.node
-        if self.hello.lane is Lane.MESSAGES:
+        if self.hello.channel_type is ChannelType.MESSAGES:
             messages = decode_messages(frame, peer, node)
             if self._channel.is_witness:
-                messages = [each for each in messages if isinstance(each, _OF_A_WITNESS)]
+                messages = [each for each in messages if isinstance(each, _WITNESS_MESSAGES)]
             if messages:
                 self._host.receiver.receive(messages, read_version(frame))
         elif self._offer is None:
             offer = decode_offer(frame, peer, node)
             self._received = self._host.receiver.begin_snapshot(offer)
             self._offer = offer
-            self._channel.write(self._host.sealer.resume_at(self._received))
+            self._channel.write(self._host.frame_writer.resume_at(self._received))
         else:
-            self._take_part(self._offer, frame, peer)
+            self._handle_chunk(self._offer, frame, peer)
 
-    def _greet(self, hello: Hello) -> None:
+    def _handle_hello(self, hello: Hello) -> None:
         me = self._host.member
         if hello.version != PROTOCOL_VERSION:
-            raise PeerRefused(
+            raise PeerRejected(
                 f"the peer uses protocol version {hello.version}, expected {PROTOCOL_VERSION}",
                 reason="version",
             )
@@ -142,19 +142,19 @@ class Inbound:
             reason = "node_id"
         elif proven is not None and proven != peer:
             reason = "certificate"
-        elif self._channel.is_witness and hello.lane is not Lane.MESSAGES:
+        elif self._channel.is_witness and hello.channel_type is not ChannelType.MESSAGES:
             reason = "lane"
         if reason:
-            raise PeerRefused(
-                f"node {peer} was rejected: {explain_refusal(reason)}", reason=reason, peer=peer
+            raise PeerRejected(
+                f"node {peer} was rejected: {explain_rejection(reason)}", reason=reason, peer=peer
             )
-        check_group(hello.group, self._host.sealer.group)
+        check_bootstrap_id(hello.bootstrap_id, self._host.frame_writer.bootstrap_id)
         self._host.admit(hello)
         self._hello_timer.cancel()
         self.hello = hello
         self._channel.write(encode_welcome(me))
 
-    def _take_part(self, offer: SnapshotOffer, frame: Frame, peer: Member) -> None:
+    def _handle_chunk(self, offer: SnapshotOffer, frame: Frame, peer: Member) -> None:
         part = decode_part(frame, peer)
         if self._finishing is not None:
             raise MessageMalformed(
@@ -174,20 +174,20 @@ class Inbound:
         held = self._host.receiver.write_snapshot(offer, offset, data)
         self._received += len(data)
         if held < self._received:
-            raise PeerRefused("the partly received snapshot file was lost", reason="snapshot_lost")
+            raise PeerRejected("the partly received snapshot file was lost", reason="snapshot_lost")
 
     async def _finish(self, offer: SnapshotOffer) -> None:
         try:
             await self._host.receiver.finish_snapshot(offer)
         except NeuroCacheError as error:
-            self._refuse(error.code, error)
+            self._reject(error.code, error)
             return
-        self._channel.write(self._host.sealer.done())
+        self._channel.write(self._host.frame_writer.done())
         self._channel.finish()
 
-    def _refuse(self, reason: str, error: TransportError | FrameError | NeuroCacheError) -> None:
+    def _reject(self, reason: str, error: TransportError | FrameError | NeuroCacheError) -> None:
         """Send the reason for a rejection and close the channel."""
         _log.warning("peer rejected", extra={"peer": self.peer, "reason": str(error)})
         self._is_over = True
-        self._channel.write(encode_refusal(reason))
+        self._channel.write(encode_rejection(reason))
         self._channel.finish()

@@ -17,9 +17,9 @@ from enum import StrEnum
 from typing import Any, Final
 
 from neuro.cluster.transport.channel import TransportError
-from neuro.cluster.transport.codec import encode_message, weigh_message
-from neuro.cluster.transport.frames import MESSAGES_PER_FRAME_MAX, Lane
-from neuro.cluster.transport.outbound_handshake import Dialog, Hub
+from neuro.cluster.transport.codec import encode_message, estimate_size
+from neuro.cluster.transport.frames import MESSAGES_PER_FRAME_MAX, ChannelType
+from neuro.cluster.transport.outbound_handshake import Hub, OutboundHandshake
 from neuro.errors import FrameError, UnitError
 from neuro.framing import FRAME_BYTES_MAX, ITEM_COUNT_MAX
 from neuro.raft import Message, NodeId
@@ -29,7 +29,7 @@ _log = logging.getLogger("neuro.cluster.transport")
 BATCH_BYTES_MAX: Final = 2 << 20
 """Target frame size, so that one frame does not occupy the receiver's event loop for long."""
 BATCH_ITEMS_MAX: Final = ITEM_COUNT_MAX // 4
-FRAME_ROOM_BYTES: Final = 4_096
+FRAME_OVERHEAD_BYTES: Final = 4_096
 """Space reserved for sender tags in a frame of maximum size."""
 
 
@@ -52,7 +52,7 @@ class PeerLink:
         self.state = DialState.IDLE
         self._queue: deque[tuple[Message, int, int]] = deque()
         self._queue_bytes = 0
-        self._dialog: Dialog | None = None
+        self._connection: OutboundHandshake | None = None
         self._task: asyncio.Task[None] | None = None
         self._retry_at_s = 0.0
         self._backoff_ms = 0
@@ -92,8 +92,8 @@ class PeerLink:
         self._queue_bytes = 0
         if self._task is not None:
             self._task.cancel()
-        if self._dialog is not None:
-            self._dialog.abort()
+        if self._connection is not None:
+            self._connection.abort()
 
     async def wait_closed(self) -> None:
         """Wait for a connection attempt canceled by `close` to end."""
@@ -105,11 +105,11 @@ class PeerLink:
 
     def _try_enqueue(self, message: Message) -> bool:
         limits = self._hub.limits
-        size_bytes, items = weigh_message(message)
+        size_bytes, items = estimate_size(message)
         if (
             len(self._queue) >= limits.queue_count_max
             or self._queue_bytes + size_bytes > limits.queue_bytes_max
-            or size_bytes > FRAME_BYTES_MAX - FRAME_ROOM_BYTES
+            or size_bytes > FRAME_BYTES_MAX - FRAME_OVERHEAD_BYTES
             or items > ITEM_COUNT_MAX - MESSAGES_PER_FRAME_MAX
         ):
             return False
@@ -118,7 +118,7 @@ class PeerLink:
         return True
 
     def _flush(self) -> None:
-        channel = self._dialog.channel if self._dialog is not None else None
+        channel = self._connection.channel if self._connection is not None else None
         while self._queue and channel is not None and not channel.is_full:
             batch: list[Any] = []
             size_bytes = items = 0
@@ -130,23 +130,25 @@ class PeerLink:
                 self._queue.popleft()
                 self._queue_bytes -= more_bytes
                 batch.append(encode_message(message))
-            channel.write(self._hub.sealer.messages(batch))
+            channel.write(self._hub.frame_writer.messages(batch))
 
     def _connect(self) -> None:
         self.state = DialState.CONNECTING
-        self._dialog = Dialog(self._hub, self._peer, on_room=self._on_room, on_end=self._on_end)
-        self._task = asyncio.get_running_loop().create_task(self._dial(self._dialog))
+        self._connection = OutboundHandshake(
+            self._hub, self._peer, on_writable=self._on_writable, on_end=self._on_end
+        )
+        self._task = asyncio.get_running_loop().create_task(self._dial(self._connection))
 
-    async def _dial(self, dialog: Dialog) -> None:
+    async def _dial(self, connection: OutboundHandshake) -> None:
         try:
-            await dialog.open(self.address, Lane.MESSAGES)
+            await connection.open(self.address, ChannelType.MESSAGES)
         except (OSError, FrameError, TransportError, UnitError) as error:
             # This includes `TimeoutError`, which is an `OSError`.
-            dialog.abort()
-            self._give_up(str(error) or "connection timed out")
+            connection.abort()
+            self._back_off(str(error) or "connection timed out")
             return
         except asyncio.CancelledError:
-            dialog.abort()
+            connection.abort()
             raise
         self.state = DialState.OPEN
         self._backoff_ms = 0
@@ -155,19 +157,19 @@ class PeerLink:
             self._last_reason = ""
         self._flush()
 
-    def _on_room(self) -> None:
+    def _on_writable(self) -> None:
         if self.state is DialState.OPEN:
             self._flush()
 
-    def _on_end(self, dialog: Dialog, error: Exception) -> None:
+    def _on_end(self, connection: OutboundHandshake, error: Exception) -> None:
         """Report a broken open connection as message loss. `_dial` handles failed attempts."""
-        if dialog is self._dialog and self.state is DialState.OPEN:
-            self._give_up(str(error))
+        if connection is self._connection and self.state is DialState.OPEN:
+            self._back_off(str(error))
 
-    def _give_up(self, reason: str) -> None:
+    def _back_off(self, reason: str) -> None:
         """Drop the queue and back off exponentially, with jitter."""
         limits = self._hub.limits
-        self._dialog = None
+        self._connection = None
         self.state = DialState.WAITING
         lost = len(self._queue)
         self._queue.clear()
@@ -175,7 +177,7 @@ class PeerLink:
         self._backoff_ms = min(
             max(2 * self._backoff_ms, limits.backoff_ms_min), limits.backoff_ms_max
         )
-        wait_s = self._backoff_ms * self._hub.chance.uniform(0.5, 1.0) / 1_000
+        wait_s = self._backoff_ms * self._hub.rng.uniform(0.5, 1.0) / 1_000
         self._retry_at_s = asyncio.get_running_loop().time() + wait_s
         if self._is_closed:
             return

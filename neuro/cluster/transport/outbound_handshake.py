@@ -12,24 +12,24 @@ from collections.abc import Callable
 from typing import Protocol
 
 from neuro.cluster.transport.channel import (
-    Carrier,
     Channel,
+    ChannelFactory,
     MessageMalformed,
-    PeerRefused,
+    PeerRejected,
     TransportError,
 )
 from neuro.cluster.transport.frames import (
     PROTOCOL_VERSION,
+    ChannelType,
     Frame,
     FrameReader,
+    FrameWriter,
     Hello,
-    Lane,
     Member,
-    Sealer,
-    decode_refusal,
+    decode_rejection,
     decode_welcome,
     encode_hello,
-    explain_refusal,
+    explain_rejection,
 )
 from neuro.cluster.transport.settings import TransportLimits
 from neuro.errors import FrameError
@@ -40,11 +40,11 @@ from neuro.units import parse_address
 class Hub(Protocol):
     """The transport interface that outbound connections use."""
 
-    carrier: Carrier
+    channel_factory: ChannelFactory
     limits: TransportLimits
     member: Member
-    sealer: Sealer
-    chance: random.Random
+    frame_writer: FrameWriter
+    rng: random.Random
 
     @property
     def advertised(self) -> str:
@@ -54,7 +54,7 @@ class Hub(Protocol):
         """Count messages dropped for `peer` and report it as unreachable."""
 
 
-class Dialog:
+class OutboundHandshake:
     """Protocol handler for one channel that this member opens to a peer."""
 
     def __init__(
@@ -62,13 +62,13 @@ class Dialog:
         hub: Hub,
         peer: NodeId,
         *,
-        on_room: Callable[[], None],
-        on_end: Callable[[Dialog, Exception], None],
+        on_writable: Callable[[], None],
+        on_end: Callable[[OutboundHandshake, Exception], None],
         on_frame: Callable[[Frame], None] | None = None,
     ) -> None:
         self._hub = hub
         self._peer = peer
-        self._on_room = on_room
+        self._on_writable = on_writable
         self._on_end = on_end
         self._on_frame = on_frame
         self._reader = FrameReader()
@@ -76,7 +76,7 @@ class Dialog:
         self.channel: Channel | None = None
         self.end: Exception | None = None
 
-    async def open(self, address: str, lane: Lane) -> Member:
+    async def open(self, address: str, channel_type: ChannelType) -> Member:
         """Connect, perform the handshake and return the peer's identity.
 
         Raises:
@@ -86,20 +86,22 @@ class Dialog:
         hub = self._hub
         try:
             async with asyncio.timeout(hub.limits.connect_timeout_ms / 1_000):
-                self.channel = await hub.carrier.open(parse_address(address), self._peer, self)
+                self.channel = await hub.channel_factory.open(
+                    parse_address(address), self._peer, self
+                )
                 hello = Hello(
                     PROTOCOL_VERSION,
                     hub.member,
                     self._peer,
-                    lane,
+                    channel_type,
                     hub.advertised,
-                    hub.sealer.group,
+                    hub.frame_writer.bootstrap_id,
                 )
                 self.channel.write(encode_hello(hello))
                 member = await self._welcome
         except TimeoutError:
             # A pooled connection may be silently dead, so make the next attempt open a new one.
-            hub.carrier.forget(self._peer)
+            hub.channel_factory.forget(self._peer)
             raise
         if self.end is not None:
             raise self.end
@@ -116,33 +118,33 @@ class Dialog:
             return
         try:
             for frame in self._reader.read(data):
-                self._take(frame)
+                self._handle_frame(frame)
         except (FrameError, TransportError) as error:
             self._finish(error)
             self.abort()
 
-    def room_returned(self) -> None:
+    def on_writable(self) -> None:
         """Notify the sender that the channel accepts data again."""
-        self._on_room()
+        self._on_writable()
 
     def channel_closed(self, reason: str) -> None:
         """Fail any pending handshake and notify the sender that the channel has closed."""
         self._finish(TransportError(f"connection closed: {reason}"))
 
-    def _take(self, frame: Frame) -> None:
+    def _handle_frame(self, frame: Frame) -> None:
         if self._welcome.done():
             if self._on_frame is None:
                 # The only valid reply on a message channel is a rejection.
-                raise self._refusal(frame) or MessageMalformed("unasked", reason="unasked")
+                raise self.parse_rejection(frame) or MessageMalformed("unasked", reason="unasked")
             self._on_frame(frame)
             return
-        refusal = self._refusal(frame)
-        if refusal is not None:
-            raise refusal
+        rejection = self.parse_rejection(frame)
+        if rejection is not None:
+            raise rejection
         member = decode_welcome(frame)
         mine = self._hub.member
         if member.cluster_id != mine.cluster_id or member.node != self._peer:
-            raise PeerRefused(
+            raise PeerRejected(
                 f"expected node {self._peer} of cluster `{mine.cluster_id}`, but reached node "
                 f"{member.node} of cluster `{member.cluster_id}`",
                 reason="cluster_id",
@@ -150,12 +152,12 @@ class Dialog:
             )
         self._welcome.set_result(member)
 
-    def _refusal(self, frame: Frame) -> PeerRefused | None:
-        reason = decode_refusal(frame)
+    def parse_rejection(self, frame: Frame) -> PeerRejected | None:
+        reason = decode_rejection(frame)
         if reason is None:
             return None
-        text = f"node {self._peer} rejected the connection: {explain_refusal(reason)}"
-        return PeerRefused(text, reason=reason, peer=self._peer)
+        text = f"node {self._peer} rejected the connection: {explain_rejection(reason)}"
+        return PeerRejected(text, reason=reason, peer=self._peer)
 
     def _finish(self, error: Exception) -> None:
         if self.end is not None:

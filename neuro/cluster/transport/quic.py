@@ -33,8 +33,8 @@ from neuro.cluster.pki.ca import (
     make_server_context,
     read_identity,
 )
-from neuro.cluster.pki.trust_store import Trust
-from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRefused
+from neuro.cluster.pki.trust_store import TrustStore
+from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
 from neuro.cluster.transport.settings import TransportSettings
 from neuro.invariants import check
 from neuro.raft import NodeId
@@ -51,7 +51,7 @@ STREAM_ERROR_ABORTED: Final = 1
 _log = logging.getLogger("neuro.cluster.transport")
 
 
-class QuicCarrier:
+class QuicChannelFactory:
     """Opens and accepts QUIC channels, with one UDP listener and one connection per peer."""
 
     def __init__(self, settings: TransportSettings, files: TlsFiles) -> None:
@@ -63,7 +63,7 @@ class QuicCarrier:
         self._settings = settings
         self._files = files
         self._ca = _read_all(files)
-        self._trust = Trust(files)
+        self._trust = TrustStore(files)
         self._accept: Callable[[Channel], ChannelOwner] | None = None
         self._server: QuicServer | None = None
         self._pool: dict[NodeId, tuple[Address, MemberConnection]] = {}
@@ -85,7 +85,7 @@ class QuicCarrier:
             ),
             local_addr=(bind.host, bind.port),
         )
-        _widen(endpoint)
+        _enlarge_buffers(endpoint)
         host, port = endpoint.get_extra_info("sockname")[:2]
         return Address(host, port)
 
@@ -157,7 +157,7 @@ class QuicCarrier:
         """
         certificate = quic.tls._peer_certificate
         if certificate is None:
-            raise PeerRefused("the peer presented no certificate", reason="certificate")
+            raise PeerRejected("the peer presented no certificate", reason="certificate")
         try:
             tls.verify_certificate(
                 certificate=certificate,
@@ -168,9 +168,9 @@ class QuicCarrier:
             self._trust.check(der)
             identity, has_no_data = read_identity(der), is_witness(der)
         except (tls.Alert, CertificateError) as error:
-            raise PeerRefused(f"certificate rejected: {error}", reason="certificate") from error
+            raise PeerRejected(f"certificate rejected: {error}", reason="certificate") from error
         if not identity.node:
-            raise PeerRefused(
+            raise PeerRejected(
                 "expected a node certificate, got a client certificate", reason="certificate"
             )
         return identity.node, has_no_data
@@ -192,29 +192,29 @@ class QuicCarrier:
             sock.close()
             raise
         protocol.endpoint = endpoint
-        _widen(endpoint)
+        _enlarge_buffers(endpoint)
         is_ready = False
         try:
             protocol.connect(remote)
             await protocol.wait_connected()
             is_ready = not protocol.is_over and protocol.peer == peer
         except ConnectionError as error:
-            reason = protocol.refusal
-            if not protocol.is_stranger:
+            reason = protocol.rejection
+            if not protocol.is_untrusted:
                 raise ConnectionError(reason or "the QUIC handshake failed") from error
         finally:
             if not is_ready:
                 protocol.end("unexpected peer identity")
         if not is_ready:
-            text = protocol.refusal or f"the certificate belongs to node {protocol.peer}"
-            raise PeerRefused(
+            text = protocol.rejection or f"the certificate belongs to node {protocol.peer}"
+            raise PeerRejected(
                 f"`{address}` is not node {peer}: {text}", reason="certificate", peer=peer
             )
         protocol.keep_alive(self._settings.limits.idle_timeout_ms / 3_000)
         return protocol
 
     def _make_protocol(self, quic: QuicConnection, stream_handler: Any = None) -> MemberConnection:
-        return MemberConnection(quic, stream_handler, carrier=self)
+        return MemberConnection(quic, stream_handler, factory=self)
 
     def _configure(self, *, is_client: bool) -> QuicConfiguration:
         configuration = QuicConfiguration(
@@ -238,7 +238,7 @@ def _read_all(files: TlsFiles) -> bytes:
     return files.ca.read_bytes()
 
 
-def _widen(endpoint: asyncio.DatagramTransport) -> None:
+def _enlarge_buffers(endpoint: asyncio.DatagramTransport) -> None:
     sock = endpoint.get_extra_info("socket")
     for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
         sock.setsockopt(socket.SOL_SOCKET, option, SOCKET_BUFFER_BYTES)
@@ -250,7 +250,7 @@ def _widen(endpoint: asyncio.DatagramTransport) -> None:
 # Source: RFC 9000 section 2 (streams), RFC 8446 section 4.3.2 (client certificates).
 
 
-class Home(Protocol):
+class ConnectionHost(Protocol):
     """The channel factory interface that a QUIC connection uses."""
 
     connections: set[MemberConnection]
@@ -314,15 +314,15 @@ class QuicChannel:
         if self.owner is not None:
             asyncio.get_running_loop().call_soon(self.owner.channel_closed, reason)
 
-    def take(self, data: bytes) -> None:
+    def deliver(self, data: bytes) -> None:
         """Deliver received bytes to the channel's owner."""
         if self.owner is not None and not self._is_closed:
             self.owner.data_arrived(data)
 
-    def check_room(self) -> None:
+    def check_writable(self) -> None:
         """Notify the owner if the stream is no longer full."""
         if self._is_full and not self.is_full and self.owner is not None:
-            self.owner.room_returned()
+            self.owner.on_writable()
 
 
 class MemberConnection(QuicConnectionProtocol):
@@ -333,22 +333,22 @@ class MemberConnection(QuicConnectionProtocol):
         quic: QuicConnection,
         stream_handler: Any = None,
         *,
-        carrier: Home,
+        factory: ConnectionHost,
     ) -> None:
         super().__init__(quic, stream_handler)
-        self._carrier = carrier
+        self._factory = factory
         self.peer: NodeId = 0
         self.is_witness = False
-        self.refusal = ""
-        self.is_stranger = False
+        self.rejection = ""
+        self.is_untrusted = False
         self.is_over = False
         self.channels: dict[int, QuicChannel] = {}
         self._seen: set[int] = set()
         self._ping_timer: asyncio.TimerHandle | None = None
         self.endpoint: asyncio.DatagramTransport | None = None
         if not quic.configuration.is_client:
-            _ask_for_certificate(quic)
-        carrier.connections.add(self)
+            _request_client_certificate(quic)
+        factory.connections.add(self)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Attach the socket. A client's socket is connected, so sends must omit the address."""
@@ -361,7 +361,7 @@ class MemberConnection(QuicConnectionProtocol):
         if isinstance(event, events.HandshakeCompleted):
             self.identify()
         elif isinstance(event, events.StreamDataReceived):
-            self._take(event)
+            self.handle_stream_data(event)
         elif isinstance(event, events.StreamReset | events.StopSendingReceived):
             self._end_channel(event.stream_id, "the peer reset the stream")
         elif isinstance(event, events.ConnectionTerminated):
@@ -371,18 +371,18 @@ class MemberConnection(QuicConnectionProtocol):
         """Process a datagram, then wake channels whose data it acknowledged."""
         super().datagram_received(data, addr)
         for channel in tuple(self.channels.values()):
-            channel.check_room()
+            channel.check_writable()
 
     def error_received(self, exc: Exception) -> None:
         """Fail the handshake immediately on an ICMP "port unreachable" error."""
         if isinstance(exc, ConnectionRefusedError) and not self._connected:
-            self.refusal = self.refusal or "connection refused"
-            self._quic.close(error_code=QuicErrorCode.INTERNAL_ERROR, reason_phrase=self.refusal)
+            self.rejection = self.rejection or "connection refused"
+            self._quic.close(error_code=QuicErrorCode.INTERNAL_ERROR, reason_phrase=self.rejection)
             self._process_events()
-            self._terminate(self.refusal)
+            self._terminate(self.rejection)
             waiter, self._connected_waiter = self._connected_waiter, None
             if waiter is not None and not waiter.done():
-                waiter.set_exception(ConnectionRefusedError(self.refusal))
+                waiter.set_exception(ConnectionRefusedError(self.rejection))
 
     def open_channel(self, owner: ChannelOwner) -> QuicChannel:
         """Open a new stream as a channel that delivers to `owner`."""
@@ -439,10 +439,10 @@ class MemberConnection(QuicConnectionProtocol):
     def identify(self) -> None:
         """Authenticate the peer, and close the connection if its certificate is not trusted."""
         try:
-            self.peer, self.is_witness = self._carrier.read_peer(self._quic)
-        except PeerRefused as error:
-            self.refusal = error.message
-            self.is_stranger = True
+            self.peer, self.is_witness = self._factory.read_peer(self._quic)
+        except PeerRejected as error:
+            self.rejection = error.message
+            self.is_untrusted = True
             _log.warning("peer rejected", extra={"reason": error.message})
             self._quic.close(
                 error_code=QuicErrorCode.CONNECTION_REFUSED, reason_phrase="certificate"
@@ -450,7 +450,7 @@ class MemberConnection(QuicConnectionProtocol):
             self._transmit_soon()
             self._terminate(error.message)
 
-    def _take(self, event: events.StreamDataReceived) -> None:
+    def handle_stream_data(self, event: events.StreamDataReceived) -> None:
         if not self.peer or self.is_over:
             return
         channel = self.channels.get(event.stream_id)
@@ -462,9 +462,9 @@ class MemberConnection(QuicConnectionProtocol):
             self._seen.add(event.stream_id)
             channel = QuicChannel(self, event.stream_id, self.peer)
             self.channels[event.stream_id] = channel
-            channel.owner = self._carrier.accept(channel)
+            channel.owner = self._factory.accept(channel)
         if event.data:
-            channel.take(event.data)
+            channel.deliver(event.data)
         if event.end_stream:
             self._end_channel(event.stream_id, "the peer closed the stream")
 
@@ -480,9 +480,9 @@ class MemberConnection(QuicConnectionProtocol):
         if self._ping_timer is not None:
             self._ping_timer.cancel()
         for channel in tuple(self.channels.values()):
-            channel.end(self.refusal or reason)
-        self._carrier.connections.discard(self)
-        self._carrier.drop(self)
+            channel.end(self.rejection or reason)
+        self._factory.connections.discard(self)
+        self._factory.drop(self)
         if self.endpoint is not None:
             # Deferred, so that the close packet is sent first.
             asyncio.get_running_loop().call_soon(self.endpoint.close)
@@ -505,12 +505,12 @@ class _ConnectedEndpoint(asyncio.DatagramTransport):
             self._endpoint.sendto(data)
 
 
-def _ask_for_certificate(quic: QuicConnection) -> None:
+def _request_client_certificate(quic: QuicConnection) -> None:
     """Makes the accepting side request the client's certificate once its TLS state exists."""
     initialize = quic._initialize
 
-    def initialize_and_ask(peer_cid: bytes) -> None:
+    def initialize_and_request(peer_cid: bytes) -> None:
         initialize(peer_cid)
         quic.tls._request_client_certificate = True
 
-    setattr(quic, "_initialize", initialize_and_ask)  # noqa: B010 (a method, for one instance)
+    setattr(quic, "_initialize", initialize_and_request)  # noqa: B010 (a method, for one instance)

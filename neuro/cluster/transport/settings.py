@@ -12,7 +12,7 @@ from neuro.cluster.transport.frames import Member
 from neuro.units import Address
 
 
-class CarrierKind(StrEnum):
+class TransportProtocol(StrEnum):
     """Network protocol of the peer transport."""
 
     TCP = "tcp"
@@ -63,7 +63,7 @@ class TransportSettings:
     advertise: str = ""
     tls: TlsFiles | None = None
     is_insecure: bool = False
-    carrier: CarrierKind = CarrierKind.TCP
+    protocol: TransportProtocol = TransportProtocol.TCP
     waits_for_peers: bool = False
     """Whether to keep the port closed until the cluster has another member."""
     limits: TransportLimits = field(default_factory=TransportLimits)
@@ -74,7 +74,7 @@ class TransportSettings:
         """Raise `InsecureTransport` if TLS is missing for QUIC or for a non-loopback address."""
         if self.tls is not None:
             return
-        if self.carrier is CarrierKind.QUIC:
+        if self.protocol is TransportProtocol.QUIC:
             raise InsecureTransport(
                 "the QUIC transport requires cluster certificates because it always encrypts",
                 hint="create them with `neurocache ctl ca init` and `neurocache ctl ca issue`",

@@ -23,10 +23,10 @@ from neuro.cluster.pki.ca import (
     read_identity,
     reload,
 )
-from neuro.cluster.pki.trust_store import Trust
-from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRefused
+from neuro.cluster.pki.trust_store import TrustStore
+from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
 from neuro.cluster.transport.settings import TransportSettings
-from neuro.listener import Door, bind_listener
+from neuro.listener import Listener, bind_listener
 from neuro.raft import NodeId
 from neuro.units import Address
 
@@ -40,7 +40,7 @@ class TcpChannel(asyncio.Protocol):
     def __init__(
         self,
         settings: TransportSettings,
-        trust: Trust | None,
+        trust: TrustStore | None,
         find_owner: Callable[[TcpChannel], ChannelOwner],
     ) -> None:
         self._settings = settings
@@ -51,7 +51,7 @@ class TcpChannel(asyncio.Protocol):
         self._peer: NodeId | None = None
         self._is_full = False
         self.is_witness = False
-        self.refusal = ""
+        self.rejection = ""
         self.on_closed: Callable[[TcpChannel], None] | None = None
 
     @property
@@ -89,12 +89,12 @@ class TcpChannel(asyncio.Protocol):
                 der = self._trust.admit(self._transport)
                 self._peer, self.is_witness = read_identity(der).node, is_witness(der)
             except CertificateError as error:
-                self.refusal = error.message
+                self.rejection = error.message
             if not self._peer:
-                self.refusal = (
-                    self.refusal or "expected a node certificate, got a client certificate"
+                self.rejection = (
+                    self.rejection or "expected a node certificate, got a client certificate"
                 )
-                _log.warning("peer rejected", extra={"reason": self.refusal})
+                _log.warning("peer rejected", extra={"reason": self.rejection})
                 self._transport.abort()
                 return
         self._owner = self._find_owner(self)
@@ -112,7 +112,7 @@ class TcpChannel(asyncio.Protocol):
         """Mark the channel as writable and notify its owner."""
         self._is_full = False
         if self._owner is not None:
-            self._owner.room_returned()
+            self._owner.on_writable()
 
     def connection_lost(self, error: Exception | None) -> None:
         """Notify the owner that the connection has closed."""
@@ -122,7 +122,7 @@ class TcpChannel(asyncio.Protocol):
             self._owner.channel_closed(str(error) if error else "closed")
 
 
-class TcpCarrier:
+class TcpChannelFactory:
     """Opens and accepts TCP channels, one connection each."""
 
     def __init__(self, settings: TransportSettings) -> None:
@@ -130,8 +130,8 @@ class TcpCarrier:
         tls = settings.tls
         self._server_context = make_server_context(tls) if tls is not None else None
         self._client_context = make_client_context(tls) if tls is not None else None
-        self._trust = Trust(tls) if tls is not None else None
-        self._door: Door | None = None
+        self._trust = TrustStore(tls) if tls is not None else None
+        self._listener: Listener | None = None
         # Weak references, because a failed TLS handshake never calls `connection_lost`.
         self._channels: weakref.WeakSet[TcpChannel] = weakref.WeakSet()
 
@@ -139,19 +139,19 @@ class TcpCarrier:
         """Bind the listen address and return it, without accepting connections yet."""
         bind = self._settings.bind
         handshake_s = self._settings.limits.connect_timeout_ms / 1_000
-        self._door = Door(
+        self._listener = Listener(
             bind_listener(bind.host, bind.port),
             lambda: self._make_channel(accept),
             backlog=LISTEN_BACKLOG,
             tls=self._server_context,
             handshake_s=handshake_s,
         )
-        return Address(*self._door.address)
+        return Address(*self._listener.address)
 
     async def admit_peers(self) -> None:
         """Start accepting connections from peers."""
-        if self._door is not None:
-            self._door.open()
+        if self._listener is not None:
+            self._listener.open()
 
     async def open(self, address: Address, peer: NodeId, owner: ChannelOwner) -> Channel:
         """Connect to `address` and verify that its certificate belongs to node `peer`.
@@ -169,13 +169,13 @@ class TcpCarrier:
                 ssl=self._client_context,
             )
         except ssl.SSLError as error:
-            raise PeerRefused(
+            raise PeerRejected(
                 f"TLS handshake with node {peer} failed: {error}", reason="certificate", peer=peer
             ) from error
-        if channel.refusal or (channel.peer is not None and channel.peer != peer):
+        if channel.rejection or (channel.peer is not None and channel.peer != peer):
             channel.abort()
-            text = channel.refusal or f"the certificate belongs to node {channel.peer}"
-            raise PeerRefused(
+            text = channel.rejection or f"the certificate belongs to node {channel.peer}"
+            raise PeerRejected(
                 f"`{address}` is not node {peer}: {text}", reason="certificate", peer=peer
             )
         return channel
@@ -197,8 +197,8 @@ class TcpCarrier:
 
     async def close(self) -> None:
         """Stop listening and close all connections."""
-        if self._door is not None:
-            self._door.close()
+        if self._listener is not None:
+            self._listener.close()
         for channel in tuple(self._channels):
             channel.abort()
 

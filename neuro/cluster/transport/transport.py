@@ -18,20 +18,20 @@ from functools import partial
 from typing import Final, cast
 
 from neuro.cluster.replica import split_member_address
-from neuro.cluster.transport.channel import Carrier, Channel, PeerRefused, TransportError
+from neuro.cluster.transport.channel import Channel, ChannelFactory, PeerRejected, TransportError
 from neuro.cluster.transport.frames import (
+    ChannelType,
     Frame,
+    FrameWriter,
     Hello,
-    Lane,
-    Sealer,
     decode_done,
     decode_offset,
-    decode_refusal,
-    explain_refusal,
+    decode_rejection,
+    explain_rejection,
 )
 from neuro.cluster.transport.inbound import Inbound
 from neuro.cluster.transport.outbound import DialState, PeerLink
-from neuro.cluster.transport.outbound_handshake import Dialog, Hub
+from neuro.cluster.transport.outbound_handshake import Hub, OutboundHandshake
 from neuro.cluster.transport.settings import TransportSettings
 from neuro.cluster.transport_api import MemberReceiver, SnapshotOffer, SnapshotSource
 from neuro.errors import FrameError, UnitError
@@ -60,7 +60,7 @@ class TransportStats:
     messages_sent: int = 0
     messages_lost: int = 0
     channels_accepted: int = 0
-    channels_refused: int = 0
+    channels_rejected: int = 0
     snapshots_delivered: int = 0
     snapshots_failed: int = 0
 
@@ -75,7 +75,11 @@ class MemberTransport:
     """Delivers Raft messages and snapshots to peers over TCP or QUIC. Use from one event loop."""
 
     def __init__(
-        self, settings: TransportSettings, carrier: Carrier, *, chance: random.Random | None = None
+        self,
+        settings: TransportSettings,
+        channel_factory: ChannelFactory,
+        *,
+        rng: random.Random | None = None,
     ) -> None:
         """Create the transport without listening.
 
@@ -86,9 +90,9 @@ class MemberTransport:
         self.settings = settings
         self.member = settings.member
         self.limits = settings.limits
-        self.carrier = carrier
-        self.sealer = Sealer(settings.member, settings.version)
-        self.chance = chance or random.Random()
+        self.channel_factory = channel_factory
+        self.frame_writer = FrameWriter(settings.member, settings.version)
+        self.rng = rng or random.Random()
         self.stats = TransportStats()
         self.address = settings.bind
         self._receiver: MemberReceiver | None = None
@@ -101,7 +105,7 @@ class MemberTransport:
         self._inbound: set[Inbound] = set()
         self._transfers: dict[NodeId, _Transfer] = {}
         self._unreachable: set[NodeId] = set()
-        self._shut_out: Collection[NodeId] = ()
+        self._block_nodes: Collection[NodeId] = ()
         self._is_closed = False
         self.company = asyncio.Event()
         """Set once the cluster has or expects another member."""
@@ -126,19 +130,19 @@ class MemberTransport:
         """
         check(self._receiver is None, "a transport starts once")
         self._receiver = receiver
-        self.address = await self.carrier.listen(self._accept)
+        self.address = await self.channel_factory.listen(self._accept)
         if self.settings.waits_for_peers:
             self._opening = asyncio.get_running_loop().create_task(self._open_late())
         else:
             self.company.set()
-            await self.carrier.admit_peers()
+            await self.channel_factory.admit_peers()
 
     async def _open_late(self) -> None:
         """Keep the port closed until the cluster has a second member, then listen."""
         await self.company.wait()
         while True:
             try:
-                await self.carrier.admit_peers()
+                await self.channel_factory.admit_peers()
             except OSError as error:
                 _log.error(
                     "cannot listen on raft port",
@@ -166,12 +170,12 @@ class MemberTransport:
         await asyncio.gather(*(transfer.task for transfer in transfers), return_exceptions=True)
         for link in links:
             await link.wait_closed()
-        await self.carrier.close()
+        await self.channel_factory.close()
         self._links.clear()
 
     def set_peers(self, addresses: Mapping[NodeId, str], group: str = "") -> None:
         """Replace the peer addresses and bootstrap ID, closing links whose address changed."""
-        self.sealer.group = group
+        self.frame_writer.bootstrap_id = group
         raft = {
             node: split_member_address(text)[0]
             for node, text in addresses.items()
@@ -184,7 +188,7 @@ class MemberTransport:
             if self._find_address(node) != link.address:
                 del self._links[node]
                 link.close()
-                self.carrier.forget(node)
+                self.channel_factory.forget(node)
         for node in [node for node in self._transfers if not self._find_address(node)]:
             self._transfers[node].task.cancel()
 
@@ -239,13 +243,13 @@ class MemberTransport:
             asyncio.get_running_loop().call_soon(self._report_unreachable)
         self._unreachable.add(peer)
 
-    def shut_out(self, nodes: Collection[NodeId]) -> None:
+    def block_nodes(self, nodes: Collection[NodeId]) -> None:
         """Block nodes that hold a certificate but will never become members.
 
         A leaderless Raft core would otherwise accept their messages, since it may have missed their
         joining.
         """
-        self._shut_out = nodes
+        self._block_nodes = nodes
         for inbound in [each for each in self._inbound if each.peer in nodes]:
             inbound.close()
 
@@ -256,12 +260,12 @@ class MemberTransport:
             PeerRejected: The peer is blocked, or a later incarnation of it has connected.
         """
         peer, incarnation = hello.member.node, hello.member.incarnation
-        if peer in self._shut_out:
+        if peer in self._block_nodes:
             text = f"the join token of node {peer} was revoked"
-            raise PeerRefused(text, reason="certificate", peer=peer)
+            raise PeerRejected(text, reason="certificate", peer=peer)
         self._forget_silent()
         if incarnation < self._incarnations.get(peer, 0):
-            raise PeerRefused(
+            raise PeerRejected(
                 f"node {peer} connected with an older incarnation than before: two nodes share "
                 "this ID, or it started from an old copy of its data",
                 reason="incarnation",
@@ -269,20 +273,23 @@ class MemberTransport:
             )
         is_known = peer in self._addresses or peer in self._incarnations
         if not is_known and len(self._incarnations) >= self.limits.members_seen_max:
-            raise PeerRefused("too many unknown peers have connected", reason="busy", peer=peer)
+            raise PeerRejected("too many unknown peers have connected", reason="busy", peer=peer)
         is_restarted = incarnation > self._incarnations.get(peer, incarnation)
         self._incarnations[peer] = incarnation
         for older in tuple(self._inbound):
             if older.hello is None or older.peer != peer:
                 continue
-            if older.hello.lane is hello.lane or older.hello.member.incarnation < incarnation:
+            if (
+                older.hello.channel_type is hello.channel_type
+                or older.hello.member.incarnation < incarnation
+            ):
                 older.close()
-        if hello.address and hello.lane is Lane.MESSAGES:
+        if hello.address and hello.channel_type is ChannelType.MESSAGES:
             self._learned[peer] = hello.address
         if is_restarted:
             self.receiver.report_restarted(peer)
 
-    def left(self, inbound: Inbound) -> None:
+    def on_closed(self, inbound: Inbound) -> None:
         """Unregister a closed channel. A peer's learned address is dropped with its last one."""
         self._inbound.discard(inbound)
         peer = inbound.peer
@@ -304,7 +311,7 @@ class MemberTransport:
         inbound = Inbound(self, channel, self.limits.connect_timeout_ms)
         self.stats.channels_accepted += 1
         if self._is_closed or len(self._inbound) >= self.limits.inbound_count_max:
-            self.stats.channels_refused += 1
+            self.stats.channels_rejected += 1
             asyncio.get_running_loop().call_soon(inbound.close)
         self._inbound.add(inbound)
         return inbound
@@ -361,14 +368,14 @@ class SnapshotSender:
         self._peer = peer
         self._address = address
         self._source = source
-        self._answers: asyncio.Queue[Frame | None] = asyncio.Queue()
-        self._room = asyncio.Event()
-        self._dialog = Dialog(
+        self._replies: asyncio.Queue[Frame | None] = asyncio.Queue()
+        self._writable = asyncio.Event()
+        self._connection = OutboundHandshake(
             hub,
             peer,
-            on_room=self._room.set,
+            on_writable=self._writable.set,
             on_end=self._on_end,
-            on_frame=self._answers.put_nowait,
+            on_frame=self._replies.put_nowait,
         )
 
     def is_same(self, offer: SnapshotOffer) -> bool:
@@ -382,7 +389,7 @@ class SnapshotSender:
             await self._run()
         except (OSError, FrameError, TransportError, UnitError) as error:
             if isinstance(error, TimeoutError):
-                self._hub.carrier.forget(self._peer)
+                self._hub.channel_factory.forget(self._peer)
             _log.warning(
                 "snapshot transfer failed",
                 extra={"peer": self._peer, "reason": str(error) or "timed out"},
@@ -393,52 +400,52 @@ class SnapshotSender:
     def close(self) -> None:
         """Close the snapshot file and the channel."""
         self._source.close()
-        self._dialog.abort()
+        self._connection.abort()
 
     async def _run(self) -> None:
         hub, limits = self._hub, self._hub.limits
         step_s = limits.snapshot_step_timeout_ms / 1_000
         offer = self._source.offer
-        receiver = await self._dialog.open(self._address, Lane.SNAPSHOT)
-        channel = self._dialog.channel
+        receiver = await self._connection.open(self._address, ChannelType.SNAPSHOT)
+        channel = self._connection.channel
         if channel is None:
             raise TransportError("connection closed")
 
-        channel.write(hub.sealer.offer(offer))
-        offset = decode_offset(await self._answer(step_s), receiver)
+        channel.write(hub.frame_writer.offer(offer))
+        offset = decode_offset(await self._read_reply(step_s), receiver)
         while offset < offer.size_bytes:
             data = self._source.read(offset, limits.snapshot_part_bytes)
             if not data:
                 raise TransportError("the snapshot file is truncated")
-            channel.write(hub.sealer.part(offset, data))
+            channel.write(hub.frame_writer.part(offset, data))
             offset += len(data)
-            await self._wait_for_room(channel, step_s)
-        channel.write(hub.sealer.end())
-        decode_done(await self._answer(limits.snapshot_finish_timeout_ms / 1_000), receiver)
+            await self._wait_writable(channel, step_s)
+        channel.write(hub.frame_writer.end())
+        decode_done(await self._read_reply(limits.snapshot_finish_timeout_ms / 1_000), receiver)
 
-    def _on_end(self, _dialog: Dialog, _error: Exception) -> None:
-        self._room.set()
-        self._answers.put_nowait(None)
+    def _on_end(self, _connection: OutboundHandshake, _error: Exception) -> None:
+        self._writable.set()
+        self._replies.put_nowait(None)
 
-    async def _answer(self, timeout_s: float) -> Frame:
+    async def _read_reply(self, timeout_s: float) -> Frame:
         async with asyncio.timeout(timeout_s):
-            frame = await self._answers.get()
+            frame = await self._replies.get()
         if frame is None:
-            raise self._dialog.end or TransportError("connection closed")
-        reason = decode_refusal(frame)
+            raise self._connection.end or TransportError("connection closed")
+        reason = decode_rejection(frame)
         if reason is not None:
-            text = f"node {self._peer} rejected the snapshot: {explain_refusal(reason)}"
-            raise PeerRefused(text, reason=reason, peer=self._peer)
+            text = f"node {self._peer} rejected the snapshot: {explain_rejection(reason)}"
+            raise PeerRejected(text, reason=reason, peer=self._peer)
         return frame
 
-    async def _wait_for_room(self, channel: Channel, timeout_s: float) -> None:
+    async def _wait_writable(self, channel: Channel, timeout_s: float) -> None:
         """Wait until the channel is writable, always yielding to the event loop once."""
         await asyncio.sleep(0)
-        while channel.is_full and self._answers.empty():
-            self._room.clear()
+        while channel.is_full and self._replies.empty():
+            self._writable.clear()
             async with asyncio.timeout(timeout_s):
-                await self._room.wait()
-        if not self._answers.empty():
+                await self._writable.wait()
+        if not self._replies.empty():
             # Before the last chunk, a reply can only be a rejection or the end of the channel.
-            await self._answer(timeout_s)
+            await self._read_reply(timeout_s)
             raise TransportError("unexpected response during the snapshot transfer")

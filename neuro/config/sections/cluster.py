@@ -28,7 +28,7 @@ _GIB = 1 << 30
 CONTENT_PORT_OFFSET = 500
 
 
-def _own_address(values: Values, port_base: int, *, is_raft: bool) -> Address:
+def _default_member_address(values: Values, port_base: int, *, is_raft: bool) -> Address:
     """Return this node's address in `cluster.peers`, or loopback with port `port_base` + ID."""
     node = values["node.id"]
     for peer in values["cluster.peers"] or ():
@@ -100,7 +100,7 @@ class ClusterConfig:
         reason="the address that other members use, or loopback",
         default_text="this node's address in `cluster.peers`, else 127.0.0.1:(7000 + id)",
         flag="--raft-bind",
-        derive=lambda values: _own_address(values, _RAFT_PORT_BASE, is_raft=True),
+        derive=lambda values: _default_member_address(values, _RAFT_PORT_BASE, is_raft=True),
     )
     client_bind: Address = option(
         ADDRESS,
@@ -108,7 +108,7 @@ class ClusterConfig:
         reason="the address that other members use, or loopback",
         default_text="this node's client address in `cluster.peers`, else 127.0.0.1:(3000 + id)",
         flag="--client-bind",
-        derive=lambda values: _own_address(values, CLIENT_PORT_BASE, is_raft=False),
+        derive=lambda values: _default_member_address(values, CLIENT_PORT_BASE, is_raft=False),
     )
     transport: str = option(
         choice("tcp", "quic"),
@@ -166,7 +166,7 @@ class ClusterConfig:
 # -- Cache sharing between nodes.
 
 
-def _beside_raft(values: Values) -> Address:
+def _default_content_bind(values: Values) -> Address:
     """Return the Raft address with its port increased by 500. Port 0 (any free port) stays 0."""
     raft: Address = values["cluster.raft_bind"]
     return Address(raft.host, raft.port + CONTENT_PORT_OFFSET if raft.port else 0)
@@ -190,7 +190,7 @@ class SharingConfig:
         reason="near the Raft port, so the same firewall rule can cover it",
         default_text="the address of `cluster.raft_bind`, with the port plus 500",
         flag="--content-bind",
-        derive=_beside_raft,
+        derive=_default_content_bind,
     )
     warm_up_ms: int = option(
         DURATION,

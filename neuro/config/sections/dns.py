@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.config.option import option
 from neuro.config.sites.site_value_types import NETWORK, Network
-from neuro.config.value_types import ADDRESSES, DURATION, INTEGER, NAME, PATH, Kind
+from neuro.config.value_types import ADDRESSES, DURATION, INTEGER, NAME, PATH, ValueType
 from neuro.errors import UnitError
 from neuro.units import Address
 
@@ -39,19 +39,19 @@ def _parse_code(text: str) -> str:
 
 
 def _parse_hosts(text: str) -> tuple[str, ...]:
-    wrong = UnitError(
+    error = UnitError(
         f"expected IP addresses like `203.0.113.7,2001:db8::7`, found `{text}`", text=text
     )
     try:
         found = [ipaddress.ip_address(part.strip()) for part in text.split(",") if text]
     except ValueError:
-        raise wrong from None
+        raise error from None
     if "%" in text or any(address.is_unspecified for address in found):
-        raise wrong
+        raise error
     return tuple(map(str, found))
 
 
-def _regions_by(metavar: str, parse_key: Callable[[str], Any]) -> Kind:
+def _regions_by(metavar: str, parse_key: Callable[[str], Any]) -> ValueType:
     def parse(text: str) -> tuple[tuple[Any, str], ...]:
         pairs = [item.strip().partition("=") for item in text.split(",") if text]
         if not all(equals for _, equals, _ in pairs):
@@ -62,11 +62,11 @@ def _regions_by(metavar: str, parse_key: Callable[[str], Any]) -> Kind:
         return ",".join(f"{key}={region}" for key, region in pairs)
 
     form = f"{metavar}=REGION,..."
-    return Kind("regions", f"`{form}`", form, parse, show, is_list=True)
+    return ValueType("regions", f"`{form}`", form, parse, show, is_list=True)
 
 
-ZONE: Final = Kind("zone", "a name like `cdn.example.org`", "NAME", _parse_zone, str)
-HOSTS: Final = Kind(
+ZONE: Final = ValueType("zone", "a name like `cdn.example.org`", "NAME", _parse_zone, str)
+HOSTS: Final = ValueType(
     "addresses", "`ADDRESS,...`", "ADDRESS,...", _parse_hosts, ",".join, is_list=True
 )
 BY_CODE: Final = _regions_by("CODE", _parse_code)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Literal
 from urllib.parse import urlsplit
 
 from neuro.config.option import option
-from neuro.config.value_types import BOOLEAN, DURATION, PATH, Kind, choice
+from neuro.config.value_types import BOOLEAN, DURATION, PATH, ValueType, choice
 from neuro.errors import UnitError
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ OPTIONAL: Final = "optional"
 REQUIRED: Final = "required"
 LETS_ENCRYPT: Final = "https://acme-v02.api.letsencrypt.org/directory"
 _LETS_ENCRYPT_HOSTS: Final = ".letsencrypt.org"
-_PRIVATE_ENDS: Final = (".local", ".internal", ".localhost", ".test")
+_PRIVATE_SUFFIXES: Final = (".local", ".internal", ".localhost", ".test")
 _PATHS_MAX: Final = 64  # A directory can hold any number of certificates.
 _NAMES_MAX: Final = 100  # The limit of Let's Encrypt for one certificate.
 _YEAR_MS: Final = 365 * 86_400_000
@@ -89,10 +89,10 @@ def _parse_email(text: str) -> str:
 def _parse_directory(text: str) -> str:
     try:
         parts = urlsplit(text)
-        is_good = parts.scheme == "https" and bool(parts.hostname) and parts.username is None
+        is_valid = parts.scheme == "https" and bool(parts.hostname) and parts.username is None
     except ValueError:
-        is_good = False
-    if not is_good or not text.isascii() or " " in text:
+        is_valid = False
+    if not is_valid or not text.isascii() or " " in text:
         raise UnitError(
             f"invalid ACME directory `{text}`: expected an `https://` URL, like `{LETS_ENCRYPT}`",
             text=text,
@@ -100,7 +100,7 @@ def _parse_directory(text: str) -> str:
     return text
 
 
-CERTIFICATES: Final = Kind(
+CERTIFICATES: Final = ValueType(
     "`auto`, `acme`, `off` or paths",
     "`auto`, `acme`, `off`, or files like `CERTIFICATE,KEY`",
     "auto|acme|off|CERTIFICATE,KEY|DIR",
@@ -109,12 +109,14 @@ CERTIFICATES: Final = Kind(
     is_path=True,
     is_list=True,
 )
-HOST_NAMES: Final = Kind("names", "`NAME,...`", "NAME,...", _parse_names, ",".join, is_list=True)
-EXACT_HOST_NAMES: Final = Kind(
+HOST_NAMES: Final = ValueType(
+    "names", "`NAME,...`", "NAME,...", _parse_names, ",".join, is_list=True
+)
+EXACT_HOST_NAMES: Final = ValueType(
     "names", "`NAME,...`", "NAME,...", _parse_exact_names, ",".join, is_list=True
 )
-EMAIL: Final = Kind("email address", "`you@example.org`", "EMAIL", _parse_email, str)
-DIRECTORY_URL: Final = Kind("URL", "an `https://` URL", "URL", _parse_directory, str)
+EMAIL: Final = ValueType("email address", "`you@example.org`", "EMAIL", _parse_email, str)
+DIRECTORY_URL: Final = ValueType("URL", "an `https://` URL", "URL", _parse_directory, str)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -198,7 +200,7 @@ class HttpsConfig:
     )
 
 
-def sends_to_https(config: HttpsConfig) -> bool:
+def should_redirect_to_https(config: HttpsConfig) -> bool:
     """Whether plaintext HTTP requests are redirected to HTTPS.
 
     Required client certificates imply a redirect, because plain HTTP would bypass them.
@@ -206,27 +208,27 @@ def sends_to_https(config: HttpsConfig) -> bool:
     return config.redirect or config.client_certificates == REQUIRED
 
 
-def find_names(named: Sequence[str], sites: Sequence[SiteConfig]) -> tuple[str, ...]:
+def certificate_names(configured: Sequence[str], sites: Sequence[SiteConfig]) -> tuple[str, ...]:
     """Return the host names that need certificates: `configured`, or else the hosts of `sites`."""
     hosts = (host for site in sites for host in site.hosts if host != "*")
-    return tuple(named) or tuple(dict.fromkeys(hosts))
+    return tuple(configured) or tuple(dict.fromkeys(hosts))
 
 
 def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterator[str]:
     """Yield an error message for each problem with the client certificate or ACME settings."""
-    asks = values["https.client_certificates"] != OFF
-    if asks and values["https.certificates"] == OFF:
+    verifies_clients = values["https.client_certificates"] != OFF
+    if verifies_clients and values["https.certificates"] == OFF:
         yield "client certificates require HTTPS, which is disabled; remove `--tls off`"
-    if asks and values["https.client_ca_file"] is None:
+    if verifies_clients and values["https.client_ca_file"] is None:
         yield "client certificates require a CA to verify them; set `--client-ca FILE`"
-    if not asks and values["https.client_ca_file"] is not None:
+    if not verifies_clients and values["https.client_ca_file"] is not None:
         yield (
             "a client CA is set, but client certificates are off; add `--client-certificates "
             "required`"
         )
     if values["https.certificates"] != ACME:
         return
-    names = find_names(values["https.names"], sites)
+    names = certificate_names(values["https.names"], sites)
     if not names:
         yield "`acme` requires host names; add `--tls-names example.org,www.example.org`"
     # The naming restrictions of other CAs are unknown, so only Let's Encrypt's are checked.
@@ -239,7 +241,7 @@ def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterato
                 f"the wildcard `{name}` requires the DNS-01 challenge, which needs `--zone`; list "
                 "each host with `--tls-names`, or obtain the certificate with another ACME client"
             )
-        elif is_public and ("." not in name or name.endswith(_PRIVATE_ENDS)):
+        elif is_public and ("." not in name or name.endswith(_PRIVATE_SUFFIXES)):
             yield (
                 f"Let's Encrypt cannot issue a certificate for the private name `{name}`; use "
                 "`--tls auto`, or your own CA with `--acme-directory URL`"

@@ -18,7 +18,7 @@ NODE_ID_MAX = 255
 """
 
 
-def find_data_home(environ: Mapping[str, str]) -> Path:
+def default_data_home(environ: Mapping[str, str]) -> Path:
     """Return the parent of the default data directories for the current user or systemd service."""
     state = environ.get("STATE_DIRECTORY", "").partition(":")[0]
     if state:
@@ -60,7 +60,7 @@ class NodeConfig:
         "`$XDG_DATA_HOME/neurocache`, otherwise in `/var/lib/neurocache` for root or "
         "`~/.local/share/neurocache` for other users",
         flag="--data",
-        derive=lambda values: find_data_home(os.environ) / f"node-{values['node.id']}",
+        derive=lambda values: default_data_home(os.environ) / f"node-{values['node.id']}",
     )
     cache_size_bytes: int = option(
         SIZE,

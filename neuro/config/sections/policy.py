@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from neuro.config.option import option
-from neuro.config.value_types import BOOLEAN, INTEGER, ONE_IN, PATH, SIZE, Kind, choice
+from neuro.config.value_types import BOOLEAN, INTEGER, ONE_IN, PATH, SIZE, ValueType, choice
 from neuro.errors import UnitError
 
 ORIGIN_COST_PRESETS = ("low", "normal", "high")
@@ -28,11 +28,11 @@ def _parse_origin_cost(text: str) -> str:
     except ValueError:
         number = math.nan
     if not ORIGIN_COST_MIN <= number <= ORIGIN_COST_MAX:
-        raise UnitError(f"expected {_ORIGIN_COST.wants}, found `{text}`", text=text)
+        raise UnitError(f"expected {_ORIGIN_COST.expected}, found `{text}`", text=text)
     return f"{number:g}"
 
 
-_ORIGIN_COST = Kind(
+_ORIGIN_COST = ValueType(
     "`low`, `normal`, `high` or a number",
     "`low`, `normal`, `high` or a number from 0.01 to 10",
     "low|normal|high|NUMBER",

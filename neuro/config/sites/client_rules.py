@@ -107,7 +107,7 @@ class ClientRule:
             yield "rate", 'has no effect with this action; set `action = "throttle"`'
 
 
-def find_password_fault(file: Path) -> str | None:
+def check_password_file(file: Path) -> str | None:
     """Return an error message if `file` is not a valid basic auth password file, otherwise None."""
     try:
         text = read_secret(file, bytes_min=PASSWORD_BYTES_MIN).reveal()

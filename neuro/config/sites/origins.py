@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from neuro.config.option import option
 from neuro.config.sites.site_value_types import STATUS, TARGET, StatusRange, array
-from neuro.config.value_types import DURATION, HOST_FIELD, INTEGER, choice
+from neuro.config.value_types import DURATION, HOST_HEADER, INTEGER, choice
 
 _HOUR_MS = 3_600_000
 _INHERITED = "inherited from `[origin]`"
@@ -104,7 +104,7 @@ class HealthConfig:
         "Path that the health check requests with `GET`. If unset, health checks are disabled",
     )
     host: str | None = option(
-        HOST_FIELD,
+        HOST_HEADER,
         "`Host` header of health checks. If unset, it is the same as for other origin requests",
     )
     interval_ms: int = option(

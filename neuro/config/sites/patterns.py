@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Final
 
 from neuro.config.sites import site_value_types
-from neuro.config.value_types import Kind
+from neuro.config.value_types import ValueType
 from neuro.errors import UnitError
 
 _REGEX_IN_NAME: Final = re.compile(r"^[\^~]|\$$|[|\\]|\.\+|\(\?|(^|[_-])\.\*|\[\w(-?\w)+\][+*]")
@@ -45,7 +45,7 @@ def find_reference_error(target: str) -> str | None:
     return f"`{found[0]}` is not supported: write `$1` to `$9` for what each `*` matched"
 
 
-def _wildcard(kind: Kind, regex_syntax: re.Pattern[str], *, widens: bool = False) -> Kind:
+def _wildcard(kind: ValueType, regex_syntax: re.Pattern[str], *, widens: bool = False) -> ValueType:
     """Derive a kind that rejects regular expressions.
 
     Args:
@@ -79,25 +79,25 @@ def _parse_path(text: str) -> str:
 
 
 def _parse_exact_header(text: str) -> str:
-    name: str = _wildcard(site_value_types.FIELD_NAME, _REGEX_IN_NAME).parse(text)
+    name: str = _wildcard(site_value_types.HEADER_NAME, _REGEX_IN_NAME).parse(text)
     if "*" in name:
         raise UnitError(f"`{text}`: this setting does not support `*`; name each header", text=text)
     return name
 
 
 def _parse_constant(text: str) -> str:
-    value: str = site_value_types.FIELD_VALUE.parse(text)
+    value: str = site_value_types.HEADER_VALUE.parse(text)
     if (error := find_variable_error(value)) is not None:
         raise UnitError(error, text="")  # The value may be a secret.
     return value
 
 
 COOKIE_PATTERN: Final = _wildcard(site_value_types.COOKIE_NAME, _REGEX_IN_NAME, widens=True)
-HEADER_PATTERN: Final = _wildcard(site_value_types.FIELD_NAME, _REGEX_IN_NAME, widens=True)
-AGENT_PATTERN: Final = _wildcard(site_value_types.FIELD_VALUE, _REGEX_IN_AGENT, widens=True)
+HEADER_PATTERN: Final = _wildcard(site_value_types.HEADER_NAME, _REGEX_IN_NAME, widens=True)
+AGENT_PATTERN: Final = _wildcard(site_value_types.HEADER_VALUE, _REGEX_IN_AGENT, widens=True)
 ALLOWED_COOKIE_PATTERN: Final = _wildcard(site_value_types.COOKIE_NAME, _REGEX_IN_NAME)
-ALLOWED_HEADER_PATTERN: Final = _wildcard(site_value_types.FIELD_NAME, _REGEX_IN_NAME)
+ALLOWED_HEADER_PATTERN: Final = _wildcard(site_value_types.HEADER_NAME, _REGEX_IN_NAME)
 PARAMETER_PATTERN: Final = _wildcard(site_value_types.PARAMETER, _REGEX_IN_NAME)
 PATH_PATTERN: Final = replace(site_value_types.PATH_PATTERN, parse=_parse_path)
-EXACT_HEADER: Final = replace(site_value_types.FIELD_NAME, parse=_parse_exact_header)
-CONSTANT_VALUE: Final = replace(site_value_types.FIELD_VALUE, parse=_parse_constant)
+EXACT_HEADER: Final = replace(site_value_types.HEADER_NAME, parse=_parse_exact_header)
+CONSTANT_VALUE: Final = replace(site_value_types.HEADER_VALUE, parse=_parse_constant)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from neuro.config.option import option, tables
 from neuro.config.secret import read_secret
-from neuro.config.sites.client_rules import find_password_fault
+from neuro.config.sites.client_rules import check_password_file
 from neuro.config.sites.patterns import (
     ALLOWED_HEADER_PATTERN,
     CONSTANT_VALUE,
@@ -41,12 +41,12 @@ from neuro.config.sites.site_value_types import (
 from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, ONE_IN, PATH, choice
 from neuro.errors import ConfigError
 
-Fault = tuple[str, str]
+KeyProblem = tuple[str, str]
 DAY_MS = 86_400_000
 YEAR_MS = 365 * DAY_MS
-PAGE_BYTES_MAX = 1 << 20
+ERROR_PAGE_BYTES_MAX = 1 << 20
 _PATHS = array(PATH_PATTERN, plural="path patterns")
-_FIELDS = array(HEADER_PATTERN, plural="header names")
+_HEADERS = array(HEADER_PATTERN, plural="header names")
 _CORS_NAMES = array(ALLOWED_HEADER_PATTERN, plural="header names")
 
 
@@ -102,7 +102,7 @@ class TtlRule:
         default=True,
     )
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for each duration that is not a whole number of seconds."""
         for name in ("ttl", "stale_while_revalidate", "stale_if_error"):
             value = getattr(self, f"{name}_ms")
@@ -126,7 +126,7 @@ class StaleRule:
         default=0,
     )
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) if `path` is empty, which would select the site-wide budget."""
         if not self.path:
             yield "path", "the list is empty; add a path, or omit `path` to match all paths"
@@ -153,7 +153,7 @@ class BypassRule:
         default=(),
     )
     headers: tuple[str, ...] = option(
-        _FIELDS, "Match requests with one of these headers. `*` matches any characters", default=()
+        _HEADERS, "Match requests with one of these headers. `*` matches any characters", default=()
     )
 
 
@@ -173,7 +173,7 @@ class RewriteRule:
         is_required=True,
     )
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) if `to` is not a path or has an invalid `$N` reference."""
         if not self.to.startswith("/"):
             yield (
@@ -184,7 +184,7 @@ class RewriteRule:
                     "comes from `origins`"
                 ),
             )
-        yield from _find_reference_faults(self.path, self.to)
+        yield from _find_reference_errors(self.path, self.to)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -204,17 +204,17 @@ class RedirectRule:
     )
     status: int = option(INTEGER, "Redirect status: 301, 302, 303, 307 or 308", default=308)
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) if `status` is not a redirect or `to` has an invalid reference."""
         if self.status not in (301, 302, 303, 307, 308):
             yield (
                 "status",
                 f"invalid redirect status `{self.status}`: expected 301, 302, 303, 307 or 308",
             )
-        yield from _find_reference_faults(self.path, self.to)
+        yield from _find_reference_errors(self.path, self.to)
 
 
-def _find_reference_faults(pattern: str, target: str) -> Iterator[Fault]:
+def _find_reference_errors(pattern: str, target: str) -> Iterator[KeyProblem]:
     if (error := find_variable_error(target) or find_reference_error(target)) is not None:
         yield "to", error
     if "*" in target:
@@ -226,7 +226,7 @@ def _find_reference_faults(pattern: str, target: str) -> Iterator[Fault]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HeaderEdit:
+class HeaderRule:
     """Header rules: remove and then set headers in origin requests or in responses.
 
     On errors, temporary redirects, personalized responses and responses to methods other than GET
@@ -235,7 +235,7 @@ class HeaderEdit:
 
     path: tuple[str, ...] = option(_PATHS, "Paths that the rule applies to", default=("/*",))
     remove: tuple[str, ...] = option(
-        _FIELDS, "Headers to remove; `*` matches any characters", default=()
+        _HEADERS, "Headers to remove; `*` matches any characters", default=()
     )
     set: tuple[tuple[str, str], ...] = option(
         mapping(EXACT_HEADER, CONSTANT_VALUE, plural="headers"),
@@ -243,15 +243,15 @@ class HeaderEdit:
         default=(),
     )
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for each framing or routing header, which the proxy manages."""
         for key, names in (("remove", self.remove), ("set", tuple(name for name, _ in self.set))):
             for name in names:
-                if name.lower() in RESERVED_FIELDS:
+                if name.lower() in RESERVED_HEADERS:
                     yield key, f"`{name}` is managed by the proxy and cannot be set or removed"
 
 
-RESERVED_FIELDS = frozenset(
+RESERVED_HEADERS = frozenset(
     (
         *("connection", "content-length", "transfer-encoding", "te", "trailer", "upgrade", "host"),
         *("keep-alive", "proxy-connection", "cdn-loop", "via", "age", "cache-status", "date"),
@@ -305,7 +305,7 @@ class SigningKey:
         is_required=True,
     )
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) if the key file is invalid, unreadable or world-readable."""
         try:
             read_secret(self.file)
@@ -329,7 +329,7 @@ class SignedConfig:
     paths: tuple[str, ...] = option(_PATHS, "Paths that require a signature", default=())
     key: tuple[SigningKey, ...] = tables(SigningKey)
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) if `paths` is set without a key, or key IDs are not unique."""
         if self.paths and not self.key:
             yield (
@@ -428,7 +428,7 @@ class CorsConfig:
         maximum=DAY_MS,
     )
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for each invalid use of `*`, such as together with `credentials`."""
         if self.credentials and "*" in self.origins:
             yield "credentials", "cannot be combined with the origin `*`; list the allowed origins"
@@ -462,13 +462,13 @@ class ErrorPage:
         "otherwise `false`",
     )
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) if a status is below 400, or the file is unreadable or too large."""
         if any(item.low < 400 for item in self.status):
             yield "status", "a status below 400 cannot have an error page; list only 4xx and 5xx"
         try:
             with self.file.open("rb") as stream:
-                if len(stream.read(PAGE_BYTES_MAX + 1)) > PAGE_BYTES_MAX:
+                if len(stream.read(ERROR_PAGE_BYTES_MAX + 1)) > ERROR_PAGE_BYTES_MAX:
                     yield "file", f"`{self.file}` is larger than 1 MiB"
         except OSError as error:
             yield "file", f"`{self.file}` cannot be read: {error.strerror}"
@@ -496,7 +496,7 @@ class AccessConfig:
         "forwarded to the origin",
     )
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) if the password file is invalid, unreadable or world-readable."""
-        if self.password_file is not None and (fault := find_password_fault(self.password_file)):
-            yield "password_file", fault
+        if self.password_file is not None and (error := check_password_file(self.password_file)):
+            yield "password_file", error

@@ -34,8 +34,8 @@ from neuro.config.sites.rules import (
     CompressionConfig,
     CorsConfig,
     ErrorPage,
-    Fault,
-    HeaderEdit,
+    HeaderRule,
+    KeyProblem,
     LimitsConfig,
     RedirectRule,
     RewriteRule,
@@ -47,7 +47,7 @@ from neuro.config.sites.site_value_types import HOST_PATTERN, ORIGIN, OriginEntr
 from neuro.config.value_types import (
     BOOLEAN,
     DURATION,
-    HOST_FIELD,
+    HOST_HEADER,
     INTEGER,
     NAME,
     PATH,
@@ -159,7 +159,7 @@ class KeyConfig:
         preset = TRACKING_PARAMETERS if self.ignore_tracking_parameters else ()
         return (*self.query_deny, *preset)
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for contradictory query settings and invalid parameter names."""
         if self.query == "none" and (self.query_allow or self.query_deny or self.query_sort):
             yield (
@@ -251,7 +251,7 @@ class SiteCacheConfig:
         maximum=1_024,
     )
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) if a duration is not in whole seconds or slices are too small."""
         for name in ("default_ttl", "negative_ttl", "stale_when_disconnected"):
             if (getattr(self, f"{name}_ms") or 0) % 1_000:
@@ -297,7 +297,7 @@ class SiteConfig:
     name: str = option(
         NAME, "Site name in logs and metrics", default="", default_text="the first host"
     )
-    origin_host: str | None = option(HOST_FIELD, "Fixed `Host` header for origin requests")
+    origin_host: str | None = option(HOST_HEADER, "Fixed `Host` header for origin requests")
     pass_host: bool | None = option(
         BOOLEAN,
         "Forward the client's `Host` header to the origins. If `false`, the host of the origin's "
@@ -349,8 +349,8 @@ class SiteConfig:
     bypass: tuple[BypassRule, ...] = tables(BypassRule)
     rewrite: tuple[RewriteRule, ...] = tables(RewriteRule)
     redirect: tuple[RedirectRule, ...] = tables(RedirectRule)
-    request_headers: tuple[HeaderEdit, ...] = tables(HeaderEdit)
-    response_headers: tuple[HeaderEdit, ...] = tables(HeaderEdit)
+    request_headers: tuple[HeaderRule, ...] = tables(HeaderRule)
+    response_headers: tuple[HeaderRule, ...] = tables(HeaderRule)
     compression: CompressionConfig = table(CompressionConfig)
     signed: SignedConfig = table(SignedConfig)
     limits: LimitsConfig = table(LimitsConfig)
@@ -370,7 +370,7 @@ class SiteConfig:
         """Whether the site serves every host that no other site matches."""
         return DEFAULT_HOST in self.hosts
 
-    def find_errors(self) -> Iterator[Fault]:
+    def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for conflicting keys, and missing hosts, origins or CA file."""
         if not self.hosts:
             yield "hosts", "the list is empty; add a host, or `*` for all hosts"

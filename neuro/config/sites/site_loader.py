@@ -20,32 +20,32 @@ from neuro.config.aliases import RENAMED_KEYS
 from neuro.config.option import Option, keys_of, subtables_of
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig, find_site_conflicts
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.config.toml_table import Locate, TableReader, Where
+from neuro.config.toml_table import KeyLocator, PathResolver, TableReader
 
 if TYPE_CHECKING:
-    from neuro.config.value_types import Kind
+    from neuro.config.value_types import ValueType
 
 SITES_KEY = "site"
 SITES_MAX = 50_000
-NAMES_FILE = re.compile(r"file(?<![a-z]file)\b")
+FILE_KEY_PATTERN = re.compile(r"file(?<![a-z]file)\b")
 """Matches every site key that references a file, with few false positives."""
-_SITE_BEGINS = "\n[[site]]"
-_PLAIN_TEXTS = r'(\["[!#-\[\]-~]*"(?:, "[!#-\[\]-~]*")*\])'  # Valid as both TOML and JSON.
-_USUAL_HEAD = re.compile(rf"\[\[site\]\]\nhosts = {_PLAIN_TEXTS}\norigins = {_PLAIN_TEXTS}\n")
-_RULES_KEPT = 256
+_SITE_HEADER = "\n[[site]]"
+_STRING_ARRAY = r'(\["[!#-\[\]-~]*"(?:, "[!#-\[\]-~]*")*\])'  # Valid as both TOML and JSON.
+_COMMON_PREFIX = re.compile(rf"\[\[site\]\]\nhosts = {_STRING_ARRAY}\norigins = {_STRING_ARRAY}\n")
+_RULES_CACHE_SIZE = 256
 """Number of cached rule texts. Large configurations are generated from a few templates."""
-_PLAIN_SITE = SiteConfig()
+_DEFAULT_SITE = SiteConfig()
 _RULE_TABLES = {
     *subtables_of(SiteConfig),
     *(key.old for key in RENAMED_KEYS.values() if key.table == SITES_KEY),
 }
-_STAND_IN = {"hosts": [DEFAULT_HOST], "origins": ["http://localhost"]}
+_PLACEHOLDER_KEYS = {"hosts": [DEFAULT_HOST], "origins": ["http://localhost"]}
 
 
 def split_sites(text: str) -> list[str]:
     """Split a configuration into the text before the first `[[site]]` and one piece per site."""
-    first, *others = f"\n{text}".split(_SITE_BEGINS)
-    pieces = [f"{first}\n"[1:], *(f"{_SITE_BEGINS[1:]}{piece}\n" for piece in others)]
+    first, *others = f"\n{text}".split(_SITE_HEADER)
+    pieces = [f"{first}\n"[1:], *(f"{_SITE_HEADER[1:]}{piece}\n" for piece in others)]
     pieces[-1] = pieces[-1][:-1]
     return pieces
 
@@ -63,7 +63,7 @@ def parse_text(text: str) -> tuple[dict[str, Any], str]:
     pieces = split_sites(text)
     known: list[SiteConfig | None] = [None]
     warned = set[str]()
-    for site, subjects in map(_read_alone, pieces[1:]):
+    for site, subjects in map(_parse_single_site, pieces[1:]):
         # The first site with a deprecated name is read again, to warn with its line number.
         known.append(site if subjects <= warned else None)
         warned |= subjects
@@ -73,11 +73,11 @@ def parse_text(text: str) -> tuple[dict[str, Any], str]:
     )
     try:
         # A piece that is not valid TOML by itself may have been split inside a string.
-        alone = [tomllib.loads(p) for p, site in zip(pieces, known, strict=True) if site is None]
+        separate = [tomllib.loads(p) for p, site in zip(pieces, known, strict=True) if site is None]
         document = tomllib.loads(rest)
     except tomllib.TOMLDecodeError:
         return tomllib.loads(text), text
-    if SITES_KEY in alone[0] or any(len(each[SITES_KEY]) != 1 for each in alone[1:]):
+    if SITES_KEY in separate[0] or any(len(each[SITES_KEY]) != 1 for each in separate[1:]):
         return tomllib.loads(text), text
     if len(pieces) > 1:
         unread = iter(document.get(SITES_KEY, ()))
@@ -86,34 +86,34 @@ def parse_text(text: str) -> tuple[dict[str, Any], str]:
 
 
 @functools.lru_cache(maxsize=SITES_MAX)
-def _read_alone(text: str) -> tuple[SiteConfig | None, frozenset[str]]:
+def _parse_single_site(text: str) -> tuple[SiteConfig | None, frozenset[str]]:
     """Parse the text of one site. Return the site and the subjects of its warnings.
 
     The site is None if the text names a file, contains another section or has an error.
     """
-    if NAMES_FILE.search(text):
+    if FILE_KEY_PATTERN.search(text):
         return None, frozenset()
-    head = _USUAL_HEAD.match(text)
+    prefix = _COMMON_PREFIX.match(text)
     try:
-        document = _parse_rules(text[head.end() :]) if head else tomllib.loads(text)
+        document = _parse_rules(text[prefix.end() :]) if prefix else tomllib.loads(text)
     except tomllib.TOMLDecodeError:
         return None, frozenset()
     if len(document) != 1 or len(document[SITES_KEY]) != 1:
         return None, frozenset()
-    own = {"hosts": json.loads(head[1]), "origins": json.loads(head[2])} if head else {}
+    site_keys = {"hosts": json.loads(prefix[1]), "origins": json.loads(prefix[2])} if prefix else {}
     reader = TableReader(lambda *_: "", lambda _: Path(os.devnull, "none"))
-    site: SiteConfig | None = reader.read(SiteConfig, document[SITES_KEY][0] | own, SITES_KEY)
+    site: SiteConfig | None = reader.read(SiteConfig, document[SITES_KEY][0] | site_keys, SITES_KEY)
     return site, frozenset(reader.diagnostics.warnings)
 
 
-@functools.lru_cache(maxsize=_RULES_KEPT)
+@functools.lru_cache(maxsize=_RULES_CACHE_SIZE)
 def _parse_rules(text: str) -> dict[str, Any]:
     """Parse the text after a site's `hosts` and `origins`, which many sites have in common."""
     return tomllib.loads(f"[[site]]\nhosts = []\norigins = []\n{text}")
 
 
 def read_sites(
-    value: object, where: Where, locate: Locate
+    value: object, where: KeyLocator, locate: PathResolver
 ) -> tuple[tuple[SiteConfig, ...], list[str], dict[str, str]]:
     """Convert the `site` entry of a TOML document, and return (sites, errors, warnings).
 
@@ -123,13 +123,13 @@ def read_sites(
     reader = TableReader(where, locate)
     warnings = reader.diagnostics.warnings
     if isinstance(value, dict) and value and value.keys() <= _RULE_TABLES:
-        rules = reader.read(SiteConfig, value | _STAND_IN, SITES_KEY)
-        return (replace(rules, origins=()),) if rules else (), reader.faults, warnings
+        rules = reader.read(SiteConfig, value | _PLACEHOLDER_KEYS, SITES_KEY)
+        return (replace(rules, origins=()),) if rules else (), reader.errors, warnings
     sites = reader.read_array(SiteConfig, value, SITES_KEY, count_max=SITES_MAX)
-    if not reader.faults:
+    if not reader.errors:
         for index, key, reason in find_site_conflicts(sites):
-            reader.fault((SITES_KEY, str(index), key), reason)
-    return sites, reader.faults, warnings
+            reader.add_error((SITES_KEY, str(index), key), reason)
+    return sites, reader.errors, warnings
 
 
 def find_origin_conflicts(
@@ -207,7 +207,7 @@ def _describe(table: Any, path: str) -> Iterator[tuple[str, str]]:
         if is_array:
             for index, item in enumerate(value):
                 yield from _describe(item, f"{path}.{name}[{index + 1}]")
-        elif value is not getattr(_PLAIN_SITE, name, None) and value != type(value)():
+        elif value is not getattr(_DEFAULT_SITE, name, None) and value != type(value)():
             yield from _describe(value, f"{path}.{name}")
 
 
@@ -231,7 +231,7 @@ def _describe_default(option: Option) -> str:
     return option.default_text or f"`{option.format(value)}`"
 
 
-def describe_values(kind: Kind, minimum: Any, maximum: Any) -> str:
+def describe_values(kind: ValueType, minimum: Any, maximum: Any) -> str:
     """Return the type and range, or the choices, of an option for the reference page."""
     if kind.choices:
         return ", ".join(f"`{name}`" for name in kind.choices)
@@ -244,8 +244,8 @@ def list_tables(
     table_type: type[Any], path: str, *, is_array: bool
 ) -> Iterator[tuple[str, str, list[str]]]:
     """Yield (TOML header, summary, keys) for a table and for each of its nested tables."""
-    head = f"[[{path}]]" if is_array else f"[{path}]"
-    yield head, _paragraphs(table_type).splitlines()[0].rstrip("."), [*keys_of(table_type)]
+    header = f"[[{path}]]" if is_array else f"[{path}]"
+    yield header, _paragraphs(table_type).splitlines()[0].rstrip("."), [*keys_of(table_type)]
     for name, (inner, inner_is_array) in subtables_of(table_type).items():
         yield from list_tables(inner, f"{path}.{name}", is_array=inner_is_array)
 

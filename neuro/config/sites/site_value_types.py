@@ -10,7 +10,7 @@ import re
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from neuro.config.value_types import ORIGIN_URL, ArrayKind, Kind, toml_name
+from neuro.config.value_types import ORIGIN_URL, ArrayType, ValueType, describe_toml_type
 from neuro.errors import UnitError
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
@@ -20,7 +20,7 @@ PATTERN_STARS_MAX = 8  # Bounds the matching cost: each `*` may be tried at ever
 _WEIGHT_MAX = 1_000
 _HOST = re.compile(r"(\*\.)?([a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?\.)*[a-z0-9_]([a-z0-9_-]{0,61})?")
 _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}", re.ASCII)
-_FIELD_VALUE = re.compile(r"([!-~]([\t -~]*[!-~])?)?")
+_HEADER_VALUE = re.compile(r"([!-~]([\t -~]*[!-~])?)?")
 _PATTERN = re.compile(r"[/*][!-~]*")
 _DOT_SEGMENT = re.compile(r"/(\.|%2e){1,2}(/|$)", re.IGNORECASE)
 _PARAMETER = re.compile(r"[!-~]{1,128}")
@@ -60,14 +60,16 @@ class Rate(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class MapKind(Kind):
+class MapType(ValueType):
     """Value type for a TOML table. It is parsed into (name, value) pairs in file order."""
 
-    value: Kind | None = None
+    value: ValueType | None = None
 
     def parse_toml(self, value: object) -> Any:
         if not isinstance(value, dict):
-            raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
+            raise UnitError(
+                f"expected {self.expected}, found {describe_toml_type(value)}", text=str(value)
+            )
         value_kind: Any = self.value
         return tuple(
             (self.parse(str(name)), value_kind.parse_toml(item)) for name, item in value.items()
@@ -75,14 +77,16 @@ class MapKind(Kind):
 
 
 @dataclass(frozen=True, slots=True)
-class OriginKind(Kind):
+class OriginType(ValueType):
     """Value type for an `OriginEntry`: a URL, or a table with `url`, `weight` and `backup`."""
 
     def parse_toml(self, value: object) -> Any:
         if isinstance(value, str):
             return OriginEntry(ORIGIN_URL.parse(value))
         if not isinstance(value, dict):
-            raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
+            raise UnitError(
+                f"expected {self.expected}, found {describe_toml_type(value)}", text=str(value)
+            )
         unknown = [key for key in value if key not in ("url", "weight", "backup")]
         if unknown:
             raise UnitError(
@@ -101,11 +105,11 @@ class OriginKind(Kind):
         return OriginEntry(ORIGIN_URL.parse_toml(value.get("url", "")), weight, backup)
 
 
-def array(item: Kind, *, plural: str) -> Kind:
+def array(item: ValueType, *, plural: str) -> ValueType:
     """Return the value type for an array of `item`. `plural` names the items in messages."""
-    return ArrayKind(
+    return ArrayType(
         f"array of {plural}",
-        f"an array of {plural}, each {item.wants}",
+        f"an array of {plural}, each {item.expected}",
         f"[{item.metavar}, ...]",
         item.parse,
         lambda values: ", ".join(item.format(value) for value in values) or "none",
@@ -113,9 +117,9 @@ def array(item: Kind, *, plural: str) -> Kind:
     )
 
 
-def mapping(name: Kind, value: Kind, *, plural: str) -> Kind:
+def mapping(name: ValueType, value: ValueType, *, plural: str) -> ValueType:
     """Return the value type for a TOML table with `name` keys and `value` values."""
-    return MapKind(
+    return MapType(
         f"table of {plural}",
         f"a table of {plural}",
         "{NAME = VALUE}",
@@ -125,10 +129,10 @@ def mapping(name: Kind, value: Kind, *, plural: str) -> Kind:
     )
 
 
-def _by_pattern(pattern: re.Pattern[str], wants: str) -> Any:
+def _by_pattern(pattern: re.Pattern[str], expected: str) -> Any:
     def parse(text: str) -> str:
         if pattern.fullmatch(text) is None:
-            raise UnitError(f"expected {wants}, found `{text}`", text=text)
+            raise UnitError(f"expected {expected}, found `{text}`", text=text)
         return text
 
     return parse
@@ -227,7 +231,7 @@ def _format_origin(entry: OriginEntry) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class StatusKind(Kind):
+class StatusType(ValueType):
     """Value type for a `StatusRange`: a status code such as 404, or a class such as `"4xx"`."""
 
     def parse_toml(self, value: object) -> Any:
@@ -235,11 +239,13 @@ class StatusKind(Kind):
             return self.parse(str(value))
         if isinstance(value, str):
             return self.parse(value)
-        raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
+        raise UnitError(
+            f"expected {self.expected}, found {describe_toml_type(value)}", text=str(value)
+        )
 
 
-HOST_PATTERN = Kind("host", "a host like `example.org`", "HOST", _parse_host, str)
-HOST_PATTERNS = Kind(
+HOST_PATTERN = ValueType("host", "a host like `example.org`", "HOST", _parse_host, str)
+HOST_PATTERNS = ValueType(
     "hosts",
     "hosts like `objects.example.org,localhost`",
     "HOST,...",
@@ -247,17 +253,19 @@ HOST_PATTERNS = Kind(
     lambda hosts: ",".join(hosts) or "none",
     is_list=True,
 )
-ORIGIN = OriginKind(
+ORIGIN = OriginType(
     "origin",
     "`http://HOST[:PORT]`, `unix:/PATH` or `{ url = ..., weight = ..., backup = ... }`",
     "URL",
     ORIGIN_URL.parse,
     _format_origin,
 )
-PATH_PATTERN = Kind("path pattern", "a pattern like `/static/*`", "PATTERN", _parse_pattern, str)
-STATUS = StatusKind("status", "a status like 404 or `4xx`", "STATUS", _parse_status, str)
-NETWORK = Kind("network", "a network like `10.0.0.0/8`", "NETWORK", _parse_network, str)
-NETWORKS = Kind(
+PATH_PATTERN = ValueType(
+    "path pattern", "a pattern like `/static/*`", "PATTERN", _parse_pattern, str
+)
+STATUS = StatusType("status", "a status like 404 or `4xx`", "STATUS", _parse_status, str)
+NETWORK = ValueType("network", "a network like `10.0.0.0/8`", "NETWORK", _parse_network, str)
+NETWORKS = ValueType(
     "networks",
     "networks like `127.0.0.1,10.0.0.0/8`",
     "NETWORK,...",
@@ -265,37 +273,39 @@ NETWORKS = Kind(
     lambda networks: ",".join(map(str, networks)) or "none",
     is_list=True,
 )
-RATE = Kind("rate", "a rate like `10/s`", "RATE", _parse_rate, str)
-FIELD_NAME = Kind(
+RATE = ValueType("rate", "a rate like `10/s`", "RATE", _parse_rate, str)
+HEADER_NAME = ValueType(
     "header name",
     "a header name",
     "NAME",
     _by_pattern(_TOKEN, "a header name of letters, digits and `-`"),
     str,
 )
-FIELD_VALUE = Kind(
+HEADER_VALUE = ValueType(
     "header value",
     "a string of printable ASCII",
     "TEXT",
-    _by_pattern(_FIELD_VALUE, "printable ASCII without leading or trailing spaces"),
+    _by_pattern(_HEADER_VALUE, "printable ASCII without leading or trailing spaces"),
     str,
 )
-PARAMETER = Kind(
+PARAMETER = ValueType(
     "query parameter",
     "a parameter name, or a prefix followed by `*`",
     "NAME",
     _by_pattern(_PARAMETER, "a query parameter name as it appears in the URL"),
     str,
 )
-COOKIE_NAME = Kind("cookie", "a cookie name", "NAME", _by_pattern(_TOKEN, "a cookie name"), str)
-TARGET = Kind(
+COOKIE_NAME = ValueType(
+    "cookie", "a cookie name", "NAME", _by_pattern(_TOKEN, "a cookie name"), str
+)
+TARGET = ValueType(
     "path or URL",
     "a path or URL, in which `$1` is what the first `*` matched",
     "TARGET",
     _by_pattern(_TARGET, "a path like `/new/$1` or a URL like `https://example.org/$1`"),
     str,
 )
-CORS_ORIGIN = Kind(
+CORS_ORIGIN = ValueType(
     "web origin",
     "`https://app.example.org`, or `*`",
     "ORIGIN",
@@ -304,7 +314,7 @@ CORS_ORIGIN = Kind(
     ),
     str,
 )
-MEDIA_TYPE = Kind(
+MEDIA_TYPE = ValueType(
     "media type",
     "a media type like `text/html` or `text/*`",
     "TYPE",

@@ -22,7 +22,7 @@ _CACHED_PREFIX_BYTES: Final = {4: 3, 16: 6}
 """Length of a cached network's prefix (/24 or /48), by the length of its addresses."""
 
 
-class Nearness:
+class GeoRouter:
     """Map from client address to region, for one zone configuration and GeoIP database."""
 
     def __init__(
@@ -30,9 +30,9 @@ class Nearness:
         networks: Sequence[tuple[IPv4Network | IPv6Network, str]],
         countries: Mapping[str, str],
         continents: Mapping[str, str],
-        geography: Geography | None,
+        geoip: GeoIpDatabase | None,
     ) -> None:
-        self._countries, self._continents, self._geography = countries, continents, geography
+        self._countries, self._continents, self._geoip = countries, continents, geoip
         # Keyed by address length in bytes, then by prefix length, longest first.
         self._tables: dict[int, dict[int, dict[int, str]]] = {4: {}, 16: {}}
         for network, region in sorted(networks, key=lambda entry: -entry[0].prefixlen):
@@ -52,13 +52,13 @@ class Nearness:
         for bits, table in tables.items():
             if region := table.get(value >> width - bits):
                 return region, scope
-        if self._geography is None:
+        if self._geoip is None:
             return "", scope
-        country, continent, bits = self._geography.find(address)
+        country, continent, bits = self._geoip.find(address)
         return self._countries.get(country) or self._continents.get(continent, ""), max(scope, bits)
 
 
-class Geography:
+class GeoIpDatabase:
     """GeoIP database in MaxMind DB format, such as GeoLite2 Country or DB-IP.
 
     Raises:

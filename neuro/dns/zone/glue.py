@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping, Sequence
 
-_THERE: Final = "in the parent zone,"
+_IN_PARENT_ZONE: Final = "in the parent zone,"
 _DANGER: Final = (
     "the owner of that address can serve DNS for the zone and obtain certificates for it"
 )
 
 
-class Change(NamedTuple):
+class DelegationProblem(NamedTuple):
     """Problem with the delegation, and its fix. `is_danger` means the zone could be hijacked."""
 
     is_danger: bool
@@ -32,7 +32,7 @@ def compare_glue(
     wanted: Mapping[str, Sequence[str]],
     members: Collection[str],
     found: Mapping[str, Sequence[str]],
-) -> list[Change]:
+) -> list[DelegationProblem]:
     """Compare the parent zone's delegation with the expected one, and return the problems.
 
     Args:
@@ -44,51 +44,55 @@ def compare_glue(
     by_other_names = {address for name in outside for address in found[name]}
     is_public = _has_public(address for addresses in found.values() for address in addresses)
     has_private_node = not all(_has_public([address]) for address in members)
-    changes = []
+    problems = []
     for name in sorted({*wanted, *found}):
         ours, theirs = sorted(wanted.get(name, ())), sorted(found.get(name, ()))
-        strangers = [address for address in theirs if address not in members]
+        unknown_addresses = [address for address in theirs if address not in members]
         is_private = not _has_public(ours) if ours else name in outside and has_private_node
         fix = f"point {name} to {', '.join(ours)}" if ours else f"remove the name server {name}"
         if name not in found:
             if by_other_names.isdisjoint(ours):
-                changes.append(_advise_adding(name, ours, is_public=is_public))
-        elif is_private and _has_public(strangers):
-            changes.append(_advise_naming(name, strangers))
-        elif strangers:
-            text = f"{name} points to {', '.join(strangers)}, outside the cluster: {_DANGER}"
-            changes.append(Change(True, text, f"{_THERE} {fix}"))
+                problems.append(_advise_adding(name, ours, is_public=is_public))
+        elif is_private and _has_public(unknown_addresses):
+            problems.append(_advise_public_address(name, unknown_addresses))
+        elif unknown_addresses:
+            text = (
+                f"{name} points to {', '.join(unknown_addresses)}, outside the cluster: {_DANGER}"
+            )
+            problems.append(DelegationProblem(True, text, f"{_IN_PARENT_ZONE} {fix}"))
         elif not ours and not theirs:
             text = f"{name} has no address: anyone who can give it one can serve DNS for the zone"
-            changes.append(Change(True, text, f"{_THERE} {fix}"))
+            problems.append(DelegationProblem(True, text, f"{_IN_PARENT_ZONE} {fix}"))
         elif ours != theirs and name not in outside:
             text = (
                 f"{name} has outdated glue records in the parent zone: "
                 f"{', '.join(theirs) or 'none'}"
             )
-            changes.append(Change(False, text, f"{_THERE} {fix}"))
-    return changes
+            problems.append(DelegationProblem(False, text, f"{_IN_PARENT_ZONE} {fix}"))
+    return problems
 
 
-def _advise_adding(name: str, ours: Sequence[str], *, is_public: bool) -> Change:
+def _advise_adding(name: str, ours: Sequence[str], *, is_public: bool) -> DelegationProblem:
     """Report a name server missing from the parent zone. `is_public` refers to the zone."""
-    fix = f"{_THERE} add the name server {name} with the address {', '.join(ours)}"
+    fix = f"{_IN_PARENT_ZONE} add the name server {name} with the address {', '.join(ours)}"
     if not _has_public(ours):
         first = "first set that node's public address in `dns.addresses`"
         if is_public:
-            return Change(False, f"{name} has only the private address {ours[0]}", first)
+            return DelegationProblem(False, f"{name} has only the private address {ours[0]}", first)
         fix += f"; if the zone is public, {first}"
-    return Change(False, f"{name} is not listed as a name server in the parent zone", fix)
+    return DelegationProblem(
+        False, f"{name} is not listed as a name server in the parent zone", fix
+    )
 
 
-def _advise_naming(name: str, strangers: Sequence[str]) -> Change:
+def _advise_public_address(name: str, unknown_addresses: Sequence[str]) -> DelegationProblem:
     """Report an unknown public address, most likely that of a node behind NAT."""
-    public = ",".join(strangers)
-    return Change(
+    public = ",".join(unknown_addresses)
+    return DelegationProblem(
         True,
         f"{name} points to {public}, but the zone sends clients to a private address",
         f'if that address reaches a node, set `dns.addresses = "{public}"` on it; otherwise, '
-        f"{_THERE} remove the name server {name}: {_DANGER}",
+        f"{_IN_PARENT_ZONE} remove the name server {name}: {_DANGER}",
     )
 
 

@@ -16,7 +16,7 @@ NOERROR, FORMERR, SERVFAIL, NOTIMP, REFUSED, BADVERS = 0, 1, 2, 4, 5, 16
 INTERNET: Final = 1
 RESPONSE, OPCODE, AUTHORITATIVE, TRUNCATED, RECURSE = 0x8000, 0x7800, 0x0400, 0x0200, 0x0100
 CLIENT_SUBNET: Final = 8
-HEAD: Final = struct.Struct("!6H")
+HEADER: Final = struct.Struct("!6H")
 TYPE_AND_CLASS: Final = struct.Struct("!HH")
 RECORD: Final = struct.Struct("!HHIH")
 """Fixed fields that follow a record's name: type, class, TTL and data length."""
@@ -32,7 +32,7 @@ _ADDRESS_BYTES: Final = {1: 4, 2: 16}
 class Edns(NamedTuple):
     """Parsed OPT record of a query. `subnet` is the raw client subnet option, or empty."""
 
-    room_bytes: int
+    udp_payload_bytes: int
     status: int
     """`BADVERS`, `FORMERR` for a malformed option, or 0."""
     flags: int
@@ -56,7 +56,7 @@ def pack_name(name: str) -> bytes:
     return b"".join(bytes((len(label),)) + label for label in labels) + b"\0"
 
 
-def read_edns(extras: bytes, count: int) -> Edns | None:
+def read_edns(additional: bytes, count: int) -> Edns | None:
     """Parse the OPT record in a query's additional section. Return None if there is none.
 
     Args:
@@ -69,22 +69,22 @@ def read_edns(extras: bytes, count: int) -> Edns | None:
     found, at = None, 0
     for _ in range(count):
         start = at
-        while 0 < extras[at] <= LABEL_BYTES_MAX:
-            at += extras[at] + 1
-        at += 2 if extras[at] else 1
-        kind, room_bytes, ttl, length = RECORD.unpack_from(extras, at)
+        while 0 < additional[at] <= LABEL_BYTES_MAX:
+            at += additional[at] + 1
+        at += 2 if additional[at] else 1
+        kind, udp_payload_bytes, ttl, length = RECORD.unpack_from(additional, at)
         at += RECORD.size + length
-        if at > len(extras):
+        if at > len(additional):
             raise ValueError("truncated DNS record")
         if kind == OPT:
-            if found is not None or extras[start]:
+            if found is not None or additional[start]:
                 raise ValueError("expected at most one OPT record, with the root name")
             status, subnet = BADVERS if ttl >> 16 & 0xFF else NOERROR, b""
             try:
-                subnet = b"" if status else _find_subnet(extras[at - length : at])
+                subnet = b"" if status else _find_subnet(additional[at - length : at])
             except (ValueError, struct.error):
                 status = FORMERR
-            found = Edns(max(room_bytes, PLAIN_BYTES_MAX), status, ttl & _DNSSEC_OK, subnet)
+            found = Edns(max(udp_payload_bytes, PLAIN_BYTES_MAX), status, ttl & _DNSSEC_OK, subnet)
     return found
 
 
@@ -97,14 +97,16 @@ def _find_subnet(options: bytes) -> bytes:
             raise ValueError("truncated EDNS option")
         if code == CLIENT_SUBNET:
             family, bits, scope = _SUBNET.unpack_from(data)
-            is_whole = bits <= 8 * _ADDRESS_BYTES.get(family, -1) and length == 4 + (bits + 7) // 8
-            if subnet or scope or not is_whole or (bits % 8 and data[-1] & 0xFF >> bits % 8):
+            is_complete = (
+                bits <= 8 * _ADDRESS_BYTES.get(family, -1) and length == 4 + (bits + 7) // 8
+            )
+            if subnet or scope or not is_complete or (bits % 8 and data[-1] & 0xFF >> bits % 8):
                 raise ValueError("invalid EDNS Client Subnet option")
             subnet = data
     return subnet
 
 
-def fill_subnet(subnet: bytes) -> bytes:
+def unpack_subnet_address(subnet: bytes) -> bytes:
     """Return the packed network address of an EDNS Client Subnet option, padded with zeros."""
     return subnet[4:].ljust(_ADDRESS_BYTES[subnet[1]], b"\0")
 
@@ -112,30 +114,30 @@ def fill_subnet(subnet: bytes) -> bytes:
 # -- Client side, used by `doctor` to query the parent zone for the delegation.
 
 
-def pack_question(number: int, name: str, kind: int, *, recurses: bool) -> bytes:
+def pack_query(query_id: int, name: str, kind: int, *, recurses: bool) -> bytes:
     """Encode a DNS query without EDNS. `kind` is the record type."""
-    head = HEAD.pack(number, RECURSE if recurses else 0, 1, 0, 0, 0)
-    return head + pack_name(name) + TYPE_AND_CLASS.pack(kind, INTERNET)
+    header = HEADER.pack(query_id, RECURSE if recurses else 0, 1, 0, 0, 0)
+    return header + pack_name(name) + TYPE_AND_CLASS.pack(kind, INTERNET)
 
 
-def read_records(answer: bytes) -> list[Record]:
+def read_records(response: bytes) -> list[Record]:
     """Parse the answer, authority and additional records of a DNS response.
 
     Raises:
         ValueError: The response is malformed.
     """
     try:
-        _, _, questions, *counts = HEAD.unpack_from(answer)
-        at, records = HEAD.size, []
+        _, _, questions, *counts = HEADER.unpack_from(response)
+        at, records = HEADER.size, []
         for _ in range(questions):
-            at = _read_name(answer, at)[1] + TYPE_AND_CLASS.size
+            at = _read_name(response, at)[1] + TYPE_AND_CLASS.size
         for _ in range(sum(counts)):
-            name, at = _read_name(answer, at)
-            kind, _, _, length = RECORD.unpack_from(answer, at)
+            name, at = _read_name(response, at)
+            kind, _, _, length = RECORD.unpack_from(response, at)
             at += RECORD.size
-            value = _read_name(answer, at)[0] if kind == NS else ""
+            value = _read_name(response, at)[0] if kind == NS else ""
             if kind in (A, AAAA):
-                value = str(ipaddress.ip_address(answer[at : at + length]))
+                value = str(ipaddress.ip_address(response[at : at + length]))
             records.append(Record(name, kind, value))
             at += length
     except (IndexError, struct.error) as error:

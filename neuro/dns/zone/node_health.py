@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-WATCHED_COUNT: Final = 3
+PROBED_PEER_COUNT: Final = 3
 """Peers that each node probes. With three, a prober with a bad link of its own is outvoted."""
 LIVE, SILENT, UNREADY, UNREACHED = "live", "silent", "unready", "unreached"
 
@@ -40,36 +40,36 @@ class Report:
     is_ready: bool = False
     reached: tuple[int, ...] = ()
     unreached: tuple[int, ...] = ()
-    proofs_revision: int = 0
+    challenges_revision: int = 0
     """Revision of the newest DNS-01 challenge response that the node serves."""
 
 
-def choose_watched(own: int, others: Collection[int]) -> list[int]:
+def choose_probed_peers(own: int, others: Collection[int]) -> list[int]:
     """Return the peers that node `own` probes: its successors in the ring of node IDs."""
     ring = sorted(set(others) - {own}, key=lambda node: (node < own, node))
-    return ring[:WATCHED_COUNT]
+    return ring[:PROBED_PEER_COUNT]
 
 
-def judge(reports: Mapping[int, Report], leased: Collection[int]) -> dict[int, str]:
+def evaluate_health(reports: Mapping[int, Report], leased: Collection[int]) -> dict[int, str]:
     """Return each node's health state: `LIVE`, `SILENT` (no lease), `UNREADY` or `UNREACHED`.
 
     Args:
         leased: IDs of the nodes that hold a lease. Only their probe results count.
     """
-    watchers = [report for node, report in reports.items() if node in leased]
-    verdicts = {}
+    probers = [report for node, report in reports.items() if node in leased]
+    states = {}
     for node, report in reports.items():
-        against = sum((node in each.unreached) - (node in each.reached) for each in watchers)
+        against = sum((node in each.unreached) - (node in each.reached) for each in probers)
         if node not in leased:
-            verdicts[node] = SILENT
+            states[node] = SILENT
         elif not report.is_ready:
-            verdicts[node] = UNREADY
+            states[node] = UNREADY
         else:
-            verdicts[node] = UNREACHED if against > 0 else LIVE
-    return verdicts
+            states[node] = UNREACHED if against > 0 else LIVE
+    return states
 
 
-def judge_alone(
+def evaluate_health_locally(
     reports: Mapping[int, Report], own: int, before: Mapping[int, str]
 ) -> dict[int, str]:
     """Return each node's health state from this node's own probes, when the cluster is unreachable.
@@ -78,21 +78,21 @@ def judge_alone(
     node that was down in `before` therefore stays down, even through an election, until this node
     reaches it.
     """
-    there = {node for node, verdict in before.items() if verdict in (LIVE, UNREADY)}
-    there = {own, *there, *reports[own].reached} - {*reports[own].unreached}
+    reachable = {node for node, state in before.items() if state in (LIVE, UNREADY)}
+    reachable = {own, *reachable, *reports[own].reached} - {*reports[own].unreached}
     return {
-        node: SILENT if node not in there else LIVE if report.is_ready else UNREADY
+        node: SILENT if node not in reachable else LIVE if report.is_ready else UNREADY
         for node, report in reports.items()
     }
 
 
-def choose_named(verdicts: Mapping[int, str]) -> list[int]:
+def choose_rotation(states: Mapping[int, str]) -> list[int]:
     """Return the sorted IDs of the nodes to put in DNS rotation.
 
     Fails open: without a live node, falls back to unreachable nodes, then unready ones, then all.
     If no node reaches any other, the probes are probably at fault.
     """
     for wanted in (LIVE, UNREACHED, UNREADY):
-        if nodes := [node for node, verdict in verdicts.items() if verdict == wanted]:
+        if nodes := [node for node, state in states.items() if state == wanted]:
             return sorted(nodes)
-    return sorted(verdicts)
+    return sorted(states)

@@ -16,7 +16,7 @@ from typing import Final
 from neuro.errors import HttpSyntaxError
 from neuro.http import structured_fields
 from neuro.http.caching.surrogate import SURROGATE_CONTROL, parse_surrogate_control
-from neuro.http.headers import Fields, is_token, split_list
+from neuro.http.headers import Headers, is_token, split_list
 
 DELTA_SECONDS_MAX: Final = 2**32 - 1
 """What the slab can hold, and more than the least that RFC 9111 section 1.2.2 asks for."""
@@ -106,7 +106,7 @@ def _named_fields(member: Directive) -> list[bytes]:
 _NONE: Final = Directives()
 
 
-def parse_cache_control(fields: Fields) -> Directives:
+def parse_cache_control(fields: Headers) -> Directives:
     """The directives of every Cache-Control line, in order.
 
     Source: RFC 9111 section 5.2; RFC 9110 sections 5.6.1 and 5.6.4 for lists and quoting.
@@ -143,7 +143,7 @@ def _parse_member(part: bytes) -> list[Directive]:
     return broken
 
 
-def parse_targeted(fields: Fields, name: bytes) -> Directives | None:
+def parse_targeted(fields: Headers, name: bytes) -> Directives | None:
     """The directives of a targeted field such as CDN-Cache-Control.
 
     Returns:
@@ -200,7 +200,7 @@ def _from_structured(
     return Directive(name, text.encode("utf-8"))
 
 
-def spoken_fields(fields: Fields, targets: tuple[bytes, ...] = DEFAULT_TARGETS) -> Fields:
+def spoken_fields(fields: Headers, targets: tuple[bytes, ...] = DEFAULT_TARGETS) -> Headers:
     """The lines that `response_directives` reads. Responses of one origin have few different ones,
     so what follows from them alone is remembered by them."""
     return fields.only(_speakers(targets))
@@ -211,7 +211,9 @@ def _speakers(targets: tuple[bytes, ...]) -> frozenset[bytes]:
     return frozenset((*targets, b"cache-control"))
 
 
-def response_directives(fields: Fields, targets: tuple[bytes, ...] = DEFAULT_TARGETS) -> Directives:
+def response_directives(
+    fields: Headers, targets: tuple[bytes, ...] = DEFAULT_TARGETS
+) -> Directives:
     """The directives in force for a response: the first valid target, else Cache-Control.
 
     With a target in force, Cache-Control and Expires must be ignored.
@@ -221,7 +223,7 @@ def response_directives(fields: Fields, targets: tuple[bytes, ...] = DEFAULT_TAR
 
 
 @lru_cache(maxsize=REMEMBERED_MAX)
-def _find_directives(spoken: Fields, targets: tuple[bytes, ...]) -> Directives:
+def _find_directives(spoken: Headers, targets: tuple[bytes, ...]) -> Directives:
     for target in targets:
         directives = parse_targeted(spoken, target) if target in spoken else None
         if directives is not None:
@@ -229,7 +231,7 @@ def _find_directives(spoken: Fields, targets: tuple[bytes, ...]) -> Directives:
     return parse_cache_control(spoken)
 
 
-def request_directives(fields: Fields) -> Directives:
+def request_directives(fields: Headers) -> Directives:
     """The directives of a request; `Pragma: no-cache` counts when there is no Cache-Control.
 
     Source: RFC 9111 sections 5.2.1 and 5.4.

@@ -21,7 +21,7 @@ from neuro.http.caching.cache_control import (
     spoken_fields,
 )
 from neuro.http.dates import format_date, parse_date_s
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.semantics import HEURISTIC_STATUSES
 from neuro.record_decorator import record
 
@@ -118,8 +118,8 @@ class Moments:
         """
         apparent_s = max(0, self.response_time_s - self.date_s)
         told_s = self.age_s + max(0, self.response_time_s - self.request_time_s)
-        is_believed = apparent_s <= told_s + CLOCKS_APART_S
-        return min(max(apparent_s * is_believed, told_s), DELTA_SECONDS_MAX)
+        is_trusted = apparent_s <= told_s + CLOCKS_APART_S
+        return min(max(apparent_s * is_trusted, told_s), DELTA_SECONDS_MAX)
 
     @property
     def until_expiry_s(self) -> int:
@@ -134,7 +134,7 @@ class Moments:
         return 0 if self.modified_s is None else max(0, self.date_s - self.modified_s)
 
 
-def read_moments(fields: Fields, request_time_s: int, response_time_s: int) -> Moments:
+def read_moments(fields: Headers, request_time_s: int, response_time_s: int) -> Moments:
     """Those of a response just received."""
     date_s = single_date_s(fields, b"date", response_time_s)
     return Moments(
@@ -147,7 +147,7 @@ def read_moments(fields: Fields, request_time_s: int, response_time_s: int) -> M
     )
 
 
-def parse_age_s(fields: Fields) -> int:
+def parse_age_s(fields: Headers) -> int:
     """The Age of a response in seconds: the first member, whatever follows; 0 when it is absent or
     invalid.
 
@@ -157,13 +157,13 @@ def parse_age_s(fields: Fields) -> int:
     return (parse_delta_seconds(members[0]) or 0) if members else 0
 
 
-def single_date_s(fields: Fields, name: bytes, now_s: int) -> int | None:
+def single_date_s(fields: Headers, name: bytes, now_s: int) -> int | None:
     """The HTTP-date of a field that must stand alone; None when absent, repeated or invalid."""
     value = fields.get_single(name)
     return None if value is None else parse_date_s(value, now_s)
 
 
-def with_date(fields: Fields, response_time_s: int) -> Fields:
+def with_date(fields: Headers, response_time_s: int) -> Headers:
     """The fields with a valid Date: the time of reception where it is missing or invalid.
 
     Source: RFC 9110 section 6.6.1.
@@ -174,7 +174,7 @@ def with_date(fields: Fields, response_time_s: int) -> Fields:
 
 
 def explicit_lifetime_s(
-    fields: Fields, directives: Directives, response_time_s: int
+    fields: Headers, directives: Directives, response_time_s: int
 ) -> tuple[int, str] | None:
     """The lifetime that the origin states, with the rule that gave it; None when it states none.
 
@@ -188,7 +188,7 @@ def explicit_lifetime_s(
     return read_moments(fields, response_time_s, response_time_s).until_expiry_s, EXPIRES
 
 
-def _reads_expires(fields: Fields, directives: Directives) -> bool:
+def _reads_expires(fields: Headers, directives: Directives) -> bool:
     return b"expires" in fields and directives.source in (b"", b"cache-control")
 
 
@@ -202,7 +202,7 @@ def _stated_lifetime_s(directives: Directives) -> tuple[int, str] | None:
 
 def guess_by_requests(
     guessed: Freshness,
-    fields: Fields,
+    fields: Headers,
     response_time_s: int,
     rule: HeuristicRule,
     requests_per_s: float,
@@ -226,7 +226,7 @@ def guess_by_requests(
 
 def describe_terms(
     status: int,
-    fields: Fields,
+    fields: Headers,
     now_s: int,
     *,
     default_ttl_s: int = 0,
@@ -288,7 +288,7 @@ def apply_terms(terms: Terms, moments: Moments) -> Freshness:
     )
 
 
-def _may_guess(status: int, fields: Fields, directives: Directives, now_s: int) -> bool:
+def _may_guess(status: int, fields: Headers, directives: Directives, now_s: int) -> bool:
     """Whether guessing is allowed, and has a ground.
 
     An old origin that says `Pragma: no-cache` in a response meant something, although no standard
@@ -316,7 +316,7 @@ class _Said:
 
 @lru_cache(maxsize=REMEMBERED_MAX)
 def _read_directives(
-    spoken: Fields, targets: tuple[bytes, ...], s_maxage_forbids_stale: bool
+    spoken: Headers, targets: tuple[bytes, ...], s_maxage_forbids_stale: bool
 ) -> _Said:
     directives = response_directives(spoken, targets)
     must_validate = directives.is_unqualified(b"no-cache")

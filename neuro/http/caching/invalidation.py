@@ -12,7 +12,7 @@ from neuro.errors import HttpSyntaxError
 from neuro.http import structured_fields
 from neuro.http.caching.cache_deception import STATIC_SUFFIXES
 from neuro.http.caching.validation import stored_etag
-from neuro.http.headers import Fields, is_field_value
+from neuro.http.headers import Headers, is_header_value
 from neuro.http.semantics import is_non_error, is_safe, is_successful
 
 REPEAT_STATUSES: Final = frozenset((301, 307, 308))
@@ -26,7 +26,9 @@ GROUPS_MAX: Final = 64
 GROUP_BYTES_MAX: Final = 128
 
 
-def spoiled_uris(method: bytes, target_uri: bytes, status: int, response: Fields) -> list[bytes]:
+def invalidated_uris(
+    method: bytes, target_uri: bytes, status: int, response: Headers
+) -> list[bytes]:
     """Absolute URIs to invalidate after a response: the target, then same-origin locations.
 
     Empty for safe methods and error responses. Methods we do not know count as unsafe. Invalidating
@@ -48,7 +50,7 @@ def spoiled_uris(method: bytes, target_uri: bytes, status: int, response: Fields
     return uris
 
 
-def find_current_etag(method: bytes, status: int, response: Fields) -> bytes | None:
+def find_current_etag(method: bytes, status: int, response: Headers) -> bytes | None:
     """Return the strong ETag that the target has after an unsafe request, if the response says.
 
     File servers respond to POST as they do to GET. A stored response with this ETag is as good as
@@ -59,8 +61,8 @@ def find_current_etag(method: bytes, status: int, response: Fields) -> bytes | N
     return None if etag is None or etag.startswith(b"W/") else etag
 
 
-def spoiled_destination(
-    method: bytes, target_uri: bytes, status: int, request: Fields
+def invalidated_destination(
+    method: bytes, target_uri: bytes, status: int, request: Headers
 ) -> list[bytes]:
     """The URI that WebDAV has copied or moved something to: programs save by moving a new file
     over the old one, and no field of the response names that.
@@ -80,7 +82,7 @@ def same_origin_uri(base: bytes, reference: bytes) -> bytes | None:
 
     Source: RFC 9111 section 4.4 (a different origin must not be invalidated); RFC 6454 section 4.
     """
-    if not reference or not is_field_value(reference):
+    if not reference or not is_header_value(reference):
         return None
     try:
         base_text = base.decode("latin-1")
@@ -102,7 +104,7 @@ def same_origin_uri(base: bytes, reference: bytes) -> bytes | None:
 # -- Cache groups: stored responses that an origin has given a common name.
 
 
-def parse_groups(fields: Fields, name: bytes = CACHE_GROUPS) -> tuple[bytes, ...]:
+def parse_groups(fields: Headers, name: bytes = CACHE_GROUPS) -> tuple[bytes, ...]:
     """The groups that a field lists, compared by the byte; members that are no string are ignored.
 
     A field that does not parse counts as absent, and what is beyond the limits is left out.
@@ -123,7 +125,7 @@ def parse_groups(fields: Fields, name: bytes = CACHE_GROUPS) -> tuple[bytes, ...
     return tuple(dict.fromkeys(text for text in texts if len(text) <= GROUP_BYTES_MAX))[:GROUPS_MAX]
 
 
-def spoiled_groups(method: bytes, status: int, response: Fields) -> tuple[bytes, ...]:
+def invalidated_groups(method: bytes, status: int, response: Headers) -> tuple[bytes, ...]:
     """The groups to invalidate after a response: none for safe methods and errors.
 
     Source: RFC 9875 section 3 (must be ignored on responses to safe methods).

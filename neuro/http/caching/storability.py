@@ -17,11 +17,11 @@ from neuro.http.caching.cache_control import (
     spoken_fields,
 )
 from neuro.http.caching.vary import parse_vary
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.semantics import (
+    BAD_REQUEST_STATUSES,
     FORBIDDEN_STATUSES,
     HEURISTIC_STATUSES,
-    REQUEST_FAULT_STATUSES,
     UNDERSTOOD_STATUSES,
 )
 from neuro.record_decorator import record
@@ -109,7 +109,7 @@ RULES: Final = {rule.word: rule for rule in (*_DENIALS, *_PERMISSIONS)}
 
 
 @record(frozen=True, slots=True)
-class Verdict:
+class Storability:
     """Whether a response may be stored, and the rule that decided."""
 
     storable: bool
@@ -126,18 +126,18 @@ def allows_authorized(directives: Directives) -> bool:
     return any(name in directives for name in _AUTHORIZED)
 
 
-def is_for_authorized(response: Fields, targets: tuple[bytes, ...] = DEFAULT_TARGETS) -> bool:
+def is_for_authorized(response: Headers, targets: tuple[bytes, ...] = DEFAULT_TARGETS) -> bool:
     """`allows_authorized` for the directives in force."""
     return _is_for_authorized(spoken_fields(response, targets), targets)
 
 
 @lru_cache(maxsize=REMEMBERED_MAX)
-def _is_for_authorized(spoken: Fields, targets: tuple[bytes, ...]) -> bool:
+def _is_for_authorized(spoken: Headers, targets: tuple[bytes, ...]) -> bool:
     return allows_authorized(response_directives(spoken, targets))
 
 
 def listed_names(
-    response: Fields, targets: tuple[bytes, ...] = DEFAULT_TARGETS
+    response: Headers, targets: tuple[bytes, ...] = DEFAULT_TARGETS
 ) -> frozenset[bytes]:
     """The fields that no-cache and private list: they are not stored.
 
@@ -147,23 +147,23 @@ def listed_names(
 
 
 @lru_cache(maxsize=REMEMBERED_MAX)
-def _listed_names(spoken: Fields, targets: tuple[bytes, ...]) -> frozenset[bytes]:
+def _listed_names(spoken: Headers, targets: tuple[bytes, ...]) -> frozenset[bytes]:
     directives = response_directives(spoken, targets)
     return directives.named_fields(b"no-cache") | directives.named_fields(b"private")
 
 
-def judge_storability(
+def evaluate_storability(
     method: bytes,
-    request: Fields,
+    request: Headers,
     status: int,
-    response: Fields,
+    response: Headers,
     *,
     targets: tuple[bytes, ...] = DEFAULT_TARGETS,
     allow_set_cookie: bool = False,
     request_no_store: bool = False,
     allow_bad_request: bool = False,
     allow_part: bool = False,
-) -> Verdict:
+) -> Storability:
     """The verdict of a shared cache on one final response.
 
     Args:
@@ -173,7 +173,7 @@ def judge_storability(
         allow_part: the caller stores partial content as such (RFC 9111 section 3.3).
     Source: RFC 9111 section 3; RFC 6585 for statuses that never may; RFC 9213 section 2.2.
     """
-    return _judge(
+    return _evaluate(
         method,
         b"authorization" in request,
         status,
@@ -193,18 +193,18 @@ def _names_read(targets: tuple[bytes, ...]) -> frozenset[bytes]:
 
 
 @lru_cache(maxsize=REMEMBERED_MAX)  # few responses of an origin differ in what counts here
-def _judge(
+def _evaluate(
     method: bytes,
     is_authorized: bool,
     status: int,
-    response: Fields,
+    response: Headers,
     marks: tuple[bytes, ...],
     targets: tuple[bytes, ...],
     allow_set_cookie: bool,
     request_no_store: bool,
     allow_bad_request: bool,
     allow_part: bool,
-) -> Verdict:
+) -> Storability:
     directives = response_directives(response, targets)
     denial = None
     if not (status == 206 and allow_part) and not (status == 400 and allow_bad_request):
@@ -220,7 +220,7 @@ def _judge(
     if denial is None:
         denial = _content_denial(response, marks, directives, allow_set_cookie)
     if denial is not None:
-        return Verdict(False, RULES[denial])
+        return Storability(False, RULES[denial])
     return _permission(status, marks, directives)
 
 
@@ -231,7 +231,7 @@ def _status_denial(status: int) -> str | None:
         return "partial-content"
     if status == 304:
         return "not-modified"
-    if status in FORBIDDEN_STATUSES or status in REQUEST_FAULT_STATUSES:
+    if status in FORBIDDEN_STATUSES or status in BAD_REQUEST_STATUSES:
         return "status-never-stored"
     return None
 
@@ -248,7 +248,7 @@ def _directive_denial(directives: Directives, request_no_store: bool) -> str | N
 
 
 def _content_denial(
-    response: Fields, marks: tuple[bytes, ...], directives: Directives, allow_set_cookie: bool
+    response: Headers, marks: tuple[bytes, ...], directives: Directives, allow_set_cookie: bool
 ) -> str | None:
     named = directives.named_fields(b"no-cache") | directives.named_fields(b"private")
     sets_cookie = b"set-cookie" in marks and b"set-cookie" not in named
@@ -259,15 +259,15 @@ def _content_denial(
     return None
 
 
-def _permission(status: int, marks: tuple[bytes, ...], directives: Directives) -> Verdict:
+def _permission(status: int, marks: tuple[bytes, ...], directives: Directives) -> Storability:
     if b"public" in directives:
-        return Verdict(True, RULES["public"])
+        return Storability(True, RULES["public"])
     for name in (b"s-maxage", b"max-age"):
         if name in directives:
-            return Verdict(True, RULES[name.decode("ascii")])
+            return Storability(True, RULES[name.decode("ascii")])
     is_targeted = directives.source not in (b"", b"cache-control")
     if b"expires" in marks and not is_targeted:
-        return Verdict(True, RULES["expires"])
+        return Storability(True, RULES["expires"])
     if status in HEURISTIC_STATUSES:
-        return Verdict(True, RULES["status"])
-    return Verdict(False, RULES["no-explicit-freshness"])
+        return Storability(True, RULES["status"])
+    return Storability(False, RULES["no-explicit-freshness"])

@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from neuro.http.headers import FieldLine, Fields
+from neuro.http.headers import Header, Headers
 
 SURROGATE_CONTROL: Final = b"surrogate-control"
 DEVICE_TOKEN: Final = b"NeuroCache"
@@ -40,7 +40,7 @@ _TAG: Final = re.compile(rb"[!-+\--~]+")  # visible, and no comma
 _SPACES: Final = re.compile(rb"[ \t]+")
 
 
-def parse_surrogate_control(fields: Fields) -> Pairs | None:
+def parse_surrogate_control(fields: Headers) -> Pairs | None:
     """Directives (lower-case name, argument) in Cache-Control's terms; None: nothing for us.
 
     What is targeted at this device replaces an untargeted directive of the same name; what is
@@ -75,7 +75,7 @@ def parse_surrogate_control(fields: Fields) -> Pairs | None:
     return pairs
 
 
-def capability_line(request: Fields) -> FieldLine:
+def capability_line(request: Headers) -> Header:
     """Surrogate-Capability with this device added to what an operator has written for a site.
 
     What surrogates before us say of themselves does not get here (neuro.http.proxying.forwarding).
@@ -93,7 +93,7 @@ def is_tag(text: bytes) -> bool:
     return len(text) <= TAG_BYTES_MAX and _TAG.fullmatch(text) is not None
 
 
-def parse_tags(fields: Fields) -> tuple[bytes, ...]:
+def parse_tags(fields: Headers) -> tuple[bytes, ...]:
     """The tags of a response in the order in which they came, each once.
 
     Both fields may be given. Spaces and commas separate in both: a tag holds neither.
@@ -101,14 +101,14 @@ def parse_tags(fields: Fields) -> tuple[bytes, ...]:
     if not fields.has_any(_TAG_NAMES):
         return ()
     found: dict[bytes, None] = {}
-    room = TAG_BLOCK_BYTES_MAX
+    remaining = TAG_BLOCK_BYTES_MAX
     for name in TAG_FIELDS:
         for value in fields.get_all(name):
             for tag in _SPACES.split(value.replace(b",", b" ").strip(b" \t")):
                 if not is_tag(tag) or tag in found or len(found) == TAGS_MAX:
                     continue
-                room -= len(tag) + 1
-                if room < 0:
+                remaining -= len(tag) + 1
+                if remaining < 0:
                     return tuple(found)
                 found[tag] = None
     return tuple(found)

@@ -13,7 +13,7 @@ from typing import Final
 from neuro.http.caching.cache_control import DEFAULT_TARGETS, response_directives
 from neuro.http.caching.freshness import single_date_s
 from neuro.http.dates import parse_date_s
-from neuro.http.headers import FieldLine, Fields, split_list
+from neuro.http.headers import Header, Headers, split_list
 from neuro.http.proxying.hop_by_hop import remove_unstorable
 
 _ENTITY_TAG: Final = re.compile(rb'(W/)?"[\x21\x23-\x7e\x80-\xff]*"')
@@ -46,7 +46,7 @@ def parse_entity_tag(value: bytes) -> bytes | None:
     return value if _ENTITY_TAG.fullmatch(value) else None
 
 
-def stored_etag(fields: Fields) -> bytes | None:
+def stored_etag(fields: Headers) -> bytes | None:
     """The entity-tag of a response when it has exactly one valid ETag."""
     value = fields.get_single(b"etag")
     return None if value is None else parse_entity_tag(value)
@@ -62,7 +62,7 @@ def strongly_equal(one: bytes, other: bytes) -> bool:
     return one == other and not one.startswith(b"W/")
 
 
-def has_validator(fields: Fields, now_s: int) -> bool:
+def has_validator(fields: Headers, now_s: int) -> bool:
     """Whether a later conditional request can be built from these response fields."""
     return (
         stored_etag(fields) is not None
@@ -70,14 +70,14 @@ def has_validator(fields: Fields, now_s: int) -> bool:
     )
 
 
-def validators_of(stored: Fields, now_s: int) -> list[FieldLine]:
+def validators_of(stored: Headers, now_s: int) -> list[Header]:
     """Precondition lines for a revalidation of the stored response; empty: it has no validator.
 
     The bytes of Last-Modified are sent back as they came. A tag with a coding in it is sent
     without that, too: Apache does not know its own again, and would send the whole body each time.
     Source: RFC 9111 section 4.3.1.
     """
-    lines: list[FieldLine] = []
+    lines: list[Header] = []
     etag = stored_etag(stored)
     if etag is not None:
         plain = _CODING_IN_TAG.sub(b'"', etag) if b"content-encoding" in stored else etag
@@ -102,7 +102,7 @@ def matches_none_match(value: bytes, etag: bytes | None) -> bool:
     )
 
 
-def is_not_modified(request: Fields, stored: Fields, now_s: int, stored_date_s: int) -> bool:
+def is_not_modified(request: Headers, stored: Headers, now_s: int, stored_date_s: int) -> bool:
     """Whether a stored 200 answers this GET or HEAD with 304 (Not Modified).
 
     If-Modified-Since counts only without If-None-Match; without Last-Modified the stored Date, else
@@ -122,7 +122,7 @@ def is_not_modified(request: Fields, stored: Fields, now_s: int, stored_date_s: 
     return (stored_date_s if modified_s is None else modified_s) <= since_s
 
 
-def not_modified_fields(stored: Fields) -> Fields:
+def not_modified_fields(stored: Headers) -> Headers:
     """The fields of a 304 made from a stored response. Source: RFC 9110 section 15.4.5."""
     kept = stored.without_set(_NOT_IN_304)
     # With an entity-tag, Last-Modified would only repeat what the tag says better.
@@ -137,7 +137,7 @@ class Selection:
     reason: str
 
 
-def select_for_update(stored: Fields, answer: Fields, now_s: int) -> Selection:
+def select_for_update(stored: Headers, response: Headers, now_s: int) -> Selection:
     """Whether a 304 may update the stored response that its preconditions came from.
 
     Strong validators must be the same. A weak validator must correspond. Without any validator the
@@ -146,7 +146,7 @@ def select_for_update(stored: Fields, answer: Fields, now_s: int) -> Selection:
     Source: RFC 9111 section 4.3.4.
     """
     known = stored_etag(stored)
-    told = stored_etag(answer)
+    told = stored_etag(response)
     if told is not None:
         if known is not None:
             known, told = _CODING_IN_TAG.sub(b'"', known), _CODING_IN_TAG.sub(b'"', told)
@@ -155,7 +155,7 @@ def select_for_update(stored: Fields, answer: Fields, now_s: int) -> Selection:
         else:
             matches = known is not None and strongly_equal(known, told)
         return Selection(matches, "etag" if matches else "etag-mismatch")
-    told_date_s = single_date_s(answer, b"last-modified", now_s)
+    told_date_s = single_date_s(response, b"last-modified", now_s)
     known_date_s = single_date_s(stored, b"last-modified", now_s)
     if told_date_s is not None and known_date_s is not None:
         matches = told_date_s == known_date_s
@@ -164,8 +164,8 @@ def select_for_update(stored: Fields, answer: Fields, now_s: int) -> Selection:
 
 
 def merge_fields(
-    stored: Fields, update: Fields, targets: tuple[bytes, ...] = DEFAULT_TARGETS
-) -> Fields:
+    stored: Headers, update: Headers, targets: tuple[bytes, ...] = DEFAULT_TARGETS
+) -> Headers:
     """The stored fields after an update: each field of the update replaces all lines of its name.
 
     Fields that describe the stored bytes, and fields that may not be stored, stay as they were.
@@ -176,10 +176,10 @@ def merge_fields(
     fresh = remove_unstorable(update, named).without_set(_KEPT_ON_UPDATE)
     # Age speaks of the update's own journey and is computed anew on every reuse.
     fresh = fresh.without(b"age")
-    updates: dict[bytes, list[FieldLine]] = {}
+    updates: dict[bytes, list[Header]] = {}
     for name, line in zip(fresh.names(), fresh, strict=True):
         updates.setdefault(name, []).append(line)
-    lines: list[FieldLine] = []
+    lines: list[Header] = []
     placed: set[bytes] = set()
     kept = stored.without_set({b"age"} | named)
     # In place, so that a 304 that changes nothing leaves the stored lines byte for byte.
@@ -189,10 +189,10 @@ def merge_fields(
         elif name not in placed:
             placed.add(name)
             lines += updates[name]
-    return Fields(lines).extend(fresh.without_set(placed))
+    return Headers(lines).extend(fresh.without_set(placed))
 
 
-def matches_head(stored: Fields, stored_length: int | None, head: Fields) -> bool:
+def matches_head(stored: Headers, stored_length: int | None, head: Headers) -> bool:
     """Whether a 200 to HEAD describes the stored response, so that it may be updated.
 
     Every validator received must be equal, and Content-Length too where it is received.

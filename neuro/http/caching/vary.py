@@ -14,7 +14,7 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from neuro.http.headers import Fields, is_token, split_list
+from neuro.http.headers import Headers, is_token, split_list
 
 _BLANK: Final = b" \t"
 _LANGUAGE: Final = b"accept-language"
@@ -31,7 +31,7 @@ _Q_VALUE: Final = re.compile(rb"(?:0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?)")
 SelectingValues = tuple[bytes | None, ...]
 
 
-def parse_vary(fields: Fields) -> tuple[bytes, ...] | None:
+def parse_vary(fields: Headers) -> tuple[bytes, ...] | None:
     """The lower-case names in Vary, sorted, each once; None when "*" or a malformed name is there.
 
     Source: RFC 9110 section 12.5.5; RFC 9111 section 4.1 ("*" always fails to match).
@@ -45,7 +45,7 @@ def parse_vary(fields: Fields) -> tuple[bytes, ...] | None:
     return tuple(sorted(names))
 
 
-def add_vary(fields: Fields, *names: bytes) -> Fields:
+def add_vary(fields: Headers, *names: bytes) -> Headers:
     """The fields with more names in Vary; as they are where it says them already.
 
     Source: RFC 9110 section 12.5.5.
@@ -58,7 +58,7 @@ def add_vary(fields: Fields, *names: bytes) -> Fields:
     return fields.replace(b"Vary", b", ".join([*members, *new.values()]))
 
 
-def selecting_values(names: tuple[bytes, ...], request: Fields) -> SelectingValues:
+def selecting_values(names: tuple[bytes, ...], request: Headers) -> SelectingValues:
     """The normalised value of each name in the request; None where the field is absent.
 
     Source: RFC 9111 section 4.1.
@@ -66,14 +66,14 @@ def selecting_values(names: tuple[bytes, ...], request: Fields) -> SelectingValu
     return tuple(_normalise(name, request) for name in names)
 
 
-def fitting_values(names: tuple[bytes, ...], request: Fields) -> list[SelectingValues]:
+def fitting_values(names: tuple[bytes, ...], request: Headers) -> list[SelectingValues]:
     """The values of all variants that answer the request, the best first."""
     own = selecting_values(names, request)
     copies = list(_find_copies(names, own).values())
     return copies if own in copies else [*copies, own]
 
 
-def kept_values(names: tuple[bytes, ...], request: Fields, response: Fields) -> SelectingValues:
+def kept_values(names: tuple[bytes, ...], request: Headers, response: Headers) -> SelectingValues:
     """The values under which the response to a request is kept.
 
     What an origin sends plain although gzip was offered is what those get who accept gzip.
@@ -99,13 +99,13 @@ def _find_copies(names: tuple[bytes, ...], own: SelectingValues) -> dict[bytes, 
     }
 
 
-def is_match(names: tuple[bytes, ...], stored: SelectingValues, request: Fields) -> bool:
+def is_match(names: tuple[bytes, ...], stored: SelectingValues, request: Headers) -> bool:
     """Whether the request chooses what the stored one chose. Source: RFC 9111 section 4.1."""
     return stored in fitting_values(names, request)
 
 
 def is_language_match(
-    names: tuple[bytes, ...], stored: SelectingValues, request: Fields, language: bytes | None
+    names: tuple[bytes, ...], stored: SelectingValues, request: Headers, language: bytes | None
 ) -> bool:
     """Whether a stored response is in the one language that the request likes best.
 
@@ -120,7 +120,7 @@ def is_language_match(
     return best_language(request) == language.strip(_BLANK).lower()
 
 
-def best_language(request: Fields) -> bytes | None:
+def best_language(request: Headers) -> bytes | None:
     """The lower-case language range of the highest weight in Accept-Language, if one alone has it.
 
     Source: RFC 9110 sections 12.4.2 and 12.5.4.
@@ -142,7 +142,7 @@ def _find_best(values: tuple[bytes, ...]) -> bytes | None:
     return liked[0] if best > 0 and len(liked) == 1 and liked[0] != b"*" else None
 
 
-def _normalise(name: bytes, request: Fields) -> bytes | None:
+def _normalise(name: bytes, request: Headers) -> bytes | None:
     values = request.get_all(name)
     if not values:
         return None

@@ -13,7 +13,7 @@ from neuro.errors import HttpSyntaxError
 from neuro.http import structured_fields
 
 if TYPE_CHECKING:
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
 
 # Of several stated digests the strongest is checked. Source: RFC 9530 section 5.
 _ALGORITHMS: Final = ("sha-512", "sha-256")
@@ -42,7 +42,7 @@ class BodyDigest:
         return self._hash.digest() == self._stated
 
 
-def stated_digest(status: int, fields: Fields) -> BodyDigest | None:
+def stated_digest(status: int, fields: Headers) -> BodyDigest | None:
     """The digest to check a response's content against; None: none is stated, or none we know.
 
     Content-Digest speaks of the content of this message. Repr-Digest speaks of the selected

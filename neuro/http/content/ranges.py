@@ -14,7 +14,7 @@ from typing import Final
 from neuro.http.caching.freshness import single_date_s
 from neuro.http.caching.validation import stored_etag, strongly_equal
 from neuro.http.dates import parse_date_s
-from neuro.http.headers import Fields, split_list
+from neuro.http.headers import Headers, split_list
 from neuro.record_decorator import record
 
 RANGES_MAX: Final = 64
@@ -137,7 +137,7 @@ def _suffix(digits: bytes, total: int) -> Span | Unsatisfiable | None:
     return Span(total - length, length) if length else None
 
 
-def if_range_holds(value: bytes | None, stored: Fields, now_s: int) -> bool:
+def if_range_holds(value: bytes | None, stored: Headers, now_s: int) -> bool:
     """Whether If-Range lets the Range apply: absent, or a strong match with the stored validator.
 
     Source: RFC 9110 section 13.1.5 and 8.8.2.2.
@@ -156,7 +156,7 @@ def if_range_holds(value: bytes | None, stored: Fields, now_s: int) -> bool:
 
 
 def select_span(
-    method: bytes, request: Fields, stored: Fields, total: int, now_s: int
+    method: bytes, request: Headers, stored: Headers, total: int, now_s: int
 ) -> Span | Unsatisfiable | None:
     """The one span that the Range of a GET comes to; None: the whole, or several."""
     spans = select_spans(method, request, stored, total, now_s)
@@ -166,7 +166,7 @@ def select_span(
 
 
 def select_spans(
-    method: bytes, request: Fields, stored: Fields, total: int, now_s: int
+    method: bytes, request: Headers, stored: Headers, total: int, now_s: int
 ) -> tuple[Span, ...] | Unsatisfiable | None:
     """What the Range of a GET asks of a stored 200 of `total` bytes; None: the whole.
 

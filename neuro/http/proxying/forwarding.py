@@ -14,16 +14,16 @@ from urllib.parse import urlsplit
 
 from neuro.http.caching.cache_control import parse_delta_seconds
 from neuro.http.caching.freshness import with_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 from neuro.http.proxying.header_classes import (
     ADDRESSES,
     HOSTS,
     PORTS,
     SCHEMES,
     SWITCHES,
-    is_claim,
     is_internal,
-    is_url_claim,
+    is_mount_header,
+    is_proxy_header,
 )
 from neuro.http.proxying.hop_by_hop import HOP_BY_HOP, PROXY_FIELDS, remove_hop_by_hop
 from neuro.http.proxying.ignored_cookies import without_own_cookies
@@ -70,7 +70,7 @@ class Hop:
 
 def is_client_claim(name: bytes) -> bool:
     """Whether a client has no business sending a field of this name: no origin sees it."""
-    return is_internal(name) or is_claim(name)
+    return is_internal(name) or is_proxy_header(name)
 
 
 def is_rewritten(name: bytes) -> bool:
@@ -78,7 +78,7 @@ def is_rewritten(name: bytes) -> bool:
     return name in _CHANGED or is_client_claim(name)
 
 
-def is_loop(request: Fields, cdn_id: bytes) -> bool:
+def is_loop(request: Headers, cdn_id: bytes) -> bool:
     """Whether the request has passed this proxy before, or more than HOPS_MAX: 508.
 
     Source: RFC 8586 section 2; RFC 9110 section 7.6.3 for Via.
@@ -97,7 +97,7 @@ def is_loop(request: Fields, cdn_id: bytes) -> bool:
     )
 
 
-def max_forwards(request: Fields) -> int | None:
+def max_forwards(request: Headers) -> int | None:
     """How many more proxies may pass the request on; None: any number.
 
     Source: RFC 9110 section 7.6.2.
@@ -106,7 +106,7 @@ def max_forwards(request: Fields) -> int | None:
     return None if value is None else parse_delta_seconds(value)
 
 
-def origin_request_fields(request: Fields, hop: Hop) -> Fields:
+def origin_request_fields(request: Headers, hop: Hop) -> Headers:
     """The end-to-end request fields for the origin, with Via, CDN-Loop and X-Forwarded-* written.
 
     Content-Length and Expect are left out: framing and 100-continue belong to whoever sends. Host
@@ -124,7 +124,7 @@ def origin_request_fields(request: Fields, hop: Hop) -> Fields:
     loop = kept.combined(b"cdn-loop")
     via = kept.combined(b"via")
     entry = b"1.%d %b" % (hop.minor_version, hop.cdn_id)
-    return Fields(
+    return Headers(
         (
             (b"Host", hop.authority if hop.origin_host is None else hop.origin_host),
             *(_retell(kept, hop) if hop.is_relayed else kept).without_set(_TRACES),
@@ -137,7 +137,7 @@ def origin_request_fields(request: Fields, hop: Hop) -> Fields:
     )
 
 
-def _retell(fields: Fields, hop: Hop) -> Fields:
+def _retell(fields: Headers, hop: Hop) -> Headers:
     """What a trusted proxy says of the client, in the fields that it uses and with what is known.
 
     Proxies hand on a client's own field of a name that they do not write, and cannot be told apart
@@ -164,11 +164,13 @@ def _names_kept_back(
 ) -> frozenset[bytes]:
     """Which of a request's fields are not for an origin, beside those of one hop."""
     is_dropped = is_internal if is_relayed else is_client_claim
-    claims = {name for name in names if is_dropped(name) or (not trusts_url and is_url_claim(name))}
+    claims = {
+        name for name in names if is_dropped(name) or (not trusts_url and is_mount_header(name))
+    }
     return PROXY_FIELDS | claims | _REWRITTEN
 
 
-def remove_own_hop(response: Fields) -> Fields:
+def remove_own_hop(response: Headers) -> Headers:
     """The fields of an origin's response, interim or final, that mean something to a client.
 
     Alt-Svc names other ports of the origin: here nobody listens at them, or they lead round the
@@ -178,12 +180,12 @@ def remove_own_hop(response: Fields) -> Fields:
 
 
 def client_response_fields(
-    response: Fields,
+    response: Headers,
     cdn_id: bytes,
     minor_version: int = 1,
     *,
     response_time_s: int | None = None,
-) -> Fields:
+) -> Headers:
     """The end-to-end fields of an origin's response, with this proxy in Via.
 
     Given the time of reception, a missing or invalid Date is filled in.
@@ -204,8 +206,8 @@ def client_response_fields(
 
 
 def name_client_side(
-    fields: Fields, origin_url: str, origin_host: str | None, client_side: bytes
-) -> Fields:
+    fields: Headers, origin_url: str, origin_host: str | None, client_side: bytes
+) -> Headers:
     """The fields with what the client asked for in place of the origin.
 
     Args:
@@ -214,16 +216,18 @@ def name_client_side(
     """
     if not fields.has_any(_NAMES):
         return fields
-    places = _places_of(origin_url, origin_host, client_side)
+    positions = _positions_of(origin_url, origin_host, client_side)
     lines = [
-        (name, _rewrite(value, places, client_side) if name.lower() in _NAMES else value)
+        (name, _rewrite(value, positions, client_side) if name.lower() in _NAMES else value)
         for name, value in fields
     ]
-    return Fields(lines)
+    return Headers(lines)
 
 
 @lru_cache(maxsize=1_024)
-def _places_of(origin_url: str, origin_host: str | None, client_side: bytes) -> frozenset[_Place]:
+def _positions_of(
+    origin_url: str, origin_host: str | None, client_side: bytes
+) -> frozenset[_Place]:
     origin = _place(origin_url, "") or ("http", "localhost", 80)  # as a unix socket is called
     scheme, _, port = origin
     names: list[_Place | None] = [origin]
@@ -236,7 +240,7 @@ def _places_of(origin_url: str, origin_host: str | None, client_side: bytes) -> 
     return frozenset(name for name in names if name is not None)
 
 
-def _rewrite(value: bytes, places: frozenset[_Place], client_side: bytes) -> bytes:
+def _rewrite(value: bytes, positions: frozenset[_Place], client_side: bytes) -> bytes:
     match = _REFERENCE.match(value)
     if match is None:
         return value
@@ -244,7 +248,7 @@ def _rewrite(value: bytes, places: frozenset[_Place], client_side: bytes) -> byt
     is_relative = start.startswith(b"//")
     # Without a scheme it is the client's, whichever the origin speaks.
     named = {_place(start.decode("latin-1"), scheme) for scheme in _DEFAULT_PORTS}
-    if not named & places:
+    if not named & positions:
         return value
     new = client_side[client_side.index(b"//") :] if is_relative else client_side
     return before + new + value[match.end() :]

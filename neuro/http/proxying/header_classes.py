@@ -76,18 +76,18 @@ _KNOWN: Final = _WRITTEN | ADDRESSES | SCHEMES | SWITCHES | PORTS | HOSTS
 
 # The remaining proxy headers. Vendor-specific ones are assumed not to affect a cacheable response;
 # otherwise the site would serve the wrong responses even without an attack.
-_CLAIMS: Final = frozenset(
+_OTHER_PROXY_HEADERS: Final = frozenset(
     b"x-client-port x-coming-from x-country-code x-custom-ip-authorization x-nginx-proxy "
     b"x-real-port".split()
 )
-_OF_ONE_PROXY: Final = tuple(
+_VENDOR_PREFIXES: Final = tuple(
     b"cdn-bot cdn-connectionid cdn-ja4 cdn-loopcount cdn-mobiledevice cdn-pullzoneid cdn-request "
     b"cdn-server cf- cloudfront- eo- fly- x-appengine- x-arr- x-azure- x-country-code x-envoy- "
     b"x-fd- x-forward-port x-geo- x-geoip- x-nf- x-nginx-proxy x-real-port x-sigsci- x-sucuri- "
     b"x-vercel-".split()
 )
-_CLAIM_PREFIXES: Final = (*_OF_ONE_PROXY, b"x-forwarded-", b"x-original-")
-_URL_CLAIM: Final = re.compile(
+_PROXY_PREFIXES: Final = (*_VENDOR_PREFIXES, b"x-forwarded-", b"x-original-")
+_MOUNT_HEADER: Final = re.compile(
     rb"x-(forwarded|original|envoy-original)-"
     rb"(authority|base.*|context.*|host.+|path.*|prefix|root|script.*|ur[il])|x-forward-port"
 )
@@ -109,7 +109,7 @@ _IDENTITY_PREFIXES: Final = tuple(
 _CREDENTIALS: Final = frozenset(b"authorization cookie forwarded x-forwarded-for".split())
 
 # Headers that common clients send to every URL, and that do not by themselves change the response.
-_HARMLESS: Final = frozenset(
+_IGNORED: Final = frozenset(
     (
         # RFC 9110, 9111 and related. An origin that depends on one must list it in Vary.
         b"accept accept-charset accept-datetime accept-encoding accept-language age authorization "
@@ -146,7 +146,7 @@ _HARMLESS: Final = frozenset(
         b"cneonction nncoection"  # `Connection`, as scrambled by load balancers.
     ).split()
 )
-_HARMLESS_PREFIXES: Final = tuple(
+_IGNORED_PREFIXES: Final = tuple(
     b"akamai- attribution-reporting- cmcd- elastic-apm- fastly- npm- ot-tracer- pacote- sec- "
     b"uberctx- x-akamai- x-b3- x-browser- x-chrome- x-datadog- x-dynatrace x-instana- x-newrelic- "
     b"x-npm- x-nuget-client- x-nuget-protocol- x-nuget-session- x-operamini- x-railway- "
@@ -154,7 +154,7 @@ _HARMLESS_PREFIXES: Final = tuple(
 )
 # Headers that are ignored only together with the header that selects the kind of response.
 # Legitimate clients never send them alone, and an origin might then return a page fragment.
-_BESIDE: Final = {
+_COMPANION_OF: Final = {
     **dict.fromkeys(
         b"hx-boosted hx-current-url hx-target hx-trigger hx-trigger-name".split(), b"hx-request"
     ),
@@ -169,23 +169,23 @@ def is_internal(name: bytes) -> bool:
     return plain in _INTERNAL or plain.startswith(_INTERNAL_PREFIXES)
 
 
-def is_claim(name: bytes) -> bool:
+def is_proxy_header(name: bytes) -> bool:
     """Whether a request header may only be set by a trusted proxy, such as `X-Forwarded-For`."""
     plain = _plain(name)
     return (
         plain in _KNOWN
-        or plain in _CLAIMS
+        or plain in _OTHER_PROXY_HEADERS
         or plain in _IDENTITIES
-        or plain.startswith((*_CLAIM_PREFIXES, *_IDENTITY_PREFIXES))
+        or plain.startswith((*_PROXY_PREFIXES, *_IDENTITY_PREFIXES))
     )
 
 
-def is_url_claim(name: bytes) -> bool:
+def is_mount_header(name: bytes) -> bool:
     """Whether a header gives the origin the public URL or path prefix at which it is mounted."""
-    return _URL_CLAIM.fullmatch(_plain(name)) is not None
+    return _MOUNT_HEADER.fullmatch(_plain(name)) is not None
 
 
-def names_client(name: bytes) -> bool:
+def identifies_client(name: bytes) -> bool:
     """Whether a request header identifies the client by address, user name or credentials."""
     plain = _plain(name)
     return (
@@ -196,7 +196,7 @@ def names_client(name: bytes) -> bool:
     )
 
 
-def is_harmless(name: bytes) -> bool:
+def is_ignored_header(name: bytes) -> bool:
     """Whether a request header is known not to affect the response, which can then be shared.
 
     This includes proxy headers that this node overwrites, and vendor-specific ones. It excludes
@@ -204,15 +204,15 @@ def is_harmless(name: bytes) -> bool:
     client control every link in the page.
     """
     plain = name.lower()
-    if plain in _HARMLESS or plain in _KNOWN or plain.startswith(_HARMLESS_PREFIXES):
+    if plain in _IGNORED or plain in _KNOWN or plain.startswith(_IGNORED_PREFIXES):
         return True
     if plain in _IDENTITIES or plain.startswith(_IDENTITY_PREFIXES):
         return False
-    return plain.startswith(_OF_ONE_PROXY)
+    return plain.startswith(_VENDOR_PREFIXES)
 
 
 @lru_cache(maxsize=256)  # Clients of one kind all send the same headers.
-def unkeyed_names(names: tuple[bytes, ...], harmless: tuple[bytes, ...] = ()) -> frozenset[bytes]:
+def unkeyed_names(names: tuple[bytes, ...], ignored: tuple[bytes, ...] = ()) -> frozenset[bytes]:
     """Return the request header names that might affect the response because they are not ignored.
 
     Args:
@@ -222,7 +222,9 @@ def unkeyed_names(names: tuple[bytes, ...], harmless: tuple[bytes, ...] = ()) ->
     return frozenset(
         name
         for name in names
-        if not (is_harmless(name) or _BESIDE.get(name) in names or is_listed(name, harmless))
+        if not (
+            is_ignored_header(name) or _COMPANION_OF.get(name) in names or is_listed(name, ignored)
+        )
     )
 
 

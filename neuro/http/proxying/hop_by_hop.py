@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
-from neuro.http.headers import Fields, split_list
+from neuro.http.headers import Headers, split_list
 
 # RFC 9110 section 7.6.1, with the historical Keep-Alive and Proxy-Connection; TE and Trailer
 # because the next hop negotiates anew. HTTP2-Settings goes with the Upgrade it belongs to.
@@ -41,7 +41,7 @@ _KEPT_ALWAYS: Final = frozenset(
 )
 
 
-def connection_names(fields: Fields) -> frozenset[bytes]:
+def connection_names(fields: Headers) -> frozenset[bytes]:
     """Lower-case names that Connection lists and may drop. Source: RFC 9110 section 7.6.1."""
     values = fields.get_all(b"connection")
     return _names_listed(tuple(values)) if values else frozenset()
@@ -53,13 +53,13 @@ def _names_listed(values: tuple[bytes, ...]) -> frozenset[bytes]:
     return frozenset(listed - _KEPT_ALWAYS)
 
 
-def remove_hop_by_hop(fields: Fields) -> Fields:
+def remove_hop_by_hop(fields: Headers) -> Headers:
     """The end-to-end fields. Source: RFC 9110 section 7.6.1."""
     named = connection_names(fields)
     return fields.without_set(HOP_BY_HOP | named if named else HOP_BY_HOP)
 
 
-def remove_unstorable(fields: Fields, named: frozenset[bytes] = frozenset()) -> Fields:
+def remove_unstorable(fields: Headers, named: frozenset[bytes] = frozenset()) -> Headers:
     """The fields that may be stored: end-to-end, not for one proxy, not in `named`.
 
     Args:

@@ -20,11 +20,11 @@ from neuro.http.proxying.name_patterns import NamePatterns
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
 
 # A trailing `*` matches any suffix. The prefix must not be one that a session cookie could have:
 # frameworks derive those from the application's name (`_shop_session`).
-_VISITS: Final = (
+_ANALYTICS: Final = (
     # Google Analytics, Tag Manager and Ads
     b"_ga _ga_* _gid _gat _gat_* _gac_* _gcl_au _gcl_aw _gcl_dc _gcl_gb _gcl_gs _gcl_ls _dc_gtm_* "
     b"__utma __utmb __utmc __utmt __utmv __utmx __utmz __gads __gpi __eoi FPAU FPID FPLC "
@@ -54,7 +54,7 @@ _CONSENT: Final = (
     b"notice_behavior notice_gdpr_prefs notice_preferences klaro real_cookie_banner* "
     b"cookie-agreed cookie-agreed-* mtm_consent* mtm_cookie_consent wordpress_test_cookie "
 ).split()
-_ON_THE_WAY: Final = (
+_INFRASTRUCTURE: Final = (
     # Load balancers. No wildcard for AWS, whose login cookie is `AWSELBAuthSessionCookie-0`.
     b"AWSALB AWSALBCORS AWSALBTG AWSALBTGCORS AWSELB AWSELBCORS ARRAffinity ARRAffinitySameSite "
     b"ApplicationGatewayAffinity ApplicationGatewayAffinityCORS BIGipServer* GCLB SERVERID "
@@ -62,77 +62,77 @@ _ON_THE_WAY: Final = (
     b"__cf_bm __cflb __cfruid _cfuvid cf_clearance _abck ak_bmsc bm_lso bm_mi bm_s bm_so bm_ss "
     b"bm_sv bm_sz incap_ses_* nlbi_* visid_incap_* datadome aws-waf-token "
 ).split()
-_NO_COOKIE: Final = re.compile(rb"[^\x21\x23-\x2b\x2d-\x3a\x3c-\x5b\x5d-\x7e]")
+_INVALID_CHARACTER: Final = re.compile(rb"[^\x21\x23-\x2b\x2d-\x3a\x3c-\x5b\x5d-\x7e]")
 """Matches a character that is not allowed in a cookie value (RFC 6265 section 4.1.1)."""
 
 
-OWN_COOKIES: Final = b"neurocache_"
+OWN_COOKIE_PREFIX: Final = b"neurocache_"
 """Name prefix of NeuroCache's own cookies, such as the dashboard's, which browsers send to every
 port of the host (RFC 6265 section 8.5). They are never forwarded to an origin.
 """
 
 
-class HarmlessCookies:
+class IgnoredCookies:
     """The set of cookie names that do not affect caching: the built-in list plus the operator's."""
 
-    __slots__ = ("_beginnings", "_names", "_wildcards", "patterns")
+    __slots__ = ("_names", "_prefixes", "_wildcards", "patterns")
 
     def __init__(self, more: Iterable[bytes] = ()) -> None:
-        wanted = {*_VISITS, *_CONSENT, *_ON_THE_WAY, OWN_COOKIES + b"*", *more}
+        wanted = {*_ANALYTICS, *_CONSENT, *_INFRASTRUCTURE, OWN_COOKIE_PREFIX + b"*", *more}
         wildcards = sorted(name for name in wanted if b"*" in name[:-1])
         wanted.difference_update(wildcards)
         self._wildcards = NamePatterns(wildcards)
-        beginnings = {name[:-1] for name in wanted if name.endswith(b"*")}
+        prefixes = {name[:-1] for name in wanted if name.endswith(b"*")}
         # Drop prefixes that another one covers, so that the engine needs only one lookup per name.
-        self._beginnings = tuple(
+        self._prefixes = tuple(
             start
-            for start in beginnings
-            if not any(start != other and start.startswith(other) for other in beginnings)
+            for start in prefixes
+            if not any(start != other and start.startswith(other) for other in prefixes)
         )
         self._names = frozenset(
             name
             for name in wanted
-            if not name.endswith(b"*") and not name.startswith(self._beginnings)
+            if not name.endswith(b"*") and not name.startswith(self._prefixes)
         )
-        sortable = [(start, b"*") for start in self._beginnings]
+        sortable = [(start, b"*") for start in self._prefixes]
         sortable += [(name, b"") for name in self._names]
         self.patterns = (*(name + end for name, end in sorted(sortable)), *wildcards)
         """Names and prefixes, sorted without their `*`, followed by patterns with an inner `*`."""
 
     def __contains__(self, name: object) -> bool:
         return isinstance(name, bytes) and (
-            name in self._names or name.startswith(self._beginnings) or name in self._wildcards
+            name in self._names or name.startswith(self._prefixes) or name in self._wildcards
         )
 
-    def are_all_of(self, fields: Fields) -> bool:
+    def covers_all(self, headers: Headers) -> bool:
         """Whether every cookie in the request headers is ignored, so there is no session cookie."""
-        return all(self._is_one(part) for part in _parts_of(fields))
+        return all(self._is_ignored(part) for part in _parts_of(headers))
 
-    def _is_one(self, part: bytes) -> bool:
+    def _is_ignored(self, part: bytes) -> bool:
         name, _, value = part.partition(b"=")
         return not part or (name in self and not _hides_cookie(value))
 
 
-def without_own_cookies(fields: Fields) -> Fields:
+def without_own_cookies(headers: Headers) -> Headers:
     """Return the request headers without NeuroCache's own cookies, for forwarding."""
-    lines = fields.get_all(b"cookie")
-    if not any(OWN_COOKIES in line for line in lines):
-        return fields
-    parts = [part for part in _parts_of(fields) if not part.startswith(OWN_COOKIES)]
-    return fields.replace(b"Cookie", b"; ".join(parts)) if parts else fields.without(b"cookie")
+    lines = headers.get_all(b"cookie")
+    if not any(OWN_COOKIE_PREFIX in line for line in lines):
+        return headers
+    parts = [part for part in _parts_of(headers) if not part.startswith(OWN_COOKIE_PREFIX)]
+    return headers.replace(b"Cookie", b"; ".join(parts)) if parts else headers.without(b"cookie")
 
 
-def cookies_of(fields: Fields) -> list[tuple[bytes, bytes]]:
+def parse_cookies(headers: Headers) -> list[tuple[bytes, bytes]]:
     """Parse the request's cookies into name and value pairs, in order.
 
     Source: RFC 6265 section 5.4.
     """
-    pairs = [part.partition(b"=") for part in _parts_of(fields)]
+    pairs = [part.partition(b"=") for part in _parts_of(headers)]
     return [(name, value) for name, _, value in pairs if name]
 
 
-def _parts_of(fields: Fields) -> list[bytes]:
-    lines = fields.get_all(b"cookie")
+def _parts_of(headers: Headers) -> list[bytes]:
+    lines = headers.get_all(b"cookie")
     return [part.strip(b" \t") for line in lines for part in line.split(b";")]
 
 
@@ -141,5 +141,5 @@ def _hides_cookie(value: bytes) -> bool:
 
     That is possible if `=` follows a character that is not allowed in a cookie.
     """
-    odd = _NO_COOKIE.search(value)
+    odd = _INVALID_CHARACTER.search(value)
     return odd is not None and value.find(b"=", odd.end()) >= 0

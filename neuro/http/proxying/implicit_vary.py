@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Container
 
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
 
 _PURPOSES: Final = (b"sec-purpose", b"purpose", b"x-moz", b"x-purpose")
 GROUPS: Final = {
@@ -32,7 +32,7 @@ GROUPS: Final = {
     b"sec-purpose": _PURPOSES,
 }
 """Lower-case names of fields, by the one that stands for those of the same meaning."""
-ASKING_NAMES: Final = frozenset(chain.from_iterable(GROUPS.values()))
+IMPLICIT_VARY_NAMES: Final = frozenset(chain.from_iterable(GROUPS.values()))
 
 _APP: Final = re.compile(rb"[A-Za-z0-9_.]*")
 _ANYTHING: Final = b"*/*"
@@ -63,7 +63,7 @@ _FEEDS: Final = (
 )
 
 
-def asks_otherwise(fields: Fields, groups: Container[bytes] = GROUPS) -> bool:
+def needs_implicit_vary(fields: Headers, groups: Container[bytes] = GROUPS) -> bool:
     """Whether the answer may be another than what others get who ask for this URL.
 
     Args:
@@ -79,14 +79,14 @@ def asks_otherwise(fields: Fields, groups: Container[bytes] = GROUPS) -> bool:
     return b"accept" in groups and not _accepts_page(fields.get_all(b"accept"))
 
 
-def asks_ahead(fields: Fields, groups: Container[bytes] = GROUPS) -> bool:
+def is_browser_prefetch(fields: Headers, groups: Container[bytes] = GROUPS) -> bool:
     """Whether a browser asks for the page before anybody opens it: what a visitor would get is
     right for it too."""
     others = [name for name in GROUPS if name in groups and name != b"sec-purpose"]
-    return asks_otherwise(fields, groups) and not asks_otherwise(fields, others)
+    return needs_implicit_vary(fields, groups) and not needs_implicit_vary(fields, others)
 
 
-def ask_as_readers(fields: Fields) -> Fields:
+def normalize_feed_reader(fields: Headers) -> Headers:
     """The fields, those of a feed reader as all readers send them, so that they can share one copy.
 
     Each writes another list, and means that it shows whatever feed there is.

@@ -12,7 +12,7 @@ from neuro.http.caching.cache_status import CACHE_NAME
 from neuro.http.structured_fields import serialize_string
 
 if TYPE_CHECKING:
-    from neuro.http.headers import Fields
+    from neuro.http.headers import Headers
 
 PROXY_STATUS: Final = b"Proxy-Status"
 
@@ -47,7 +47,7 @@ UNREACHED: Final = frozenset(
 _START: Final = CACHE_NAME + b"; error="
 
 
-def find_own_error(fields: Fields) -> bytes:
+def find_own_error(fields: Headers) -> bytes:
     """The error type with which a proxy of this kind answered in place of an origin, or nothing."""
     value = fields.get_single(PROXY_STATUS.lower()) or b""
     return value.removeprefix(_START).partition(b";")[0] if value.startswith(_START) else b""

@@ -135,7 +135,7 @@ class AccessLogReader:
             return
         try:
             with gzip.GzipFile(
-                fileobj=cast("BinaryIO", _Rejoined(start, self._stream))
+                fileobj=cast("BinaryIO", _PrefixedStream(start, self._stream))
             ) as unpacked:
                 while chunk := unpacked.read(_CHUNK_BYTES):
                     yield chunk
@@ -154,7 +154,7 @@ class AccessLogReader:
         names, time, request, status, size, referer, agent, own_host = found.groups()
         host, client = _split_names(names)
         method, url = _split_request(_unescape(request))
-        return _normalise(
+        return _normalize(
             AccessRecord(
                 client,
                 self._read_time(time),
@@ -180,7 +180,7 @@ class AccessLogReader:
         if isinstance(request, str):  # The complete request line (nginx's $request).
             method, url = _split_request(request)
         time = found["time"]
-        return _normalise(
+        return _normalize(
             AccessRecord(
                 str(found["client"]),
                 self._read_time(time) if isinstance(time, str) else time,
@@ -205,19 +205,19 @@ class AccessLogReader:
             hour, minute, second = int(text[12:14]), int(text[15:17]), int(text[18:20])
             zone = timezone(sign * offset)
             second = min(second, 59)  # Clamp a leap second.
-            moment_s = datetime(year, month, day, hour, minute, second, tzinfo=zone).timestamp()
+            timestamp_s = datetime(year, month, day, hour, minute, second, tzinfo=zone).timestamp()
         elif text[4:5] == "-":
-            moment = datetime.fromisoformat(text)
-            if moment.tzinfo is None:
-                moment = moment.replace(tzinfo=timezone.utc)  # noqa: UP017  (beside timezone(...))
-            moment_s = moment.timestamp()
+            parsed = datetime.fromisoformat(text)
+            if parsed.tzinfo is None:
+                parsed = parsed.replace(tzinfo=timezone.utc)  # noqa: UP017  (beside timezone(...))
+            timestamp_s = parsed.timestamp()
         else:
-            moment_s = float(text)
-        self._last_time = (text, moment_s)
-        return moment_s
+            timestamp_s = float(text)
+        self._last_time = (text, timestamp_s)
+        return timestamp_s
 
 
-class _Rejoined:
+class _PrefixedStream:
     """Reader that restores the bytes already read from a non-seekable stream."""
 
     def __init__(self, start: bytes, stream: BinaryIO) -> None:
@@ -232,7 +232,7 @@ class _Rejoined:
         return taken
 
 
-def _normalise(record: AccessRecord) -> AccessRecord:
+def _normalize(record: AccessRecord) -> AccessRecord:
     """Normalize a record from any log format. Raises ValueError for impossible values."""
     host, url = record.host, record.url
     absolute = _ABSOLUTE.match(url)

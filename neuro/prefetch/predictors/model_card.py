@@ -40,7 +40,7 @@ class ModelCard(NamedTuple):
     report: dict[str, Any]  # Training data and evaluation results.
 
 
-def name_model(data: bytes) -> str:
+def hash_model(data: bytes) -> str:
     """Return a model file's name: the SHA-256 hex digest of its bytes."""
     return hashlib.sha256(data).hexdigest()
 

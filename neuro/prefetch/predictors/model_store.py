@@ -15,7 +15,7 @@ from typing import Final
 from neuro.prefetch.predictors.model_card import (
     MODEL_BYTES_MAX,
     ModelInvalid,
-    name_model,
+    hash_model,
     read_card,
 )
 
@@ -28,7 +28,7 @@ FILES_MAX: Final = 32
 """Files kept, twice the size of the cluster's registry. The oldest inactive ones are deleted."""
 
 
-class ModelFolder:
+class ModelStore:
     """Directory of model files named by their hash, created on the first write."""
 
     def __init__(self, directory: Path) -> None:
@@ -36,7 +36,7 @@ class ModelFolder:
 
     def add(self, model: bytes) -> str:
         """Store a model file, delete the oldest beyond `FILES_MAX`, and return its name."""
-        name = name_model(model)
+        name = hash_model(model)
         self._write(name + _SUFFIX, model)
         files = sorted(self._list_files(), key=lambda file: file.stat().st_mtime, reverse=True)
         for file in files[FILES_MAX:]:
@@ -53,7 +53,7 @@ class ModelFolder:
         """
         with (self.directory / (name + _SUFFIX)).open("rb") as file:
             model = file.read(MODEL_BYTES_MAX + 1)
-        if name_model(model) != name:
+        if hash_model(model) != name:
             raise ModelInvalid(
                 f"model `{name[:12]}` is corrupt: its content does not match its hash"
             )
@@ -61,9 +61,9 @@ class ModelFolder:
 
     def has(self, name: str) -> bool:
         """Whether a model file with this name exists. Its content is not verified."""
-        return self.find_stamp(name) > 0
+        return self.get_mtime_ns(name) > 0
 
-    def find_stamp(self, name: str) -> int:
+    def get_mtime_ns(self, name: str) -> int:
         """Return a model file's modification time in nanoseconds, or 0 if it does not exist."""
         try:
             return (self.directory / (name + _SUFFIX)).stat().st_mtime_ns

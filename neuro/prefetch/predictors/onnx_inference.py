@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.ml_runtime_loader import open_learning_packages
-from neuro.prefetch.predictors.model_card import ModelInvalid, name_model, read_card
+from neuro.ml_runtime_loader import enable_ml_packages
+from neuro.prefetch.predictors.model_card import ModelInvalid, hash_model, read_card
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,7 +30,7 @@ class RuntimeMissing(ModelInvalid):
     code = "onnxruntime_missing"
 
 
-class OnnxExpert:
+class OnnxModel:
     """A loaded ONNX model that predicts a session's next URL. Not thread-safe."""
 
     def __init__(self, model: bytes, *, name: str = "") -> None:
@@ -43,13 +43,13 @@ class OnnxExpert:
             ModelInvalid: The file is corrupt or not a NeuroCache model.
             RuntimeMissing: numpy or onnxruntime is not installed.
         """
-        self.name = name_model(model)
+        self.name = hash_model(model)
         if name and name != self.name:
             raise ModelInvalid(
                 f"model `{name[:12]}` is corrupt: its content does not match its hash"
             )
         self.card = read_card(model)
-        open_learning_packages()
+        enable_ml_packages()
         try:
             import numpy  # noqa: PLC0415 (a node without a model needs neither)
             import onnxruntime  # noqa: PLC0415
@@ -70,7 +70,7 @@ class OnnxExpert:
             raise ModelInvalid(f"ONNX Runtime cannot run the model: {str(error)[:200]}") from error
         self._tokens = {url: at + SPECIAL_COUNT for at, url in enumerate(self.card.urls)}
 
-    def find_token(self, url: str) -> int:
+    def tokenize(self, url: str) -> int:
         """Return the token for `http://host/path`, `host/path` or `/path`; `OTHER` if unknown.
 
         Falls back to the path alone, because training logs often have no host.

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from neuro import native
 
 if TYPE_CHECKING:
-    from neuro.native import VisitModel
+    from neuro.native import SequenceModel
 
-LESSONS_MAX: Final = 8
+TRAIN_STEPS_MAX: Final = 8
 """Training steps per call of `learn`, 2 ms of CPU time each."""
 CANDIDATES_MAX: Final = 10
 """Candidates that a node considers after each request."""
@@ -50,7 +50,7 @@ class Candidate(NamedTuple):
     """Name of the predictor component that supports it most."""
 
 
-class Follower(NamedTuple):
+class Successor(NamedTuple):
     """A URL that clients requested directly after a given URL, with its frequency."""
 
     url: str
@@ -64,7 +64,7 @@ class Predictor:
 
     def __init__(self, options: PredictorOptions | None = None) -> None:
         options = options or PredictorOptions()
-        self._model: VisitModel = native.VisitModel(
+        self._model: SequenceModel = native.SequenceModel(
             urls_max=options.urls_max,
             clients_max=options.clients_max,
             contexts_max=options.contexts_max,
@@ -82,7 +82,7 @@ class Predictor:
         """
         self._model.observe(client, url, now_s, size_bytes, is_page)
 
-    def foresee(self, client: int, now_s: float) -> int:
+    def predict(self, client: int, now_s: float) -> int:
         """Predict a client's next request, and return only the number of candidates.
 
         The actual next request then scores and trains the model, as it does after `candidates`.
@@ -99,25 +99,25 @@ class Predictor:
             for url, p, size_bytes, expert in self._model.candidates(p_min)
         ]
 
-    def next_chances(self, client: int, now_s: float) -> dict[str, float]:
+    def next_probabilities(self, client: int, now_s: float) -> dict[str, float]:
         """Return each candidate URL's probability of being this client's very next request."""
         self._model.predict(client, now_s)
-        return dict(self._model.next_chances())
+        return dict(self._model.next_probabilities())
 
     def set_horizon(self, horizon_s: float) -> None:
         """Set the time within which a candidate must be requested to count as useful."""
         self._model.set_horizon(horizon_s)
 
-    def learn(self, lessons_max: int = LESSONS_MAX) -> bool:
+    def learn(self, steps_max: int = TRAIN_STEPS_MAX) -> bool:
         """Train the networks on new samples, and return whether more may remain.
 
         The GIL is released during training.
         """
-        return self._model.learn(lessons_max) == lessons_max
+        return self._model.learn(steps_max) == steps_max
 
-    def followers(self, url: str) -> list[Follower]:
+    def successors(self, url: str) -> list[Successor]:
         """Return the URLs that clients requested after `url`, most frequent first."""
-        return [Follower(*each) for each in self._model.followers(url)]
+        return [Successor(*each) for each in self._model.successors(url)]
 
     def forget_client(self, client: int) -> bool:
         """Erase a client's session and return whether it existed. Anonymous aggregates remain."""
@@ -131,16 +131,16 @@ class Predictor:
     def report(self) -> dict[str, Any]:
         """Return each component's cumulative top-k accuracy and mean reciprocal rank, as JSON."""
         experts = self._model.report()
-        asked = next(iter(experts.values()))["asked"]
+        evaluated = next(iter(experts.values()))["asked"]
         return {
-            "evaluated": asked,
+            "evaluated": evaluated,
             "experts": [
                 {
                     "name": name,
-                    "top1": record["first"] / max(asked, 1),
-                    "top5": record["five"] / max(asked, 1),
-                    "top10": record["ten"] / max(asked, 1),
-                    "mrr": record["reciprocal"] / max(asked, 1),
+                    "top1": record["first"] / max(evaluated, 1),
+                    "top5": record["five"] / max(evaluated, 1),
+                    "top10": record["ten"] / max(evaluated, 1),
+                    "mrr": record["reciprocal"] / max(evaluated, 1),
                 }
                 for name, record in experts.items()
             ],

@@ -15,9 +15,9 @@ from typing import Any, Final, Literal, Protocol
 
 Reason = Literal["refresh", "prefetch"]
 """Reason for a background fetch: the object is about to expire, or is predicted to be requested."""
-PRICE_MIN: Final = 0.05
+THRESHOLD_MIN: Final = 0.05
 """Threshold with full buckets: an object of mean size is admitted from a probability of 1/11."""
-PRICE_EMPTY: Final = 10.0
+THRESHOLD_EMPTY: Final = 10.0
 """Threshold with an empty bucket: a probability of 20/21. The range is moderate, because tokens
 spent at a low threshold are missing at a high one.
 """
@@ -45,7 +45,7 @@ class Budgets:
 
 
 @dataclass(slots=True)
-class Copy:
+class PrefetchRecord:
     """Cost and usage record of one prefetch, from admission until it is settled."""
 
     p: float
@@ -57,10 +57,10 @@ class Copy:
     was_used: bool = False
     saved: int = 0
     """Misses that this prefetch avoided."""
-    page: Any = None
+    window: Any = None
     """The ledger's window record for this prefetch."""
 
-    def note_asked(self, now_s: float, lifetime_s: float) -> None:
+    def record_hit(self, now_s: float, lifetime_s: float) -> None:
         """Record a hit on the prefetched object, whose TTL is `lifetime_s`.
 
         It counts as an avoided miss if the object would have expired without the prefetch.
@@ -74,25 +74,25 @@ class Copy:
 class Ledger(Protocol):
     """Observer that accounts for prefetches and can veto them; see `neuro.tuning.core.reward`."""
 
-    def may_buy(self) -> bool:
+    def may_admit(self) -> bool:
         """Whether the ledger has credit left for another prefetch."""
         ...
 
-    def note_bought(self, copy: Copy) -> None:
+    def record_admitted(self, record: PrefetchRecord) -> None:
         """Record that a prefetch was admitted."""
         ...
 
-    def note_ended(self, copy: Copy, *, was_fetched: bool) -> None:
+    def record_ended(self, record: PrefetchRecord, *, was_fetched: bool) -> None:
         """Record that a prefetch was settled or, if not `was_fetched`, cancelled."""
         ...
 
-    def note_lost(self, count: int) -> None:
+    def record_lost_hits(self, count: int) -> None:
         """Record `count` misses that would have been hits without prefetching."""
         ...
 
 
 @dataclass(slots=True)
-class _Purse:
+class _TokenBucket:
     """Token bucket that holds requests, or bytes in units of the mean object size."""
 
     share: float
@@ -115,7 +115,7 @@ class _Purse:
         fill, self.share = self.fill, share
         self.level = fill * self.capacity
 
-    def earn(self, amount: float) -> None:
+    def refill(self, amount: float) -> None:
         self.level = min(self.capacity, self.level + self.share * amount)
 
     def may_pay(self, p: float, amount: float) -> bool:
@@ -136,28 +136,30 @@ class _Purse:
         self.level = min(self.capacity, self.level + (1 - p) * amount - cost)
 
 
-class Price:
+class PrefetchBudget:
     """Admission controller for prefetches, whose threshold rises as the budgets are spent."""
 
     def __init__(self, budgets: Budgets | None = None) -> None:
         budgets = budgets or Budgets()
         self.ledger: Ledger | None = None
-        self.cautions: dict[Reason, float] = {"refresh": 1.0, "prefetch": 1.0}
+        self.multipliers: dict[Reason, float] = {"refresh": 1.0, "prefetch": 1.0}
         """Threshold multiplier for each reason. Infinity disables that kind of fetch."""
-        self.floor = PRICE_MIN
+        self.floor = THRESHOLD_MIN
         """Minimum threshold, which represents the configured cost of an origin request."""
-        self._requests = _Purse(budgets.extra_requests, 0.5)
+        self._requests = _TokenBucket(budgets.extra_requests, 0.5)
         # Starts full, as it refills only on misses.
-        self._growth = _Purse(budgets.origin_growth, 1.0)
-        self._bytes = _Purse(budgets.wasted_bytes, 0.5)
+        self._growth = _TokenBucket(budgets.origin_growth, 1.0)
+        self._bytes = _TokenBucket(budgets.wasted_bytes, 0.5)
         self._mean_bytes = 0.0
         self._mean_count = 0
 
     @property
-    def value(self) -> float:
+    def threshold(self) -> float:
         """Current admission threshold for a prefetch's benefit-to-cost ratio; at least `floor`."""
         fill = max(0.0, min(self.fills))
-        return float(max(self.floor, PRICE_MIN * (PRICE_EMPTY / PRICE_MIN) ** (1 - fill)))
+        return float(
+            max(self.floor, THRESHOLD_MIN * (THRESHOLD_EMPTY / THRESHOLD_MIN) ** (1 - fill))
+        )
 
     @property
     def mean_bytes(self) -> float:
@@ -169,7 +171,7 @@ class Price:
         """Fill levels (1 is full) of the extra request, origin growth and wasted byte budgets."""
         return self._requests.fill, self._growth.fill, self._bytes.fill
 
-    def note_requests(self, count: int, size_bytes: int, miss_count: int) -> None:
+    def record_requests(self, count: int, size_bytes: int, miss_count: int) -> None:
         """Refill the budgets for `count` cacheable client requests of `size_bytes` in total.
 
         Args:
@@ -179,11 +181,11 @@ class Price:
             return
         self._mean_count = min(self._mean_count + count, max(_MEAN_WINDOW, count))
         self._mean_bytes += (size_bytes / count - self._mean_bytes) * count / self._mean_count
-        self._requests.earn(count)
-        self._growth.earn(miss_count)
-        self._bytes.earn(size_bytes / self._mean_bytes if self._mean_bytes else 0)
+        self._requests.refill(count)
+        self._growth.refill(miss_count)
+        self._bytes.refill(size_bytes / self._mean_bytes if self._mean_bytes else 0)
 
-    def worth(self, p: float, size_bytes: int) -> float:
+    def benefit_ratio(self, p: float, size_bytes: int) -> float:
         """Return the benefit-to-cost ratio of a prefetch that is used with probability `p`.
 
         Args:
@@ -198,13 +200,13 @@ class Price:
         self._growth.change(budgets.origin_growth)
         self._bytes.change(budgets.wasted_bytes)
 
-    def is_worth(self, p: float, size_bytes: int, reason: Reason) -> bool:
+    def meets_threshold(self, p: float, size_bytes: int, reason: Reason) -> bool:
         """Whether a prefetch reaches the admission threshold. Remaining tokens are not checked."""
-        return self.worth(p, size_bytes) >= self.cautions[reason] * self.value
+        return self.benefit_ratio(p, size_bytes) >= self.multipliers[reason] * self.threshold
 
-    def buy(
+    def try_admit(
         self, p: float, size_bytes: int, would_expire_s: float, reason: Reason = "refresh"
-    ) -> Copy | None:
+    ) -> PrefetchRecord | None:
         """Admit a prefetch if its expected benefit reaches the threshold, and charge the budgets.
 
         Args:
@@ -217,9 +219,9 @@ class Price:
             A record to pass to `settle` or `cancel`, or None if the prefetch is rejected.
         """
         size = size_bytes / self._mean_bytes if self._mean_bytes else 1.0
-        if not self.is_worth(p, size_bytes, reason):
+        if not self.meets_threshold(p, size_bytes, reason):
             return None
-        if self.ledger is not None and not self.ledger.may_buy():
+        if self.ledger is not None and not self.ledger.may_admit():
             return None
         if not (
             self._requests.may_pay(p, 1)
@@ -230,12 +232,12 @@ class Price:
         self._requests.pay(p, 1)
         self._growth.pay(p, 1)
         self._bytes.pay(p, size)
-        copy = Copy(p, size, size_bytes, would_expire_s)
+        record = PrefetchRecord(p, size, size_bytes, would_expire_s)
         if self.ledger is not None:
-            self.ledger.note_bought(copy)
-        return copy
+            self.ledger.record_admitted(record)
+        return record
 
-    def note_lost(self, count: int = 1) -> None:
+    def record_lost_hits(self, count: int = 1) -> None:
         """Charge the budgets for misses that prefetching caused.
 
         An object that was fetched early also expires early, before its `would_expire_s`.
@@ -243,28 +245,28 @@ class Price:
         self._requests.level -= count
         self._growth.level -= count
         if self.ledger is not None:
-            self.ledger.note_lost(count)
+            self.ledger.record_lost_hits(count)
 
-    def cancel(self, copy: Copy) -> None:
+    def cancel(self, record: PrefetchRecord) -> None:
         """Refund an admitted prefetch that was never sent."""
-        self._requests.settle(copy.p, 1, 0)
-        self._growth.settle(copy.p, 1, 0)
-        self._bytes.settle(copy.p, copy.size, 0)
+        self._requests.settle(record.p, 1, 0)
+        self._growth.settle(record.p, 1, 0)
+        self._bytes.settle(record.p, record.size, 0)
         if self.ledger is not None:
-            self.ledger.note_ended(copy, was_fetched=False)
+            self.ledger.record_ended(record, was_fetched=False)
 
-    def settle(self, copy: Copy) -> None:
+    def settle(self, record: PrefetchRecord) -> None:
         """Charge the actual cost of a prefetch once its object is expired, evicted or refreshed.
 
         Call this once per record. Its `would_expire_s` stays valid for the next refresh or for
         `record_lost_hits`.
         """
-        self._growth.earn(copy.saved)
-        self._requests.settle(copy.p, 1, 1 - copy.saved)
-        self._growth.settle(copy.p, 1, 1 - copy.saved)
-        self._bytes.settle(copy.p, copy.size, 0 if copy.was_used else copy.size)
+        self._growth.refill(record.saved)
+        self._requests.settle(record.p, 1, 1 - record.saved)
+        self._growth.settle(record.p, 1, 1 - record.saved)
+        self._bytes.settle(record.p, record.size, 0 if record.was_used else record.size)
         if self.ledger is not None:
-            self.ledger.note_ended(copy, was_fetched=True)
+            self.ledger.record_ended(record, was_fetched=True)
 
 
 # Prefetch statistics for the status API.
@@ -290,24 +292,26 @@ class Outcomes:
     used_bytes: int = 0
     wasted_bytes: int = 0
 
-    def note_answer(self, copy: Copy | None, size_bytes: int, *, was_waited_for: bool) -> None:
+    def record_response(
+        self, record: PrefetchRecord | None, size_bytes: int, *, was_waited_for: bool
+    ) -> None:
         """Count a usable prefetch response. `size_bytes` is 0 for a 304."""
         self.fetched += 1
         self.confirmed += not size_bytes
         self.late += was_waited_for
         self.fetched_bytes += size_bytes
-        if copy is not None:
-            copy.size_bytes = size_bytes
+        if record is not None:
+            record.size_bytes = size_bytes
 
-    def note_end(self, copy: Copy) -> None:
+    def record_end(self, record: PrefetchRecord) -> None:
         """Count a prefetch as used or wasted once its object is expired, evicted or refreshed."""
-        self.saved += copy.saved
-        if copy.was_used:
+        self.saved += record.saved
+        if record.was_used:
             self.used += 1
-            self.used_bytes += copy.size_bytes
+            self.used_bytes += record.size_bytes
         else:
             self.wasted += 1
-            self.wasted_bytes += copy.size_bytes
+            self.wasted_bytes += record.size_bytes
 
     def describe(self) -> dict[str, int]:
         """Return the prefetch counters by name."""

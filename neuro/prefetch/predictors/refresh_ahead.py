@@ -20,7 +20,7 @@ from neuro.prefetch.predictors.prefetch_budget import Outcomes
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.prefetch.predictors.prefetch_budget import Copy, Price
+    from neuro.prefetch.predictors.prefetch_budget import PrefetchBudget, PrefetchRecord
 
 OBJECTS_MAX: Final = 16_384
 """Objects tracked (about 8 MB). Few objects of a site are requested repeatedly."""
@@ -33,11 +33,11 @@ REQUESTS_MIN: Final = 2
 on public logs.
 """
 LONG_S: Final = 600.0
-LOOK_S: Final = 5.0
+USAGE_CHECK_S: Final = 5.0
 """A prefetched object with a TTL above `LONG_S` is checked for use after this time, then at growing
 intervals. Until its use is known, it counts as wasted and ties up budget.
 """
-SURE: Final = 0.9
+CERTAIN_PROBABILITY: Final = 0.9
 """Probability from which an object is refreshed even if it could be served stale, since that adds
 almost no requests and avoids the risk.
 """
@@ -50,15 +50,15 @@ spreads out objects that were stored together.
 LEAD_S_LEAST: Final = 0.2
 """Minimum lead time when a log is replayed at high speed, since the origin is no faster."""
 _POINTS_MAX: Final = 8
-HITS_PLACES: Final = 8
-BEFORE_PLACES: Final = 4
+HITS_BUCKETS: Final = 8
+BEFORE_BUCKETS: Final = 4
 SEEN_MAX: Final = 4_096
 """Observations per table cell at which its counts are halved, so that it follows changes."""
 _PRIOR_WEIGHT: Final = 2.0
 """Weight of the prior, in observations."""
 
 
-class Life(NamedTuple):
+class ObjectState(NamedTuple):
     """Snapshot of a cached object's key, expiry time and refresh cost."""
 
     key: bytes
@@ -72,15 +72,15 @@ class Life(NamedTuple):
 class Objects(Protocol):
     """Cache interface for refresh-ahead. A handle is valid until replacement or eviction."""
 
-    def look(self, handle: int) -> Life | None:
+    def inspect(self, handle: int) -> ObjectState | None:
         """Return an object's current state, or None if it is gone or must not be refreshed."""
         ...
 
-    def take_hits(self, handle: int) -> int:
+    def pop_hits(self, handle: int) -> int:
         """Return and reset an object's hit count."""
         ...
 
-    def follow(self, handle: int) -> bool:
+    def track(self, handle: int) -> bool:
         """Start counting an object's hits. Return False if the counter table is full."""
         ...
 
@@ -90,22 +90,22 @@ class Objects(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class Followed:
+class TrackedObject:
     """Refresh-ahead state of one cached object."""
 
-    life: Life
+    state: ObjectState
     handle: int
     begins_s: float
     due_s: float
     hits: int = 0
     """Hits already collected from the caller's counters."""
     hits_before: int = 0
-    place: int | None = None
+    cell: int | None = None
     """Table cell of the previous lifetime, until its outcome is known."""
     would_expire_s: float = 0.0
     """Time until which clients would have had hits without refresh-ahead."""
-    copy: Copy | None = None
-    account: Outcomes | None = None
+    record: PrefetchRecord | None = None
+    outcomes: Outcomes | None = None
     """Counters that receive this prefetch's result, or None for the refresh counters."""
     is_over: bool = False
     """Whether the tracked lifetime has ended and no new one has begun."""
@@ -116,271 +116,278 @@ class Followed:
 
 
 @dataclass(frozen=True, slots=True)
-class Due:
+class DueRefresh:
     """An object to refresh now. Report the result with `record_refreshed` or `record_failed`."""
 
     key: bytes
     handle: int
-    followed: Followed = field(repr=False)
+    tracked: TrackedObject = field(repr=False)
 
 
-class Lifetimes:
+class RefreshAhead:
     """Tracker of popular cached objects that decides which to refresh before they expire."""
 
     def __init__(
-        self, objects: Objects, price: Price, table: RefreshTable | None = None, *, pace: int = 1
+        self,
+        objects: Objects,
+        budget: PrefetchBudget,
+        table: RefreshTable | None = None,
+        *,
+        time_scale: int = 1,
     ) -> None:
         """Create an empty tracker. `time_scale` is the speedup factor when a log is replayed."""
         self.table = table or RefreshTable()
-        self._pace = pace
+        self._time_scale = time_scale
         self.outcomes = Outcomes()
         self.is_covered: Callable[[bytes], bool] = lambda _: False
         """Whether the staleness budget (`neuro.stale.budget`) would serve this key without a wait.
         """
         self._objects = objects
-        self._price = price
-        self._followed: dict[bytes, Followed] = {}
-        self._order: list[tuple[float, int, Followed]] = []
+        self._budget = budget
+        self._tracked: dict[bytes, TrackedObject] = {}
+        self._order: list[tuple[float, int, TrackedObject]] = []
         self._entered = 0
 
     def __len__(self) -> int:
-        return len(self._followed)
+        return len(self._tracked)
 
-    def meet(self, handle: int, now_s: float) -> None:
+    def track(self, handle: int, now_s: float) -> None:
         """Start tracking a newly requested object, or switch to it if it replaced a tracked one."""
-        life = self._objects.look(handle)
-        if life is None or not LIFETIME_S_MIN <= life.expires_s - now_s <= LIFETIME_S_MAX:
+        state = self._objects.inspect(handle)
+        if state is None or not LIFETIME_S_MIN <= state.expires_s - now_s <= LIFETIME_S_MAX:
             return
-        known = self._followed.get(life.key)
+        known = self._tracked.get(state.key)
         if known is not None:
             if known.handle != handle:
-                self._replace(known, handle, life, now_s)
+                self._replace(known, handle, state, now_s)
             return
-        if not self._objects.follow(handle):
+        if not self._objects.track(handle):
             return
-        if len(self._followed) >= OBJECTS_MAX:
-            self._make_room()
-        self._followed[life.key] = followed = Followed(life, handle, now_s, 0)
-        self._schedule(followed, life.expires_s - self._lead_s(life, now_s))
+        if len(self._tracked) >= OBJECTS_MAX:
+            self._evict_one()
+        self._tracked[state.key] = tracked = TrackedObject(state, handle, now_s, 0)
+        self._schedule(tracked, state.expires_s - self._lead_s(state, now_s))
 
-    def adopt(self, handle: int, copy: Copy, account: Outcomes, now_s: float) -> bool:
+    def adopt(self, handle: int, record: PrefetchRecord, outcomes: Outcomes, now_s: float) -> bool:
         """Track a prefetched object, so that its cost is settled when it expires.
 
         Returns False if the object is already gone or cannot be tracked.
         """
-        life = self._objects.look(handle)
-        if life is None or life.expires_s <= now_s or not self._objects.follow(handle):
+        state = self._objects.inspect(handle)
+        if state is None or state.expires_s <= now_s or not self._objects.track(handle):
             return False
-        known = self._followed.get(life.key)
+        known = self._tracked.get(state.key)
         if known is not None:
             self._drop(known, keeps_handle=known.handle == handle)
-        elif len(self._followed) >= OBJECTS_MAX:
-            self._make_room()
-        followed = Followed(life, handle, now_s, 0, copy=copy, account=account)
-        self._followed[life.key] = followed
-        self._watch(followed, now_s)
+        elif len(self._tracked) >= OBJECTS_MAX:
+            self._evict_one()
+        tracked = TrackedObject(state, handle, now_s, 0, record=record, outcomes=outcomes)
+        self._tracked[state.key] = tracked
+        self._watch(tracked, now_s)
         return True
 
-    def find_rate(self, key: bytes, now_s: float) -> float:
+    def get_request_rate(self, key: bytes, now_s: float) -> float:
         """Return a key's requests per second in the lifetime that just ended, or 0 if unknown."""
-        followed = self._followed.get(key)
-        if followed is None or not followed.is_over or now_s <= followed.begins_s:
+        tracked = self._tracked.get(key)
+        if tracked is None or not tracked.is_over or now_s <= tracked.begins_s:
             return 0.0
-        return followed.hits_before / (now_s - followed.begins_s)
+        return tracked.hits_before / (now_s - tracked.begins_s)
 
     @property
     def next_due_s(self) -> float:
         """Earliest time at which `pop_due` has work to do; infinity if nothing is tracked."""
         return self._order[0][0] if self._order else inf
 
-    def take_due(self, now_s: float) -> list[Due]:
+    def pop_due(self, now_s: float) -> list[DueRefresh]:
         """Process due events and return the objects to refresh now. Call about every 0.5 s."""
-        due: list[Due] = []
+        due: list[DueRefresh] = []
         while self._order and self._order[0][0] <= now_s:
-            due_s, _, followed = heapq.heappop(self._order)
-            if followed.due_s != due_s or self._followed.get(followed.life.key) is not followed:
+            due_s, _, tracked = heapq.heappop(self._order)
+            if tracked.due_s != due_s or self._tracked.get(tracked.state.key) is not tracked:
                 continue
-            life = self._objects.look(followed.handle)
-            if life is not None and life.expires_s > followed.life.expires_s:
-                self._begin_again(followed, life, now_s)
-            elif followed.is_over or life is None:
-                self._drop(followed)
-            elif followed.is_watched:
-                self._watch(followed, now_s)
-            elif self._end_lifetime(followed, now_s):
-                due.append(Due(life.key, followed.handle, followed))
+            state = self._objects.inspect(tracked.handle)
+            if state is not None and state.expires_s > tracked.state.expires_s:
+                self._begin_again(tracked, state, now_s)
+            elif tracked.is_over or state is None:
+                self._drop(tracked)
+            elif tracked.is_watched:
+                self._watch(tracked, now_s)
+            elif self._end_lifetime(tracked, now_s):
+                due.append(DueRefresh(state.key, tracked.handle, tracked))
         return due
 
-    def renewed(self, due: Due, now_s: float) -> None:
+    def record_refreshed(self, due: DueRefresh, now_s: float) -> None:
         """Record a successful refresh. If it replaced the object, `track` reports the new one."""
-        followed = due.followed
-        life = self._objects.look(followed.handle)
-        if life is None:
+        tracked = due.tracked
+        state = self._objects.inspect(tracked.handle)
+        if state is None:
             return  # Replaced. `track` follows if a client requests the new object.
-        if life.expires_s > followed.life.expires_s:
-            self._enter_lifetime(followed, life, now_s)
+        if state.expires_s > tracked.state.expires_s:
+            self._enter_lifetime(tracked, state, now_s)
         else:
-            followed.is_fixed = True
-            self.failed(due)
+            tracked.is_fixed = True
+            self.record_failed(due)
 
-    def failed(self, due: Due) -> None:
+    def record_failed(self, due: DueRefresh) -> None:
         """Record a refresh without a usable response, and charge its cost."""
-        copy, due.followed.copy = due.followed.copy, None
+        record, due.tracked.record = due.tracked.record, None
         self.outcomes.failed += 1
-        if copy is not None:
-            self._price.settle(copy)
+        if record is not None:
+            self._budget.settle(record)
 
-    def cancelled(self, due: Due) -> None:
+    def record_cancelled(self, due: DueRefresh) -> None:
         """Record that a refresh was not sent, and refund its cost."""
-        copy, due.followed.copy = due.followed.copy, None
-        if copy is not None:
-            self._price.cancel(copy)
+        record, due.tracked.record = due.tracked.record, None
+        if record is not None:
+            self._budget.cancel(record)
 
     # ------------------------------------------------------------- helpers
 
-    def _schedule(self, followed: Followed, due_s: float) -> None:
-        followed.due_s = due_s
+    def _schedule(self, tracked: TrackedObject, due_s: float) -> None:
+        tracked.due_s = due_s
         self._entered += 1
-        heapq.heappush(self._order, (due_s, self._entered, followed))
+        heapq.heappush(self._order, (due_s, self._entered, tracked))
 
-    def _watch(self, followed: Followed, now_s: float) -> None:
+    def _watch(self, tracked: TrackedObject, now_s: float) -> None:
         """Settle a prefetch at its first hit, which is its full benefit, or check again later."""
-        life, age_s = followed.life, now_s - followed.begins_s
-        followed.hits = self._take_hits(followed)
-        if followed.hits and age_s:
-            self._settle(followed, 1, now_s)
-        end_s = min(life.expires_s, followed.begins_s + LIFETIME_S_MAX) - self._lead_s(life, now_s)
-        look_s = now_s + max(LOOK_S, age_s)
-        is_long = life.expires_s - followed.begins_s > LONG_S
-        followed.is_watched = is_long and followed.copy is not None and look_s < end_s
-        self._schedule(followed, look_s if followed.is_watched else end_s)
+        state, age_s = tracked.state, now_s - tracked.begins_s
+        tracked.hits = self._pop_hits(tracked)
+        if tracked.hits and age_s:
+            self._settle(tracked, 1, now_s)
+        end_s = min(state.expires_s, tracked.begins_s + LIFETIME_S_MAX) - self._lead_s(state, now_s)
+        check_s = now_s + max(USAGE_CHECK_S, age_s)
+        is_long = state.expires_s - tracked.begins_s > LONG_S
+        tracked.is_watched = is_long and tracked.record is not None and check_s < end_s
+        self._schedule(tracked, check_s if tracked.is_watched else end_s)
 
-    def _end_lifetime(self, followed: Followed, now_s: float) -> bool:
+    def _end_lifetime(self, tracked: TrackedObject, now_s: float) -> bool:
         """Close the current lifetime, and return whether a refresh was admitted."""
-        hits = self._take_hits(followed)
-        self._learn(followed, was_asked=hits > 0)
-        life = followed.life
-        lifetime_s = life.expires_s - followed.begins_s
-        would_expire_s = life.expires_s + life.grace_s
-        if followed.copy is not None:
-            self._settle(followed, hits, now_s)
-            would_expire_s = followed.would_expire_s
-        place = followed.place = place_of(hits, followed.hits_before)
-        is_popular = hits + followed.hits_before >= REQUESTS_MIN
-        followed.hits_before = hits
+        hits = self._pop_hits(tracked)
+        self._learn(tracked, was_requested=hits > 0)
+        state = tracked.state
+        lifetime_s = state.expires_s - tracked.begins_s
+        would_expire_s = state.expires_s + state.grace_s
+        if tracked.record is not None:
+            self._settle(tracked, hits, now_s)
+            would_expire_s = tracked.would_expire_s
+        cell = tracked.cell = cell_of(hits, tracked.hits_before)
+        is_popular = hits + tracked.hits_before >= REQUESTS_MIN
+        tracked.hits_before = hits
         # Requests within the stale window would not wait, so they add no benefit.
-        share = max(0.0, 1 - life.grace_s / lifetime_s)
-        copy = None
-        is_ending = life.expires_s - now_s <= 2 * LEAD_S_MAX
-        if hits and is_popular and share and is_ending and not followed.is_fixed:
-            chance = self.table.chance(place) * share
-            if chance >= SURE or not self.is_covered(life.key):
-                copy = self._price.buy(chance, life.size_bytes, would_expire_s)
-        followed.copy = copy
-        followed.is_over = True
+        share = max(0.0, 1 - state.grace_s / lifetime_s)
+        record = None
+        is_ending = state.expires_s - now_s <= 2 * LEAD_S_MAX
+        if hits and is_popular and share and is_ending and not tracked.is_fixed:
+            probability = self.table.probability(cell) * share
+            if probability >= CERTAIN_PROBABILITY or not self.is_covered(state.key):
+                record = self._budget.try_admit(probability, state.size_bytes, would_expire_s)
+        tracked.record = record
+        tracked.is_over = True
         # One lifetime later, it is known whether the object was requested again.
-        self._schedule(followed, life.expires_s + lifetime_s - 2 * self._lead_s(life, now_s))
-        return copy is not None
+        self._schedule(tracked, state.expires_s + lifetime_s - 2 * self._lead_s(state, now_s))
+        return record is not None
 
-    def _enter_lifetime(self, followed: Followed, life: Life, now_s: float) -> None:
-        followed.life = life
-        followed.begins_s = now_s
-        followed.is_over = followed.is_watched = False
-        self._schedule(followed, life.expires_s - self._lead_s(life, now_s))
+    def _enter_lifetime(self, tracked: TrackedObject, state: ObjectState, now_s: float) -> None:
+        tracked.state = state
+        tracked.begins_s = now_s
+        tracked.is_over = tracked.is_watched = False
+        self._schedule(tracked, state.expires_s - self._lead_s(state, now_s))
 
-    def _begin_again(self, followed: Followed, life: Life, now_s: float) -> None:
+    def _begin_again(self, tracked: TrackedObject, state: ObjectState, now_s: float) -> None:
         """Start a new lifetime after a client request or a peer revalidated the object."""
-        if followed.is_over:
-            self._learn(followed, was_asked=True)
-            self._note_miss(followed, now_s)
-        self._enter_lifetime(followed, life, now_s)
+        if tracked.is_over:
+            self._learn(tracked, was_requested=True)
+            self._record_miss(tracked, now_s)
+        self._enter_lifetime(tracked, state, now_s)
 
-    def _replace(self, followed: Followed, handle: int, life: Life, now_s: float) -> None:
+    def _replace(
+        self, tracked: TrackedObject, handle: int, state: ObjectState, now_s: float
+    ) -> None:
         """Switch to the object that replaced the tracked one after a miss or a refresh."""
-        old, followed.handle = followed.handle, handle
-        is_late = followed.is_over and followed.copy is None
+        old, tracked.handle = tracked.handle, handle
+        is_late = tracked.is_over and tracked.record is None
         if is_late:
-            lifetime_s = followed.life.expires_s - followed.begins_s
-            self._learn(followed, was_asked=now_s - followed.life.expires_s <= lifetime_s)
-            self._note_miss(followed, now_s)
+            lifetime_s = tracked.state.expires_s - tracked.begins_s
+            self._learn(tracked, was_requested=now_s - tracked.state.expires_s <= lifetime_s)
+            self._record_miss(tracked, now_s)
         self._objects.forget(old)
-        if self._objects.follow(handle):
-            self._enter_lifetime(followed, life, now_s)
+        if self._objects.track(handle):
+            self._enter_lifetime(tracked, state, now_s)
         else:
-            self._drop(followed)
+            self._drop(tracked)
 
-    def _learn(self, followed: Followed, *, was_asked: bool) -> None:
-        if followed.place is not None:
-            self.table.settle(followed.place, was_asked=was_asked)
-            followed.place = None
+    def _learn(self, tracked: TrackedObject, *, was_requested: bool) -> None:
+        if tracked.cell is not None:
+            self.table.settle(tracked.cell, was_requested=was_requested)
+            tracked.cell = None
 
-    def _settle(self, followed: Followed, hits: int, now_s: float) -> None:
+    def _settle(self, tracked: TrackedObject, hits: int, now_s: float) -> None:
         """Settle the current prefetch, assuming that its hits were evenly spread."""
-        copy, followed.copy = followed.copy, None
-        if copy is None:
+        record, tracked.record = tracked.record, None
+        if record is None:
             return
-        lifetime_s = followed.life.expires_s - followed.begins_s
+        lifetime_s = tracked.state.expires_s - tracked.begins_s
         points = min(hits, _POINTS_MAX)
         for index in range(points):
-            at_s = followed.begins_s + (now_s - followed.begins_s) * (index + 0.5) / points
-            copy.note_asked(at_s, lifetime_s)
-        followed.would_expire_s = copy.would_expire_s
-        (followed.account or self.outcomes).note_end(copy)
-        followed.account = None
-        self._price.settle(copy)
+            at_s = tracked.begins_s + (now_s - tracked.begins_s) * (index + 0.5) / points
+            record.record_hit(at_s, lifetime_s)
+        tracked.would_expire_s = record.would_expire_s
+        (tracked.outcomes or self.outcomes).record_end(record)
+        tracked.outcomes = None
+        self._budget.settle(record)
 
-    def _note_miss(self, followed: Followed, now_s: float) -> None:
+    def _record_miss(self, tracked: TrackedObject, now_s: float) -> None:
         """Charge a client miss that would have been a hit without refresh-ahead."""
-        if followed.would_expire_s > now_s:
-            self._price.note_lost()
-        followed.would_expire_s = 0
+        if tracked.would_expire_s > now_s:
+            self._budget.record_lost_hits()
+        tracked.would_expire_s = 0
 
-    def _lead_s(self, life: Life, now_s: float) -> float:
-        least_s = max(LEAD_S_LEAST, LEAD_S_MIN / self._pace)
-        lead_s = min(LEAD_S_MAX / self._pace, (life.expires_s - now_s) * LEAD_SHARE)
+    def _lead_s(self, state: ObjectState, now_s: float) -> float:
+        least_s = max(LEAD_S_LEAST, LEAD_S_MIN / self._time_scale)
+        lead_s = min(LEAD_S_MAX / self._time_scale, (state.expires_s - now_s) * LEAD_SHARE)
         if lead_s <= least_s:
             return least_s
-        return lead_s * (1 + crc32(life.key) % 256 / 256)
+        return lead_s * (1 + crc32(state.key) % 256 / 256)
 
-    def _take_hits(self, followed: Followed) -> int:
-        hits = followed.hits + self._objects.take_hits(followed.handle)
-        followed.hits = 0
+    def _pop_hits(self, tracked: TrackedObject) -> int:
+        hits = tracked.hits + self._objects.pop_hits(tracked.handle)
+        tracked.hits = 0
         return hits
 
-    def _drop(self, followed: Followed, *, keeps_handle: bool = False) -> None:
-        hits = self._take_hits(followed)
-        self._learn(followed, was_asked=hits > 0)
-        self._settle(followed, hits, followed.due_s)
+    def _drop(self, tracked: TrackedObject, *, keeps_handle: bool = False) -> None:
+        hits = self._pop_hits(tracked)
+        self._learn(tracked, was_requested=hits > 0)
+        self._settle(tracked, hits, tracked.due_s)
         if not keeps_handle:
-            self._objects.forget(followed.handle)
-        self._followed.pop(followed.life.key, None)
+            self._objects.forget(tracked.handle)
+        self._tracked.pop(tracked.state.key, None)
 
-    def _make_room(self) -> None:
+    def _evict_one(self) -> None:
         """Evict the oldest object without recent hits, or the last one examined."""
-        key, followed = next(iter(self._followed.items()))
+        key, tracked = next(iter(self._tracked.items()))
         for _ in range(_POINTS_MAX):
-            hits = self._objects.take_hits(followed.handle)
+            hits = self._objects.pop_hits(tracked.handle)
             if not hits:
                 break
-            followed.hits += hits
-            self._followed[key] = self._followed.pop(key)
-            key, followed = next(iter(self._followed.items()))
-        self._drop(followed)
+            tracked.hits += hits
+            self._tracked[key] = self._tracked.pop(key)
+            key, tracked = next(iter(self._tracked.items()))
+        self._drop(tracked)
 
 
 # The probability of another request is learned from observation. It needs no client history and
 # adapts to the site: a news page and an archive get different rates.
 
 
-def place_of(hits: int, hits_before: int) -> int:
+def cell_of(hits: int, hits_before: int) -> int:
     """Return the refresh table's cell index for an expiring object's hit counts.
 
     Args:
         hits: Requests in the ending lifetime, including the one that stored the object.
         hits_before: Requests in the previous lifetime, or 0 if there was none.
     """
-    row = min(HITS_PLACES - 1, int(1.5 * log2(1 + hits)))
-    return row * BEFORE_PLACES + min(BEFORE_PLACES - 1, int(log2(1 + hits_before)))
+    row = min(HITS_BUCKETS - 1, int(1.5 * log2(1 + hits)))
+    return row * BEFORE_BUCKETS + min(BEFORE_BUCKETS - 1, int(log2(1 + hits_before)))
 
 
 class RefreshTable:
@@ -391,27 +398,30 @@ class RefreshTable:
     """
 
     def __init__(self) -> None:
-        self._seen = [0.0] * (HITS_PLACES * BEFORE_PLACES)
-        self._asked = [0.0] * (HITS_PLACES * BEFORE_PLACES)
+        self._seen = [0.0] * (HITS_BUCKETS * BEFORE_BUCKETS)
+        self._requested = [0.0] * (HITS_BUCKETS * BEFORE_BUCKETS)
 
-    def chance(self, place: int) -> float:
+    def probability(self, cell: int) -> float:
         """Return the probability, strictly between 0 and 1, of a request in the next lifetime."""
         # The prior: one request is weak evidence, and eight in a lifetime are strong evidence.
-        hits = 2 ** (place // BEFORE_PLACES / 1.5)
-        guess = hits / (hits + 1)
-        return (self._asked[place] + guess * _PRIOR_WEIGHT) / (self._seen[place] + _PRIOR_WEIGHT)
+        hits = 2 ** (cell // BEFORE_BUCKETS / 1.5)
+        prior = hits / (hits + 1)
+        return (self._requested[cell] + prior * _PRIOR_WEIGHT) / (self._seen[cell] + _PRIOR_WEIGHT)
 
-    def settle(self, place: int, *, was_asked: bool) -> None:
+    def settle(self, cell: int, *, was_requested: bool) -> None:
         """Record whether an object in this cell was requested again within one lifetime."""
-        self._seen[place] += 1
-        self._asked[place] += was_asked
-        if self._seen[place] >= SEEN_MAX:
-            self._seen[place] /= 2
-            self._asked[place] /= 2
+        self._seen[cell] += 1
+        self._requested[cell] += was_requested
+        if self._seen[cell] >= SEEN_MAX:
+            self._seen[cell] /= 2
+            self._requested[cell] /= 2
 
     def rows(self) -> list[list[float]]:
         """Return all probabilities for display: rows by recent hits, columns by earlier hits."""
         return [
-            [round(self.chance(row * BEFORE_PLACES + column), 3) for column in range(BEFORE_PLACES)]
-            for row in range(HITS_PLACES)
+            [
+                round(self.probability(row * BEFORE_BUCKETS + column), 3)
+                for column in range(BEFORE_BUCKETS)
+            ]
+            for row in range(HITS_BUCKETS)
         ]

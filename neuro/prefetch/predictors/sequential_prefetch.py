@@ -30,8 +30,8 @@ TAGS_MAX: Final = 4 * SEGMENTS_MAX
 URL_LENGTH_MAX: Final = 512
 HORIZON_S: Final = 300.0
 """Time after which an unrequested successor counts as a wrong prediction."""
-_GUESS_WEIGHT: Final = 4
-_GUESSES: Final = {False: 0.85, True: 0.4}
+_PRIOR_WEIGHT: Final = 4
+_PRIORS: Final = {False: 0.85, True: 0.4}
 """Prior probability, keyed by `is_document`: a player continues, but a reader may not."""
 _SEEN_MAX: Final = 256
 _NUMBER: Final = re.compile(r"[0-9]{1,18}")
@@ -48,7 +48,7 @@ KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
 
 
-class Sequences:
+class SequencePredictor:
     """Predictor of the next URL in a playlist or numbered series. Not thread-safe."""
 
     def __init__(self) -> None:
@@ -57,19 +57,19 @@ class Sequences:
         self._expected: OrderedDict[int, tuple[float, int]] = OrderedDict()
         self._counts: OrderedDict[int, tuple[float, float]] = OrderedDict()
 
-    def name(self, chain: list[str]) -> None:
+    def add_chain(self, chain: list[str]) -> None:
         """Record that each URL in `chain` is followed by the next one."""
         for url, successor in pairwise(chain):
             if url != successor:
-                _note(self._named, url, successor)
+                _put_lru(self._named, url, successor)
 
-    def follow(self, client: int, url: str, now_s: float) -> str:
+    def predict_next(self, client: int, url: str, now_s: float) -> str:
         """Record a client's request, and return the next URL in its sequence, or "" if none."""
         while self._expected and next(iter(self._expected.values()))[0] < now_s:
-            self._count(self._expected.popitem(last=False)[1][1], was_asked=False)
+            self._count(self._expected.popitem(last=False)[1][1], was_requested=False)
         if (expected := self._expected.pop(hash(url), None)) is not None:
-            self._count(expected[1], was_asked=True)
-        counted = self._count_on(client, url) if len(url) <= URL_LENGTH_MAX else ""
+            self._count(expected[1], was_requested=True)
+        counted = self._next_numbered(client, url) if len(url) <= URL_LENGTH_MAX else ""
         return self._named.get(url, counted)
 
     def expect(self, url: str, now_s: float, *, is_document: bool) -> float:
@@ -82,9 +82,9 @@ class Sequences:
         host, _, path = url.partition("://")[2].partition("?")[0].partition("/")
         name = path.rpartition("/")[2]
         group = hash((host, name.rpartition(".")[2] if "." in name else "", is_document))
-        _note(self._expected, hash(url), (now_s + HORIZON_S, group))
-        asked, seen = self._counts.get(group, (0.0, 0.0))
-        return (asked + _GUESSES[is_document] * _GUESS_WEIGHT) / (seen + _GUESS_WEIGHT)
+        _put_lru(self._expected, hash(url), (now_s + HORIZON_S, group))
+        requested, seen = self._counts.get(group, (0.0, 0.0))
+        return (requested + _PRIORS[is_document] * _PRIOR_WEIGHT) / (seen + _PRIOR_WEIGHT)
 
     def forget(self, prefix: str) -> None:
         """Remove the declared successors from or to URLs with this prefix."""
@@ -97,14 +97,14 @@ class Sequences:
         for key in [key for key in self._steps if key[0] == client]:
             del self._steps[key]
 
-    def _count_on(self, client: int, url: str) -> str:
+    def _next_numbered(self, client: int, url: str) -> str:
         """Return the URL with the next number if the client just advanced by one, or ""."""
         found = list(_NUMBER.finditer(url, url.find("/", len("https://"))))
         if not found:
             return ""
         key, numbers = (client, hash(_NUMBER.sub("0", url))), tuple(each[0] for each in found)
         before = self._steps.get(key, numbers)
-        _note(self._steps, key, numbers)
+        _put_lru(self._steps, key, numbers)
         moved = [pair for pair in zip(found, before, strict=False) if pair[0][0] != pair[1]]
         if len(moved) != 1 or int(moved[0][0][0]) != int(moved[0][1]) + 1:
             return ""
@@ -114,10 +114,10 @@ class Sequences:
         following = str(int(number[0]) + 1).zfill(len(number[0]))
         return url[: number.start()] + following + url[number.end() :]
 
-    def _count(self, group: int, *, was_asked: bool) -> None:
-        asked, seen = self._counts.get(group, (0.0, 0.0))
+    def _count(self, group: int, *, was_requested: bool) -> None:
+        requested, seen = self._counts.get(group, (0.0, 0.0))
         kept = 1 - (seen >= _SEEN_MAX) / 2
-        _note(self._counts, group, (asked * kept + was_asked, seen * kept + 1))
+        _put_lru(self._counts, group, (requested * kept + was_requested, seen * kept + 1))
 
 
 def _may_count(url: str, number: re.Match[str]) -> bool:
@@ -137,14 +137,14 @@ def read_manifest(url: str, text: bytes) -> list[list[str]]:
         if text.startswith(b"#EXTM3U"):
             chains = [_read_playlist(url, text.decode("latin-1"))]
         else:
-            chains = list(_read_dash(url, text.decode())) if _is_tame(text) else []
+            chains = list(_read_dash(url, text.decode())) if _is_safe_xml(text) else []
     except (ValueError, LookupError, ElementTree.ParseError):
         return []
     site = url[: url.index("/", len("https://")) + 1]
     return [[one for one in chain if one == url or _is_segment(one, site)] for chain in chains]
 
 
-def _is_tame(text: bytes) -> bool:
+def _is_safe_xml(text: bytes) -> bool:
     """Whether the XML is small and declares no entities. UTF-16 could hide them, so it fails."""
     is_plain = b"\0" not in text and b"<!" not in text.replace(b"<!--", b"")
     return is_plain and text.count(b"<") <= TAGS_MAX
@@ -226,7 +226,7 @@ def _join(base: str, target: str) -> str:
     return target if target.startswith(("http://", "https://")) else urljoin(base, target)
 
 
-def _note(table: OrderedDict[KeyT, ValueT], key: KeyT, value: ValueT) -> None:
+def _put_lru(table: OrderedDict[KeyT, ValueT], key: KeyT, value: ValueT) -> None:
     table[key] = value
     table.move_to_end(key)
     if len(table) > NAMED_MAX:

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
 HTML_BYTES_MAX: Final = 65_536
 """Bytes of HTML scanned, which covers the head with its scripts and styles."""
-PARTS_MAX: Final = 24
-TARGETS_MAX: Final = 4 * PARTS_MAX
+SUBRESOURCES_MAX: Final = 24
+TARGETS_MAX: Final = 4 * SUBRESOURCES_MAX
 """References examined per page, since a gallery can have hundreds."""
 _URL_LENGTH_MAX: Final = 512
 _LINK: Final = re.compile(r"<([^<>]{1,512})>([^<]*)")
@@ -54,35 +54,35 @@ _PATH_SAFE: Final = "/&=%:+,;@!$'()*~.-_[]|"
 _QUERY_SAFE: Final = "/?&=%:+,;@!$()*~.-_[]|{}^`\\"
 
 
-def find_parts(url: str, link_fields: list[str], html: bytes) -> list[str]:
+def find_subresources(url: str, link_headers: list[str], html: bytes) -> list[str]:
     """Return the same-host subresource URLs of the page at `url`, in document order.
 
     Args:
         link_headers: The values of the page's Link headers.
         html: The beginning of the page's body.
     """
-    parts: dict[str, None] = {}
-    for base, target in islice(_find_targets(link_fields, html, _WANTED), TARGETS_MAX):
-        part = _resolve(url, base, target)
-        if part and part != url:
-            parts[part] = None
-            if len(parts) == PARTS_MAX:
+    subresources: dict[str, None] = {}
+    for base, target in islice(_find_targets(link_headers, html, _WANTED), TARGETS_MAX):
+        subresource = _resolve(url, base, target)
+        if subresource and subresource != url:
+            subresources[subresource] = None
+            if len(subresources) == SUBRESOURCES_MAX:
                 break
-    return list(parts)
+    return list(subresources)
 
 
-def find_next(url: str, link_fields: list[str], html: bytes) -> str:
+def find_next(url: str, link_headers: list[str], html: bytes) -> str:
     """Return the page's `rel=next` URL, or "". Anchors are ignored as possible user content."""
     html = html if b"next" in html else b""
-    found = next(_find_targets(link_fields, html, _NEXT), None)
+    found = next(_find_targets(link_headers, html, _NEXT), None)
     return "" if found is None else _resolve(url, *found)
 
 
 def _find_targets(
-    link_fields: list[str], html: bytes, relations: frozenset[str]
+    link_headers: list[str], html: bytes, relations: frozenset[str]
 ) -> Iterator[tuple[str, str]]:
     """Yield (base URL, unresolved reference) pairs in document order."""
-    for value in link_fields:
+    for value in link_headers:
         yield from (("", target) for target in _find_links(value, relations))
     text, base = html[:HTML_BYTES_MAX].decode("utf-8", errors="replace"), ""
     for markup in _MARKUP.finditer(text):

@@ -17,16 +17,16 @@ from neuro.cache.slices.manifest import is_manifest, pieces_of
 from neuro.errors import NeuroCacheError, UpstreamError
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.content.ranges import Span
-from neuro.peers.request import is_lookup, peer_question
+from neuro.peers.request import is_lookup, peer_operation
 from neuro.proxy.cache_fill import FillRun
-from neuro.proxy.response_sender import answer_reply, frame_reply
+from neuro.proxy.response_sender import frame_reply, send_reply
 from neuro.proxy.slices.source import SliceChanged, SliceJob
-from neuro.proxy.synthetic_responses import answer_failure
+from neuro.proxy.synthetic_responses import send_origin_error
 
 if TYPE_CHECKING:
     from neuro.cache import CacheRequest, Reply
     from neuro.clock import Clock
-    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.session import ClientExchange
     from neuro.proxy.slices.storage import SliceStore
     from neuro.proxy.slices.stream import Flight
@@ -60,7 +60,7 @@ class SliceSender:
         self,
         exchange: ClientExchange,
         request: CacheRequest,
-        found: Found | None,
+        found: LookupResult | None,
         reply: Reply,
         outcome: Outcome,
     ) -> None:
@@ -70,39 +70,39 @@ class SliceSender:
             SliceChanged: nothing was said yet, and the manifest is gone: look again.
         """
         if found is None or not is_manifest(found.stored):
-            answer_reply(exchange, reply, 0 if found is None else found.handle, outcome=outcome)
+            send_reply(exchange, reply, 0 if found is None else found.handle, outcome=outcome)
             return
         try:
-            await self._answer(exchange, request, found, reply, outcome)
+            await self._respond(exchange, request, found, reply, outcome)
         except UpstreamError as error:
-            answer_failure(exchange, error, now_s=self._clock.wall_s())
+            send_origin_error(exchange, error, now_s=self._clock.wall_s())
 
-    async def _answer(
+    async def _respond(
         self,
         exchange: ClientExchange,
         request: CacheRequest,
-        found: Found,
+        found: LookupResult,
         reply: Reply,
         outcome: Outcome,
     ) -> None:
         """Answers with `reply`, which was made from the manifest; the caller keeps it pinned."""
         is_head = exchange.request.method == b"HEAD"
         if is_head or reply.status in _BODILESS or reply.length == 0:
-            exchange.answer_head(reply.status, reply.fields, length=reply.length, outcome=outcome)
+            exchange.send_headers(reply.status, reply.fields, length=reply.length, outcome=outcome)
             return
         meta = found.stored.meta
         job = SliceJob(
             exchange.request, request.for_coding_of(meta).for_all(meta.vary_names), found
         )
-        if peer_question(exchange.request) is not None:
+        if peer_operation(exchange.request) is not None:
             await self._relay(exchange, job, reply, outcome)
             return
         try:
-            await self._answer_client(exchange, request, job, reply, outcome)
+            await self._serve_client(exchange, request, job, reply, outcome)
         finally:
             job.leave()
 
-    async def _answer_client(
+    async def _serve_client(
         self,
         exchange: ClientExchange,
         request: CacheRequest,
@@ -126,7 +126,7 @@ class SliceSender:
         held = held or await self._store.take(job, number, last)
         try:
             if held is not None and _is_inside(items, size):
-                exchange.answer_object(
+                exchange.send_object(
                     held.handle,
                     reply.status,
                     fields,
@@ -155,7 +155,7 @@ class SliceSender:
         for span in spans:
             first, last = span.offset // size, (span.end - 1) // size
             gap = self._store.find_gap(job, first, min(last, first + reach))
-            flight = None if gap is None else self._store.fetch_ahead(job, gap, last)
+            flight = None if gap is None else self._store.prefetch(job, gap, last)
             if flight is not None and gap != spans[0].offset // size:  # which is waited for anyway
                 flights.append(flight)
             if len(flights) == GAPS_MAX:
@@ -173,7 +173,7 @@ class SliceSender:
         """Another node keeps slices of its own: to look for ours finds nothing, and what it asks us
         to fetch passes by."""
         if is_lookup(exchange.request):
-            exchange.answer_head(reply.status, reply.fields, length=reply.length, outcome=outcome)
+            exchange.send_headers(reply.status, reply.fields, length=reply.length, outcome=outcome)
             return
         response = await self._store.stream(job, Span(reply.offset, reply.length or 0))
         try:
@@ -213,16 +213,16 @@ class _Walk:
         self._slice_bytes = job.manifest.meta.slice_bytes
         self._may_store_bytes = stored_bytes_max
         self._ahead_count = 1
-        self._asked = -1  # up to this slice all are stored or under way
+        self._requested = -1  # up to this slice all are stored or under way
 
     async def send(self, exchange: ClientExchange, span: Span) -> None:
         """All bytes of a span."""
-        at, self._asked = span.offset, span.offset // self._slice_bytes - 1
+        at, self._requested = span.offset, span.offset // self._slice_bytes - 1
         last = (span.end - 1) // self._slice_bytes
         for piece in pieces_of(span, self._slice_bytes):
-            self._look_ahead(piece.number, last)
+            self._read_ahead(piece.number, last)
             held = await self._store.find_sound(self._job, piece.number)
-            if held is None and piece.number <= self._asked:
+            if held is None and piece.number <= self._requested:
                 held = await self._store.take(self._job, piece.number, last)
             if held is None:
                 await self._pass(exchange, Span(at, span.end - at))
@@ -232,19 +232,19 @@ class _Walk:
             finally:
                 held.release()
             at += piece.length
-            await exchange.wait_for_room(self._slice_bytes)
+            await exchange.wait_writable(self._slice_bytes)
             if self._ahead_count * self._slice_bytes < AHEAD_BYTES_MAX:
                 self._ahead_count += 1
 
-    def _look_ahead(self, number: int, last: int) -> None:
+    def _read_ahead(self, number: int, last: int) -> None:
         """Asks for this slice and some that follow, as far as one answer may store.
 
         What several clients read at once is stored for them further than that: each would have to
         ask for it else.
         """
         until = min(last, number + self._ahead_count)
-        while self._asked < until:
-            following = self._asked + 1
+        while self._requested < until:
+            following = self._requested + 1
             held = self._store.find(self._job, following)
             if held is not None:
                 held.release()
@@ -253,15 +253,15 @@ class _Walk:
                 return
             else:
                 self._may_store_bytes -= self._slice_bytes
-                flight = self._store.fetch_ahead(self._job, following, last)
+                flight = self._store.prefetch(self._job, following, last)
                 if flight is not None:
-                    flight.add_done_callback(functools.partial(self._note, following))
-            self._asked = following
+                    flight.add_done_callback(functools.partial(self._record, following))
+            self._requested = following
 
-    def _note(self, number: int, flight: asyncio.Future[Flight]) -> None:
+    def _record(self, number: int, flight: asyncio.Future[Flight]) -> None:
         """There may have been no room for a slice: it is asked for again once it is due."""
         if flight.cancelled() or not isinstance(flight.result(), FillRun):
-            self._asked = min(self._asked, number - 1)
+            self._requested = min(self._requested, number - 1)
 
     async def _pass(self, exchange: ClientExchange, rest: Span) -> None:
         """The rest out of one answer, past the slab."""

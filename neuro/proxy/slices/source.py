@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import OriginResponse
-from neuro.cache.slices.manifest import SliceVerdict, judge_slice, slice_fields
+from neuro.cache.slices.manifest import SliceCheck, check_slice, slice_fields
 from neuro.errors import NeuroCacheError, UpstreamError
 
 if TYPE_CHECKING:
@@ -26,21 +26,21 @@ if TYPE_CHECKING:
     from neuro.http.content.ranges import Span
     from neuro.native import RequestEvent
     from neuro.proxy.forward import Forwarder
-    from neuro.proxy.lookup_result import Found
-    from neuro.proxy.slices.stream import SliceRun
+    from neuro.proxy.lookup_result import LookupResult
+    from neuro.proxy.slices.stream import SliceStream
     from neuro.rules.response_transform import BodySource
     from neuro.rules.site_rules import SiteRules
-    from neuro.upstream.origin_set import Origins
+    from neuro.upstream.origin_set import OriginSet
 
-ASKS_MAX: Final = 10
+ATTEMPTS_MAX: Final = 10
 """How often a version is asked for on behalf of a client who has its beginning: behind one address
 may be several servers, and nobody chooses which of them answers."""
 
-ASK_PAUSE_S_MAX: Final = 0.02
+RETRY_PAUSE_S_MAX: Final = 0.02
 """Between such questions, by chance: two clients who want two versions may ask in turns, and each
 get what the other one wants."""
 
-EARLY_ASKS_MAX: Final = 2
+EARLY_ATTEMPTS_MAX: Final = 2
 """And as long as the client can begin anew with another version; each origin once in any case."""
 
 GIVERS_MAX: Final = 16_384
@@ -51,7 +51,7 @@ class SliceChanged(NeuroCacheError):
     """No origin has the representation that the manifest speaks of, or none answers ranges."""
 
     code = "slice_changed"
-    verdict: SliceVerdict = SliceVerdict.CHANGED
+    verdict: SliceCheck = SliceCheck.CHANGED
     is_certain: bool = True  # False: it was asked for a few times only
 
 
@@ -61,8 +61,8 @@ class SliceJob:
 
     facts: RequestEvent
     request: CacheRequest
-    found: Found
-    run: SliceRun | None = None  # the answer of an origin that waits for this client
+    found: LookupResult
+    run: SliceStream | None = None  # the answer of an origin that waits for this client
     is_begun: bool = False  # whether the client has begun with this version
 
     @property
@@ -75,7 +75,7 @@ class SliceJob:
         """Whether others want what comes out of the same answer."""
         return self.run is not None and self.run.follower_count > 1
 
-    def follow(self, run: SliceRun) -> None:
+    def follow(self, run: SliceStream) -> None:
         """From now on this one waits, and no other; unless the one before it has more."""
         known = self.run
         if run is known or (known is not None and known.is_open and known.last > run.last):
@@ -95,7 +95,7 @@ class SliceSource:
     """The origins of one site, as givers of slices."""
 
     def __init__(
-        self, origins: Origins, forwarder: Forwarder, rules: SiteRules, clock: Clock
+        self, origins: OriginSet, forwarder: Forwarder, rules: SiteRules, clock: Clock
     ) -> None:
         self._origins = origins
         self._forwarder = forwarder
@@ -103,7 +103,7 @@ class SliceSource:
         self._clock = clock
         self._givers: OrderedDict[int, str] = OrderedDict()  # by the number of the manifest
 
-    def note_giver(self, manifest: StoredResponse, origin: str) -> None:
+    def record_origin(self, manifest: StoredResponse, origin: str) -> None:
         """This origin has that version."""
         self._givers[manifest.meta.slice_nonce] = origin
         if len(self._givers) > GIVERS_MAX:
@@ -115,7 +115,7 @@ class SliceSource:
         giver = self._givers.get(manifest.meta.slice_nonce)
         return frozenset() if giver is None else self._origins.find_rivals(giver)
 
-    async def ask(self, job: SliceJob, wanted: Span) -> tuple[BodySource, bool]:
+    async def fetch_range(self, job: SliceJob, wanted: Span) -> tuple[BodySource, bool]:
         """Exactly these bytes in exactly that version; and whether one address has two versions.
 
         Raises:
@@ -126,36 +126,38 @@ class SliceSource:
         disputing = set[str]()  # of them those that have another version
         avoided = self.find_others(job.manifest)
         is_certain = job.is_begun
-        asks_left = ASKS_MAX if is_certain else max(EARLY_ASKS_MAX, len(self._origins.urls))
+        attempts_left = (
+            ATTEMPTS_MAX if is_certain else max(EARLY_ATTEMPTS_MAX, len(self._origins.urls))
+        )
         while True:
-            response, verdict = await self._ask_one(job, wanted, avoided)
-            if verdict is SliceVerdict.IS_SLICE:
-                self.note_giver(job.manifest, response.origin)
+            response, result = await self._fetch_once(job, wanted, avoided)
+            if result is SliceCheck.IS_SLICE:
+                self.record_origin(job.manifest, response.origin)
                 return response, response.origin in disputing
             response.close()
-            if verdict is not SliceVerdict.FAILED:
+            if result is not SliceCheck.FAILED:
                 disputing.add(response.origin)
             avoided = wrong = wrong | {response.origin}
-            asks_left -= 1
-            has_failed = verdict is SliceVerdict.FAILED and wrong == self._origins.urls
-            if has_failed or not asks_left:
+            attempts_left -= 1
+            has_failed = result is SliceCheck.FAILED and wrong == self._origins.urls
+            if has_failed or not attempts_left:
                 break
             if is_certain:
-                await asyncio.sleep(random.uniform(0, ASK_PAUSE_S_MAX))
-        if verdict is SliceVerdict.FAILED:
+                await asyncio.sleep(random.uniform(0, RETRY_PAUSE_S_MAX))
+        if result is SliceCheck.FAILED:
             status, url = response.head.status, response.origin
             raise UpstreamError(f"origin {url} returned status {status}", origin=url)
-        text = f"origin did not return the expected slice of the object ({verdict.value})"
-        raise SliceChanged(text, verdict=verdict, is_certain=is_certain)
+        text = f"origin did not return the expected slice of the object ({result.value})"
+        raise SliceChanged(text, verdict=result, is_certain=is_certain)
 
-    async def _ask_one(
+    async def _fetch_once(
         self, job: SliceJob, wanted: Span, avoided: frozenset[str]
-    ) -> tuple[BodySource, SliceVerdict]:
+    ) -> tuple[BodySource, SliceCheck]:
         fields = slice_fields(job.request.fields, job.manifest, wanted, self._clock.wall_s())
         request = self._forwarder.request(job.facts, b"GET", fields)
         request.avoids = avoided
         if request.claim is not None:
-            request.claim.is_sequel = True
+            request.claim.is_continuation = True
         response: BodySource = await self._origins.fetch(request)
         now_s = self._clock.wall_s()
         try:
@@ -170,5 +172,5 @@ class SliceSource:
         except BaseException:
             response.close()
             raise
-        answer = OriginResponse(shaped.response.head.status, shaped.judged, shaped.length)
-        return shaped.response, judge_slice(job.manifest, wanted, answer, now_s)
+        reply = OriginResponse(shaped.response.head.status, shaped.evaluated, shaped.length)
+        return shaped.response, check_slice(job.manifest, wanted, reply, now_s)

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import primary_of
 from neuro.cache.slices.manifest import (
-    SliceRefusals,
-    SliceVerdict,
+    SliceCheck,
+    UnsliceableKeys,
     slice_key,
     slice_plan,
     slice_span,
@@ -24,7 +24,7 @@ from neuro.errors import NeuroCacheError, SlabError, UpstreamBusy
 from neuro.http.content.ranges import Span
 from neuro.proxy.cache_fill import UNREAD_S_MAX, FillRun
 from neuro.proxy.slices.source import SliceChanged, SliceJob, SliceSource
-from neuro.proxy.slices.stream import SKIP_BYTES_MAX, CutBody, Flight, NoFill, SliceRun, Want
+from neuro.proxy.slices.stream import SKIP_BYTES_MAX, CutBody, Flight, NoFill, SliceStream, Want
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
     from neuro.cache import CacheRequest, SlicePlan, StoredResponse, StorePlan
     from neuro.cache.plans import Reply
     from neuro.clock import Clock
-    from neuro.engine.background_tasks import Background
+    from neuro.engine.background_tasks import BackgroundTasks
     from neuro.engine.settings import EdgeLimits
     from neuro.native import Fill, Object
-    from neuro.proxy.cache_storage import Shelf
-    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.cache_storage import CacheStorage
+    from neuro.proxy.lookup_result import LookupResult
     from neuro.rules.response_transform import BodySource
 
 CHANGE_TTL_MS: Final = 60_000
@@ -67,32 +67,32 @@ class SliceStore:
         self,
         *,
         source: SliceSource,
-        shelf: Shelf,
-        background: Background,
+        storage: CacheStorage,
+        background: BackgroundTasks,
         limits: EdgeLimits,
         clock: Clock,
         notify_fill: Callable[[int], None],
     ) -> None:
         self.source = source
-        self._shelf = shelf
+        self._storage = storage
         self._background = background
         self._limits = limits
         self._clock = clock
         self._notify_fill = notify_fill
-        self._refusals = SliceRefusals()
-        self._changes = SliceRefusals(ttl_ms=CHANGE_TTL_MS)
+        self._unsliceable = UnsliceableKeys()
+        self._changes = UnsliceableKeys(ttl_ms=CHANGE_TTL_MS)
         self._wants: dict[bytes, Want] = {}  # by the key of the slice
-        self._runs: dict[int, list[SliceRun]] = {}  # by the number of the manifest
+        self._runs: dict[int, list[SliceStream]] = {}  # by the number of the manifest
 
     def refuses(self, request: CacheRequest) -> bool:
         """Whether this URL is known not to be one for slices, to all or to those who ask so."""
         now_ms = self._clock.monotonic_ms()
         keys = {request.key, request.flight_key}
-        return any(self._refusals.holds(key, now_ms) for key in keys)
+        return any(self._unsliceable.holds(key, now_ms) for key in keys)
 
     def refuse(self, request: CacheRequest) -> None:
         """From now on it is, to those who ask so: what one person gets may not be kept."""
-        self._refusals.add(request.flight_key, self._clock.monotonic_ms())
+        self._unsliceable.add(request.flight_key, self._clock.monotonic_ms())
 
     # ---------------------------------------------------------------- manifests
 
@@ -103,44 +103,44 @@ class SliceStore:
         response: BodySource,
         marker: StoredResponse | None,
         mark: int,
-    ) -> Found | None:
+    ) -> LookupResult | None:
         """Stores a manifest, and the slices that came with it as far as they are wanted; None:
         there is no room.
 
         `mark` is the newest purge when the origin was asked. With a result the response is taken.
         """
         manifest = plan.manifest
-        if not await self._shelf.store_manifest(manifest, request.key, mark):
+        if not await self._storage.store_manifest(manifest, request.key, mark):
             return None
-        found = self._shelf.acquire(manifest.key, marker)
+        found = self._storage.acquire(manifest.key, marker)
         if found is None:
             return None
         if manifest.meta.groups:
-            self._shelf.note_groups(request.key, manifest.meta.groups)
-        self.source.note_giver(found.stored, response.origin)
+            self._storage.record_groups(request.key, manifest.meta.groups)
+        self.source.record_origin(found.stored, response.origin)
         span = _span_of(found.stored, plan.first, plan.last)
-        run = SliceRun(plan.first, plan.last, CutBody(response, span))
+        run = SliceStream(plan.first, plan.last, CutBody(response, span))
         self._carry_out(found.stored, run, None, mark)
         own = slice_plan(found.stored, plan.first)
         if own is not None and not self._is_there(found.stored, plan.first):
             self._want(run, plan.first, own)
         return found
 
-    def _end_manifest(self, job: SliceJob, verdict: SliceVerdict) -> None:
+    def _end_manifest(self, job: SliceJob, result: SliceCheck) -> None:
         """Nobody begins with it any more, unless there is a newer one already."""
         known, now_ms = job.manifest, self._clock.monotonic_ms()
         primary = primary_of(known.key)
-        if verdict is SliceVerdict.REFUSED:
-            self._refusals.add(primary, now_ms)
-        present = self._shelf.acquire(known.key, None)
+        if result is SliceCheck.REFUSED:
+            self._unsliceable.add(primary, now_ms)
+        present = self._storage.acquire(known.key, None)
         if present is None:
             return
         present.release()
         if present.stored.meta.slice_nonce != known.meta.slice_nonce:
             return
-        self._shelf.delete((known.key,))
+        self._storage.delete((known.key,))
         if self._changes.holds(primary, now_ms):
-            self._refusals.add(primary, now_ms)
+            self._unsliceable.add(primary, now_ms)
         self._changes.add(primary, now_ms)
 
     # ------------------------------------------------------------------- slices
@@ -157,7 +157,7 @@ class SliceStore:
     def find(self, job: SliceJob, number: int) -> Held | None:
         """A slice that is stored."""
         plan = slice_plan(job.manifest, number)
-        pinned = None if plan is None else self._shelf.pin(plan.key)
+        pinned = None if plan is None else self._storage.pin(plan.key)
         if plan is None or pinned is None:
             return None
         if pinned.body_length != plan.body_length:
@@ -171,7 +171,7 @@ class SliceStore:
         if held is None or held.pinned is None:
             return held
         try:
-            is_sound = await self._shelf.transfers.is_sound(held.pinned)
+            is_sound = await self._storage.transfers.verify(held.pinned)
         finally:
             if not is_sound:
                 held.release()
@@ -183,10 +183,10 @@ class SliceStore:
         while number <= last:
             run = self._find_run(job, number)
             want = self._wants.get(slice_key(job.manifest, number) or b"")
-            if run is not None and run.is_answered:
+            if run is not None and run.has_response:
                 job.follow(run)
                 number = run.last + 1
-            elif want.run.is_answered if want else self._is_there(job.manifest, number):
+            elif want.run.has_response if want else self._is_there(job.manifest, number):
                 number += 1
             else:
                 return number
@@ -208,7 +208,7 @@ class SliceStore:
             if held is not None:
                 return held
             is_joined = slice_key(job.manifest, number) in self._wants
-            flight = self.fetch_ahead(job, number, last)
+            flight = self.prefetch(job, number, last)
             if flight is None:
                 return None
             outcome = await asyncio.shield(flight)
@@ -218,13 +218,13 @@ class SliceStore:
                 continue  # it was asked for by somebody who could begin anew
             if isinstance(outcome, NeuroCacheError):
                 raise outcome
-            if outcome is NoFill.NO_ROOM:
+            if outcome is NoFill.NO_SPACE:
                 return None
             if isinstance(outcome, FillRun) and outcome.is_open:
                 return Held(outcome.handle)
         return None
 
-    def fetch_ahead(self, job: SliceJob, number: int, last: int) -> asyncio.Future[Flight] | None:
+    def prefetch(self, job: SliceJob, number: int, last: int) -> asyncio.Future[Flight] | None:
         """A fetch of a slice that is not stored, begun unless it is under way.
 
         It goes on with the slices up to `last` as they are asked for.
@@ -233,24 +233,24 @@ class SliceStore:
         if plan is None:
             return None
         want = self._wants.get(plan.key)
-        if want is None or not want.run.is_answered:
+        if want is None or not want.run.has_response:
             run = self._find_run(job, number)
-            if run is not None and (want is None or run.is_answered):
+            if run is not None and (want is None or run.has_response):
                 want = self._want(run, number, plan)
         if want is None:
-            want = self._want(self._ask(job, number, last), number, plan)
+            want = self._want(self._request_range(job, number, last), number, plan)
         job.follow(want.run)
         return want.flight
 
-    def _ask(self, job: SliceJob, number: int, last: int) -> SliceRun:
+    def _request_range(self, job: SliceJob, number: int, last: int) -> SliceStream:
         wanted = _span_of(job.manifest, number, last)
-        mark = min(self._shelf.purges.mark, job.found.mark)
+        mark = min(self._storage.purges.mark, job.found.mark)
 
-        async def ask() -> CutBody:
+        async def request_range() -> CutBody:
             return CutBody(await self.stream(job, wanted), wanted)
 
-        run = SliceRun(number, last)
-        self._carry_out(job.manifest, run, ask, mark)
+        run = SliceStream(number, last)
+        self._carry_out(job.manifest, run, request_range, mark)
         return run
 
     def pass_by(self, job: SliceJob, number: int) -> None:
@@ -280,15 +280,15 @@ class SliceStore:
             SliceChanged, UpstreamError: as `take`.
         """
         try:
-            response, is_disputed = await self.source.ask(job, wanted)
+            response, is_disputed = await self.source.fetch_range(job, wanted)
         except SliceChanged as error:
             self._end_manifest(job, error.verdict)
             raise
         if is_disputed:  # no second question can be relied on: from now on one answer has it all
-            self._end_manifest(job, SliceVerdict.REFUSED)
+            self._end_manifest(job, SliceCheck.REFUSED)
         return response
 
-    def _find_run(self, job: SliceJob, number: int) -> SliceRun | None:
+    def _find_run(self, job: SliceJob, number: int) -> SliceStream | None:
         """An answer under way that has this slice next, or a little later if what lies between is
         there already; the one that the client follows before all others."""
         runs = self._runs.get(job.manifest.meta.slice_nonce, ())
@@ -305,7 +305,7 @@ class SliceStore:
     def _is_there(self, manifest: StoredResponse, number: int) -> bool:
         """Whether a slice is stored or on its way."""
         key = slice_key(manifest, number)
-        pinned = None if key is None or key in self._wants else self._shelf.pin(key)
+        pinned = None if key is None or key in self._wants else self._storage.pin(key)
         if pinned is not None:
             pinned.release()
         return pinned is not None or key in self._wants
@@ -313,7 +313,7 @@ class SliceStore:
     def _reach(self, job: SliceJob) -> int:
         return SKIP_BYTES_MAX // job.manifest.meta.slice_bytes
 
-    def _want(self, run: SliceRun, number: int, plan: StorePlan) -> Want:
+    def _want(self, run: SliceStream, number: int, plan: StorePlan) -> Want:
         want = self._wants[plan.key] = run.want(number, plan)
 
         def end(flight: asyncio.Future[Flight]) -> None:
@@ -327,8 +327,8 @@ class SliceStore:
     def _carry_out(
         self,
         manifest: StoredResponse,
-        run: SliceRun,
-        ask: Callable[[], Awaitable[CutBody]] | None,
+        run: SliceStream,
+        request_range: Callable[[], Awaitable[CutBody]] | None,
         mark: int,
     ) -> None:
         primary, nonce = primary_of(manifest.key), manifest.meta.slice_nonce
@@ -345,13 +345,13 @@ class SliceStore:
                 del self._runs[nonce]
 
         self._runs.setdefault(nonce, []).append(run)
-        self._background.spawn(run.fill(ask, start)).add_done_callback(end)
+        self._background.spawn(run.fill(request_range, start)).add_done_callback(end)
 
     async def _open(self, plan: StorePlan) -> Fill | None:
-        if self._shelf.fill_count >= self._limits.fills_max:
+        if self._storage.fill_count >= self._limits.fills_max:
             return None
         try:
-            return await self._shelf.begin(plan)
+            return await self._storage.begin(plan)
         except SlabError:
             return None
 
@@ -359,24 +359,24 @@ class SliceStore:
         self, plan: StorePlan, fill: Fill, response: BodySource, primary: bytes, mark: int
     ) -> FillRun:
         def end(run: FillRun, _is_stored: bool) -> None:
-            self._shelf.end()
-            self._shelf.remove_run(primary, run)
+            self._storage.end()
+            self._storage.remove_run(primary, run)
             self._wants.pop(plan.key, None)
 
         run = FillRun(
             response,
             fill,
             plan.as_stored(),
-            transfers=self._shelf.transfers,
+            transfers=self._storage.transfers,
             marker=None,
             is_shared=False,
             notify=self._notify_fill,
-            charge=self._shelf.charge,
+            charge=self._storage.charge,
             on_end=end,
             on_overflow=lambda: None,
             unread_idle_s_max=UNREAD_S_MAX,  # fetched ahead: its reader is on the way
         )
-        self._shelf.add_run(primary, run, mark)
+        self._storage.add_run(primary, run, mark)
         return run
 
 

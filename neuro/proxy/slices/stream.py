@@ -41,7 +41,7 @@ longer than to ask anew."""
 class NoFill(Enum):
     """Why there is no fill for a slice although nothing has failed."""
 
-    NO_ROOM = auto()
+    NO_SPACE = auto()
     ENDED = auto()  # the answer broke off between two slices: another one may have it
 
 
@@ -120,13 +120,13 @@ class BodyPart:
 class Want:
     """Somebody wants a slice out of a run."""
 
-    run: SliceRun
+    run: SliceStream
     number: int
     plan: StorePlan
     flight: asyncio.Future[Flight]
 
 
-class SliceRun:
+class SliceStream:
     """The slices from `number` to `last`, of which those that were asked for are fetched.
 
     `number` is the next one that may be wanted. A run waits for those who follow it.
@@ -135,7 +135,7 @@ class SliceRun:
     def __init__(self, number: int, last: int, whole: CutBody | None = None) -> None:
         self.number = number
         self.last = last
-        self.is_answered = whole is not None  # by an origin, and in the right version
+        self.has_response = whole is not None  # by an origin, and in the right version
         self.is_over = False
         self.follower_count = 0
         self._whole = whole
@@ -181,7 +181,7 @@ class SliceRun:
 
     async def fill(
         self,
-        ask: Callable[[], Awaitable[CutBody]] | None,
+        request_range: Callable[[], Awaitable[CutBody]] | None,
         start: Callable[[StorePlan, BodyPart], Awaitable[FillRun | None]],
     ) -> None:
         """Fetches what is wanted, until nobody wants more for a while; `end` follows in any case.
@@ -192,9 +192,9 @@ class SliceRun:
         """
         is_begun = False
         try:
-            if ask is not None:
-                self._whole = await ask()
-                self.is_answered = True
+            if request_range is not None:
+                self._whole = await request_range()
+                self.has_response = True
             whole = self._whole
             if whole is None:
                 return
@@ -206,7 +206,7 @@ class SliceRun:
                 run = await start(plan, part)
                 if run is None:  # the body stays where it is, for whoever passes it on
                     self.number = self._wanted[0].number
-                    self._tell_all(NoFill.NO_ROOM)
+                    self._notify_all(NoFill.NO_SPACE)
                     continue
                 self._wanted.popleft().flight.set_result(run)
                 is_begun = True
@@ -215,7 +215,7 @@ class SliceRun:
                     return
         except NeuroCacheError as error:
             if not is_begun:
-                self._tell_all(error)
+                self._notify_all(error)
         finally:
             self.end()
 
@@ -225,10 +225,10 @@ class SliceRun:
         whole, self._whole = self._whole, None
         if whole is not None:
             whole.source.close()
-        self._tell_all(NoFill.ENDED)
+        self._notify_all(NoFill.ENDED)
         self._idle.set()
 
-    def _tell_all(self, outcome: Flight) -> None:
+    def _notify_all(self, outcome: Flight) -> None:
         """There is no fill for what is wanted now."""
         while self._wanted:
             self._wanted.popleft().flight.set_result(outcome)

@@ -64,10 +64,10 @@ _STORE_REASONS: Final = {
 }
 
 
-def find_attention(
+def evaluate_alerts(
     status: Mapping[str, Any],
     minutes: Sequence[Mapping[str, float]],
-    lines: Sequence[Mapping[str, Any]] = (),
+    overloads: Sequence[Mapping[str, Any]] = (),
 ) -> list[dict[str, str]]:
     """Return the node's current alerts, errors first.
 
@@ -79,24 +79,30 @@ def find_attention(
     Returns:
         Rows with `level` (`error` or `warning`), `text` and `command`.
     """
-    rows = [*_judge_node(status), *_judge_answers(minutes)]
-    rows += [_judge_line(line) for line in lines if line["overloaded_for_s"] is not None]
+    rows = [*_check_node(status), *_check_error_rate(minutes)]
+    rows += [
+        _make_overload_alert(overload)
+        for overload in overloads
+        if overload["overloaded_for_s"] is not None
+    ]
     for origin in status["origins"]:
-        rows += _judge_origin(origin)
-    if behind := (status.get("revision") or {}).get("error"):
-        text = f"this node cannot apply the cluster configuration: {behind}"
+        rows += _check_origin(origin)
+    if apply_error := (status.get("revision") or {}).get("error"):
+        text = f"this node cannot apply the cluster configuration: {apply_error}"
         rows.append(("error", text, "neurocache ctl config history"))
     if (dns := status.get("dns")) is not None:
-        rows += _judge_dns(dns)
+        rows += _check_dns(dns)
     if status.get("https") is not None:
-        rows += _judge_https(status["https"])
+        rows += _check_https(status["https"])
     rows += [
-        _judge_end(each["file"], each["days_left"], each["fix"] or "neurocache ctl status -o json")
+        _make_expiry_alert(
+            each["file"], each["days_left"], each["fix"] or "neurocache ctl status -o json"
+        )
         for each in status["certificates"]
         if each["expiring_soon"]
     ]
     if status["store"] is not None:
-        rows += _judge_store(status["store"])
+        rows += _check_kv_store(status["store"])
     found = [{"level": level, "text": text, "command": command} for level, text, command in rows]
     return sorted(found, key=lambda row: row["level"] != "error")
 
@@ -104,7 +110,7 @@ def find_attention(
 Row = tuple[str, str, str]
 
 
-def _judge_https(https: Mapping[str, Any]) -> Iterator[Row]:
+def _check_https(https: Mapping[str, Any]) -> Iterator[Row]:
     if https["error"]:
         yield "error", f"certificates: {https['error']}", "neurocache ctl config reload --dry-run"
     for order in https.get("acme") or ():
@@ -113,11 +119,13 @@ def _judge_https(https: Mapping[str, Any]) -> Iterator[Row]:
             yield "error", text, "neurocache ctl status -o json"
     for certificate in https["certificates"]:
         if certificate["expiring_soon"]:
-            whose = f"the certificate for {', '.join(certificate['names'])}"
-            yield _judge_end(whose, certificate["days_left"], "neurocache ctl status -o json")
+            subject = f"the certificate for {', '.join(certificate['names'])}"
+            yield _make_expiry_alert(
+                subject, certificate["days_left"], "neurocache ctl status -o json"
+            )
 
 
-def _judge_dns(dns: Mapping[str, Any]) -> Iterator[Row]:
+def _check_dns(dns: Mapping[str, Any]) -> Iterator[Row]:
     if dns["error"]:
         yield "error", f"DNS server: {dns['error']}", "neurocache doctor"
     for node in dns["nodes"]:
@@ -129,14 +137,14 @@ def _judge_dns(dns: Mapping[str, Any]) -> Iterator[Row]:
             yield "error", text, "neurocache doctor"
 
 
-def _judge_end(whose: str, days_left: float, command: str) -> Row:
+def _make_expiry_alert(subject: str, days_left: float, command: str) -> Row:
     if days_left <= 0:
-        return "error", f"{whose} has expired", command
+        return "error", f"{subject} has expired", command
     left = f"{days_left:.0f} days" if days_left >= _DAYS_MIN else f"{24 * days_left:.0f} hours"
-    return "warning", f"{whose} expires in {left}", command
+    return "warning", f"{subject} expires in {left}", command
 
 
-def _judge_node(status: Mapping[str, Any]) -> Iterator[Row]:
+def _check_node(status: Mapping[str, Any]) -> Iterator[Row]:
     for reason in status["reasons"]:
         if reason in _STORE_REASONS or reason == "etcd_unreachable":
             continue  # Reported separately, even if the node is ready.
@@ -148,17 +156,17 @@ def _judge_node(status: Mapping[str, Any]) -> Iterator[Row]:
             f"`{failures['last']}`; see the log for details, and please report a bug"
         )
         yield "warning", text, "neurocache ctl status -o json"
-    for trouble in status["slab"].get("warnings", ()):
-        yield "warning", f"{trouble['text']}; {trouble['fix']}", "neurocache doctor"
+    for warning in status["slab"].get("warnings", ()):
+        yield "warning", f"{warning['text']}; {warning['fix']}", "neurocache doctor"
     shared = status["shared"]
-    if shared is not None and (fault := shared["control_plane"].get("error")):
-        yield "error", f"control plane: {fault}", "neurocache ctl status"
+    if shared is not None and (error := shared["control_plane"].get("error")):
+        yield "error", f"control plane: {error}", "neurocache ctl status"
     if shared is not None and shared.get("purge_catchup") and status.get("ready"):
         text = "objects cached before the restart are not served until missed purges are applied"
         yield "warning", text, "neurocache ctl health"
 
 
-def _judge_answers(minutes: Sequence[Mapping[str, float]]) -> Iterator[Row]:
+def _check_error_rate(minutes: Sequence[Mapping[str, float]]) -> Iterator[Row]:
     requests = sum(point["requests"] for point in minutes)
     errors = sum(point["errors"] for point in minutes)
     if requests >= REQUESTS_MIN and errors > ERRORS_SHARE_MAX * requests:
@@ -166,16 +174,16 @@ def _judge_answers(minutes: Sequence[Mapping[str, float]]) -> Iterator[Row]:
         yield "error", share, "neurocache ctl log --status 5xx"
 
 
-def _judge_line(line: Mapping[str, Any]) -> Row:
+def _make_overload_alert(overload: Mapping[str, Any]) -> Row:
     done = (
         "requests are being queued"
-        if line["is_active"]
+        if overload["is_active"]
         else "overload protection is in dry-run mode"
     )
-    return "warning", f"origin {line['url']} is overloaded: {done}", "neurocache ctl overload"
+    return "warning", f"origin {overload['url']} is overloaded: {done}", "neurocache ctl overload"
 
 
-def _judge_origin(origin: Mapping[str, Any]) -> Iterator[Row]:
+def _check_origin(origin: Mapping[str, Any]) -> Iterator[Row]:
     url = origin["url"]
     if origin["state"] != "up":
         yield (
@@ -193,7 +201,7 @@ def _judge_origin(origin: Mapping[str, Any]) -> Iterator[Row]:
         yield "warning", f"origin {url} fails intermittently", "neurocache ctl log --status 5xx"
 
 
-def _judge_store(store: Mapping[str, Any]) -> Iterator[Row]:
+def _check_kv_store(store: Mapping[str, Any]) -> Iterator[Row]:
     for reason in store["reasons"]:
         if reason in _STORE_REASONS:
             yield "error", _STORE_REASONS[reason], "neurocache ctl members list"

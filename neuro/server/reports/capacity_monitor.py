@@ -14,7 +14,12 @@ from collections import deque
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.config.cache_sizing import Trouble, describe_sizes, judge_room, judge_sizes
+from neuro.config.cache_sizing import (
+    CapacityWarning,
+    check_free_space,
+    check_memory_size,
+    describe_sizes,
+)
 from neuro.tasks import keep_running
 from neuro.units import format_size_rounded
 
@@ -45,21 +50,21 @@ _US_PER_S: Final = 1_000_000
 _log = logging.getLogger("neuro.server")
 
 
-class RoomWatch:
+class CapacityMonitor:
     """Background check of the cache's memory and disk. `warnings` holds the latest results."""
 
     def __init__(self, node: NodeConfig, store: ObjectStore) -> None:
-        self._folder, self._store = node.data_dir, store
+        self._directory, self._store = node.data_dir, store
         self._samples: deque[Mapping[str, Any]] = deque(maxlen=STEPS + 1)
         self._task: asyncio.Task[None] | None = None
         size, memory = node.cache_size_bytes, store.stats()["memory_bytes_max"]
-        self._lasting = [*judge_sizes(node.data_dir, size, node.memory_bytes, memory)]
+        self._lasting = [*check_memory_size(node.data_dir, size, node.memory_bytes, memory)]
         self.sizes = describe_sizes(size, memory)
-        self.troubles: list[Trouble] = []
+        self.warnings: list[CapacityWarning] = []
 
     async def start(self) -> None:
         """Run a first check now, so that startup logs any problems, then check periodically."""
-        await self.look()
+        await self.check()
         self._task = keep_running(self._run, "capacity monitor")
 
     async def stop(self) -> None:
@@ -69,63 +74,65 @@ class RoomWatch:
             task.cancel()
             await asyncio.wait([task])
 
-    async def look(self) -> None:
+    async def check(self) -> None:
         """Sample the counters, update `warnings`, and log those that were raised or cleared."""
         self._samples.append(self._store.slab.stats())
-        found = [*self._lasting, *judge_counters(self._samples)]
+        found = [*self._lasting, *check_counters(self._samples)]
         with contextlib.suppress(OSError):  # A failed disk shows up in the counters.
-            found += judge_room((await asyncio.to_thread(shutil.disk_usage, self._folder)).free)
-        before = {trouble.word for trouble in self.troubles}
-        self.troubles = found
-        for word, text, fix in found:
-            if word not in before:
-                facts = {"warning": word, "reason": text, "fix": fix}
-                _log.warning("cache warning raised", extra=facts)
-        for word in before - {trouble.word for trouble in found}:
-            _log.info("cache warning cleared", extra={"warning": word})
+            found += check_free_space(
+                (await asyncio.to_thread(shutil.disk_usage, self._directory)).free
+            )
+        before = {warning.code for warning in self.warnings}
+        self.warnings = found
+        for code, text, fix in found:
+            if code not in before:
+                extra = {"warning": code, "reason": text, "fix": fix}
+                _log.warning("cache warning raised", extra=extra)
+        for code in before - {warning.code for warning in found}:
+            _log.info("cache warning cleared", extra={"warning": code})
 
     def describe(self) -> dict[str, Any]:
         """Return disk latency, restore progress and warnings for the status document's `slab`."""
-        found = self._store.attachment()
+        found = self._store.restore_status()
         restoring = {"objects": found.objects, "bytes": found.bytes}
         return {
-            "disk_read_mean_s": find_read_mean_s(self._samples),
+            "disk_read_mean_s": compute_read_mean_s(self._samples),
             "restoring": restoring if found.is_scanning else None,
             "warnings": [
-                {"code": code, "text": text, "fix": fix} for code, text, fix in self.troubles
+                {"code": code, "text": text, "fix": fix} for code, text, fix in self.warnings
             ],
         }
 
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(STEP_S)
-            await self.look()
+            await self.check()
 
 
-def judge_counters(samples: Samples) -> Iterator[Trouble]:
+def check_counters(samples: Samples) -> Iterator[CapacityWarning]:
     """Yield warnings about disk errors, slow reads and reclaimed memory.
 
     Args:
         samples: Slab statistics taken `STEP_S` apart, oldest first.
     """
-    if refused := _rise(samples, "disk_errors") + _rise(samples, "sync_failures"):
-        yield Trouble(
+    if error_count := _increase(samples, "disk_errors") + _increase(samples, "sync_failures"):
+        yield CapacityWarning(
             "disk_failing",
-            f"cache disk I/O errors: {refused} in the last minute",
+            f"cache disk I/O errors: {error_count} in the last minute",
             "check `dmesg` for the cause; free disk space, or move `--data` to another disk",
         )
-    if (mean_s := find_read_mean_s(samples) or 0.0) > READ_S_MAX:
-        yield Trouble(
+    if (mean_s := compute_read_mean_s(samples) or 0.0) > READ_S_MAX:
+        yield CapacityWarning(
             "disk_slow",
             f"cache reads from disk take {1_000 * mean_s:.0f} ms on average",
             "raise `--memory` to keep more of the cache in RAM, or move `--data` to a faster disk",
         )
-    taken = _rise(samples, "reclaimed_bytes")
-    steps = sum(_rise(pair, "reclaimed_bytes") > 0 for pair in pairwise(samples))
-    missed = min(taken, _rise(samples, "disk_read_bytes"))
+    taken = _increase(samples, "reclaimed_bytes")
+    steps = sum(_increase(pair, "reclaimed_bytes") > 0 for pair in pairwise(samples))
+    missed = min(taken, _increase(samples, "disk_read_bytes"))
     is_much = missed >= RECLAIMED_SHARE_MIN * samples[-1]["memory_bytes_max"]
     if steps >= RECLAIMED_STEPS_MIN and is_much:
-        yield Trouble(
+        yield CapacityWarning(
             "memory_reclaimed",
             f"the kernel reclaimed {format_size_rounded(taken)} of cache memory in the last "
             "minute, so hits may wait for the disk",
@@ -134,11 +141,11 @@ def judge_counters(samples: Samples) -> Iterator[Trouble]:
         )
 
 
-def find_read_mean_s(samples: Samples) -> float | None:
+def compute_read_mean_s(samples: Samples) -> float | None:
     """Return the mean disk read latency across the samples, or None if there were too few reads."""
-    reads = _rise(samples, "disk_reads")
-    return _rise(samples, "disk_read_us") / reads / _US_PER_S if reads >= READS_MIN else None
+    reads = _increase(samples, "disk_reads")
+    return _increase(samples, "disk_read_us") / reads / _US_PER_S if reads >= READS_MIN else None
 
 
-def _rise(samples: Samples, name: str) -> int:
+def _increase(samples: Samples, name: str) -> int:
     return int(samples[-1][name] - samples[0][name])

@@ -45,7 +45,7 @@ class Row(NamedTuple):
     is_variant: bool
 
 
-class _Sum:
+class _SearchTotals:
     """Accumulator of search results: totals, a histogram and the largest objects."""
 
     def __init__(self, now_s: int) -> None:
@@ -91,7 +91,7 @@ async def search_objects(
     slices. `is_wanted` optionally filters by URL.
     """
     wanted = text.encode("latin-1", "replace")
-    found, scanned = _Sum(now_s), 0
+    found, scanned = _SearchTotals(now_s), 0
     files: dict[int, Row] = {}
     sizes = Counter[int]()
     for stored in store.scan():

@@ -14,17 +14,17 @@ import logging
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
-from neuro.cluster.secrets.local_store import FileVault
+from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.errors import NeuroCacheError, StartError
 from neuro.tasks import keep_running
 from neuro.telemetry import site_rollups as numbers
-from neuro.telemetry.site_rollups import MINUTE_S, SPANS, Book, add_counts, describe_counts
+from neuro.telemetry.site_rollups import MINUTE_S, SPANS, Rollup, add_counts, describe_counts
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from neuro.clock import Clock
-    from neuro.cluster.control_plane.secret_store import GroupSecrets
+    from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
     from neuro.server.edge import EdgeService
@@ -46,11 +46,11 @@ step starts the next one. Either time may be the wrong one, so the first rollup 
 clock reaches it again.
 """
 _BACK_S_MAX: Final = 10 * MINUTE_S
-_LAST_WORD_S: Final = 3.0
+_FINAL_WRITE_TIMEOUT_S: Final = 3.0
 _log = logging.getLogger("neuro.server")
 
 
-class _Place(NamedTuple):
+class _RollupLocation(NamedTuple):
     """Location of one rollup in the store: the node ID and a volume prefix."""
 
     node: int
@@ -61,7 +61,7 @@ class _Place(NamedTuple):
         return f"{PREFIX}{self.node}/{self.volume}{value}"
 
 
-class SiteNumbers:
+class SiteAnalytics:
     """Service that records this node's per-site traffic and queries that of all nodes.
 
     Raises:
@@ -73,18 +73,18 @@ class SiteNumbers:
     ) -> None:
         self._node, self._edge, self._control, self._clock = config.node.id, edge, control, clock
         self._plane = None if control is None else control.plane
-        self._values: GroupSecrets | FileVault
+        self._values: ClusterSecrets | LocalSecretStore
         try:
             own = config.node.data_dir, "numbers"
-            self._values = FileVault(*own) if self._plane is None else self._plane.secrets
+            self._values = LocalSecretStore(*own) if self._plane is None else self._plane.secrets
         except OSError as error:
             text = f"cannot read the analytics data in `{error.filename}`: {error.strerror}"
             raise StartError(
                 text, hint="give the node's user read access, or move the files away"
             ) from error
-        self._told = b""  # Engine counters already included in the rollup.
-        self._telling: tuple[str, bytes, bytes] | None = None  # Key, value, counters.
-        self._turn = asyncio.Lock()
+        self._recorded = b""  # Engine counters already included in the rollup.
+        self._pending_write: tuple[str, bytes, bytes] | None = None  # Key, value, counters.
+        self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -97,7 +97,7 @@ class SiteNumbers:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
         with contextlib.suppress(OSError, NeuroCacheError):
-            async with asyncio.timeout(_LAST_WORD_S):
+            async with asyncio.timeout(_FINAL_WRITE_TIMEOUT_S):
                 await self._write(self._clock.wall_s())
 
     async def describe(self, span: str, site: str, node: int) -> dict[str, Any]:
@@ -105,15 +105,21 @@ class SiteNumbers:
 
         An empty `site` selects all sites, and `node` 0 selects all nodes.
         """
-        async with self._turn:  # Concurrent queries use at most one worker thread.
-            counts, books = self._edge.read_site_counts(), self._open_books()
-            idle = dict.fromkeys(map(_Place, self._find_there()), Book({}, 0))
-            books = dict(sorted((idle | books).items()))
-            is_in_book = self._telling is not None and self._has_landed(*self._telling[:2])
-            told = self._telling[2] if self._telling is not None and is_in_book else self._told
+        async with self._lock:  # Concurrent queries use at most one worker thread.
+            counts, rollups = self._edge.read_site_counts(), self._open_rollups()
+            idle = dict.fromkeys(map(_RollupLocation, self._get_live_nodes()), Rollup({}, 0))
+            rollups = dict(sorted((idle | rollups).items()))
+            is_in_rollup = self._pending_write is not None and self._is_stored(
+                *self._pending_write[:2]
+            )
+            recorded = (
+                self._pending_write[2]
+                if self._pending_write is not None and is_in_rollup
+                else self._recorded
+            )
             view = _View(span, self._clock.wall_s(), counts.titles, site, node)
             return await asyncio.to_thread(
-                lambda: view.describe(books, _Place(self._node), counts.since(told))
+                lambda: view.describe(rollups, _RollupLocation(self._node), counts.since(recorded))
             )
 
     async def _run(self) -> None:
@@ -122,72 +128,75 @@ class SiteNumbers:
             now_s = self._clock.wall_s()
             try:
                 await self._write(now_s - MINUTE_S // 2)
-                await self._tidy(now_s)
+                await self._clean_up(now_s)
             except (OSError, NeuroCacheError) as error:
                 _log.debug("analytics write deferred", extra={"reason": str(error)})
 
     async def _write(self, time_s: int) -> None:
         if self._control is not None and self._control.find_faults():
             return  # The replica may lack this node's latest writes.
-        await self._finish_telling()
+        await self._flush_pending_write()
         counts = self._edge.read_site_counts()
-        if not (sites := counts.since(self._told)):
+        if not (sites := counts.since(self._recorded)):
             return
-        place = await self._choose_book(time_s)
-        await self._close_periods(place, time_s)
-        name, value = await asyncio.to_thread(self._open(place).add_minute, time_s, sites)
-        name, names = place.name(name), self._values.items(PREFIX)
+        location = await self._choose_rollup(time_s)
+        await self._close_periods(location, time_s)
+        name, value = await asyncio.to_thread(self._open(location).add_minute, time_s, sites)
+        name, names = location.name(name), self._values.items(PREFIX)
         if name in names or len(names) < NAMES_MAX:
-            self._telling = name, value, counts.data
-            await self._finish_telling()
+            self._pending_write = name, value, counts.data
+            await self._flush_pending_write()
 
-    async def _choose_book(self, time_s: int) -> _Place:
+    async def _choose_rollup(self, time_s: int) -> _RollupLocation:
         """Return the first rollup that is not far ahead of `time_s`, or else the last one."""
         for volume in _VOLUMES[:-1]:
-            place = _Place(self._node, volume)
-            if await asyncio.to_thread(self._open(place).find_open_minute) <= time_s + _BACK_S_MAX:
-                return place
-        return _Place(self._node, _VOLUMES[-1])
+            location = _RollupLocation(self._node, volume)
+            if (
+                await asyncio.to_thread(self._open(location).first_open_minute)
+                <= time_s + _BACK_S_MAX
+            ):
+                return location
+        return _RollupLocation(self._node, _VOLUMES[-1])
 
-    async def _finish_telling(self) -> None:
+    async def _flush_pending_write(self) -> None:
         """Retry the pending write with the same value, so that nothing is counted twice."""
-        if self._telling is not None:
-            name, value, counters = self._telling
+        if self._pending_write is not None:
+            name, value, counters = self._pending_write
             await self._values.put(name, value)
-            self._told, self._telling = counters, None
+            self._recorded, self._pending_write = counters, None
 
-    async def _close_periods(self, place: _Place, time_s: int) -> None:
-        due = await asyncio.to_thread(self._open(place).close_periods, time_s)
+    async def _close_periods(self, location: _RollupLocation, time_s: int) -> None:
+        due = await asyncio.to_thread(self._open(location).close_periods, time_s)
         for name, value in due.items():
-            await self._values.put(place.name(name), value)
+            await self._values.put(location.name(name), value)
 
-    async def _tidy(self, now_s: int) -> None:
+    async def _clean_up(self, now_s: int) -> None:
         """Compact and expire the rollups of departed nodes. Runs hourly on the lowest node ID."""
-        there = self._find_there()
-        is_heard = self._control is None or not self._control.find_faults()
-        if now_s // MINUTE_S % 60 == 1 and is_heard and self._node == min(there):
-            for place in [each for each in self._open_books() if each.node not in there]:
-                await self._close_periods(place, now_s - numbers.HOUR_S)
-                for name in await asyncio.to_thread(self._open(place).list_stale, now_s):
-                    await self._values.put(place.name(name), None)
+        live = self._get_live_nodes()
+        is_connected = self._control is None or not self._control.find_faults()
+        if now_s // MINUTE_S % 60 == 1 and is_connected and self._node == min(live):
+            for location in [each for each in self._open_rollups() if each.node not in live]:
+                await self._close_periods(location, now_s - numbers.HOUR_S)
+                for name in await asyncio.to_thread(self._open(location).list_stale, now_s):
+                    await self._values.put(location.name(name), None)
 
-    def _find_there(self) -> set[int]:
+    def _get_live_nodes(self) -> set[int]:
         return {self._node, *(node.id for node in (self._plane.nodes() if self._plane else ()))}
 
-    def _has_landed(self, name: str, value: bytes) -> bool:
+    def _is_stored(self, name: str, value: bytes) -> bool:
         return self._values.items(name).get(name) == value
 
-    def _open(self, place: _Place) -> Book:
-        return self._open_books().get(place) or Book({}, SECRET_BYTES_MAX)
+    def _open(self, location: _RollupLocation) -> Rollup:
+        return self._open_rollups().get(location) or Rollup({}, SECRET_BYTES_MAX)
 
-    def _open_books(self) -> dict[_Place, Book]:
-        values: dict[_Place, dict[str, bytes]] = {_Place(self._node): {}}
+    def _open_rollups(self) -> dict[_RollupLocation, Rollup]:
+        values: dict[_RollupLocation, dict[str, bytes]] = {_RollupLocation(self._node): {}}
         for path, value in self._values.items(PREFIX).items():
             _, node, rest = path.split("/", 2)
             volume, slash, name = rest.rpartition("/")
-            values.setdefault(_Place(int(node), volume + slash), {})[name] = value
+            values.setdefault(_RollupLocation(int(node), volume + slash), {})[name] = value
         bytes_max = min(SECRET_BYTES_MAX, VALUES_BYTES // len(values))
-        return {place: Book(found, bytes_max) for place, found in sorted(values.items())}
+        return {location: Rollup(found, bytes_max) for location, found in sorted(values.items())}
 
 
 class _View:
@@ -202,22 +211,24 @@ class _View:
         self._span, self._titles, self._node = span, titles, node
         self._tier = list(SPANS).index(span)
         self._starts = numbers.list_starts(self._tier, now_s)
-        self._site = numbers.number_site(site) if site else None
+        self._site = numbers.hash_site_name(site) if site else None
 
-    def describe(self, books: Mapping[_Place, Book], own: _Place, untold: Sites) -> dict[str, Any]:
+    def describe(
+        self, rollups: Mapping[_RollupLocation, Rollup], own: _RollupLocation, unrecorded: Sites
+    ) -> dict[str, Any]:
         by_site: Sites = {}
-        by_node: dict[int, list[Counts]] = {place.node: [] for place in books}
+        by_node: dict[int, list[Counts]] = {location.node: [] for location in rollups}
         by_time: dict[int, list[Counts]] = {start_s: [] for start_s in self._starts}
-        last = {place.node: place for place in books}
-        for place, book in books.items():
-            node = place.node
+        last = {location.node: location for location in rollups}
+        for location, rollup in rollups.items():
+            node = location.node
             periods = [
-                *book.read(self._tier).items(),
-                (self._starts[-1], untold if place == own else {}),
+                *rollup.read(self._tier).items(),
+                (self._starts[-1], unrecorded if location == own else {}),
             ]
             for start_s, sites in periods:
-                is_left_ahead = start_s > self._starts[-1] and place != last[node]
-                if start_s < self._starts[0] or is_left_ahead:
+                is_abandoned_future = start_s > self._starts[-1] and location != last[node]
+                if start_s < self._starts[0] or is_abandoned_future:
                     continue
                 rows = [row for site, row in sites.items() if self._site in (None, site)]
                 by_node[node] += rows
@@ -235,10 +246,10 @@ class _View:
 
     def _name_sites(self, counts: Sites) -> list[dict[str, Any]]:
         """Return per-site rows, busiest first, and a last unnamed row for all remaining traffic."""
-        numbered = {numbers.number_site(title): title for title in self._titles}
-        ranked = sorted(numbered, key=lambda site: -counts.get(site, numbers.NOTHING)[0])
+        numbered = {numbers.hash_site_name(title): title for title in self._titles}
+        ranked = sorted(numbered, key=lambda site: -counts.get(site, numbers.ZERO_COUNTS)[0])
         rows = [
-            {"name": numbered[site]} | describe_counts(counts.pop(site, numbers.NOTHING))
+            {"name": numbered[site]} | describe_counts(counts.pop(site, numbers.ZERO_COUNTS))
             for site in ranked[:SITES_SHOWN_MAX]
         ]
         others = {"name": "", **describe_counts(add_counts(counts.values()))}

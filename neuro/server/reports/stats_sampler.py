@@ -17,7 +17,7 @@ from neuro.cache.key import primary_of, url_of
 from neuro.tasks import keep_running
 from neuro.telemetry.metrics import HIT_OUTCOMES, OUTCOMES
 from neuro.telemetry.time_series import History, read_counters
-from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS, Figures, add_up, find_largest
+from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS, Counters, select_top, sum_windows
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 SAMPLE_INTERVAL_S = 5.0
 WINDOW_SAMPLES = 6  # 30 s: smooths over one lost packet, and is short enough to act on.
 FILE_NAME: Final = "history"
-TURN_S: Final = 1.0
-SAVE_TURNS: Final = 60
+TICK_S: Final = 1.0
+SAVE_TICKS: Final = 60
 """Samples between saves of the history. A crash loses at most a minute of it."""
-_HEALTH_TURNS: Final = round(SAMPLE_INTERVAL_S / TURN_S)
+_HEALTH_TICKS: Final = round(SAMPLE_INTERVAL_S / TICK_S)
 _MS_PER_S: Final = 1_000
 
 _log = logging.getLogger("neuro.server")
@@ -40,7 +40,7 @@ BLOCK_RECORDS_MAX: Final = 100
 """Access records sampled per block. At ten blocks per second, this costs the event loop at most 2
 ms per second.
 """
-KEPT: Final = 200
+NAMES_KEPT: Final = 200
 """Number of URLs, and of hosts, retained for a finished window."""
 URL_LENGTH_MAX: Final = 2_048
 OBJECTS_HOST: Final = "object API"
@@ -49,7 +49,7 @@ _RECORD: Final = struct.Struct("=QQQQQQIHBBQ")  # nc_access in zig/include/neuro
 _HITS: Final = frozenset(OUTCOMES.index(name) for name in HIT_OUTCOMES)
 
 
-class NodeWatch:
+class StatsSampler:
     """Background sampler of rate history, origin health and top URLs for one node."""
 
     def __init__(
@@ -60,7 +60,7 @@ class NodeWatch:
         self._task: asyncio.Task[None] | None = None
         self.health = OriginHealth()
         self.history = History()
-        self.traffic = Traffic(find_key)
+        self.traffic = TopTraffic(find_key)
 
     def start(self, edge: EdgeService) -> None:
         """Restore the history saved by the previous process, and start sampling `edge`."""
@@ -85,28 +85,28 @@ class NodeWatch:
     async def _run(self, edge: EdgeService) -> None:
         loop = asyncio.get_running_loop()
         subscription = edge.access.subscribe(pick=self.traffic.pick)
-        turn = 0
+        tick = 0
         try:
             while True:
                 origins = edge.upstream_stats()
                 counters = read_counters(edge.stats(), origins)
                 self.history.add(loop.time(), self._clock.wall_ms() / _MS_PER_S, counters)
-                self.traffic.turn(loop.time())
-                if turn % _HEALTH_TURNS == 0:
+                self.traffic.tick(loop.time())
+                if tick % _HEALTH_TICKS == 0:
                     self.health.sample(origins)
-                turn += 1
-                if turn % SAVE_TURNS == 0:
+                tick += 1
+                if tick % SAVE_TICKS == 0:
                     await asyncio.to_thread(self._save, self.history.pack())
-                await asyncio.sleep(TURN_S - loop.time() % TURN_S)
+                await asyncio.sleep(TICK_S - loop.time() % TICK_S)
         finally:
             edge.access.unsubscribe(subscription)
 
     def _save(self, data: bytes) -> None:
         """Replace the history file atomically. No fsync, because the data is expendable."""
-        draft = self._file.with_suffix(".new")
+        temporary = self._file.with_suffix(".new")
         try:
-            draft.write_bytes(data)
-            draft.replace(self._file)
+            temporary.write_bytes(data)
+            temporary.replace(self._file)
         except OSError as error:
             _log.warning("dashboard history write failed", extra={"reason": error.strerror})
 
@@ -127,16 +127,16 @@ class OriginHealth:
             window = self._samples.setdefault(origin, deque(maxlen=WINDOW_SAMPLES))
             window.append(_count(stats))
 
-    def judge(self, origin: str, stats: Mapping[str, Any]) -> str:
+    def classify(self, origin: str, stats: Mapping[str, Any]) -> str:
         """Return the origin's health: `ok`, `failing` (only errors), `degraded` or `idle`."""
-        answers, errors = _count(stats)
+        responses, errors = _count(stats)
         window = self._samples.get(origin)
         if window:
-            answers -= window[0][0]
+            responses -= window[0][0]
             errors -= window[0][1]
         if errors:
-            return "degraded" if answers else "failing"
-        return "ok" if answers else "idle"
+            return "degraded" if responses else "failing"
+        return "ok" if responses else "idle"
 
 
 def _count(stats: Mapping[str, Any]) -> tuple[int, int]:
@@ -154,18 +154,21 @@ class _Window:
 
     def __init__(self, begun_s: float) -> None:
         self.begun_s = begun_s
-        self.urls: dict[str, Figures] = {}
-        self.hosts: dict[str, Figures] = {}
-        self.total: Figures = [0, 0, 0]
+        self.urls: dict[str, Counters] = {}
+        self.hosts: dict[str, Counters] = {}
+        self.total: Counters = [0, 0, 0]
         """Requests, hits and body bytes, in the same layout as the per-name counts."""
         self.unnamed = 0
 
     def close(self) -> None:
         """Discard all but the most requested URLs and hosts."""
-        self.urls, self.hosts = find_largest(self.urls, KEPT), find_largest(self.hosts, KEPT)
+        self.urls, self.hosts = (
+            select_top(self.urls, NAMES_KEPT),
+            select_top(self.hosts, NAMES_KEPT),
+        )
 
 
-class Traffic:
+class TopTraffic:
     """Sampled estimate of the most requested URLs and hosts in the last few minutes."""
 
     def __init__(self, find_key: Callable[[int], bytes | None]) -> None:
@@ -175,7 +178,7 @@ class Traffic:
         self._now_s = 0.0
         self._names: dict[tuple[int, int], tuple[str, str]] = {}
 
-    def turn(self, now_s: float) -> None:
+    def tick(self, now_s: float) -> None:
         """Start a new window if the current one has ended. Call once per second."""
         self._now_s = now_s
         window = self._windows[-1]
@@ -195,8 +198,8 @@ class Traffic:
             row = _RECORD.unpack_from(block, index * _RECORD.size)
             self._count(window, row, step)
         if len(window.urls) > NAMES_MAX:
-            window.urls = find_largest(window.urls, NAMES_MAX // 2)
-            window.hosts = find_largest(window.hosts, NAMES_MAX // 2)
+            window.urls = select_top(window.urls, NAMES_MAX // 2)
+            window.hosts = select_top(window.hosts, NAMES_MAX // 2)
         return b""
 
     def describe(
@@ -247,17 +250,19 @@ class Traffic:
         return name
 
 
-def _add(figures: Figures, is_hit: bool, size: int, weight: int) -> None:
-    figures[0] += weight
-    figures[1] += weight * is_hit
-    figures[2] += weight * size
+def _add(counts: Counters, is_hit: bool, size: int, weight: int) -> None:
+    counts[0] += weight
+    counts[1] += weight * is_hit
+    counts[2] += weight * size
 
 
 def _rank(
-    windows: list[dict[str, Figures]], count: int, is_wanted: Callable[[str], bool] | None
+    windows: list[dict[str, Counters]], count: int, is_wanted: Callable[[str], bool] | None
 ) -> list[dict[str, Any]]:
     """Return the `count` most requested names across all windows, as JSON rows."""
     return [
         {"name": name, "requests": requests, "hits": hits, "bytes": size}
-        for name, (requests, hits, size) in find_largest(add_up(windows, is_wanted), count).items()
+        for name, (requests, hits, size) in select_top(
+            sum_windows(windows, is_wanted), count
+        ).items()
     ]

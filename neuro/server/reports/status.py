@@ -10,10 +10,10 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from neuro.cache.purge_rule import PurgeInvalid
-from neuro.cluster.service.membership_admin import GroupHand
-from neuro.proxy.explain_request import parse_question
+from neuro.cluster.service.membership_admin import MembershipAdmin
+from neuro.proxy.explain_request import parse_explain_query
 from neuro.purge.request import parse_document
-from neuro.server.reports.alerts import find_attention
+from neuro.server.reports.alerts import evaluate_alerts
 from neuro.server.reports.stats_sampler import OBJECTS_HOST
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES, NodeMetrics
 from neuro.telemetry.node_schema import Cache, Edge, Origin, SizeClass, Slab
@@ -25,23 +25,23 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.cluster.service.membership_admin import Control
     from neuro.cluster.service.status import StoreStatus
-    from neuro.prefetch.model_sync import ModelKeeper
-    from neuro.prefetch.scheduler import Prediction
-    from neuro.proxy.explain_request import Question
-    from neuro.proxy.origin_cost import Costs
+    from neuro.prefetch.model_sync import ModelSync
+    from neuro.prefetch.scheduler import PrefetchScheduler
+    from neuro.proxy.explain_request import ExplainQuery
+    from neuro.proxy.origin_cost import OriginCosts
     from neuro.proxy.site_table import SiteTable
     from neuro.purge.purger import Purger
-    from neuro.rollout.commands import Orders
+    from neuro.rollout.commands import RevisionCommands
     from neuro.server.reload import Reloader
-    from neuro.server.reports.capacity_monitor import RoomWatch
-    from neuro.server.reports.site_analytics import SiteNumbers
-    from neuro.server.reports.stats_sampler import NodeWatch
+    from neuro.server.reports.capacity_monitor import CapacityMonitor
+    from neuro.server.reports.site_analytics import SiteAnalytics
+    from neuro.server.reports.stats_sampler import StatsSampler
     from neuro.server.shared_cache import SharedCache
     from neuro.telemetry.access_log_tail import AccessTap
-    from neuro.tuning.service import NodePolicy
+    from neuro.tuning.service import TuningService
 
 SCHEMA_VERSION = 2
-ATTENTION_MINUTES = 3
+ALERT_WINDOW_MINUTES = 3
 """Minutes of history that alert rules evaluate."""
 _US_PER_S = 1_000_000
 
@@ -56,29 +56,29 @@ class NodeStatus:
         version: str,
         clock: Clock,
         metrics: NodeMetrics,
-        watch: NodeWatch,
+        sampler: StatsSampler,
         engine_stats: Callable[[], Mapping[str, Any]],
         slab_stats: Callable[[], Mapping[str, Any]],
         slab_pages: Callable[[int, int], Sequence[tuple[int | None, int, bool]]],
         upstream_stats: Callable[[], Mapping[str, Mapping[str, Any]]],
         reloader: Reloader,
-        edge_explain: Callable[[Question], dict[str, Any]],
+        edge_explain: Callable[[ExplainQuery], dict[str, Any]],
         search: Callable[[str, int, Callable[[str], bool] | None], Awaitable[dict[str, Any]]],
         find_sites: Callable[[], SiteTable | None] = lambda: None,
         purger: Purger | None = None,
         find_control: Callable[[], Control | None] = lambda: None,
         find_shared: Callable[[], SharedCache | None] = lambda: None,
-        prediction: Prediction | None = None,
-        policy: NodePolicy | None = None,
-        costs: Costs | None = None,
-        room: RoomWatch | None = None,
-        describe_lines: Callable[[], dict[str, Any]] = lambda: {"returning": 0, "origins": []},
+        prediction: PrefetchScheduler | None = None,
+        policy: TuningService | None = None,
+        costs: OriginCosts | None = None,
+        capacity_monitor: CapacityMonitor | None = None,
+        describe_overload: Callable[[], dict[str, Any]] = lambda: {"returning": 0, "origins": []},
     ) -> None:
-        self.describe_lines = describe_lines
-        self._room = room
+        self.describe_overload = describe_overload
+        self._capacity_monitor = capacity_monitor
         self._policy = policy
         self._costs = costs
-        self.group = GroupHand(find_control)
+        self.cluster = MembershipAdmin(find_control)
         self.prediction = prediction
         self._find_shared = find_shared
         self._find_control = find_control
@@ -86,7 +86,7 @@ class NodeStatus:
         self._version = version
         self._clock = clock
         self._metrics = metrics
-        self._watch = watch
+        self._sampler = sampler
         self._engine_stats = engine_stats
         self._slab_stats = slab_stats
         self._slab_pages = slab_pages
@@ -97,10 +97,10 @@ class NodeStatus:
         self._search = search
         self._find_sites = find_sites
         self.access_tap: AccessTap | None = None
-        self.models: ModelKeeper | None = None
-        self.revisions: Orders | None = None
+        self.models: ModelSync | None = None
+        self.revisions: RevisionCommands | None = None
         self.describe_https: Callable[[], Mapping[str, Any] | None] = lambda: None
-        self.numbers: SiteNumbers | None = None
+        self.analytics: SiteAnalytics | None = None
         self.describe_dns: Callable[[], Mapping[str, Any] | None] = lambda: None
         self.describe_failures: Callable[[], Mapping[str, Any] | None] = lambda: None
         self._started_wall_ms = clock.wall_ms()
@@ -111,7 +111,7 @@ class NodeStatus:
         self.is_slab_open = False
         self.is_draining = False
 
-    def find_unready_reasons(self) -> Sequence[str]:
+    def get_unready_reasons(self) -> Sequence[str]:
         """Return the codes of the reasons why the node is not ready; empty if it is ready.
 
         The codes are stable, and documented in docs/reference/admin-api.md.
@@ -125,21 +125,25 @@ class NodeStatus:
             reasons += shared.find_unready_reasons()
         elif (store := self._find_store()) is not None:  # A witness has only a KV store.
             reasons += store.find_faults()
-        if self.revisions is not None and self.revisions.follower.is_missing:
+        if self.revisions is not None and self.revisions.reconciler.is_missing:
             reasons.append("config_missing")
-        if self._purger is not None and self._purger.is_refused:
+        if self._purger is not None and self._purger.is_disk_failing:
             reasons.append("purges_failing")
-        if self.group.is_drained:
+        if self.cluster.is_drained:
             reasons.append("drained")
         if self.is_draining:
             reasons.append("draining")
         return reasons
 
-    def find_warnings(self) -> Sequence[str]:
+    def get_warnings(self) -> Sequence[str]:
         """Return the codes of problems that do not make the node unready."""
         shared = self._find_shared()
-        own = [] if self._room is None else [trouble.word for trouble in self._room.troubles]
-        if self.revisions is not None and self.revisions.follower.behind:
+        own = (
+            []
+            if self._capacity_monitor is None
+            else [warning.code for warning in self._capacity_monitor.warnings]
+        )
+        if self.revisions is not None and self.revisions.reconciler.apply_error:
             own.append("config_behind")
         return own if shared is None else [*shared.find_warnings(), *own]
 
@@ -151,15 +155,15 @@ class NodeStatus:
             PurgeRefused, PurgeUncertain: The cluster has no quorum.
             OSError: The purge log cannot be written.
         """
-        asked = parse_document(document)
+        request = parse_document(document)
         if self._purger is None:
             raise PurgeInvalid(
                 "a witness has no purge log: send the purge to a member that stores data"
             )
-        if asked.is_dry_run:
-            report = await self._purger.dry_run(asked.selectors, is_soft=asked.is_soft)
+        if request.is_dry_run:
+            report = await self._purger.dry_run(request.selectors, is_soft=request.is_soft)
         else:
-            report = await self._purger.purge(asked.selectors, is_soft=asked.is_soft, actor=by)
+            report = await self._purger.purge(request.selectors, is_soft=request.is_soft, actor=by)
         return report.to_document()
 
     def find_access_tap(self) -> AccessTap | None:
@@ -172,7 +176,7 @@ class NodeStatus:
         Raises:
             ExplainInvalid: The request is malformed.
         """
-        return {"node": str(self._node_id), **self._edge_explain(parse_question(document))}
+        return {"node": str(self._node_id), **self._edge_explain(parse_explain_query(document))}
 
     async def describe_patterns(self, count: int, skip: int) -> dict[str, Any] | None:
         """Return the cluster's newest `count` access patterns after skipping `skip`.
@@ -187,7 +191,7 @@ class NodeStatus:
         found = None if self.prediction is None else self.prediction.describe()
         return {"enabled": found is not None, **(found or {})}
 
-    async def foresee(self, document: Any) -> dict[str, Any] | None:
+    async def predict_next(self, document: Any) -> dict[str, Any] | None:
         """Predict the URLs that clients request after the given one. None if prediction is off.
 
         Raises:
@@ -195,12 +199,12 @@ class NodeStatus:
         """
         if self.prediction is None:
             return None
-        return await self.prediction.foresee(parse_question(document))
+        return await self.prediction.describe_successors(parse_explain_query(document))
 
     async def forget_urls(self, prefix: str) -> dict[str, Any] | None:
         """Delete the learned data about URLs with `prefix`. Return None if prediction is off."""
-        if self.models is not None and self.models.forgetting is not None:
-            return await self.models.forgetting.forget_urls(prefix)
+        if self.models is not None and self.models.erasure is not None:
+            return await self.models.erasure.forget_urls(prefix)
         return None if self.prediction is None else await self.prediction.forget_urls(prefix)
 
     async def forget_client(self, address: str) -> dict[str, Any] | None:
@@ -223,13 +227,13 @@ class NodeStatus:
         """
         return {} if self._policy is None else self._policy.change(document, by=by)
 
-    def show_adviser(self) -> dict[str, Any]:
+    def export_weights(self) -> dict[str, Any]:
         """Export the learned policy's weights, from which training can continue."""
-        return {} if self._policy is None else self._policy.show_adviser()
+        return {} if self._policy is None else self._policy.get_weights()
 
-    async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
+    async def import_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
         """Load uploaded weights of a learned policy, and start evaluating them."""
-        return {} if self._policy is None else await self._policy.take_adviser(data, by=by)
+        return {} if self._policy is None else await self._policy.upload_weights(data, by=by)
 
     def describe_config(self) -> dict[str, str]:
         """Return the active option values by path, with origin credentials redacted."""
@@ -243,28 +247,28 @@ class NodeStatus:
         control = self._find_control()
         return None if control is None else control.status
 
-    def find_store_reasons(self) -> Sequence[str] | None:
+    def get_store_unready_reasons(self) -> Sequence[str] | None:
         """Return why this member cannot serve KV clients, or None if it runs no KV store."""
         store = self._find_store()
         if store is None:
             return None
         reasons = list(store.find_unready_reasons())
-        if self.group.is_drained:
+        if self.cluster.is_drained:
             reasons.append("drained")
         return [*reasons, "draining"] if self.is_draining else reasons
 
     async def transfer_leadership(self, node: int, *, by: str) -> dict[str, Any]:
         """Transfer Raft leadership to member `node`. `by` is the requester, for the audit log."""
-        return await self.group.transfer(node, by=by)
+        return await self.cluster.transfer(node, by=by)
 
     async def remove_member(self, node: int, *, by: str) -> dict[str, Any]:
         """Permanently remove member `node` from the cluster."""
-        return await self.group.remove(node, by=by)
+        return await self.cluster.remove(node, by=by)
 
     async def drain(self, *, is_drained: bool, by: str) -> dict[str, Any]:
         """Take the node out of rotation or put it back, and return its resulting readiness."""
-        await self.group.drain(is_drained=is_drained, by=by)
-        reasons = self.find_unready_reasons()
+        await self.cluster.drain(is_drained=is_drained, by=by)
+        reasons = self.get_unready_reasons()
         return {"ready": not reasons, "reasons": list(reasons)}
 
     def render_metrics(self) -> bytes:
@@ -277,7 +281,7 @@ class NodeStatus:
         total = stats["pages_total"] + 1  # Page 0 holds the superblock.
         page_bytes = stats["arena_bytes"] // total
         pages = self._slab_pages(first, min(count, max(total - first, 0)))
-        following = first + len(pages)
+        next_page = first + len(pages)
         return {
             "schema_version": SCHEMA_VERSION,
             "page_bytes": page_bytes,
@@ -286,19 +290,19 @@ class NodeStatus:
                 for row in stats["size_classes"]
             ],
             "first": first,
-            "next": following if following < total else None,
+            "next": next_page if next_page < total else None,
             "pages": [[size_class, taken, int(moves)] for size_class, taken, moves in pages],
         }
 
     def describe_live(self) -> dict[str, Any]:
         """Return the once-per-second dashboard update: rates, alerts and status."""
-        status, lines = self.describe(), self.describe_lines()
-        minutes = self._watch.history.minutes(ATTENTION_MINUTES)
+        status, overload = self.describe(), self.describe_overload()
+        minutes = self._sampler.history.minutes(ALERT_WINDOW_MINUTES)
         return {
             "now": self._clock.wall_ms() / 1_000,
-            "points": self._watch.history.newest(),
-            "alerts": find_attention(status, minutes, lines["origins"]),
-            "overload": lines,
+            "points": self._sampler.history.newest(),
+            "alerts": evaluate_alerts(status, minutes, overload["origins"]),
+            "overload": overload,
             "status": status,
             "prediction": self.describe_prediction(),
             "policy": self.describe_policy(),
@@ -306,12 +310,12 @@ class NodeStatus:
 
     def describe_history(self) -> dict[str, Any]:
         """Return the time series of rates for the last minutes, hour and day."""
-        return {"schema_version": SCHEMA_VERSION, **self._watch.history.describe()}
+        return {"schema_version": SCHEMA_VERSION, **self._sampler.history.describe()}
 
     def describe_top(self, count: int, site: str) -> dict[str, Any]:
         """Return the most requested, expensive and missed URLs. Empty `site` means all sites."""
-        is_wanted = self._narrow(site)
-        found = self._watch.traffic.describe(count, is_wanted)
+        is_wanted = self._make_site_filter(site)
+        found = self._sampler.traffic.describe(count, is_wanted)
         costly = [] if self._costs is None else self._costs.describe(count, is_wanted)
         missed = [] if self._costs is None else self._costs.describe_misses(count, is_wanted)
         return {"schema_version": SCHEMA_VERSION, **found, "costly": costly, "missed": missed}
@@ -327,7 +331,7 @@ class NodeStatus:
         sites = self._find_sites()
         return sites is not None and sites.is_host_of(site, authority)
 
-    def _narrow(self, site: str) -> Callable[[str], bool] | None:
+    def _make_site_filter(self, site: str) -> Callable[[str], bool] | None:
         """Return a filter for the URLs of `site` (never object API keys); None for all sites."""
 
         def is_wanted(url: str) -> bool:
@@ -338,10 +342,10 @@ class NodeStatus:
 
         return is_wanted if site else None
 
-    async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
+    async def describe_analytics(self, span: str, site: str, node: int) -> dict[str, Any]:
         """Return traffic analytics for a time span. Empty `site` and `node` 0 select all."""
-        assert self.numbers is not None
-        return {"schema_version": SCHEMA_VERSION, **await self.numbers.describe(span, site, node)}
+        assert self.analytics is not None
+        return {"schema_version": SCHEMA_VERSION, **await self.analytics.describe(span, site, node)}
 
     def describe_settings(self) -> dict[str, Any]:
         """Return each active option with its value and source."""
@@ -349,7 +353,7 @@ class NodeStatus:
 
     async def search_objects(self, text: str, site: str) -> dict[str, Any]:
         """Return the largest cached objects whose URL contains `text`. Empty `site` means all."""
-        found = await self._search(text, self._clock.wall_s(), self._narrow(site))
+        found = await self._search(text, self._clock.wall_s(), self._make_site_filter(site))
         return {"schema_version": SCHEMA_VERSION, **found}
 
     def describe(self) -> dict[str, Any]:
@@ -360,7 +364,7 @@ class NodeStatus:
         engine = self._engine_stats()
         slab = self._slab_stats()
         control, store, shared = self._find_control(), self._find_store(), self._find_shared()
-        reasons = self.find_unready_reasons()
+        reasons = self.get_unready_reasons()
         started = datetime.fromtimestamp(self._started_wall_ms / 1_000, UTC)
         return {
             "schema_version": SCHEMA_VERSION,
@@ -380,7 +384,7 @@ class NodeStatus:
             "cache": describe_cache(engine, slab),
             "slab": {
                 **copy_stats(Slab, slab),
-                **({} if self._room is None else self._room.describe()),
+                **({} if self._capacity_monitor is None else self._capacity_monitor.describe()),
                 "policy": slab.get("policy", {}),
                 "size_classes": [
                     {"slot_bytes": row["slot_bytes"], **copy_stats(SizeClass, row)}
@@ -394,14 +398,14 @@ class NodeStatus:
             ],
             "store": store.describe() if store is not None else None,
             "shared": shared.describe() if shared is not None else None,
-            "revision": None if self.revisions is None else self.revisions.follower.describe(),
+            "revision": None if self.revisions is None else self.revisions.reconciler.describe(),
         }
 
     def _describe_origin(self, origin: str, stats: Mapping[str, Any]) -> dict[str, Any]:
-        answers = sum(stats["first_byte"])
+        responses = sum(stats["first_byte"])
         return {
             "url": origin,
-            "health": self._watch.health.judge(origin, stats),
+            "health": self._sampler.health.classify(origin, stats),
             "state": stats["state"],
             "weight": stats["weight"],
             **copy_stats(Origin, stats),
@@ -410,7 +414,7 @@ class NodeStatus:
             "connections_open": stats["connections_open"],
             "connections_idle": stats["connections_idle"],
             "first_byte_mean_s": (
-                stats["first_byte_sum_us"] / answers / _US_PER_S if answers else None
+                stats["first_byte_sum_us"] / responses / _US_PER_S if responses else None
             ),
         }
 

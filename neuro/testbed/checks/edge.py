@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.testbed.checks.runner import Check, Run, require
 from neuro.testbed.errors import Unsupported
-from neuro.testbed.http_client import Answer, ask, ask_for_hit, ask_origin
+from neuro.testbed.http_client import Response, fetch, fetch_origin_stats, fetch_until_hit
 from neuro.testbed.origin import make_body
 
 if TYPE_CHECKING:
@@ -20,50 +20,51 @@ if TYPE_CHECKING:
 
 HOST: Final = {"Host": "check.example"}
 """One name for all nodes: what they may share is the same URL then."""
-CROWD: Final = 20
+CONCURRENT_CLIENTS: Final = 20
 BODY_BYTES: Final = 3_000
 _HTTP_OK: Final = 200
 _CREATED: Final = frozenset({200, 201, 204})
 _SLOW_MS: Final = 300
-_SPREAD_DEADLINE_S: Final = 10.0
+_PROPAGATION_DEADLINE_S: Final = 10.0
 _POLL_S: Final = 0.02
 
 
-async def get(run: Run, node: int, path: str) -> Answer:
+async def get(run: Run, node: int, path: str) -> Response:
     """One GET through a node."""
-    return await asyncio.to_thread(ask, run.edge(node), path, fields=HOST)
+    return await asyncio.to_thread(fetch, run.edge(node), path, headers=HOST)
 
 
-async def get_hit(run: Run, node: int, path: str) -> Answer:
+async def get_hit(run: Run, node: int, path: str) -> Response:
     """The first answer that the node has itself.
 
     Raises:
         CheckFailed: it does not keep the page.
     """
-    answer = await asyncio.to_thread(ask_for_hit, run.edge(node), path, fields=HOST)
-    said = answer.fields.get("cache-status")
-    require(answer.is_hit, f"node {node} did not cache {path}: {said}")
-    return answer
+    response = await asyncio.to_thread(fetch_until_hit, run.edge(node), path, headers=HOST)
+    cache_status = response.fields.get("cache-status")
+    require(response.is_hit, f"node {node} did not cache {path}: {cache_status}")
+    return response
 
 
-async def count_origin(run: Run) -> int:
+async def count_origin_requests(run: Run) -> int:
     """How many requests the origin has seen."""
-    return (await asyncio.to_thread(ask_origin, run.cluster.state.origin_port))["requests"]
+    return (await asyncio.to_thread(fetch_origin_stats, run.cluster.state.origin_port))["requests"]
 
 
-def _check_body(answer: Answer, path: str, told: str) -> None:
+def _check_body(response: Response, path: str, description: str) -> None:
     body = make_body(path.partition("?")[0], BODY_BYTES)
-    is_right = answer.status == _HTTP_OK and answer.body == body
+    is_right = response.status == _HTTP_OK and response.body == body
     require(
         is_right,
-        f"{told}: response differs from the origin's (status {answer.status}, {len(answer.body)} "
+        f"{description}: response differs from the origin's (status {response.status}, "
+        f"{len(response.body)} "
         "bytes)",
     )
 
 
 async def miss_then_hit(run: Run) -> str:
     """The first answer comes from elsewhere, the second from the node, both with the same bytes."""
-    run.need_demo_origin()
+    run.require_demo_origin()
     for node in run.node_ids:
         path = f"/{run.tag}/first/{node}?bytes={BODY_BYTES}"
         first = await get(run, node, path)
@@ -75,39 +76,42 @@ async def miss_then_hit(run: Run) -> str:
 
 async def collapse(run: Run) -> str:
     """Many that want the same cold page are one request at the origin, for each node at most."""
-    run.need_demo_origin()
-    before, asked = await count_origin(run), 0
+    run.require_demo_origin()
+    before, origin_requests = await count_origin_requests(run), 0
     for node in run.node_ids:
         path = f"/{run.tag}/crowd/{node}?bytes={BODY_BYTES}&delay={_SLOW_MS}"
-        answers = await asyncio.gather(*(get(run, node, path) for _ in range(CROWD)))
-        for answer in answers:
-            _check_body(answer, path, f"node {node}")
-        asked = await count_origin(run) - before
+        responses = await asyncio.gather(*(get(run, node, path) for _ in range(CONCURRENT_CLIENTS)))
+        for response in responses:
+            _check_body(response, path, f"node {node}")
+        origin_requests = await count_origin_requests(run) - before
         require(
-            asked <= 1,
-            f"node {node}: {CROWD} concurrent clients caused {asked} origin requests, expected 1",
+            origin_requests <= 1,
+            f"node {node}: {CONCURRENT_CLIENTS} concurrent clients caused {origin_requests} "
+            "origin requests, expected 1",
         )
-        before += asked
+        before += origin_requests
     return (
-        f"{CROWD} concurrent clients caused one origin request, on each of {len(run.node_ids)} "
+        f"{CONCURRENT_CLIENTS} concurrent clients caused one origin request, on each of "
+        f"{len(run.node_ids)} "
         "nodes"
     )
 
 
 async def share(run: Run) -> str:
     """What one node has, the others get from it and not from the origin."""
-    run.need_demo_origin()
+    run.require_demo_origin()
     if not await shares_content(run):
         raise Unsupported("this version does not share cached objects between nodes")
     path = f"/{run.tag}/shared?bytes={BODY_BYTES}"
-    before = await count_origin(run)
+    before = await count_origin_requests(run)
     _check_body(await get(run, run.node_ids[0], path), path, "the first node")
     await asyncio.sleep(0)
     for node in run.node_ids[1:]:
         _check_body(await get(run, node, path), path, f"node {node}")
-    asked = await count_origin(run) - before
+    origin_requests = await count_origin_requests(run) - before
     require(
-        asked == 1, f"requesting one URL from every node caused {asked} origin requests, expected 1"
+        origin_requests == 1,
+        f"requesting one URL from every node caused {origin_requests} origin requests, expected 1",
     )
     return f"{len(run.node_ids)} nodes, one origin request"
 
@@ -117,7 +121,7 @@ async def shares_content(run: Run) -> bool:
     if len(run.node_ids) < 2:
         return False
     port = run.cluster.state.find_node(run.node_ids[0]).admin
-    config: Any = (await asyncio.to_thread(ask, port, "/api/v1/config")).json()
+    config: Any = (await asyncio.to_thread(fetch, port, "/api/v1/config")).json()
     return str(config.get("sharing.enabled", "")).lower() in ("true", "yes", "on")
 
 
@@ -126,13 +130,13 @@ async def objects(run: Run) -> str:
     for node in run.node_ids:
         port, path = run.edge(node), f"/cache/{run.tag}-{node}"
         body = make_body(path, BODY_BYTES)
-        put = await asyncio.to_thread(ask, port, path, method="PUT", body=body)
+        put = await asyncio.to_thread(fetch, port, path, method="PUT", body=body)
         require(put.status in _CREATED, f"node {node}: PUT returned {put.status}")
-        got = await asyncio.to_thread(ask, port, path)
+        got = await asyncio.to_thread(fetch, port, path)
         require(got.body == body, f"node {node}: GET returned {got.status} with the wrong body")
-        gone = await asyncio.to_thread(ask, port, path, method="DELETE")
-        require(gone.status in _CREATED, f"node {node}: DELETE returned {gone.status}")
-        after = await asyncio.to_thread(ask, port, path)
+        deleted = await asyncio.to_thread(fetch, port, path, method="DELETE")
+        require(deleted.status in _CREATED, f"node {node}: DELETE returned {deleted.status}")
+        after = await asyncio.to_thread(fetch, port, path)
         require(
             after.status == 404, f"node {node}: GET of a deleted object returned {after.status}"
         )
@@ -141,19 +145,19 @@ async def objects(run: Run) -> str:
 
 async def purge(run: Run) -> str:
     """A purge by tag holds on the node that took it; the others follow where purges are shared."""
-    run.need_demo_origin()
+    run.require_demo_origin()
     tag = f"{run.tag}-tag"
-    kept = f"/{run.tag}/kept?bytes={BODY_BYTES}"
+    unpurged_path = f"/{run.tag}/kept?bytes={BODY_BYTES}"
     # A page for each node: once one of them has asked for it again, any may have a new copy.
     paths = {n: f"/{run.tag}/purged/{n}?bytes={BODY_BYTES}&tag={tag}" for n in run.node_ids}
     for node in run.node_ids:
-        await get_hit(run, node, kept)
+        await get_hit(run, node, unpurged_path)
         await get_hit(run, node, paths[node])
-    taker, *others = run.node_ids
+    receiver, *others = run.node_ids
     is_shared = await purges_are_shared(run)
     started_s = time.monotonic()
-    await send_purge(run, taker, {"tags": [tag]})
-    is_hit = (await get(run, taker, paths[taker])).is_hit
+    await send_purge(run, receiver, {"tags": [tag]})
+    is_hit = (await get(run, receiver, paths[receiver])).is_hit
     require(not is_hit, "a purged URL was still a hit on the node that received the purge")
     took_ms = 0.0
     for node in others:
@@ -162,7 +166,7 @@ async def purge(run: Run) -> str:
         took_ms = await _wait_for_miss(run, node, paths[node], started_s)
     for node in run.node_ids:
         require(
-            (await get(run, node, kept)).is_hit,
+            (await get(run, node, unpurged_path)).is_hit,
             f"node {node} dropped an object that was not purged",
         )
     if is_shared:
@@ -172,13 +176,13 @@ async def purge(run: Run) -> str:
 
 async def purges_are_shared(run: Run) -> bool:
     """Whether a purge of one node goes to all: its answer then names the nodes."""
-    answer = await send_purge(run, run.node_ids[0], {"urls": ["http://nowhere.example/"]})
-    return len(run.node_ids) > 1 and answer.get("nodes") is not None
+    response = await send_purge(run, run.node_ids[0], {"urls": ["http://nowhere.example/"]})
+    return len(run.node_ids) > 1 and response.get("nodes") is not None
 
 
 async def _wait_for_miss(run: Run, node: int, path: str, started_s: float) -> float:
     """Milliseconds until the page is no hit; a fetch for it may make it one again after that."""
-    until_s = time.monotonic() + _SPREAD_DEADLINE_S
+    until_s = time.monotonic() + _PROPAGATION_DEADLINE_S
     while (await get(run, node, path)).is_hit:
         require(time.monotonic() < until_s, f"a purged URL is still a hit on node {node}")
         await asyncio.sleep(_POLL_S)
@@ -188,19 +192,22 @@ async def _wait_for_miss(run: Run, node: int, path: str, started_s: float) -> fl
 async def send_purge(run: Run, node: int, document: Mapping[str, Any]) -> dict[str, Any]:
     """Tells a node to purge; its answer."""
     state = run.cluster.state.find_node(node)
-    fields = {"Authorization": f"Bearer {run.cluster.purge_token()}"}
-    fields["X-NeuroCache-Action"] = "1"
-    answer = await asyncio.to_thread(
-        ask,
+    headers = {"Authorization": f"Bearer {run.cluster.purge_token()}"}
+    headers["X-NeuroCache-Action"] = "1"
+    response = await asyncio.to_thread(
+        fetch,
         state.admin,
         "/api/v1/purge",
         method="POST",
         body=json.dumps(document).encode(),
-        fields=fields,
+        headers=headers,
     )
-    told = answer.body.decode(errors="replace")[:200]
-    require(answer.status == _HTTP_OK, f"purge on node {node} returned {answer.status}: {told}")
-    found: dict[str, Any] = answer.json()
+    description = response.body.decode(errors="replace")[:200]
+    require(
+        response.status == _HTTP_OK,
+        f"purge on node {node} returned {response.status}: {description}",
+    )
+    found: dict[str, Any] = response.json()
     return found
 
 

@@ -23,7 +23,7 @@ from neuro.cluster.protocol.errors import ClientError, CompareFailed, KeyNotFoun
 from neuro.errors import NeuroCacheError
 from neuro.testbed.checks.edge import BODY_BYTES, HOST
 from neuro.testbed.checks.runner import Check, Run, require
-from neuro.testbed.http_client import ask, ask_for_hit
+from neuro.testbed.http_client import fetch, fetch_until_hit
 from neuro.testbed.linearizability import UNKNOWN_END, Operation, find_violation
 from neuro.testbed.origin import make_body
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 CLIENT_COUNT: Final = 5
 PAUSE_S_MAX: Final = 0.1
-CALM_S: Final = 1.0
+STEADY_STATE_S: Final = 1.0
 SETTLE_S: Final = 60.0
 DISK_DELAY_US: Final = 150_000
 _POLL_S: Final = 0.05
@@ -56,7 +56,7 @@ class Traffic:
 
 
 async def under_traffic(
-    run: Run, name: str, break_it: Callable[[Traffic], Awaitable[str]]
+    run: Run, name: str, inject_fault: Callable[[Traffic], Awaitable[str]]
 ) -> tuple[Traffic, str]:
     """Breaks something under traffic, heals, and judges; what was seen.
 
@@ -67,33 +67,33 @@ async def under_traffic(
     traffic = Traffic(History(run.seed, prefix=prefix, pause_s_max=PAUSE_S_MAX))
     stop = asyncio.Event()
     clients = [run.cluster.client() for _ in range(CLIENT_COUNT)]
-    paths = await _store_pages(run)
+    paths = await _cache_objects(run)
     workers = [
-        *(asyncio.create_task(traffic.history.work(c, n)) for n, c in enumerate(clients)),
-        asyncio.create_task(_count(run, prefix, traffic, stop)),
+        *(asyncio.create_task(traffic.history.run_client(c, n)) for n, c in enumerate(clients)),
+        asyncio.create_task(_write_sequence(run, prefix, traffic, stop)),
         asyncio.create_task(_browse(run, paths, traffic, stop)),
     ]
     try:
-        await asyncio.sleep(CALM_S)
-        seen = await break_it(traffic)
+        await asyncio.sleep(STEADY_STATE_S)
+        description = await inject_fault(traffic)
         await asyncio.to_thread(run.cluster.heal)
         traffic.dead.clear()
-        await asyncio.sleep(CALM_S)
+        await asyncio.sleep(STEADY_STATE_S)
     finally:
         stop.set()
         traffic.history.stop()
         await asyncio.gather(*workers, return_exceptions=True)
         for client in clients:
             await client.close()
-    await wait_until_level(run)
-    await _judge(run, prefix, traffic)
-    return traffic, seen
+    await wait_until_caught_up(run)
+    await _verify(run, prefix, traffic)
+    return traffic, description
 
 
-async def _judge(run: Run, prefix: str, traffic: Traffic) -> None:
+async def _verify(run: Run, prefix: str, traffic: Traffic) -> None:
     async with run.cluster.client(timeout_ms=15_000) as client:
         found = {item["key"]: item["value"].decode() async for item in client.scan(prefix)}
-    traffic.history.note_final(found)
+    traffic.history.record_final_values(found)
     await asyncio.to_thread(traffic.history.check)
     missing = [n for n in traffic.acknowledged if f"{prefix}count/{n:06d}" not in found]
     require(not missing, f"acknowledged writes were lost: {missing[:10]}")
@@ -102,18 +102,19 @@ async def _judge(run: Run, prefix: str, traffic: Traffic) -> None:
     require(not failures, f"{len(failures)} HTTP requests failed: {failures[:3]}")
 
 
-def tell(traffic: Traffic, seen: str) -> str:
+def format_summary(traffic: Traffic, description: str) -> str:
     """The line of a check that has passed."""
     done = sum(op.end != UNKNOWN_END for op in traffic.history.operations)
     gaps = [b - a for a, b in itertools.pairwise(traffic.ack_times_s)]
     return (
-        f"{seen}; {done} operations linearizable, all {len(traffic.acknowledged)} acknowledged "
+        f"{description}; {done} operations linearizable, all {len(traffic.acknowledged)} "
+        "acknowledged "
         f"writes present, longest write stall {max(gaps, default=0.0):.1f} s, "
         f"{traffic.edge_count} HTTP requests without a failure"
     )
 
 
-async def wait_until_level(run: Run) -> None:
+async def wait_until_caught_up(run: Run) -> None:
     """All members have applied the same, and their states are equal.
 
     Raises:
@@ -123,8 +124,8 @@ async def wait_until_level(run: Run) -> None:
     while time.monotonic() < until_s:
         documents = [await asyncio.to_thread(run.cluster.status, node) for node in run.node_ids]
         rows = [document["store"] for document in documents if document and document["store"]]
-        is_level = len({row["applied_index"] for row in rows}) == 1
-        if len(rows) == len(run.node_ids) and is_level:
+        is_caught_up = len({row["applied_index"] for row in rows}) == 1
+        if len(rows) == len(run.node_ids) and is_caught_up:
             hashes = {row["state_hash"] for row in rows}
             require(len(hashes) == 1, f"the members' state hashes differ: {hashes}")
             return
@@ -136,7 +137,7 @@ async def wait_until_level(run: Run) -> None:
     )
 
 
-async def _count(run: Run, prefix: str, traffic: Traffic, stop: asyncio.Event) -> None:
+async def _write_sequence(run: Run, prefix: str, traffic: Traffic, stop: asyncio.Event) -> None:
     """Writes number after number, and remembers those that were acknowledged."""
     async with run.cluster.client(timeout_ms=4_000) as client:
         for number in itertools.count():
@@ -149,38 +150,40 @@ async def _count(run: Run, prefix: str, traffic: Traffic, stop: asyncio.Event) -
             await asyncio.sleep(0)
 
 
-async def _store_pages(run: Run) -> dict[str, bytes]:
+async def _cache_objects(run: Run) -> dict[str, bytes]:
     """Pages that every edge has from now on."""
     if not run.cluster.state.origin_port:
         return {}
-    pages = {}
+    bodies = {}
     for number in range(4):
         path = f"/{run.tag}/hot/{number}"
-        pages[f"{path}?bytes={BODY_BYTES}"] = make_body(path, BODY_BYTES)
+        bodies[f"{path}?bytes={BODY_BYTES}"] = make_body(path, BODY_BYTES)
     for node in run.node_ids:
-        for path in pages:
-            await asyncio.to_thread(ask_for_hit, run.edge(node), path, fields=HOST)
-    return pages
+        for path in bodies:
+            await asyncio.to_thread(fetch_until_hit, run.edge(node), path, headers=HOST)
+    return bodies
 
 
-async def _browse(run: Run, pages: dict[str, bytes], traffic: Traffic, stop: asyncio.Event) -> None:
+async def _browse(
+    run: Run, bodies: dict[str, bytes], traffic: Traffic, stop: asyncio.Event
+) -> None:
     """Asks each living edge in turn; edges answer whatever happens to the store."""
-    for (path, body), node in itertools.cycle(itertools.product(pages.items(), run.node_ids)):
+    for (path, body), node in itertools.cycle(itertools.product(bodies.items(), run.node_ids)):
         if stop.is_set():
             return
         if node not in traffic.dead:
-            told = ""
+            failure = ""
             try:
-                answer = await asyncio.to_thread(ask, run.edge(node), path, fields=HOST)
-                if (answer.status, answer.body) != (_HTTP_OK, body):
-                    told = f"node {node}: {answer.status}, {len(answer.body)} bytes"
+                response = await asyncio.to_thread(fetch, run.edge(node), path, headers=HOST)
+                if (response.status, response.body) != (_HTTP_OK, body):
+                    failure = f"node {node}: {response.status}, {len(response.body)} bytes"
             except (OSError, http.client.HTTPException) as error:
-                told = f"node {node}: {type(error).__name__}"
+                failure = f"node {node}: {type(error).__name__}"
             if node in traffic.dead:
                 continue  # it was taken down while it was asked
             traffic.edge_count += 1
-            if told:
-                traffic.edge_failures.append(told)
+            if failure:
+                traffic.edge_failures.append(failure)
         await asyncio.sleep(0.005)
 
 
@@ -202,48 +205,50 @@ async def _take_down(run: Run, traffic: Traffic, how: str) -> str:
     if how != "partition":
         traffic.dead.add(leader)
     await asyncio.to_thread(getattr(run.cluster, how), leader)
-    following, took_s = await wait_for_leader(run, other_than=leader)
-    await asyncio.sleep(CALM_S)
-    return f"node {leader} down, node {following} elected after {took_s:.1f} s"
+    new_leader, took_s = await wait_for_leader(run, other_than=leader)
+    await asyncio.sleep(STEADY_STATE_S)
+    return f"node {leader} down, node {new_leader} elected after {took_s:.1f} s"
 
 
 async def kill_leader(run: Run) -> str:
     """kill -9 of the leader."""
-    run.need_group()
-    return tell(*await under_traffic(run, "kill", lambda t: _take_down(run, t, "kill")))
+    run.require_fault_tolerance()
+    return format_summary(*await under_traffic(run, "kill", lambda t: _take_down(run, t, "kill")))
 
 
 async def pause_leader(run: Run) -> str:
     """SIGSTOP of the leader: it wakes up and still believes that it leads."""
-    run.need_group()
-    return tell(*await under_traffic(run, "pause", lambda t: _take_down(run, t, "pause")))
+    run.require_fault_tolerance()
+    return format_summary(*await under_traffic(run, "pause", lambda t: _take_down(run, t, "pause")))
 
 
 async def partition_leader(run: Run) -> str:
     """The leader is parted from the others; its edge must not notice."""
-    run.need_group()
-    run.need_faults()
-    return tell(*await under_traffic(run, "part", lambda t: _take_down(run, t, "partition")))
+    run.require_fault_tolerance()
+    run.require_faults()
+    return format_summary(
+        *await under_traffic(run, "part", lambda t: _take_down(run, t, "partition"))
+    )
 
 
 async def slow_disk(run: Run) -> str:
     """The leader's disk becomes slow: writes wait, nothing breaks."""
-    run.need_faults()
+    run.require_faults()
 
-    async def break_it(_traffic: Traffic) -> str:
+    async def inject_fault(_traffic: Traffic) -> str:
         leader, _ = await wait_for_leader(run)
         await asyncio.to_thread(run.cluster.slow_disk, leader, DISK_DELAY_US)
-        await asyncio.sleep(3 * CALM_S)
+        await asyncio.sleep(3 * STEADY_STATE_S)
         return f"fsync on node {leader} delayed by {DISK_DELAY_US // 1_000} ms"
 
-    return tell(*await under_traffic(run, "disk", break_it))
+    return format_summary(*await under_traffic(run, "disk", inject_fault))
 
 
 async def restart_each(run: Run) -> str:
     """Every member stops and comes back, one after another."""
-    run.need_group()
+    run.require_fault_tolerance()
 
-    async def break_it(traffic: Traffic) -> str:
+    async def inject_fault(traffic: Traffic) -> str:
         for node in run.node_ids:
             traffic.dead.add(node)
             await asyncio.to_thread(run.cluster.stop_node, node)
@@ -252,7 +257,7 @@ async def restart_each(run: Run) -> str:
             traffic.dead.discard(node)
         return f"{len(run.node_ids)} nodes restarted one at a time"
 
-    return tell(*await under_traffic(run, "restart", break_it))
+    return format_summary(*await under_traffic(run, "restart", inject_fault))
 
 
 CHECKS: Final = (
@@ -291,13 +296,13 @@ class History:
         """Lets the workers end after the call they are in."""
         self._stop.set()
 
-    async def work(self, client: Client, number: int) -> None:
+    async def run_client(self, client: Client, number: int) -> None:
         """One client: puts, reads and compare-and-sets, one after another."""
-        chance = random.Random(f"{self._seed}-{number}")
+        rng = random.Random(f"{self._seed}-{number}")
         last = dict.fromkeys(KEYS, "")
         while not self._stop.is_set():
-            key = chance.choice(KEYS)
-            kind = chance.choice(("read", "read", "put", "cas"))
+            key = rng.choice(KEYS)
+            kind = rng.choice(("read", "read", "put", "cas"))
             if self._count[key] >= OPERATIONS_PER_KEY_MAX:
                 return
             self._count[key] += 1
@@ -311,7 +316,7 @@ class History:
             await self._perform(client, operation)
             if operation.kind == "read" and operation.result:
                 last[key] = operation.result
-            await asyncio.sleep(chance.uniform(0.0, self._pause_s_max))
+            await asyncio.sleep(rng.uniform(0.0, self._pause_s_max))
 
     async def _perform(self, client: Client, operation: Operation) -> None:
         value, expected = operation.value.encode(), operation.expected.encode()
@@ -334,7 +339,7 @@ class History:
             return
         operation.end = time.monotonic_ns()
 
-    def note_final(self, values: Mapping[str, str]) -> None:
+    def record_final_values(self, values: Mapping[str, str]) -> None:
         """What each key has when all is over, as one more read of each."""
         now = time.monotonic_ns()
         for key in KEYS:
@@ -350,7 +355,8 @@ class History:
         """
         key = find_violation(self.operations)
         if key is not None:
-            told = [op for op in self.operations if op.key == key]
+            key_operations = [op for op in self.operations if op.key == key]
             raise HistoryImpossible(
-                f"seed {self._seed}: the history of `{key}` is not linearizable: {told}", key=key
+                f"seed {self._seed}: the history of `{key}` is not linearizable: {key_operations}",
+                key=key,
             )

@@ -14,15 +14,15 @@ from neuro.testbed.checks.runner import Check, Run, require
 
 LEASE_MS: Final = 1_000
 WATCH_CHANGES: Final = 12
-_PATIENCE_S: Final = 20.0
+_TIMEOUT_S: Final = 20.0
 _POLL_S: Final = 0.05
 
 
 async def one_leader(run: Run) -> str:
     """All members agree on who leads."""
     documents = {node: run.cluster.status(node) for node in run.node_ids}
-    silent = [node for node, document in documents.items() if document is None]
-    require(not silent, f"no response from {silent}")
+    unresponsive = [node for node, document in documents.items() if document is None]
+    require(not unresponsive, f"no response from {unresponsive}")
     stores = [document["store"] for document in documents.values() if document]
     leaders = {store["leader"] for store in stores}
     terms = {store["term"] for store in stores}
@@ -87,14 +87,14 @@ async def transaction(run: Run) -> str:
     async with run.cluster.client() as client:
         await client.put(left, b"7")
         for expected, wanted in ((b"7", True), (b"0", False)):
-            answer = await client.txn(
+            response = await client.txn(
                 [{"key": left, "field": "value", "relation": "=", "operand": expected}],
                 [{"op": "put", "key": right, "value": b"yes"}],
                 [{"op": "put", "key": right, "value": b"no"}],
             )
             found = (await client.get(right))["value"]
-            fits = answer["succeeded"] is wanted and found == (b"yes" if wanted else b"no")
-            require(fits, f"comparison {wanted}: succeeded {answer['succeeded']}, {found!r}")
+            fits = response["succeeded"] is wanted and found == (b"yes" if wanted else b"no")
+            require(fits, f"comparison {wanted}: succeeded {response['succeeded']}, {found!r}")
     return "success and failure branches both work"
 
 
@@ -116,7 +116,7 @@ async def watch(run: Run) -> str:
         watchers = [asyncio.create_task(follow(node)) for node in run.node_ids]
         for number in range(1, WATCH_CHANGES + 1):
             await client.put(f"{prefix}{number}", b"x")
-        async with asyncio.timeout(_PATIENCE_S):
+        async with asyncio.timeout(_TIMEOUT_S):
             seen = await asyncio.gather(*watchers)
     wanted = [str(number) for number in range(WATCH_CHANGES + 1)]
     require(all(each == wanted for each in seen), f"watchers received unexpected events: {seen}")
@@ -130,7 +130,7 @@ async def lease(run: Run) -> str:
         granted = await client.write("lease_grant", ttl_ms=LEASE_MS)
         await client.put(key, b"here", lease=granted["lease"])
         await client.get(key)
-        async with asyncio.timeout(_PATIENCE_S):
+        async with asyncio.timeout(_TIMEOUT_S):
             while True:
                 try:
                     await client.get(key)
@@ -149,7 +149,7 @@ async def clean(run: Run) -> str:
 
 
 CHECKS: Final = (
-    Check("one leader", one_leader, is_basis=True),
+    Check("one leader", one_leader, is_prerequisite=True),
     Check("store: put, get, delete", put_and_get),
     Check("store: compare and set", compare_and_set),
     Check("store: transaction", transaction),

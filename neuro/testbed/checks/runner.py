@@ -33,25 +33,26 @@ class CheckFailed(NeuroCacheError):
     code = "check_failed"
 
 
-def require(is_true: object, told: str) -> None:
+def require(is_true: object, message: str) -> None:
     """Goes on only if it is so.
 
     Raises:
         CheckFailed: with what was seen.
     """
     if not is_true:
-        raise CheckFailed(told)
+        raise CheckFailed(message)
 
 
 @dataclass(frozen=True)
 class Check:
-    """`run` returns what it saw. `is_fault`: it breaks something, and takes its time. `is_basis`:
-    without it the others would only wait for what can not come."""
+    """`run` returns what it saw. `is_fault`: it breaks something, and takes its time.
+    `is_prerequisite`: without it the others would only wait for what can not come.
+    """
 
     name: str
     run: Callable[[Run], Awaitable[str]]
     is_fault: bool = False
-    is_basis: bool = False
+    is_prerequisite: bool = False
 
 
 @dataclass(frozen=True)
@@ -85,17 +86,17 @@ class Run:
         """The port of a node's edge."""
         return self.cluster.state.find_node(node).edge
 
-    def need_demo_origin(self) -> None:
+    def require_demo_origin(self) -> None:
         """Raises Unsupported where the bodies are not known."""
         if not self.cluster.state.origin_port:
             raise Unsupported("requires the demo origin, whose response bodies are known")
 
-    def need_faults(self) -> None:
+    def require_faults(self) -> None:
         """Raises Unsupported where members are not joined by relays."""
         if not self.cluster.state.has_faults:
             raise Unsupported("requires a cluster started with `--faults`")
 
-    def need_group(self) -> None:
+    def require_fault_tolerance(self) -> None:
         """Raises Unsupported where the loss of one node is the loss of the majority."""
         if len(self.node_ids) < 3:
             raise Unsupported(
@@ -116,11 +117,11 @@ def run_checks(
             on_outcome(outcomes[-1])
             continue
         started_s = time.monotonic()
-        verdict, told = asyncio.run(_run(check, run))
+        result, message = asyncio.run(_run(check, run))
         if check.is_fault:
-            verdict, told = _heal(run, verdict, told)
-        missing = check.name if check.is_basis and verdict == FAIL else ""
-        outcome = Outcome(check.name, verdict, told, time.monotonic() - started_s)
+            result, message = _heal(run, result, message)
+        missing = check.name if check.is_prerequisite and result == FAIL else ""
+        outcome = Outcome(check.name, result, message, time.monotonic() - started_s)
         outcomes.append(outcome)
         on_outcome(outcome)
     return outcomes
@@ -140,9 +141,9 @@ async def _run(check: Check, run: Run) -> tuple[str, str]:
         return FAIL, f"{type(error).__name__}: {error}"
 
 
-def _heal(run: Run, verdict: str, told: str) -> tuple[str, str]:
+def _heal(run: Run, result: str, message: str) -> tuple[str, str]:
     try:
         run.cluster.heal()
     except NeuroCacheError as error:
-        return FAIL, f"{told}; the cluster did not recover afterward: {error.message}"
-    return verdict, told
+        return FAIL, f"{message}; the cluster did not recover afterward: {error.message}"
+    return result, message

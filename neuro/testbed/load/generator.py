@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.testbed.errors import LocalClusterError
-from neuro.testbed.load.worker import encode_orders
+from neuro.testbed.load.worker import encode_job
 from neuro.testbed.load.workload import KV_MARKER
-from neuro.testbed.process import program_environment, program_words
+from neuro.testbed.process import program_command, program_environment
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     """Told answers and failures so far."""
 
 TIMEOUT_MS: Final = 10_000
-CEILING_S: Final = 1.0
+MAX_RATE_DURATION_S: Final = 1.0
 _GRACE_S: Final = 30.0
 _STEP_S: Final = 0.2
 SUB_BITS: Final = 7
@@ -40,7 +40,7 @@ BUCKET_COUNT: Final = 38 << SUB_BITS
 _NS_PER_MS: Final = 1e6
 
 
-def find_bucket(ns: int) -> int:
+def bucket_index(ns: int) -> int:
     """The bucket that a value falls into."""
     ns = max(0, ns)
     shift = ns.bit_length() - (SUB_BITS + 1)
@@ -49,7 +49,7 @@ def find_bucket(ns: int) -> int:
     return min((shift << SUB_BITS) + (ns >> shift), BUCKET_COUNT - 1)
 
 
-def find_highest_ns(bucket: int) -> int:
+def bucket_upper_bound_ns(bucket: int) -> int:
     """The highest value of a bucket."""
     if bucket < 2 << SUB_BITS:
         return bucket
@@ -68,7 +68,7 @@ class Histogram:
 
     def record(self, ns: int) -> None:
         """One value more."""
-        bucket = find_bucket(ns)
+        bucket = bucket_index(ns)
         self.counts[bucket] = self.counts.get(bucket, 0) + 1
         self.count += 1
         self.sum_ns += ns
@@ -93,7 +93,7 @@ class Histogram:
         for bucket in sorted(self.counts):
             seen += self.counts[bucket]
             if seen >= wanted:
-                return min(find_highest_ns(bucket), self.longest_ns)
+                return min(bucket_upper_bound_ns(bucket), self.longest_ns)
         return self.longest_ns
 
     @property
@@ -104,14 +104,14 @@ class Histogram:
     def describe_ms(self) -> dict[str, float]:
         """Percentiles in milliseconds, under the names that targets use."""
         names = {"p50": 50.0, "p90": 90.0, "p99": 99.0, "p99.9": 99.9, "p99.99": 99.99}
-        found = {name: self.percentile_ns(percent) / _NS_PER_MS for name, percent in names.items()}
-        found["max"] = self.longest_ns / _NS_PER_MS
-        found["mean"] = self.mean_ns / _NS_PER_MS
-        return {name: round(value, 4) for name, value in found.items()}
+        values = {name: self.percentile_ns(percent) / _NS_PER_MS for name, percent in names.items()}
+        values["max"] = self.longest_ns / _NS_PER_MS
+        values["mean"] = self.mean_ns / _NS_PER_MS
+        return {name: round(value, 4) for name, value in values.items()}
 
 
 @dataclass
-class NodeFigures:
+class NodeStats:
     """What one node answered."""
 
     node: int
@@ -122,16 +122,16 @@ class NodeFigures:
     failed: dict[str, int] = field(default_factory=dict)
     latency: Histogram = field(default_factory=Histogram)
 
-    def add(self, found: dict[str, Any]) -> None:
+    def add(self, values: dict[str, Any]) -> None:
         """One worker's figures of this node."""
-        self.answered += found["answered"]
-        self.hits += found["hits"]
-        self.bytes += found["bytes"]
-        self.refused += found["refused"]
-        for name, count in found["failed"].items():
+        self.answered += values["answered"]
+        self.hits += values["hits"]
+        self.bytes += values["bytes"]
+        self.refused += values["refused"]
+        for name, count in values["failed"].items():
             self.failed[name] = self.failed.get(name, 0) + count
-        counts = {int(bucket): count for bucket, count in found["counts"].items()}
-        self.latency.add(counts, sum_ns=found["sum_ns"], longest_ns=found["longest_ns"])
+        counts = {int(bucket): count for bucket, count in values["counts"].items()}
+        self.latency.add(counts, sum_ns=values["sum_ns"], longest_ns=values["longest_ns"])
 
     @property
     def errors(self) -> int:
@@ -144,36 +144,36 @@ class LoadReport:
     """A whole run."""
 
     workload: str
-    told: str
+    description: str
     connections: int
     workers: int
     rate_wanted: float
     elapsed_s: float = 0.0
     unsent: int = 0
     ceiling_per_s: float = 0.0
-    nodes: list[NodeFigures] = field(default_factory=list)
+    nodes: list[NodeStats] = field(default_factory=list)
 
-    def total(self) -> NodeFigures:
+    def total(self) -> NodeStats:
         """All nodes as one; its `node` is 0."""
-        whole = NodeFigures(0)
+        combined = NodeStats(0)
         for each in self.nodes:
-            whole.answered += each.answered
-            whole.hits += each.hits
-            whole.bytes += each.bytes
-            whole.refused += each.refused
+            combined.answered += each.answered
+            combined.hits += each.hits
+            combined.bytes += each.bytes
+            combined.refused += each.refused
             for name, count in each.failed.items():
-                whole.failed[name] = whole.failed.get(name, 0) + count
-            whole.latency.merge(each.latency)
+                combined.failed[name] = combined.failed.get(name, 0) + count
+            combined.latency.merge(each.latency)
         if self.unsent:
-            whole.failed["unsent"] = self.unsent
-        return whole
+            combined.failed["unsent"] = self.unsent
+        return combined
 
     def to_document(self) -> dict[str, Any]:
         """For JSON; seconds, milliseconds and ratios by name."""
         return {
             "schema_version": 1,
             "workload": self.workload,
-            "asked_for": self.told,
+            "asked_for": self.description,
             "connections": self.connections,
             "workers": self.workers,
             "rate_wanted": self.rate_wanted or None,
@@ -184,19 +184,19 @@ class LoadReport:
             "nodes": [self.describe(each) for each in self.nodes],
         }
 
-    def describe(self, figures: NodeFigures) -> dict[str, Any]:
+    def describe(self, stats: NodeStats) -> dict[str, Any]:
         """One row."""
-        answered, elapsed_s = figures.answered, self.elapsed_s or 1.0
+        responses, elapsed_s = stats.answered, self.elapsed_s or 1.0
         return {
-            "node": figures.node or None,
-            "requests": answered,
-            "rate": round(answered / elapsed_s, 1),
-            "hit_ratio": round(figures.hits / answered, 4) if answered else None,
-            "bytes_per_s": round(figures.bytes / elapsed_s),
-            "errors": figures.errors,
-            "failed": {name: count for name, count in figures.failed.items() if count},
-            "refused_connections": figures.refused,
-            "latency_ms": figures.latency.describe_ms(),
+            "node": stats.node or None,
+            "requests": responses,
+            "rate": round(responses / elapsed_s, 1),
+            "hit_ratio": round(stats.hits / responses, 4) if responses else None,
+            "bytes_per_s": round(stats.bytes / elapsed_s),
+            "errors": stats.errors,
+            "failed": {name: count for name, count in stats.failed.items() if count},
+            "refused_connections": stats.refused,
+            "latency_ms": stats.latency.describe_ms(),
         }
 
 
@@ -218,14 +218,14 @@ def run_load(
         LocalClusterError: a worker failed.
     """
     workers = min(workers, connections)
-    report = LoadReport(workload.name, workload.told, connections, workers, rate_per_s)
-    report.nodes = [NodeFigures(node) for node, _ in targets]
-    orders = []
+    report = LoadReport(workload.name, workload.description, connections, workers, rate_per_s)
+    report.nodes = [NodeStats(node) for node, _ in targets]
+    jobs = []
     for number in range(workers):
         # Every worker begins with another node, so that the nodes share the connections evenly.
-        turn = number % len(targets)
-        ports = [port for _, port in (*targets[turn:], *targets[:turn])]
-        orders.append(
+        offset = number % len(targets)
+        ports = [port for _, port in (*targets[offset:], *targets[:offset])]
+        jobs.append(
             {
                 "ports": ports,
                 "requests": workload.requests,
@@ -240,42 +240,42 @@ def run_load(
             }
         )
     limit_s = duration_s + warm_s + timeout_ms / 1_000 + _GRACE_S
-    for number, figures in enumerate(_run_workers(orders, limit_s, on_progress)):
-        turn = number % len(targets)
-        rows = [*report.nodes[turn:], *report.nodes[:turn]]
-        for row, found in zip(rows, figures["targets"], strict=True):
-            row.add(found)
-        report.unsent += figures["unsent"]
-        report.elapsed_s = max(report.elapsed_s, figures["elapsed_s"])
+    for number, stats in enumerate(_run_workers(jobs, limit_s, on_progress)):
+        offset = number % len(targets)
+        rows = [*report.nodes[offset:], *report.nodes[:offset]]
+        for row, values in zip(rows, stats["targets"], strict=True):
+            row.add(values)
+        report.unsent += stats["unsent"]
+        report.elapsed_s = max(report.elapsed_s, stats["elapsed_s"])
     return report
 
 
-def measure_ceiling(
-    workload: Workload, answer: bytes, *, connections: int, workers: int = 1
+def measure_max_rate(
+    workload: Workload, response: bytes, *, connections: int, workers: int = 1
 ) -> float:
     """Requests a second of the same workers beside a server that only writes `answer`."""
-    with _running_blank(answer) as port:
+    with _running_stub_server(response) as port:
         report = run_load(
             workload,
             [(0, port)],
-            duration_s=CEILING_S,
+            duration_s=MAX_RATE_DURATION_S,
             connections=connections,
             workers=workers,
-            warm_s=CEILING_S / 10,
+            warm_s=MAX_RATE_DURATION_S / 10,
         )
     return report.total().answered / max(report.elapsed_s, 1e-9)
 
 
 @contextlib.contextmanager
-def _running_blank(answer: bytes) -> Iterator[int]:
-    words = [*program_words(), "test", "role", "blank"]
+def _running_stub_server(response: bytes) -> Iterator[int]:
+    args = [*program_command(), "test", "role", "blank"]
     with subprocess.Popen(
-        words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=program_environment()
+        args, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=program_environment()
     ) as process:
         try:
             if process.stdin is None or process.stdout is None:
                 raise LocalClusterError("cannot open pipes to a load generator worker")
-            process.stdin.write(len(answer).to_bytes(4, "big") + answer)
+            process.stdin.write(len(response).to_bytes(4, "big") + response)
             process.stdin.flush()
             yield int(json.loads(process.stdout.readline())["port"])
         finally:
@@ -283,24 +283,24 @@ def _running_blank(answer: bytes) -> Iterator[int]:
 
 
 def _run_workers(
-    orders: Sequence[dict[str, Any]], limit_s: float, on_progress: Progress
+    jobs: Sequence[dict[str, Any]], limit_s: float, on_progress: Progress
 ) -> list[dict[str, Any]]:
     """Runs one process for each; their figures, in the same order."""
     lines: queue.Queue[tuple[int, dict[str, Any] | None]] = queue.Queue()
-    words = [*program_words(), "test", "role", "load"]
+    args = [*program_command(), "test", "role", "load"]
     processes = [
         subprocess.Popen(
-            words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=program_environment()
+            args, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=program_environment()
         )
-        for _ in orders
+        for _ in jobs
     ]
     readers = []
     try:
-        for number, (process, order) in enumerate(zip(processes, orders, strict=True)):
-            reader = threading.Thread(target=_feed, args=(number, process, order, lines))
+        for number, (process, job) in enumerate(zip(processes, jobs, strict=True)):
+            reader = threading.Thread(target=_feed, args=(number, process, job, lines))
             reader.start()
             readers.append(reader)
-        return _gather(lines, len(orders), limit_s, on_progress)
+        return _gather(lines, len(jobs), limit_s, on_progress)
     finally:
         for process in processes:
             process.kill()
@@ -312,14 +312,14 @@ def _run_workers(
 def _feed(
     number: int,
     process: subprocess.Popen[bytes],
-    order: dict[str, Any],
+    job: dict[str, Any],
     lines: queue.Queue[tuple[int, dict[str, Any] | None]],
 ) -> None:
     """Gives a worker its orders, passes on what it says, and that it said its last."""
     with contextlib.suppress(OSError, ValueError):
         if process.stdin is not None and process.stdout is not None:
             with process.stdin as pipe:
-                pipe.write(encode_orders(order))
+                pipe.write(encode_job(job))
             with process.stdout as output:
                 for line in output:
                     lines.put((number, json.loads(line)))
@@ -332,10 +332,10 @@ def _gather(
     limit_s: float,
     on_progress: Progress,
 ) -> list[dict[str, Any]]:
-    figures: dict[int, dict[str, Any]] = {}
-    told = [(0, 0)] * count
+    stats: dict[int, dict[str, Any]] = {}
+    progress = [(0, 0)] * count
     elapsed_s = 0.0
-    while len(figures) < count:
+    while len(stats) < count:
         try:
             number, document = lines.get(timeout=_STEP_S)
         except queue.Empty:
@@ -346,8 +346,8 @@ def _gather(
         if document is None:
             raise LocalClusterError(f"load generator worker {number + 1} exited without results")
         if "figures" in document:
-            figures[number] = document["figures"]
+            stats[number] = document["figures"]
             continue
-        told[number] = (document["answered"], document["failed"])
-        on_progress(sum(each[0] for each in told), sum(each[1] for each in told))
-    return [figures[number] for number in range(count)]
+        progress[number] = (document["answered"], document["failed"])
+        on_progress(sum(each[0] for each in progress), sum(each[1] for each in progress))
+    return [stats[number] for number in range(count)]

@@ -30,7 +30,7 @@ FILE_BYTES_MAX: Final = 1 << 30
 PATH_BYTES_MAX: Final = 1_024
 _GZIP: Final = b"\x1f\x8b"
 _XZ: Final = b"\xfd7zXZ"
-_ANSWERED: Final = frozenset({"200", "206", "304"})
+_SUCCESS_STATUSES: Final = frozenset({"200", "206", "304"})
 _LOG_LINE: Final = re.compile(r'^\S+ .*?\[[^\]]*\] "([A-Z]+) (\S+)[^"]*" (\d{3}) (\d+|-)')
 _JSON_PATHS: Final = ("url", "uri", "request_uri", "path", "request")
 _JSON_SIZES: Final = ("body_bytes_sent", "bytes_sent", "bytes", "size", "resp_body_size")
@@ -39,14 +39,14 @@ _KEY_SAMPLE_BYTES: Final = 8_192
 
 
 @dataclass(frozen=True)
-class Asked:
+class TraceRequest:
     """One request: a path, and the size of its answer's body as the log has it (0: unknown)."""
 
     path: str
     size_bytes: int
 
 
-def read_trace(file: Path, *, limit: int = 0) -> list[Asked]:
+def read_trace(file: Path, *, limit: int = 0) -> list[TraceRequest]:
     """The requests of a log, in order; the first `limit` of them, or all.
 
     Raises:
@@ -58,7 +58,7 @@ def read_trace(file: Path, *, limit: int = 0) -> list[Asked]:
         reason = getattr(error, "strerror", None) or error
         raise LocalClusterError(f"cannot read trace `{file}`: {reason}") from error
     rows = _read_keys(data, file.name) if _is_binary(data) else _read_text(data)
-    found: list[Asked] = []
+    found: list[TraceRequest] = []
     for row in rows:
         found.append(row)
         if len(found) == limit:
@@ -90,14 +90,14 @@ def _is_binary(data: bytes) -> bool:
     return any(byte < 9 or 13 < byte < 32 for byte in data[:_KEY_SAMPLE_BYTES])
 
 
-def _read_keys(data: bytes, name: str) -> Iterator[Asked]:
+def _read_keys(data: bytes, name: str) -> Iterator[TraceRequest]:
     form, width = (">Q", 8) if _has_wide_keys(data) else (">I", 4)
     if len(data) % width:
         raise LocalClusterError(
             f"invalid trace `{name}`: its size is not a multiple of the {8 * width}-bit key size"
         )
     for (key,) in struct.iter_unpack(form, data):
-        yield Asked(f"/{key}", 0)
+        yield TraceRequest(f"/{key}", 0)
 
 
 def _has_wide_keys(data: bytes) -> bool:
@@ -112,11 +112,11 @@ def _has_wide_keys(data: bytes) -> bool:
     if all(data[at : at + 4] == b"\0\0\0\0" for at in starts):
         return True
     pairs = {data[at : at + 8] for at in range(0, len(data), 8)}
-    words = {data[at : at + 4] for at in range(0, len(data), 4)}
-    return 2 * len(pairs) <= 1.05 * len(words)
+    tokens = {data[at : at + 4] for at in range(0, len(data), 4)}
+    return 2 * len(pairs) <= 1.05 * len(tokens)
 
 
-def _read_text(data: bytes) -> Iterator[Asked]:
+def _read_text(data: bytes) -> Iterator[TraceRequest]:
     lines = io.StringIO(data.decode("utf-8", errors="replace"))
     first = next((line for line in lines if line.strip()), "")
     lines.seek(0)
@@ -131,14 +131,14 @@ def _read_text(data: bytes) -> Iterator[Asked]:
     return _read_lists(lines)
 
 
-def _read_log(lines: io.StringIO) -> Iterator[Asked]:
+def _read_log(lines: io.StringIO) -> Iterator[TraceRequest]:
     for line in lines:
         match = _LOG_LINE.match(line)
-        if match and match[1] == "GET" and match[3] in _ANSWERED:
+        if match and match[1] == "GET" and match[3] in _SUCCESS_STATUSES:
             yield _make(match[2], match[4])
 
 
-def _read_json(lines: io.StringIO) -> Iterator[Asked]:
+def _read_json(lines: io.StringIO) -> Iterator[TraceRequest]:
     for line in lines:
         try:
             row: Any = json.loads(line)
@@ -147,39 +147,39 @@ def _read_json(lines: io.StringIO) -> Iterator[Asked]:
         if not isinstance(row, dict):
             continue
         path = next((row[name] for name in _JSON_PATHS if isinstance(row.get(name), str)), "")
-        words = path.split(" ")  # "GET /x HTTP/1.1" is how some name the whole line
-        method = str(row.get("method", words[0] if len(words) > 1 else "GET"))
+        tokens = path.split(" ")  # "GET /x HTTP/1.1" is how some name the whole line
+        method = str(row.get("method", tokens[0] if len(tokens) > 1 else "GET"))
         status = str(row.get("status", "200"))
-        if path and method == "GET" and status in _ANSWERED:
+        if path and method == "GET" and status in _SUCCESS_STATUSES:
             size = next((row[name] for name in _JSON_SIZES if name in row), 0)
-            yield _make(words[1] if len(words) > 1 else path, str(size))
+            yield _make(tokens[1] if len(tokens) > 1 else path, str(size))
 
 
-def _read_table(lines: io.StringIO, separator: str) -> Iterator[Asked]:
+def _read_table(lines: io.StringIO, separator: str) -> Iterator[TraceRequest]:
     for row in csv.DictReader(lines, delimiter=separator):
         cells = {str(name).strip().lower(): text or "" for name, text in row.items()}
         status = cells.get("response", cells.get("status", "200"))
-        if cells.get("method", "GET") != "GET" or status not in _ANSWERED:
+        if cells.get("method", "GET") != "GET" or status not in _SUCCESS_STATUSES:
             continue
         path = cells.get("url") or f"/{cells.get('package', '')}_{cells.get('version', '')}"
         yield _make(path, cells.get("bytes", cells.get("size", "0")))
 
 
-def _read_lists(lines: io.StringIO) -> Iterator[Asked]:
+def _read_lists(lines: io.StringIO) -> Iterator[TraceRequest]:
     """Sessions of keys; `session key`; or the campus log, whose fifth column is the key."""
     for line in lines:
-        words = line.split()
-        if len(words) >= _YOUTUBE_COLUMNS and "." in words[0]:
-            words = [words[4]]
-        elif len(words) == 2:
-            words = words[1:]
-        for word in words:
-            yield _make(f"/{word.lstrip('/')}", "0")
+        tokens = line.split()
+        if len(tokens) >= _YOUTUBE_COLUMNS and "." in tokens[0]:
+            tokens = [tokens[4]]
+        elif len(tokens) == 2:
+            tokens = tokens[1:]
+        for token in tokens:
+            yield _make(f"/{token.lstrip('/')}", "0")
 
 
-def _make(target: str, size: str) -> Asked:
+def _make(target: str, size: str) -> TraceRequest:
     parts = urlsplit(target if target.startswith("/") else "/" + target.partition("://")[2])
     path = quote(parts.path, safe="/%:@!$&'()*+,;=-._~") or "/"
     if parts.query:
         path += "?" + quote(parts.query, safe="/%:@!$&'()*+,;=-._~?")
-    return Asked(path[:PATH_BYTES_MAX], int(size) if size.isdecimal() else 0)
+    return TraceRequest(path[:PATH_BYTES_MAX], int(size) if size.isdecimal() else 0)

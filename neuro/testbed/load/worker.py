@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, TextIO
 
 import msgpack
 
-from neuro.native import Blank, Load
+from neuro.native import FixedResponseServer, LoadGenerator
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -27,62 +27,62 @@ _NS_PER_S: Final = 1_000_000_000
 _BACKLOG: Final = 4_096
 
 
-def encode_orders(orders: dict[str, Any]) -> bytes:
+def encode_job(job: dict[str, Any]) -> bytes:
     """What a worker reads."""
-    packed: bytes = msgpack.packb(orders)
+    packed: bytes = msgpack.packb(job)
     return packed
 
 
 def run_load(source: BinaryIO, target: TextIO) -> int:
     """Asks as it was ordered; 0."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # the native loop sees no other
-    orders = msgpack.unpackb(source.read())
+    job = msgpack.unpackb(source.read())
     order = array("I")
-    order.frombytes(orders["order"])
-    load = Load(
-        [(_LOOPBACK, port) for port in orders["ports"]],
-        orders["requests"],
+    order.frombytes(job["order"])
+    load = LoadGenerator(
+        [(_LOOPBACK, port) for port in job["ports"]],
+        job["requests"],
         order,
-        connections=orders["connections"],
-        is_looping=orders["is_looping"],
-        marker=orders["marker"],
-        timeout_ms=orders["timeout_ms"],
+        connections=job["connections"],
+        is_looping=job["is_looping"],
+        marker=job["marker"],
+        timeout_ms=job["timeout_ms"],
     )
-    is_over = threading.Event()
-    teller = threading.Thread(target=_tell_progress, args=(load, target, is_over))
-    teller.start()
+    finished = threading.Event()
+    reporter = threading.Thread(target=_report_progress, args=(load, target, finished))
+    reporter.start()
     started_ns = time.monotonic_ns()
-    figures = load.run(
-        duration_ns=int(orders["duration_s"] * _NS_PER_S),
-        rate_per_s=orders["rate_per_s"],
-        warm_ns=int(orders["warm_s"] * _NS_PER_S),
+    stats = load.run(
+        duration_ns=int(job["duration_s"] * _NS_PER_S),
+        rate_per_s=job["rate_per_s"],
+        warm_ns=int(job["warm_s"] * _NS_PER_S),
     )
     # Until the last answer: with a rate, what was due late in the run may come after its end.
-    took_s = (time.monotonic_ns() - started_ns) / _NS_PER_S - orders["warm_s"]
-    is_over.set()
-    teller.join()
-    figures["elapsed_s"] = max(0.0, took_s)
-    _tell(target, {"figures": figures})
+    took_s = (time.monotonic_ns() - started_ns) / _NS_PER_S - job["warm_s"]
+    finished.set()
+    reporter.join()
+    stats["elapsed_s"] = max(0.0, took_s)
+    _emit(target, {"figures": stats})
     return 0
 
 
-def _tell_progress(load: Load, target: TextIO, is_over: threading.Event) -> None:
-    while not is_over.wait(PROGRESS_S):
-        answered, failed = load.progress()
-        _tell(target, {"answered": answered, "failed": failed})
+def _report_progress(load: LoadGenerator, target: TextIO, finished: threading.Event) -> None:
+    while not finished.wait(PROGRESS_S):
+        responses, failed = load.progress()
+        _emit(target, {"answered": responses, "failed": failed})
 
 
-def run_blank(source: BinaryIO, target: TextIO) -> int:
+def run_stub_server(source: BinaryIO, target: TextIO) -> int:
     """Answers everything with what comes on standard input, until that closes; 0."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     size = int.from_bytes(source.read(4), "big")
-    answer = source.read(size)
+    response = source.read(size)
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen(_BACKLOG)
         listener.setblocking(False)
-        blank = Blank(listener.fileno(), answer)
-        _tell(target, {"port": listener.getsockname()[1]})
+        blank = FixedResponseServer(listener.fileno(), response)
+        _emit(target, {"port": listener.getsockname()[1]})
         waiter = threading.Thread(target=_stop_at_end, args=(source, blank.stop), daemon=True)
         waiter.start()
         blank.serve()
@@ -94,6 +94,6 @@ def _stop_at_end(source: BinaryIO, stop: Callable[[], None]) -> None:
     stop()
 
 
-def _tell(target: TextIO, document: dict[str, Any]) -> None:
+def _emit(target: TextIO, document: dict[str, Any]) -> None:
     target.write(json.dumps(document) + "\n")
     target.flush()

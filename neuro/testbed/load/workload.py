@@ -19,9 +19,9 @@ from neuro.testbed.errors import Unsupported
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.testbed.load.traces import Asked
+    from neuro.testbed.load.traces import TraceRequest
 
-HOST_FIELD: Final = "bench.example"
+HOST_HEADER: Final = "bench.example"
 HOT_COUNT: Final = 64
 HOT_BYTES: Final = 1_024
 TAIL_COUNT: Final = 50_000
@@ -44,7 +44,7 @@ class Workload:
     """Requests, the order in which they go out, and what was decided about them."""
 
     name: str
-    told: str
+    description: str
     requests: list[bytes]
     order: array[int]
     warm_paths: list[str] = field(default_factory=list)
@@ -52,7 +52,7 @@ class Workload:
     is_kv: bool = False
 
 
-def make_get(path: str, host: str = HOST_FIELD) -> bytes:
+def make_get(path: str, host: str = HOST_HEADER) -> bytes:
     """One request."""
     return f"GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode("ascii", errors="replace")
 
@@ -76,21 +76,21 @@ def make_zipf(seed: int) -> Workload:
         "zipf",
         f"{TAIL_COUNT} objects, 256 bytes to 32 KiB, Zipf popularity with exponent {ZIPF_SKEW}",
         requests,
-        array("I", _draw_zipf(random.Random(seed), ORDER_COUNT)),
+        array("I", _sample_zipf(random.Random(seed), ORDER_COUNT)),
     )
 
 
 def make_mixed(seed: int) -> Workload:
     """What a site's front sees: mostly hits, a long tail, and some that may not be stored."""
-    hot, chance = make_hits(), random.Random(seed)
+    hot, rng = make_hits(), random.Random(seed)
     tail = [make_get(f"/tail/{number}") for number in range(TAIL_COUNT)]
     requests = [*hot.requests, *tail, make_get("/personal?ttl=0&bytes=2048")]
     order = array("I")
-    kinds = chance.choices(range(3), MIXED_SHARES, k=ORDER_COUNT)
-    ranks = iter(_draw_zipf(chance, ORDER_COUNT))
+    kinds = rng.choices(range(3), MIXED_SHARES, k=ORDER_COUNT)
+    ranks = iter(_sample_zipf(rng, ORDER_COUNT))
     for kind in kinds:
         if kind == 0:
-            order.append(chance.randrange(HOT_COUNT))
+            order.append(rng.randrange(HOT_COUNT))
         elif kind == 1:
             order.append(HOT_COUNT + next(ranks))
         else:
@@ -101,7 +101,7 @@ def make_mixed(seed: int) -> Workload:
 
 def make_kv(seed: int) -> Workload:
     """Reads and durable writes of the store, asked of its leader."""
-    encoder, chance = FrameEncoder(), random.Random(seed)
+    encoder, rng = FrameEncoder(), random.Random(seed)
     puts, gets = [], []
     for number in range(KV_KEYS):
         key = f"bench/{number:08d}"
@@ -109,8 +109,8 @@ def make_kv(seed: int) -> Workload:
         gets.append(encoder.encode({"id": 1, "op": "get", "key": key}))
     order = array("I", range(KV_KEYS))  # every key is there before it is read
     for _ in range(ORDER_COUNT):
-        is_read = chance.randrange(100) < KV_READ_PERCENT
-        order.append(chance.randrange(KV_KEYS) + (KV_KEYS if is_read else 0))
+        is_read = rng.randrange(100) < KV_READ_PERCENT
+        order.append(rng.randrange(KV_KEYS) + (KV_KEYS if is_read else 0))
     return Workload(
         "kv",
         f"{KV_READ_PERCENT}% linearizable reads, the rest durable writes of {len(KV_VALUE)} "
@@ -121,15 +121,15 @@ def make_kv(seed: int) -> Workload:
     )
 
 
-def make_trace(asked: Sequence[Asked], name: str, *, has_demo_origin: bool) -> Workload:
+def make_trace(trace: Sequence[TraceRequest], name: str, *, has_demo_origin: bool) -> Workload:
     """A log, once, in its order. The demo origin answers with bodies of the sizes in the log."""
     numbers: dict[str, int] = {}
     sizes: dict[str, int] = {}
-    for each in asked:
+    for each in trace:
         sizes[each.path] = max(sizes.get(each.path, 0), each.size_bytes)
     requests: list[bytes] = []
     order, capped = array("I"), 0
-    for each in asked:
+    for each in trace:
         number = numbers.setdefault(each.path, len(numbers))
         if number == len(requests):
             path = each.path
@@ -142,10 +142,12 @@ def make_trace(asked: Sequence[Asked], name: str, *, has_demo_origin: bool) -> W
                 path += f"?{'&'.join(query)}" if query else ""
             requests.append(make_get(path))
         order.append(number)
-    told = f"{len(order)} requests for {len(requests)} URLs from `{name}`, replayed once in order"
+    description = (
+        f"{len(order)} requests for {len(requests)} URLs from `{name}`, replayed once in order"
+    )
     if capped:
-        told += f"; {capped} bodies truncated to {TRACE_BYTES_MAX >> 20} MiB"
-    return Workload("trace", told, requests, order, is_looping=False)
+        description += f"; {capped} bodies truncated to {TRACE_BYTES_MAX >> 20} MiB"
+    return Workload("trace", description, requests, order, is_looping=False)
 
 
 def make_workload(name: str, *, seed: int, has_demo_origin: bool) -> Workload:
@@ -166,6 +168,6 @@ def make_workload(name: str, *, seed: int, has_demo_origin: bool) -> Workload:
     return make_zipf(seed) if name == "zipf" else make_mixed(seed)
 
 
-def _draw_zipf(chance: random.Random, count: int) -> list[int]:
+def _sample_zipf(rng: random.Random, count: int) -> list[int]:
     weights = list(itertools.accumulate(1 / (rank + 1) ** ZIPF_SKEW for rank in range(TAIL_COUNT)))
-    return chance.choices(range(TAIL_COUNT), cum_weights=weights, k=count)
+    return rng.choices(range(TAIL_COUNT), cum_weights=weights, k=count)

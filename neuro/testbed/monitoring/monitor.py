@@ -20,21 +20,21 @@ from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.free_ports import reserve_port
 from neuro.testbed.monitoring.prometheus_grafana import (
-    OutsidePorts,
-    choose_outside_ports,
-    run_outside,
+    ToolPorts,
+    choose_tool_ports,
+    run_tools,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.testbed.state import Place
+    from neuro.testbed.state import ClusterLocation
 
 SAMPLES_BYTES_MAX: Final = 32 << 20
 _SAMPLES_NAME: Final = "monitor.jsonl"
 _SUMMARY_NAME: Final = "monitor.json"
 _RESIDENT: Final = re.compile(r"^VmRSS:\s+(\d+) kB$", re.MULTILINE)
-DOOR_PORT: Final = 3_000
+DASHBOARD_PORT: Final = 3_000
 """Beside the clients' ports of the nodes, which are 3000 + id."""
 _HOST: Final = "127.0.0.1"
 _BLOCK_BYTES: Final = 1 << 16
@@ -89,49 +89,51 @@ class Summary:
         }
 
 
-async def run_monitor(place: Place, interval_s: float, port: int, outside: OutsidePorts) -> None:
+async def run_monitor(
+    location: ClusterLocation, interval_s: float, port: int, tool_ports: ToolPorts
+) -> None:
     """Looks until it is cancelled, or the cluster is gone; the dashboard is at `port` meanwhile."""
-    nodes = [node.admin for node in LocalCluster.open(place).state.nodes]
+    nodes = [node.admin for node in LocalCluster.open(location).state.nodes]
     async with (
-        await open_door(port, lambda: _find_admin_ports(place)),
-        run_outside(place.directory, outside, nodes),
+        await start_dashboard_proxy(port, lambda: _find_admin_ports(location)),
+        run_tools(location.directory, tool_ports, nodes),
     ):
-        await _look(place, interval_s)
+        await _sample_forever(location, interval_s)
 
 
-def _find_admin_ports(place: Place) -> list[int]:
+def _find_admin_ports(location: ClusterLocation) -> list[int]:
     """Of the nodes that run now."""
-    nodes = LocalCluster.open(place).state.nodes
+    nodes = LocalCluster.open(location).state.nodes
     return [node.admin for node in nodes if node.process.is_running() and not node.is_paused]
 
 
-async def _look(place: Place, interval_s: float) -> None:
+async def _sample_forever(location: ClusterLocation, interval_s: float) -> None:
     summary = Summary(interval_s)
     while True:
         started_s = time.monotonic()
         try:
-            cluster = await asyncio.to_thread(LocalCluster.open, place)
+            cluster = await asyncio.to_thread(LocalCluster.open, location)
             rows = await asyncio.to_thread(describe_nodes, cluster)
             for row in rows:
                 row["rss_bytes"] = _read_resident(row["pid"])
             summary.add(rows)
-            _write(place, rows, summary)
+            _write(location, rows, summary)
         except (LocalClusterError, FileNotFoundError):
             return  # it was stopped, and its directory deleted
         await asyncio.sleep(max(0.0, interval_s - (time.monotonic() - started_s)))
 
 
-def _write(place: Place, rows: Sequence[dict[str, Any]], summary: Summary) -> None:
-    samples = place.directory / _SAMPLES_NAME
+def _write(location: ClusterLocation, rows: Sequence[dict[str, Any]], summary: Summary) -> None:
+    samples = location.directory / _SAMPLES_NAME
     now = datetime.now(UTC).isoformat(timespec="milliseconds")
     with samples.open("a", encoding="utf-8") as file:
         file.write(json.dumps({"time": now, "nodes": rows}) + "\n")
         is_full = file.tell() > SAMPLES_BYTES_MAX
     if is_full:
         samples.replace(samples.with_suffix(".old.jsonl"))
-    draft = place.directory / f"{_SUMMARY_NAME}.new"
-    draft.write_text(json.dumps(summary.to_document()), encoding="utf-8")
-    draft.replace(place.directory / _SUMMARY_NAME)
+    temporary = location.directory / f"{_SUMMARY_NAME}.new"
+    temporary.write_text(json.dumps(summary.to_document()), encoding="utf-8")
+    temporary.replace(location.directory / _SUMMARY_NAME)
 
 
 def _read_resident(pid: int | None) -> int:
@@ -143,7 +145,7 @@ def _read_resident(pid: int | None) -> int:
     return 1_024 * int(found[1]) if found else 0
 
 
-def start_monitor(cluster: LocalCluster, interval_s: float) -> tuple[int, OutsidePorts]:
+def start_monitor(cluster: LocalCluster, interval_s: float) -> tuple[int, ToolPorts]:
     """Starts the process; the ports of the dashboard, and of Prometheus and Grafana.
 
     Raises:
@@ -154,13 +156,13 @@ def start_monitor(cluster: LocalCluster, interval_s: float) -> tuple[int, Outsid
             f"cluster `{cluster.state.name}` is already being monitored",
             hint="neurocache test monitor stop",
         )
-    (cluster.place.directory / _SUMMARY_NAME).unlink(missing_ok=True)
-    port, outside = choose_port(), choose_outside_ports()
-    numbers = (interval_s, port, outside.prometheus, outside.grafana)
-    words = (str(cluster.place.directory), *map(str, numbers))
-    cluster.state.monitor = cluster.spawn_role("monitor", *words)
+    (cluster.location.directory / _SUMMARY_NAME).unlink(missing_ok=True)
+    port, tool_ports = choose_port(), choose_tool_ports()
+    arguments = (interval_s, port, tool_ports.prometheus, tool_ports.grafana)
+    args = (str(cluster.location.directory), *map(str, arguments))
+    cluster.state.monitor = cluster.spawn_role("monitor", *args)
     cluster.save()
-    return port, outside
+    return port, tool_ports
 
 
 def stop_monitor(cluster: LocalCluster) -> dict[str, Any]:
@@ -176,16 +178,16 @@ def stop_monitor(cluster: LocalCluster) -> dict[str, Any]:
         )
     cluster.state.monitor.stop()
     try:
-        text = (cluster.place.directory / _SUMMARY_NAME).read_text(encoding="utf-8")
+        text = (cluster.location.directory / _SUMMARY_NAME).read_text(encoding="utf-8")
     except OSError:
         text = json.dumps(Summary(0.0).to_document())
     found: dict[str, Any] = json.loads(text)
     return found
 
 
-def find_samples(place: Place) -> Path:
+def samples_path(location: ClusterLocation) -> Path:
     """The file with a line for each look."""
-    return place.directory / _SAMPLES_NAME
+    return location.directory / _SAMPLES_NAME
 
 
 # -- One address for the dashboard of a whole cluster: whichever node runs answers there.
@@ -196,13 +198,15 @@ def choose_port() -> int:
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            probe.bind((_HOST, DOOR_PORT))
+            probe.bind((_HOST, DASHBOARD_PORT))
         except OSError:
             return reserve_port()
-    return DOOR_PORT
+    return DASHBOARD_PORT
 
 
-async def open_door(port: int, find_ports: Callable[[], Sequence[int]]) -> asyncio.Server:
+async def start_dashboard_proxy(
+    port: int, find_ports: Callable[[], Sequence[int]]
+) -> asyncio.Server:
     """Forwards what comes to `port` to the first of the ports that answers.
 
     Raises:
@@ -215,14 +219,14 @@ async def open_door(port: int, find_ports: Callable[[], Sequence[int]]) -> async
                 node = await asyncio.open_connection(_HOST, target)
             except OSError:
                 continue
-            ways = {
-                asyncio.create_task(_pass_on(reader, node[1])),
-                asyncio.create_task(_pass_on(node[0], writer)),
+            directions = {
+                asyncio.create_task(_copy_stream(reader, node[1])),
+                asyncio.create_task(_copy_stream(node[0], writer)),
             }
             # When one side has ended, so has the conversation: both close.
-            await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
-            for way in ways:
-                way.cancel()
+            await asyncio.wait(directions, return_when=asyncio.FIRST_COMPLETED)
+            for direction in directions:
+                direction.cancel()
             node[1].close()
             break
         writer.close()
@@ -230,7 +234,7 @@ async def open_door(port: int, find_ports: Callable[[], Sequence[int]]) -> async
     return await asyncio.start_server(forward, _HOST, port)
 
 
-async def _pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with contextlib.suppress(OSError):
         while block := await reader.read(_BLOCK_BYTES):
             writer.write(block)
@@ -255,7 +259,7 @@ def _describe(
     cluster: LocalCluster, node_id: int, document: dict[str, Any] | None, newest: int
 ) -> dict[str, Any]:
     node = cluster.state.find_node(node_id)
-    faults = cluster.find_faults(node_id)
+    faults = cluster.list_faults(node_id)
     row: dict[str, Any] = dict.fromkeys(COLUMNS)
     row |= {"id": node_id, "pid": node.process.pid if node.process.is_running() else None}
     row["edge"] = f"http://127.0.0.1:{node.edge}"

@@ -37,34 +37,34 @@ providers:
 
 
 @dataclass(frozen=True, slots=True)
-class OutsidePorts:
+class ToolPorts:
     """Where each is; 0: it is not installed."""
 
     prometheus: int = 0
     grafana: int = 0
 
 
-def choose_outside_ports() -> OutsidePorts:
+def choose_tool_ports() -> ToolPorts:
     """Free ports for what is installed; without Prometheus Grafana has nothing to show."""
     if shutil.which("prometheus") is None:
-        return OutsidePorts()
-    return OutsidePorts(reserve_port(), reserve_port() if _find_grafana() else 0)
+        return ToolPorts()
+    return ToolPorts(reserve_port(), reserve_port() if _find_grafana() else 0)
 
 
 @contextlib.asynccontextmanager
-async def run_outside(
-    directory: Path, ports: OutsidePorts, admin_ports: Sequence[int]
+async def run_tools(
+    directory: Path, ports: ToolPorts, admin_ports: Sequence[int]
 ) -> AsyncIterator[None]:
     """Both run within; what they write goes into the monitor's log."""
     async with contextlib.AsyncExitStack() as stack:
         if ports.prometheus:
-            words = write_prometheus(directory / "prometheus", ports.prometheus, admin_ports)
-            await stack.enter_async_context(_run(words, {}))
+            args = write_prometheus(directory / "prometheus", ports.prometheus, admin_ports)
+            await stack.enter_async_context(_run(args, {}))
         if ports.grafana and (found := _find_grafana()) is not None:
             program, home = found
             settings = write_grafana(directory / "grafana", ports)
-            words = [program, "server", "--homepath", home]
-            await stack.enter_async_context(_run(words, settings))
+            args = [program, "server", "--homepath", home]
+            await stack.enter_async_context(_run(args, settings))
         yield
 
 
@@ -94,11 +94,16 @@ def write_prometheus(directory: Path, port: int, admin_ports: Sequence[int]) -> 
     ]
 
 
-def write_grafana(directory: Path, ports: OutsidePorts) -> dict[str, str]:
+def write_grafana(directory: Path, ports: ToolPorts) -> dict[str, str]:
     """Data source, dashboard and settings; the environment that points to them."""
     dashboards = directory / "dashboards"
-    for part in ("provisioning/datasources", "provisioning/dashboards", "dashboards", "data"):
-        (directory / part).mkdir(parents=True, exist_ok=True)
+    for subdirectory in (
+        "provisioning/datasources",
+        "provisioning/dashboards",
+        "dashboards",
+        "data",
+    ):
+        (directory / subdirectory).mkdir(parents=True, exist_ok=True)
     board = resources.files("neuro.testbed") / "data/grafana-dashboard.json"
     (dashboards / "neurocache.json").write_text(board.read_text(encoding="utf-8"), "utf-8")
     source = directory / "provisioning/datasources/prometheus.yaml"
@@ -120,13 +125,13 @@ def write_grafana(directory: Path, ports: OutsidePorts) -> dict[str, str]:
 def _find_grafana() -> tuple[str, str] | None:
     """Its program and the directory with its pages; None where one is missing."""
     program = shutil.which("grafana")
-    home = next((place for place in _GRAFANA_HOMES if Path(place, "public").is_dir()), None)
+    home = next((path for path in _GRAFANA_HOMES if Path(path, "public").is_dir()), None)
     return (program, home) if program is not None and home is not None else None
 
 
 @contextlib.asynccontextmanager
-async def _run(words: Sequence[str], settings: dict[str, str]) -> AsyncIterator[None]:
-    process = await asyncio.create_subprocess_exec(*words, env=os.environ | settings)
+async def _run(args: Sequence[str], settings: dict[str, str]) -> AsyncIterator[None]:
+    process = await asyncio.create_subprocess_exec(*args, env=os.environ | settings)
     try:
         yield
     finally:

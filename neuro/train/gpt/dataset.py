@@ -13,7 +13,7 @@ import numpy as np
 
 from neuro.cache.sensitive_urls import find_secret
 from neuro.prefetch.predictors.onnx_inference import OTHER, SPECIAL_COUNT, START
-from neuro.prefetch.sessionizer import PACE_MAX, PACE_WINDOW_MS
+from neuro.prefetch.sessionizer import RATE_MAX, RATE_WINDOW_MS
 from neuro.train.log_reader import STATUSES
 
 if TYPE_CHECKING:
@@ -31,10 +31,10 @@ REQUESTS_MIN: Final = 5
 CLIENTS_MIN: Final = 3
 """Minimum distinct clients per URL. A URL with fewer may be personal."""
 _ROBOTS_FILE: Final = "/robots.txt"
-_ROBOT_NAMES: Final = ("bot", "crawl", "spider", "curl/", "wget/", "python-", "monitor")
+_BOT_NAMES: Final = ("bot", "crawl", "spider", "curl/", "wget/", "python-", "monitor")
 
 
-class Visit(NamedTuple):
+class Session(NamedTuple):
     """One client's consecutive requests without a long pause."""
 
     client: int
@@ -46,7 +46,7 @@ class History(NamedTuple):
     """All sessions of the access logs, ordered by start time, and the URLs that they index."""
 
     urls: list[str]
-    visits: list[Visit]
+    sessions: list[Session]
     request_count: int
 
 
@@ -55,50 +55,50 @@ class HistoryReader:
 
     def __init__(self, requests_max: int = REQUESTS_MAX) -> None:
         self._requests_max = requests_max
-        self._places: dict[str, int] = {}
+        self._url_indices: dict[str, int] = {}
         self._rows: list[tuple[float, int, int]] = []  # time, client, URL
-        self._robots: set[int] = set()
-        self.left_out: Counter[str] = Counter()
+        self._bots: set[int] = set()
+        self.excluded: Counter[str] = Counter()
         """Excluded requests by reason: `method`, `status`, `robot`, `private` or `old`."""
 
-    def take(self, records: Iterable[AccessRecord]) -> None:
+    def add_records(self, records: Iterable[AccessRecord]) -> None:
         """Add access log records, skipping those that are unsuitable for training."""
         for record in records:
-            reason = self._take(record)
+            reason = self._add_records(record)
             if reason:
-                self.left_out[reason] += 1
+                self.excluded[reason] += 1
             if len(self._rows) >= 2 * self._requests_max:
                 self._forget_old()
 
-    def _take(self, record: AccessRecord) -> str:
+    def _add_records(self, record: AccessRecord) -> str:
         if record.method != "GET":
             return "method"
         client = hash((record.client, record.agent))  # Salted per process.
         agent = record.agent.lower()
-        if record.url == _ROBOTS_FILE or any(name in agent for name in _ROBOT_NAMES):
-            self._robots.add(client)
+        if record.url == _ROBOTS_FILE or any(name in agent for name in _BOT_NAMES):
+            self._bots.add(client)
             return "robot"
         if record.status not in STATUSES:
             return "status"
         name = record.host + record.url
-        place = self._places.get(name)
-        if place is None:
+        index = self._url_indices.get(name)
+        if index is None:
             url = f"http://{record.host or '-'}{record.url}".encode("latin-1", "replace")
             if find_secret(url):
                 return "private"
-            place = self._places[name] = len(self._places)
-        self._rows.append((record.time_s, client, place))
+            index = self._url_indices[name] = len(self._url_indices)
+        self._rows.append((record.time_s, client, index))
         return ""
 
     def _forget_old(self) -> None:
         """Keep only the most recent requests and their URLs."""
         self._rows.sort()
-        self.left_out["old"] += len(self._rows) - self._requests_max
+        self.excluded["old"] += len(self._rows) - self._requests_max
         del self._rows[: -self._requests_max]
-        names = list(self._places)  # In index order.
-        kept = {place: at for at, place in enumerate(sorted({row[2] for row in self._rows}))}
-        self._rows = [(time, client, kept[place]) for time, client, place in self._rows]
-        self._places = {names[place]: at for place, at in kept.items()}
+        names = list(self._url_indices)  # In index order.
+        kept = {index: at for at, index in enumerate(sorted({row[2] for row in self._rows}))}
+        self._rows = [(time, client, kept[index]) for time, client, index in self._rows]
+        self._url_indices = {names[index]: at for index, at in kept.items()}
 
     def finish(self) -> History:
         """Group the collected requests into sessions, excluding clients that behave like bots."""
@@ -109,29 +109,31 @@ class HistoryReader:
         clients = np.array([row[1] for row in rows], np.int64)
         urls = np.array([row[2] for row in rows], np.int64)
         begins = np.flatnonzero((np.diff(clients) != 0) | (np.diff(times) > GAP_S)) + 1
-        visits = []
+        sessions = []
         for chosen in np.split(np.arange(len(rows)), begins):
             if not len(chosen):
                 continue
             client = int(clients[chosen[0]])
-            if client in self._robots or _is_too_fast(times[chosen]):
-                self.left_out["robot"] += len(chosen)
+            if client in self._bots or _is_too_fast(times[chosen]):
+                self.excluded["robot"] += len(chosen)
             else:
-                visits.append(Visit(client, times[chosen], urls[chosen]))
-        visits.sort(key=lambda visit: float(visit.times_s[0]))
-        return History(list(self._places), visits, sum(len(visit.urls) for visit in visits))
+                sessions.append(Session(client, times[chosen], urls[chosen]))
+        sessions.sort(key=lambda session: float(session.times_s[0]))
+        return History(
+            list(self._url_indices), sessions, sum(len(session.urls) for session in sessions)
+        )
 
 
 def _is_too_fast(times_s: np.ndarray) -> bool:
     """Whether the request rate in any minute suggests a bot."""
-    if len(times_s) <= PACE_MAX:
+    if len(times_s) <= RATE_MAX:
         return False
-    return bool(((times_s[PACE_MAX:] - times_s[:-PACE_MAX]) * 1_000 < PACE_WINDOW_MS).any())
+    return bool(((times_s[RATE_MAX:] - times_s[:-RATE_MAX]) * 1_000 < RATE_WINDOW_MS).any())
 
 
 def split_by_time(history: History, share_max: float = 0.3) -> float:
     """Return the start time of the test set: the last day, or the last `share_max` if shorter."""
-    times = np.sort(np.concatenate([visit.times_s for visit in history.visits]))
+    times = np.sort(np.concatenate([session.times_s for session in history.sessions]))
     latest_share = float(times[int(len(times) * (1 - share_max))])
     return max(float(times[-1]) - 86_400, latest_share)
 
@@ -142,13 +144,13 @@ def choose_vocabulary(history: History, until_s: float) -> np.ndarray:
     URLs with too few requests or clients get `OTHER`.
     """
     requests = np.zeros(len(history.urls), np.int64)
-    askers: list[set[int]] = [set() for _ in history.urls]
-    for visit in history.visits:
-        for url in visit.urls[visit.times_s < until_s].tolist():
+    requesters: list[set[int]] = [set() for _ in history.urls]
+    for session in history.sessions:
+        for url in session.urls[session.times_s < until_s].tolist():
             requests[url] += 1
-            if len(askers[url]) < CLIENTS_MIN:
-                askers[url].add(visit.client)
-    is_shared = np.array([len(clients) >= CLIENTS_MIN for clients in askers], np.bool_)
+            if len(requesters[url]) < CLIENTS_MIN:
+                requesters[url].add(session.client)
+    is_shared = np.array([len(clients) >= CLIENTS_MIN for clients in requesters], np.bool_)
     tokens = np.full(len(history.urls), OTHER, np.int64)
     often = np.flatnonzero((requests >= REQUESTS_MIN) & is_shared)
     chosen = often[np.argsort(-requests[often], kind="stable")]
@@ -160,8 +162,8 @@ def choose_vocabulary(history: History, until_s: float) -> np.ndarray:
 def make_sequences(history: History, tokens: np.ndarray, until_s: float) -> list[np.ndarray]:
     """Return the training sequences before `until_s`: START plus URL tokens, int64 [time]."""
     found = []
-    for visit in history.visits:
-        seen = tokens[visit.urls[visit.times_s < until_s]]
+    for session in history.sessions:
+        seen = tokens[session.urls[session.times_s < until_s]]
         if len(seen) > 1:
             found.append(np.concatenate([[START], seen]))
     return found

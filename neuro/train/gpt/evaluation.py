@@ -12,21 +12,21 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
-from neuro.prefetch.predictors.model_predictor import TrainedExpert
+from neuro.prefetch.predictors.model_predictor import ModelPredictor
 from neuro.prefetch.predictors.onnx_inference import OTHER, SPECIAL_COUNT
 from neuro.prefetch.predictors.predictor import Predictor
 from neuro.train.log_reader import is_page
-from neuro.train.policy.annotated_trace import Traffic, Visit, foresee
+from neuro.train.policy.annotated_trace import Access, Traffic, annotate
 from neuro.train.policy.scenario import WINDOW, Conditions, Scenario
 from neuro.tuning.core.switchback import find_bounds
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.prefetch.predictors.onnx_inference import OnnxExpert
+    from neuro.prefetch.predictors.onnx_inference import OnnxModel
     from neuro.train.gpt.dataset import History
 
-JUDGED_MAX: Final = 20_000
+EVALUATED_MAX: Final = 20_000
 """Requests evaluated: enough for a difference of 1 percentage point to be significant."""
 LEARNED_MAX: Final = 200_000
 """Requests that the online predictor sees first. It remembers no more, and they take a minute."""
@@ -34,7 +34,7 @@ LIFETIME_S: Final = 300
 WARM_WINDOWS: Final = 20
 """Warm-up windows that bring the cache and its budgets to a steady state."""
 _BATCH: Final = 256
-_LESSON_EVERY: Final = 8
+_TRAIN_EVERY: Final = 8
 
 
 class Score(NamedTuple):
@@ -59,7 +59,7 @@ class Hits(NamedTuple):
         return cls(fmean(node or [0]), fmean(both or [0]), max(-1.0, lower), min(1.0, upper))
 
 
-class Verdict(NamedTuple):
+class EvaluationResult(NamedTuple):
     """Accuracy of the online predictor, the model and both combined, and the hit ratio gain."""
 
     requests: int
@@ -69,26 +69,26 @@ class Verdict(NamedTuple):
     hits: Hits
 
     @property
-    def is_won(self) -> bool:
+    def is_improvement(self) -> bool:
         """Whether the model improves the hit ratio with statistical significance."""
         return self.hits.lower > 0
 
 
-class _Question(NamedTuple):
+class _Sample(NamedTuple):
     """One request to predict, with its context."""
 
     tokens: list[int]  # The session's earlier requests.
     url: str
-    chances: dict[str, float]  # From the online predictor.
+    probabilities: dict[str, float]  # From the online predictor.
 
 
-def compete(
+def evaluate(
     history: History,
     tokens: np.ndarray,
-    expert: OnnxExpert,
+    trained: OnnxModel,
     since_s: float,
     on_progress: Callable[[float], None] = lambda _: None,
-) -> Verdict:
+) -> EvaluationResult:
     """Evaluate a trained model against the online predictor on the requests from `since_s` on.
 
     Earlier requests only train the online predictor.
@@ -101,84 +101,84 @@ def compete(
     names = {token: url for url, token in token_of.items() if token != OTHER}
     requests = sorted(
         (time_s, number, at)
-        for number, visit in enumerate(history.visits)
+        for number, visit in enumerate(history.sessions)
         for at, time_s in enumerate(visit.times_s.tolist())
     )
     begin = sum(time_s < since_s for time_s, _, _ in requests)
-    requests = requests[max(0, begin - LEARNED_MAX) : begin + JUDGED_MAX]
-    predictor, seen = Predictor(), list[Visit]()
-    waiting: list[_Question] = []
-    places: list[tuple[int, int, int]] = []
+    requests = requests[max(0, begin - LEARNED_MAX) : begin + EVALUATED_MAX]
+    predictor, seen = Predictor(), list[Access]()
+    waiting: list[_Sample] = []
+    ranks: list[tuple[int, int, int]] = []
     for count, (time_s, number, at) in enumerate(requests, 1):
-        visit = history.visits[number]
+        visit = history.sessions[number]
         client = visit.client & (1 << 64) - 1 or 1
         url = urls[visit.urls[at]]
-        chances = predictor.next_chances(client, time_s)
+        probabilities = predictor.next_probabilities(client, time_s)
         # The first request of a session has no context and is not scored.
         if at and time_s >= since_s:
-            waiting.append(_Question(tokens[visit.urls[:at]].tolist(), url, chances))
+            waiting.append(_Sample(tokens[visit.urls[:at]].tolist(), url, probabilities))
         predictor.observe(client, url, time_s, 1, is_page(url))
-        seen.append(Visit(time_s, str(client), url, 1, is_page(url)))
-        if count % _LESSON_EVERY == 0:
+        seen.append(Access(time_s, str(client), url, 1, is_page(url)))
+        if count % _TRAIN_EVERY == 0:
             predictor.learn()
         if len(waiting) == _BATCH or count == len(requests):
-            rows = expert.score([question.tokens for question in waiting])
-            for question, row in zip(waiting, rows, strict=True):
-                places.append(_place_all(question, row, token_of, names))
+            rows = trained.score([sample.tokens for sample in waiting])
+            for sample, row in zip(waiting, rows, strict=True):
+                ranks.append(_rank_all(sample, row, token_of, names))
             waiting.clear()
             on_progress(count / len(requests) / 2)
-    found = np.array(places or [(1_000,) * 3]).T
+    found = np.array(ranks or [(1_000,) * 3]).T
     node, model, both = (Score(float((row < 1).mean()), float((row < 10).mean())) for row in found)
-    hits = count_hits(seen, min(begin, LEARNED_MAX), TrainedExpert(expert))
+    hits = count_hits(seen, min(begin, LEARNED_MAX), ModelPredictor(trained))
     on_progress(1.0)
-    return Verdict(len(places), node, model, both, hits)
+    return EvaluationResult(len(ranks), node, model, both, hits)
 
 
-def count_hits(visits: Sequence[Visit], first: int, expert: TrainedExpert) -> Hits:
+def count_hits(accesses: Sequence[Access], first: int, trained: ModelPredictor) -> Hits:
     """Simulate prefetching with and without the model, and compare hit ratios from `first` on."""
-    alone = foresee(visits, (LIFETIME_S,))[LIFETIME_S]
-    advised = Traffic(list(alone.requests), alone.things)
-    numbers = {thing.url: number for number, thing in enumerate(alone.things)}
-    for at, visit in enumerate(visits):
-        expert.observe(int(visit.client), visit.url, visit.at_s, visit.size_bytes)
+    baseline = annotate(accesses, (LIFETIME_S,))[LIFETIME_S]
+    with_model = Traffic(list(baseline.requests), baseline.objects)
+    numbers = {thing.url: number for number, thing in enumerate(baseline.objects)}
+    for at, visit in enumerate(accesses):
+        trained.observe(int(visit.client), visit.url, visit.at_s, visit.size_bytes)
         if at >= first:
-            offers = dict(alone.requests[at].offers)
-            for client, each in expert.candidates():
+            offers = dict(baseline.requests[at].candidates)
+            for client, each in trained.candidates():
                 if client == int(visit.client):
                     offers[numbers[each.url]] = max(each.p, offers.get(numbers[each.url], 0.0))
             likeliest = tuple(sorted(offers.items(), key=lambda offer: -offer[1]))
-            advised.requests[at] = alone.requests[at]._replace(offers=likeliest)
+            with_model.requests[at] = baseline.requests[at]._replace(candidates=likeliest)
     warm = min(WARM_WINDOWS, first // WINDOW)
 
-    def play(traffic: Traffic) -> list[float]:
-        part, count = traffic.cut(first - warm * WINDOW, len(visits)), len(traffic.things)
+    def simulate(traffic: Traffic) -> list[float]:
+        part, count = traffic.cut(first - warm * WINDOW, len(accesses)), len(traffic.objects)
         scenario = Scenario("", part, [LIFETIME_S] * count, [()] * count, {0: Conditions()})
-        return [1 - window.waits / WINDOW for window in scenario.play()[warm:]]
+        return [1 - window.waits / WINDOW for window in scenario.simulate()[warm:]]
 
-    return Hits.compare(play(alone), play(advised))
+    return Hits.compare(simulate(baseline), simulate(with_model))
 
 
-def _place_all(
-    question: _Question, row: np.ndarray, token_of: dict[str, int], names: dict[int, str]
+def _rank_all(
+    sample: _Sample, row: np.ndarray, token_of: dict[str, int], names: dict[int, str]
 ) -> tuple[int, int, int]:
     """Return the URL's zero-based rank for the online predictor, the model and both."""
     best = np.argsort(-row[SPECIAL_COUNT:])[:10] + SPECIAL_COUNT
-    guessed = {names[int(token)]: float(row[token]) for token in best}
+    predicted = {names[int(token)]: float(row[token]) for token in best}
     both = {
-        url: question.chances.get(url, 0.0)
+        url: sample.probabilities.get(url, 0.0)
         + (float(row[token_of[url]]) if token_of[url] != OTHER else 0.0)
-        for url in question.chances.keys() | guessed.keys()
+        for url in sample.probabilities.keys() | predicted.keys()
     }
     return (
-        _place(question.url, question.chances),
-        _place(question.url, guessed),
-        _place(question.url, both),
+        _rank(sample.url, sample.probabilities),
+        _rank(sample.url, predicted),
+        _rank(sample.url, both),
     )
 
 
-def _place(url: str, chances: dict[str, float]) -> int:
+def _rank(url: str, probabilities: dict[str, float]) -> int:
     """Return the URL's zero-based rank by probability, or 1,000 if it is absent."""
-    own = chances.get(url)
+    own = probabilities.get(url)
     if own is None:
         return 1_000
-    return sum(chance > own for chance in chances.values())
+    return sum(probability > own for probability in probabilities.values())

@@ -27,7 +27,7 @@ _IGNORED: Final = -100
 
 
 def fit(
-    visits: Sequence[np.ndarray],
+    sequences: Sequence[np.ndarray],
     config: GptConfig,
     *,
     seed: int = 0,
@@ -41,7 +41,7 @@ def fit(
     """
     torch.manual_seed(seed)
     network = Gpt2(config)
-    windows = torch.from_numpy(cut_windows(visits, config.n_positions))
+    windows = torch.from_numpy(cut_windows(sequences, config.n_positions))
     token_count = int((windows != _IGNORED).sum())
     passes = min(float(epochs), TOKENS_MAX / max(token_count, 1))
     step_count = max(1, math.ceil(passes * len(windows) / _BATCH))
@@ -73,15 +73,15 @@ def compute_loss(network: Gpt2, windows: torch.Tensor) -> torch.Tensor:
     return functional.cross_entropy(logits.flatten(0, 1), targets.flatten(), ignore_index=_IGNORED)
 
 
-def cut_windows(visits: Sequence[np.ndarray], context: int) -> np.ndarray:
+def cut_windows(sequences: Sequence[np.ndarray], context: int) -> np.ndarray:
     """Cut token sequences into right-padded windows, int64 [windows, context + 1].
 
     Windows of a long sequence overlap by half, so that every request has some context.
     """
     pieces = []
-    for visit in visits:
-        for begin in range(0, max(1, len(visit) - context // 2 - 1), max(1, context // 2)):
-            piece = visit[begin : begin + context + 1]
+    for sequence in sequences:
+        for begin in range(0, max(1, len(sequence) - context // 2 - 1), max(1, context // 2)):
+            piece = sequence[begin : begin + context + 1]
             if len(piece) > 1:
                 pieces.append(piece)
     windows = np.full((len(pieces), context + 1), _IGNORED, np.int64)

@@ -17,7 +17,7 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 LAYER_NORM_EPSILON = 1e-5
-_SPREAD = 0.02
+_INIT_STD = 0.02
 """Standard deviation of the initial weights."""
 
 
@@ -38,7 +38,7 @@ class Conv1D(nn.Module):
 
     def __init__(self, inputs: int, outputs: int) -> None:
         super().__init__()
-        self.weight = nn.Parameter(torch.randn(inputs, outputs) * _SPREAD)
+        self.weight = nn.Parameter(torch.randn(inputs, outputs) * _INIT_STD)
         self.bias = nn.Parameter(torch.zeros(outputs))
 
     def forward(self, hidden: Tensor) -> Tensor:
@@ -120,8 +120,8 @@ class Transformer(nn.Module):
         hidden = self.drop(self.wte(input_ids) + self.wpe(positions))
         for block in self.h:
             hidden = block(hidden)
-        normalised: Tensor = self.ln_f(hidden)
-        return normalised
+        normalized: Tensor = self.ln_f(hidden)
+        return normalized
 
 
 class Gpt2(nn.Module):
@@ -134,9 +134,9 @@ class Gpt2(nn.Module):
         self.lm_head = nn.Linear(config.n_embd, config.vocab_size, bias=False)
         for name, weight in self.named_parameters():
             if name.endswith(("wte.weight", "wpe.weight")):
-                nn.init.normal_(weight, std=_SPREAD)
+                nn.init.normal_(weight, std=_INIT_STD)
             elif name.endswith("c_proj.weight"):  # Scaled for two residuals per layer.
-                nn.init.normal_(weight, std=_SPREAD / math.sqrt(2 * config.n_layer))
+                nn.init.normal_(weight, std=_INIT_STD / math.sqrt(2 * config.n_layer))
         self.lm_head.weight = self.transformer.wte.weight  # Weight tying.
 
     def forward(self, input_ids: Tensor) -> Tensor:

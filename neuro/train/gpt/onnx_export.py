@@ -62,20 +62,20 @@ def write_model(network: Gpt2, card: ModelCard) -> bytes:
 
 def _add_computation(graph: Graph, layers: int, heads: int, size: int) -> None:
     add = graph.add_node
-    meaning = add("Gather", "transformer.wte.weight", "input_ids")
-    place = add("Gather", "transformer.wpe.weight", "position_ids")
-    hidden = add("Add", meaning, place)  # [batch, time, embedding]
+    token_embedding = add("Gather", "transformer.wte.weight", "input_ids")
+    position_embedding = add("Gather", "transformer.wpe.weight", "position_ids")
+    hidden = add("Add", token_embedding, position_embedding)  # [batch, time, embedding]
     # Causal mask: each position attends to itself and earlier positions.
-    rows = add("Unsqueeze", "position_ids", graph.add_numbers([1]))
-    columns = add("Unsqueeze", "position_ids", graph.add_numbers([0]))
-    is_seen = add("GreaterOrEqual", rows, columns)  # [time, time]
+    rows = add("Unsqueeze", "position_ids", graph.add_ints([1]))
+    columns = add("Unsqueeze", "position_ids", graph.add_ints([0]))
+    causal_mask = add("GreaterOrEqual", rows, columns)  # [time, time]
     for layer in range(layers):
         name = f"transformer.h.{layer}"
-        normalised = _add_norm(graph, hidden, f"{name}.ln_1")
-        mixed = _add_attention(graph, normalised, f"{name}.attn", is_seen, (heads, size))
+        normalized = _add_norm(graph, hidden, f"{name}.ln_1")
+        mixed = _add_attention(graph, normalized, f"{name}.attn", causal_mask, (heads, size))
         hidden = add("Add", hidden, mixed)
-        normalised = _add_norm(graph, hidden, f"{name}.ln_2")
-        widened = _add_linear(graph, normalised, f"{name}.mlp.c_fc")
+        normalized = _add_norm(graph, hidden, f"{name}.ln_2")
+        widened = _add_linear(graph, normalized, f"{name}.mlp.c_fc")
         widened = add("Gelu", widened, approximate="tanh")
         hidden = add("Add", hidden, _add_linear(graph, widened, f"{name}.mlp.c_proj"))
     hidden = add("GatherND", hidden, "last", batch_dims=1)  # [batch, embedding]
@@ -84,22 +84,22 @@ def _add_computation(graph: Graph, layers: int, heads: int, size: int) -> None:
 
 
 def _add_attention(
-    graph: Graph, hidden: str, name: str, is_seen: str, sizes: tuple[int, int]
+    graph: Graph, hidden: str, name: str, causal_mask: str, sizes: tuple[int, int]
 ) -> str:
     heads, size = sizes
     add = graph.add_node
     joined = _add_linear(graph, hidden, f"{name}.c_attn")
     parts = graph.add_split(joined, 3)
-    shape = graph.add_numbers([0, 0, heads, size // heads])  # 0 keeps the dimension.
+    shape = graph.add_ints([0, 0, heads, size // heads])  # 0 keeps the dimension.
     query, key, value = (add("Reshape", part, shape) for part in parts)
     query = add("Transpose", query, perm=[0, 2, 1, 3])  # [batch, head, time, size]
     key = add("Transpose", key, perm=[0, 2, 3, 1])
     value = add("Transpose", value, perm=[0, 2, 1, 3])
     scores = add("Mul", add("MatMul", query, key), graph.add_floats([(size // heads) ** -0.5]))
-    scores = add("Where", is_seen, scores, graph.add_floats([-1e9]))
+    scores = add("Where", causal_mask, scores, graph.add_floats([-1e9]))
     mixed = add("MatMul", add("Softmax", scores, axis=-1), value)
     mixed = add("Transpose", mixed, perm=[0, 2, 1, 3])
-    mixed = add("Reshape", mixed, graph.add_numbers([0, 0, size]))
+    mixed = add("Reshape", mixed, graph.add_ints([0, 0, size]))
     return _add_linear(graph, mixed, f"{name}.c_proj")
 
 
@@ -174,10 +174,10 @@ class Graph:
         self._add_node(operator, inputs, [output], options)
         return output
 
-    def add_split(self, whole: str, count: int) -> list[str]:
+    def add_split(self, source: str, count: int) -> list[str]:
         """Split a tensor into `count` equal parts along its last axis, and return their names."""
         parts = [self._make_name("Split") for _ in range(count)]
-        self._add_node("Split", [whole], parts, {"axis": -1, "num_outputs": count})
+        self._add_node("Split", [source], parts, {"axis": -1, "num_outputs": count})
         return parts
 
     def add_constant(self, name: str, shape: Sequence[int], data: bytes, kind: int = FLOAT) -> None:
@@ -190,7 +190,7 @@ class Graph:
         tensor.add_bytes(9, data)
         self._message.add_message(5, tensor)
 
-    def add_numbers(self, values: list[int]) -> str:
+    def add_ints(self, values: list[int]) -> str:
         """Add an int64 [len(values)] constant, such as a shape or axes, and return its name."""
         name = self._make_name("numbers")
         self.add_constant(name, [len(values)], struct.pack(f"<{len(values)}q", *values), INT64)

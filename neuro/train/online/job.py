@@ -13,7 +13,7 @@ from typing import Final
 
 from neuro.train.online.update import improve
 from neuro.tuning.core.exploration import Step
-from neuro.tuning.core.learned_policy import read_adviser, write_adviser
+from neuro.tuning.core.learned_policy import read_weights, write_weights
 
 NICENESS: Final = 15
 """Updates yield the CPU to serving."""
@@ -22,10 +22,12 @@ NICENESS: Final = 15
 def main(_words: list[str] | None = None) -> int:
     """The exit code."""
     os.nice(NICENESS)
-    asked = json.load(sys.stdin)
-    steps = [Step(*each) for each in asked["steps"]]
-    new = improve(read_adviser(asked["adviser"].encode()), steps)
-    sys.stdout.write(write_adviser(new.name, new.means, new.deviations, new.layers, asked["made"]))
+    request = json.load(sys.stdin)
+    steps = [Step(*each) for each in request["steps"]]
+    new = improve(read_weights(request["adviser"].encode()), steps)
+    sys.stdout.write(
+        write_weights(new.name, new.means, new.deviations, new.layers, request["made"])
+    )
     return 0
 
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from neuro.tuning.core.exploration import Step
-    from neuro.tuning.core.learned_policy import TrainedAdviser
+    from neuro.tuning.core.learned_policy import LearnedPolicy
 
 PPO: Final = PpoSettings(epochs=10, learning_rate=0.4, entropy_coefficient=0.05, kl_max=0.05)
 """The steps are plain ones, in units of scores: Adam would go as far for noise as for a gain. The
@@ -31,15 +31,15 @@ _DEVIATION_MIN: Final = 0.01
 """Waits a request. Smaller differences are not blown up to full size."""
 
 
-def improve(adviser: TrainedAdviser, steps: Sequence[Step]) -> TrainedAdviser:
+def improve(learned: LearnedPolicy, steps: Sequence[Step]) -> LearnedPolicy:
     """Several passes over the steps; one that would move the policy too far is the end."""
     rewards = [step.reward for step in steps]
     mean, deviation = fmean(rewards), max(_DEVIATION_MIN, pstdev(rewards))
     advantages = [(reward - mean) / deviation for reward in rewards]
-    features = [[*adviser.find_features(step.inputs), 1.0] for step in steps]  # 1 for the bias
+    features = [[*learned.find_features(step.inputs), 1.0] for step in steps]  # 1 for the bias
     columns = list(zip(*features, strict=True))
     rate = PPO.learning_rate / sum(sum(map(mul, each, each)) for each in features)
-    rows = [[*row, bias] for row, bias in zip(*adviser.layers[-1], strict=True)]
+    rows = [[*row, bias] for row, bias in zip(*learned.layers[-1], strict=True)]
 
     def score(rows: list[list[float]]) -> list[list[float]]:
         return [[sum(map(mul, row, each)) for row in rows] for each in features]
@@ -59,7 +59,7 @@ def improve(adviser: TrainedAdviser, steps: Sequence[Step]) -> TrainedAdviser:
             break
         rows = moved
     last = Layer([row[:-1] for row in rows], [row[-1] for row in rows])
-    return replace(adviser, layers=[*adviser.layers[:-1], last])
+    return replace(learned, layers=[*learned.layers[:-1], last])
 
 
 def find_slopes(scores: list[float], step: Step, advantage: float) -> list[float]:

@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING
 
 import torch
 
-from neuro.train.policy.annotated_trace import foresee
-from neuro.train.policy.environment import AdviserEnvironment
+from neuro.train.policy.annotated_trace import annotate
+from neuro.train.policy.environment import PolicyEnvironment
 from neuro.train.policy.evaluation import gain
-from neuro.train.policy.scenario_sampler import KINDS, draw_scenario
+from neuro.train.policy.scenario_sampler import KINDS, sample_scenario
 from neuro.train.policy.synthetic_sites import draw_visits
 from neuro.train.policy.weights_io import write_network
 from neuro.train.ppo.hyperparameters import PpoSettings
 from neuro.train.ppo.trainer import train
-from neuro.tuning.core.learned_policy import path_of, read_adviser
+from neuro.tuning.core.learned_policy import path_of, read_weights
 from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT, RULE
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ PPO = PpoSettings(
 
 def make_sites(count: int) -> dict[str, dict[int, Traffic]]:
     """The traffic that is learned from, by name."""
-    return {f"site {seed}": foresee(draw_visits(seed, SITE_REQUESTS)) for seed in range(count)}
+    return {f"site {seed}": annotate(draw_visits(seed, SITE_REQUESTS)) for seed in range(count)}
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -72,20 +72,22 @@ def main(arguments: list[str] | None = None) -> int:
     torch.set_num_threads(1)
     share, started_s = options.share, time.process_time()
 
-    def tell(text: str) -> None:
+    def report(text: str) -> None:
         sys.stderr.write(f"{time.process_time() - started_s:5.0f} s  {text}\n")
 
     random = Random(0)
     traffic = make_sites(max(2, round(SITE_COUNT * share)))
-    tell(f"{len(traffic)} sites")
+    report(f"{len(traffic)} sites")
     count = max(len(KINDS), round(SCENARIO_COUNT * share))
-    pool = [draw_scenario(random, traffic, KINDS[at % len(KINDS)]) for at in range(count * 6 // 5)]
+    pool = [
+        sample_scenario(random, traffic, KINDS[at % len(KINDS)]) for at in range(count * 6 // 5)
+    ]
     learned, kept = pool[:count], pool[count:] or pool
     files: list[tuple[float, str]] = []
     for seed in range(options.seeds):
         made = {"by": "python -m neuro.train.policy", "seed": seed, "from": "synthetic sites"}
         policy = train(
-            [AdviserEnvironment(learned) for _ in range(ENVIRONMENT_COUNT)],
+            [PolicyEnvironment(learned) for _ in range(ENVIRONMENT_COUNT)],
             observation_size=INPUT_COUNT,
             choice_counts=CHOICE_COUNTS,
             settings=replace(PPO, steps=round(PPO.steps * share)),
@@ -93,8 +95,8 @@ def main(arguments: list[str] | None = None) -> int:
             favoured=RULE.to_choices(),
         )
         file = write_network(policy, made)
-        files.append((gain(read_adviser(file.encode()), kept), file))
-        tell(f"seed {seed}: reward {files[-1][0]:+.2f} points compared with the baseline policy")
+        files.append((gain(read_weights(file.encode()), kept), file))
+        report(f"seed {seed}: reward {files[-1][0]:+.2f} points compared with the baseline policy")
         if options.write:
             path_of("ppo").write_text(max(files)[1], encoding="ascii")
     return 0

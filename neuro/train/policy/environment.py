@@ -19,11 +19,12 @@ if TYPE_CHECKING:
     from neuro.train.policy.scenario import Scenario
 
 
-class AdviserEnvironment(gymnasium.Env[np.ndarray, np.ndarray]):
+class PolicyEnvironment(gymnasium.Env[np.ndarray, np.ndarray]):
     """Each episode is one of the scenarios, drawn by the seed.
 
     Observation: `neuro.tuning.core.policy_api.Observation` as numbers, float32 [INPUT_COUNT].
-    Action: places in `CAUTIONS` (renewals), `CAUTIONS` (what may come next), and in `DARINGS` for
+    Action: places in `CAUTIONS` (renewals), `CAUTIONS` (what may come next), and in `STALE_RISKS`
+    for
         each kind of object.
     Reward: waits spared less outdated answers and origin work, a request, against the rule.
     """

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 
-from neuro.train.policy.scenario import Play
+from neuro.train.policy.scenario import Simulation
 from neuro.tuning.core.policy_api import RULE, Action
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ class Episodes:
         self._scenarios = scenarios
         self._random = np.random.default_rng()
         self._rule_costs: list[float] = []
-        self._play: Play | None = None
+        self._play: Simulation | None = None
         self._at = 0
 
     @property
@@ -46,8 +46,8 @@ class Episodes:
     def begin(self, place: int) -> np.ndarray:
         """Begins one, with the rule in force for its first window: what was seen in that."""
         scenario = self._scenarios[place]
-        self._rule_costs = [window.cost for window in scenario.play(RULE)]
-        self._play = Play(scenario)
+        self._rule_costs = [window.cost for window in scenario.simulate(RULE)]
+        self._play = Simulation(scenario)
         self._at = 1
         return _observe(self._play.step(RULE).observation.to_vector())
 

@@ -9,31 +9,31 @@ import statistics
 from random import Random
 from typing import TYPE_CHECKING
 
-from neuro.train.policy.scenario import OFF, Play
-from neuro.tuning.core.exploration import Practice
+from neuro.train.policy.scenario import OFF, Simulation
+from neuro.tuning.core.exploration import Exploration
 from neuro.tuning.core.policy_api import RULE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from neuro.train.policy.scenario import Scenario, Window
-    from neuro.tuning.core.learned_policy import TrainedAdviser
-    from neuro.tuning.core.policy_api import Adviser
+    from neuro.tuning.core.learned_policy import LearnedPolicy
+    from neuro.tuning.core.policy_api import ActionPolicy
 
 
-def play(adviser: Adviser, scenario: Scenario) -> list[Window]:
+def play(learned: ActionPolicy, scenario: Scenario) -> list[Window]:
     """Each window with the adviser in force; the rule has the first."""
-    going = Play(scenario)
+    going = Simulation(scenario)
     windows = [going.step(RULE)]
     while len(windows) < scenario.window_count:
-        windows.append(going.step(adviser.advise(windows[-1].observation)))
+        windows.append(going.step(learned.advise(windows[-1].observation)))
     return windows
 
 
-def practise(adviser: TrainedAdviser, scenario: Scenario, random: Random) -> list[Window]:
+def explore(learned: LearnedPolicy, scenario: Scenario, random: Random) -> list[Window]:
     """Each window as a node with a budget begins: the rule, and PPO's practice now and then."""
-    going = Play(scenario)
-    going.policy.practice = Practice(adviser, random.random)
+    going = Simulation(scenario)
+    going.policy.exploration = Exploration(learned, random.random)
     return [going.step() for _ in range(scenario.window_count)]
 
 
@@ -42,10 +42,10 @@ def sum_costs(windows: Iterable[Window]) -> float:
     return sum(window.cost for window in windows)
 
 
-def gain(adviser: Adviser, scenarios: Iterable[Scenario]) -> float:
+def gain(learned: ActionPolicy, scenarios: Iterable[Scenario]) -> float:
     """Cost saved beyond the rule, in per cent of what it costs with everything off."""
     gains = []
     for scenario in scenarios:
-        rule, off = (sum_costs(scenario.play(action)) for action in (RULE, OFF))
-        gains.append(100 * (rule - sum_costs(play(adviser, scenario))) / off)
+        rule, off = (sum_costs(scenario.simulate(action)) for action in (RULE, OFF))
+        gains.append(100 * (rule - sum_costs(play(learned, scenario))) / off)
     return statistics.fmean(gains)

@@ -11,22 +11,22 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import torch
 
-from neuro.train.policy.annotated_trace import foresee
+from neuro.train.policy.annotated_trace import annotate
 from neuro.train.policy.episodes import Episodes
 from neuro.train.policy.evaluation import gain
 from neuro.train.policy.log_dataset import divide
-from neuro.train.policy.scenario_sampler import KINDS, draw_scenario
+from neuro.train.policy.scenario_sampler import KINDS, sample_scenario
 from neuro.train.policy.weights_io import read_network, write_network
-from neuro.train.ppo.fine_tune import learn_on
+from neuro.train.ppo.fine_tune import continue_training
 from neuro.train.ppo.hyperparameters import PpoSettings
-from neuro.tuning.core.learned_policy import read_adviser
+from neuro.tuning.core.learned_policy import read_weights
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.train.policy.annotated_trace import Traffic, Visit
+    from neuro.train.policy.annotated_trace import Access, Traffic
     from neuro.train.policy.scenario import Scenario
-    from neuro.tuning.core.learned_policy import TrainedAdviser
+    from neuro.tuning.core.learned_policy import LearnedPolicy
 
 STEPS: Final = 6_000
 DISTANCE_MAX: Final = 0.1
@@ -37,7 +37,7 @@ KEPT_SCENARIO_COUNT: Final = 36
 _ENVIRONMENT_COUNT: Final = 8
 
 
-class Lesson(NamedTuple):
+class FineTuneResult(NamedTuple):
     """What came of it, on the last requests, which it has not learned from.
 
     Gains are over the rule, in per cent of the cost with everything off.
@@ -51,32 +51,32 @@ class Lesson(NamedTuple):
 
 
 def teach(
-    adviser: TrainedAdviser,
-    visits: Sequence[Visit],
+    initial: LearnedPolicy,
+    visits: Sequence[Access],
     *,
     steps: int = STEPS,
     seed: int = 0,
     on_progress: Callable[[float], None] = lambda _: None,
-) -> Lesson:
+) -> FineTuneResult:
     """Learns from the first part of the visits, and is judged by the last.
 
     Args:
         on_progress: gets the share of the learning that is done.
     """
     torch.manual_seed(seed)  # its value function begins at random
-    policy = read_network(adviser)
-    learned, kept = divide(foresee(visits))
+    policy = read_network(initial)
+    learned, kept = divide(annotate(visits))
     random = Random(seed)
 
     def draw(traffic: dict[int, Traffic], count: int) -> list[Scenario]:
         named = {"own": traffic}
-        return [draw_scenario(random, named, KINDS[at % len(KINDS)]) for at in range(count)]
+        return [sample_scenario(random, named, KINDS[at % len(KINDS)]) for at in range(count)]
 
     scenarios, tests = draw(learned, SCENARIO_COUNT), draw(kept, KEPT_SCENARIO_COUNT)
     settings = PpoSettings(
         steps=steps, horizon=16, epochs=6, minibatch_size=128, learning_rate=1e-4, discount=0.9
     )
-    distance = learn_on(
+    distance = continue_training(
         policy,
         [Episodes(scenarios) for _ in range(_ENVIRONMENT_COUNT)],
         settings=settings,
@@ -90,6 +90,6 @@ def teach(
         "from": f"{len(visits)} requests to the site",
     }
     file = write_network(policy, made)
-    taught = read_adviser(file.encode("ascii"))
-    judged = len(next(iter(kept.values())).requests)
-    return Lesson(file, judged, gain(adviser, tests), gain(taught, tests), distance)
+    taught = read_weights(file.encode("ascii"))
+    evaluated = len(next(iter(kept.values())).requests)
+    return FineTuneResult(file, evaluated, gain(initial, tests), gain(taught, tests), distance)

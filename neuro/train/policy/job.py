@@ -11,9 +11,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from neuro.train.job import Teller, TooLittle, run_job
+from neuro.train.job import NotEnoughData, ProgressReporter, run_job
 from neuro.train.log_reader import read_logs
-from neuro.tuning.core.learned_policy import path_of, read_adviser
+from neuro.tuning.core.learned_policy import path_of, read_weights
 
 
 def main(words: list[str] | None = None) -> int:
@@ -33,12 +33,12 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
     """The whole work."""
     from neuro.train.policy.log_dataset import REQUESTS_MIN, VisitReader  # noqa: PLC0415 (numpy)
 
-    adviser = read_adviser(options.start.read_bytes())
-    teller, reader = Teller(), VisitReader()
+    learned = read_weights(options.start.read_bytes())
+    teller, reader = ProgressReporter(), VisitReader()
     told = read_logs(options.logs, reader.take, teller)
     visits = reader.finish()
     if len(visits) < REQUESTS_MIN:
-        raise TooLittle(
+        raise NotEnoughData(
             f"not enough training data: {len(visits)} requests in {told['lines']} log lines "
             f"({told['bad_lines']} unparsable), and at least {REQUESTS_MIN} are required"
         )
@@ -48,8 +48,8 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
     from neuro.train.policy.fine_tune import STEPS, teach  # noqa: PLC0415
 
     torch.set_num_threads(1)
-    lesson = teach(
-        adviser,
+    result = teach(
+        learned,
         visits,
         steps=options.steps or STEPS,
         seed=options.seed,
@@ -57,14 +57,14 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
     )
     report = {
         "logs": told,
-        "learned": len(visits) - lesson.judged,
-        "judged": lesson.judged,
-        "gain_before": lesson.gain_before,
-        "gain_after": lesson.gain_after,
-        "distance": lesson.distance,
-        "is_kept": lesson.gain_after >= lesson.gain_before,
+        "learned": len(visits) - result.judged,
+        "judged": result.judged,
+        "gain_before": result.gain_before,
+        "gain_after": result.gain_after,
+        "distance": result.distance,
+        "is_kept": result.gain_after >= result.gain_before,
     }
-    return {"file": lesson.file, "report": report}
+    return {"file": result.file, "report": report}
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from neuro.train.log_reader import STATUSES, is_page
-from neuro.train.policy.annotated_trace import Traffic, Visit
+from neuro.train.policy.annotated_trace import Access, Traffic
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -28,7 +28,7 @@ class VisitReader:
     """Collects requests until `finish`; logs may come in any order."""
 
     def __init__(self) -> None:
-        self._visits: list[Visit] = []
+        self._visits: list[Access] = []
         self._clients: dict[tuple[str, str], str] = {}
 
     def take(self, records: Iterable[AccessRecord]) -> None:
@@ -40,7 +40,7 @@ class VisitReader:
                 url = record.host + record.url
                 size_bytes = record.size_bytes
                 self._visits.append(
-                    Visit(record.time_s, client, url, size_bytes, is_page(record.url))
+                    Access(record.time_s, client, url, size_bytes, is_page(record.url))
                 )
         if len(self._visits) >= 2 * REQUESTS_MAX:
             self._forget_old()
@@ -49,7 +49,7 @@ class VisitReader:
         self._visits.sort(key=lambda visit: visit.at_s)
         del self._visits[:-REQUESTS_MAX]
 
-    def finish(self) -> list[Visit]:
+    def finish(self) -> list[Access]:
         """The latest requests by time, each URL with its largest size: a 304 has none."""
         self._forget_old()
         sizes: dict[str, int] = {}

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.stale.budget import CODE, PAGE
 from neuro.train.policy.annotated_trace import HORIZONS_S, Request, Traffic
 from neuro.train.policy.scenario import OFF, WINDOW, Conditions, Scenario
-from neuro.tuning.core.presets import ORIGIN_PRICES
+from neuro.tuning.core.presets import ORIGIN_COSTS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -29,13 +29,13 @@ UNCHANGED_S: Final = (3_600 * 3, 86_400, 30 * 86_400)
 """Typical time between changes of a page. Individual pages vary by 10x either way, and subresources
 change 20 times less often.
 """
-RESTLESS_SHARES: Final = (0.0, 0.0, 0.05, 0.3)
+VOLATILE_SHARES: Final = (0.0, 0.0, 0.05, 0.3)
 """Possible fractions of pages that differ on every request."""
 DEPLOY_COUNTS: Final = (0, 0, 1, 3)
 WINDOWS: Final = 24
 
 
-def draw_scenario(
+def sample_scenario(
     random: Random, traffic: Mapping[str, Mapping[int, Traffic]], kind: str, windows: int = WINDOWS
 ) -> Scenario:
     """Sample a random scenario of the given kind, with at most `windows` windows.
@@ -44,21 +44,21 @@ def draw_scenario(
         traffic: Annotated traces by site name, then by prediction horizon.
     """
     if kind == "changing":
-        return _join([draw_scenario(random, traffic, "steady", windows // 4) for _ in range(4)])
+        return _join([sample_scenario(random, traffic, "steady", windows // 4) for _ in range(4)])
     name = random.choice(sorted(traffic))
     lifetime_s = random.choice(LIFETIMES_S)
     # With mixed TTLs, the shortest causes the most misses.
-    whole = traffic[name][min(lifetime_s or min(HORIZONS_S), max(HORIZONS_S))]
-    windows = min(windows, len(whole.requests) // WINDOW)
-    part = whole.cut(random.randrange(len(whole.requests) - windows * WINDOW + 1), windows * WINDOW)
-    conditions = Conditions(random.choice(sorted(ORIGIN_PRICES)), random.choice(ONE_INS))
+    trace = traffic[name][min(lifetime_s or min(HORIZONS_S), max(HORIZONS_S))]
+    windows = min(windows, len(trace.requests) // WINDOW)
+    part = trace.cut(random.randrange(len(trace.requests) - windows * WINDOW + 1), windows * WINDOW)
+    conditions = Conditions(random.choice(sorted(ORIGIN_COSTS)), random.choice(ONE_INS))
     known = [lifetime_s] if lifetime_s else [each for each in LIFETIMES_S if each]
-    lifetimes_s = random.choices(known, k=len(part.things))
-    scenario = Scenario(name, part, lifetimes_s, _draw_changes(random, part), {0: conditions})
+    lifetimes_s = random.choices(known, k=len(part.objects))
+    scenario = Scenario(name, part, lifetimes_s, _sample_changes(random, part), {0: conditions})
     return _slow_down(random, scenario) if kind == "slow" else scenario
 
 
-def draw_times(random: Random, begin_s: float, end_s: float, mean_s: float) -> list[float]:
+def sample_times(random: Random, begin_s: float, end_s: float, mean_s: float) -> list[float]:
     """Sample the event times of a Poisson process with a mean interval of `mean_s`."""
     times = []
     while (begin_s := begin_s + random.expovariate(1 / mean_s)) < end_s:
@@ -66,24 +66,25 @@ def draw_times(random: Random, begin_s: float, end_s: float, mean_s: float) -> l
     return times
 
 
-def _draw_changes(random: Random, traffic: Traffic) -> list[Changes]:
+def _sample_changes(random: Random, traffic: Traffic) -> list[Changes]:
     begin_s, end_s = traffic.requests[0].at_s, traffic.requests[-1].at_s
-    usual_s, restless = random.choice(UNCHANGED_S), random.choice(RESTLESS_SHARES)
+    usual_s, volatile_share = random.choice(UNCHANGED_S), random.choice(VOLATILE_SHARES)
     deploys = [random.uniform(begin_s, end_s) for _ in range(random.choice(DEPLOY_COUNTS))]
     changes: list[Changes] = []
-    for thing in traffic.things:
-        mean_s = usual_s * 10 ** random.uniform(-1, 1) * (1 if thing.kind == PAGE else 20)
-        times = draw_times(random, begin_s, end_s, mean_s)
-        times += deploys if thing.kind in (PAGE, CODE) else []
-        is_restless = thing.kind == PAGE and random.random() < restless
-        changes.append(None if is_restless else tuple(sorted(times)))
+    for item in traffic.objects:
+        mean_s = usual_s * 10 ** random.uniform(-1, 1) * (1 if item.kind == PAGE else 20)
+        times = sample_times(random, begin_s, end_s, mean_s)
+        times += deploys if item.kind in (PAGE, CODE) else []
+        is_volatile = item.kind == PAGE and random.random() < volatile_share
+        changes.append(None if is_volatile else tuple(sorted(times)))
     return changes
 
 
 def _slow_down(random: Random, scenario: Scenario) -> Scenario:
     """Limit the origin's capacity near its peak load, and add other load in the middle third."""
     rates = sorted(
-        window.fetches / WINDOW * window.observation.requests_per_s for window in scenario.play(OFF)
+        window.fetches / WINDOW * window.observation.requests_per_s
+        for window in scenario.simulate(OFF)
     )
     capacity = rates[len(rates) * 19 // 20] / random.uniform(0.3, 0.6)
     usual = scenario.conditions[0]._replace(origin_capacity=capacity)
@@ -94,18 +95,20 @@ def _slow_down(random: Random, scenario: Scenario) -> Scenario:
 
 def _join(parts: list[Scenario]) -> Scenario:
     """Concatenate scenarios with disjoint objects, using the first one's staleness budget."""
-    whole = Traffic([], [])
+    trace = Traffic([], [])
     changes: list[Changes] = []
     conditions = {}
     for part in parts:
-        first, requests = len(whole.things), part.traffic.requests
-        later_s = (whole.requests[-1].at_s + 1 if whole.requests else 0) - requests[0].at_s
+        first, requests = len(trace.objects), part.traffic.requests
+        later_s = (trace.requests[-1].at_s + 1 if trace.requests else 0) - requests[0].at_s
         one_in = parts[0].conditions[0].one_in
-        conditions[len(whole.requests) // WINDOW] = part.conditions[0]._replace(one_in=one_in)
-        whole.things.extend(part.traffic.things)
-        for at_s, asked, is_person, offers in requests:
-            moved = tuple((number + first, chance) for number, chance in offers)
-            whole.requests.append(Request(at_s + later_s, asked + first, is_person, moved))
+        conditions[len(trace.requests) // WINDOW] = part.conditions[0]._replace(one_in=one_in)
+        trace.objects.extend(part.traffic.objects)
+        for at_s, object_index, has_session_cookie, candidates in requests:
+            moved = tuple((number + first, probability) for number, probability in candidates)
+            trace.requests.append(
+                Request(at_s + later_s, object_index + first, has_session_cookie, moved)
+            )
         changes += [each and tuple(at_s + later_s for at_s in each) for each in part.changes]
     lifetimes_s = [each for part in parts for each in part.lifetimes_s]
-    return Scenario("+".join(part.name for part in parts), whole, lifetimes_s, changes, conditions)
+    return Scenario("+".join(part.name for part in parts), trace, lifetimes_s, changes, conditions)

@@ -10,7 +10,7 @@ import math
 from itertools import accumulate
 from random import Random
 
-from neuro.train.policy.annotated_trace import Visit
+from neuro.train.policy.annotated_trace import Access
 
 _DAY_S = 86_400
 _PARTS_MAX = 6
@@ -25,7 +25,7 @@ class Site:
         zipf = random.uniform(0.6, 1.2)  # the exponent of Zipf's law
         ranks = range(1, self.page_count + 1)
         self._popularity = list(accumulate(rank**-zipf for rank in ranks))
-        self._habit = random.choice((0.0, 0.5, 0.8, 0.95))
+        self._link_weights = random.choice((0.0, 0.5, 0.8, 0.95))
         """Share of steps that follow a link of the page; the others go anywhere."""
         self._part_count = random.randrange(_PARTS_MAX)
         self._ways = [self._draw_pages(4) for _ in range(self.page_count)]
@@ -34,10 +34,10 @@ class Site:
     def _draw_pages(self, count: int) -> list[int]:
         return self._random.choices(range(self.page_count), cum_weights=self._popularity, k=count)
 
-    def draw_session(self, client: str, at_s: float) -> list[Visit]:
+    def draw_session(self, client: str, at_s: float) -> list[Access]:
         """One visitor: a page, its parts, a pause, the next page."""
         random, page = self._random, self._draw_pages(1)[0]
-        visits: list[Visit] = []
+        visits: list[Access] = []
         had: set[str] = set()
         while True:
             urls = [f"/page{page}"]
@@ -47,12 +47,12 @@ class Site:
             ]
             for place, url in enumerate(url for url in urls if url not in had):
                 size_bytes = int(self._sizes[page] * (1 + place) / 2) + 100
-                visits.append(Visit(at_s + place / 4, client, url, size_bytes, place == 0))
+                visits.append(Access(at_s + place / 4, client, url, size_bytes, place == 0))
             had.update(urls)
             if random.random() < 0.25:
                 return visits
             at_s += min(900.0, random.lognormvariate(3, 1))
-            is_led = random.random() < self._habit
+            is_led = random.random() < self._link_weights
             page = (
                 random.choices(self._ways[page], (8, 4, 2, 1))[0]
                 if is_led
@@ -60,12 +60,12 @@ class Site:
             )
 
 
-def draw_visits(seed: int, count: int) -> list[Visit]:
+def draw_visits(seed: int, count: int) -> list[Access]:
     """About `count` requests to a site of its own, by time; the same for the same seed."""
     random = Random(seed)
     site = Site(random)
     span_s = count / math.exp(random.uniform(math.log(0.05), math.log(3)))  # by requests a second
-    visits: list[Visit] = []
+    visits: list[Access] = []
     client = 0
     while len(visits) < count:
         at_s = random.uniform(0, span_s)

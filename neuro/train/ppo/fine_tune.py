@@ -29,7 +29,7 @@ _VALUE_HASTE: Final = 10.0
 """The value function has all to learn, and takes larger steps while it is alone."""
 
 
-def learn_on(
+def continue_training(
     policy: ActorCritic,
     environments: Sequence[Environment],
     *,
@@ -51,7 +51,7 @@ def learn_on(
     first = copy.deepcopy(policy)
     player = Player(environments, settings, seed)
     count = max(2, settings.steps // (settings.horizon * len(environments)))
-    alone_count = max(1, round(_VALUE_SHARE * count))
+    value_only_count = max(1, round(_VALUE_SHARE * count))
 
     def make_optimiser(part: nn.Module) -> Adam:
         return Adam(part.parameters(), eps=1e-5)
@@ -59,7 +59,7 @@ def learn_on(
     optimiser, rate = make_optimiser(policy.critic), _VALUE_HASTE * settings.learning_rate
     gone = 0.0
     for update in range(count):
-        if update == alone_count:
+        if update == value_only_count:
             optimiser, rate = make_optimiser(policy), settings.learning_rate
         rollout = player.play(policy)
         before = copy.deepcopy(policy.actor.state_dict())

@@ -1,6 +1,7 @@
 """The numbers of PPO, by their names in the paper, and the face of an environment.
 
-Owns defaults that learn small control problems; `bench.learning.classic_control` shows with which results.
+Owns defaults that learn small control problems; `bench.learning.classic_control` shows with which
+results.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ class Player:
         self._observations = np.stack(
             [one.reset(seed=seed + at)[0] for at, one in enumerate(environments)]
         ).astype(np.float32)
-        self._earned = np.zeros(len(environments))
+        self._returns = np.zeros(len(environments))
         self._discounted = np.zeros(len(environments))
         self.episode_returns: list[float] = []
         """Undiscounted sums of rewards of the latest episodes that ended."""
@@ -101,15 +101,15 @@ class Player:
         environment = self._environments[index]
         taken = int(action[0]) if len(action) == 1 else action
         observation, reward, is_terminated, is_truncated, _ = environment.step(taken)
-        self._earned[index] += reward
+        self._returns[index] += reward
         self._discounted[index] = self._settings.discount * self._discounted[index] + reward
         last = None
         if is_terminated or is_truncated:
             if not is_terminated:
                 last = np.asarray(observation, np.float32)
-            self.episode_returns.append(float(self._earned[index]))
+            self.episode_returns.append(float(self._returns[index]))
             del self.episode_returns[:-_EARLIER_RETURNS]
-            self._earned[index] = 0.0
+            self._returns[index] = 0.0
             observation, _ = environment.reset()
         self._observations[index] = observation
         return float(reward), is_terminated or is_truncated, last

@@ -18,15 +18,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.tuning.core.learned_policy import find_chances
 from neuro.tuning.core.policy_api import Action
-from neuro.tuning.core.reward import average_earnings
-from neuro.tuning.core.switchback import Trial
+from neuro.tuning.core.reward import mean_reward
+from neuro.tuning.core.switchback import SwitchbackTest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.tuning.core.learned_policy import TrainedAdviser
+    from neuro.tuning.core.learned_policy import LearnedPolicy
     from neuro.tuning.core.policy_api import Observation
-    from neuro.tuning.core.reward import Page
+    from neuro.tuning.core.reward import WindowRecord
 
 APART_WINDOWS: Final = 11
 """Between two that it tries something in: a twelfth of the time is its own."""
@@ -48,23 +48,23 @@ class Step(NamedTuple):
     """In waits of clients, for each request."""
 
 
-class Practice:
+class Exploration:
     """Of one node."""
 
-    def __init__(self, adviser: TrainedAdviser, draw: Callable[[], float], updates: int = 0):
+    def __init__(self, learned: LearnedPolicy, draw: Callable[[], float], updates: int = 0):
         """`draw` gives numbers from 0 to 1; `updates` have made the adviser what it is."""
-        self.adviser = adviser
-        self.trial = Trial(adviser)
+        self.learned = learned
+        self.trial = SwitchbackTest(learned)
         self.updates = updates
         self.action: Action | None = None
         """What is tried in the window that passes."""
         self.steps: deque[Step] = deque(maxlen=UPDATE_STEPS)
         self._draw = draw
         self._step: Step | None = None
-        self._usual: list[Page] = []
-        self._open: list[tuple[Step, list[Page]]] = []  # pages are closed after an hour
+        self._usual: list[WindowRecord] = []
+        self._open: list[tuple[Step, list[WindowRecord]]] = []  # pages are closed after an hour
 
-    def end_window(self, page: Page, now_s: float, *, was_free: bool) -> None:
+    def end_window(self, page: WindowRecord, now_s: float, *, was_free: bool) -> None:
         """`was_free`: no trial was comparing, and the guard was not in force."""
         if self._step is not None:
             self._open.append((self._step, [*self._usual[-COMPARED_WINDOWS:], page]))
@@ -74,17 +74,17 @@ class Practice:
         waiting, self._open = self._open, []
         for step, pages in waiting:
             if all(each.is_known(now_s) for each in pages):
-                reward = average_earnings(pages[-1:]) - average_earnings(pages[:-1])
+                reward = mean_reward(pages[-1:]) - mean_reward(pages[:-1])
                 self.steps.append(step._replace(reward=reward))
             else:
                 self._open.append((step, pages))
 
-    def ask(self, observation: Observation) -> None:
+    def sample_action(self, observation: Observation) -> None:
         """The next window is free: draws an action for it, if one is due."""
         if len(self._usual) < APART_WINDOWS:
             return
         inputs, choices, log_probability = observation.to_vector(), [], 0.0
-        for chances in find_chances(self.adviser.score(inputs)):
+        for chances in find_chances(self.learned.score(inputs)):
             choices.append(bisect(list(accumulate(chances[:-1])), self._draw()))
             log_probability += math.log(chances[choices[-1]])
         self._step = Step(inputs, choices, log_probability)
@@ -98,7 +98,7 @@ class Practice:
         self.steps.clear()
         return steps
 
-    def take_update(self, adviser: TrainedAdviser) -> None:
+    def take_update(self, learned: LearnedPolicy) -> None:
         """It practises with these weights from now on, and they have the next turn of its trial."""
-        self.adviser = self.trial.adviser = adviser
+        self.learned = self.trial.candidate = learned
         self.updates += 1

@@ -21,23 +21,23 @@ PAUSE_WINDOWS: Final = 5
 windows cost 1.1 percentage points more in that case.
 """
 PAUSE_DOUBLINGS_MAX: Final = 5
-LOSS: Final = "prefetching cost more than it saved"
-FORGIVEN_AFTER: Final = 100
+TRIP_REASON: Final = "prefetching cost more than it saved"
+RESET_AFTER_WINDOWS: Final = 100
 """Windows without a trip after which the pause returns to its initial length."""
 
 
-class Guard:
+class Guardrail:
     """Circuit breaker that pauses a node's prefetching while it costs more than it saves."""
 
     def __init__(self) -> None:
         self.pause = 0
         """Remaining windows of the current pause; 0 if not tripped."""
         self.trips = 0
-        self._since = FORGIVEN_AFTER
-        self._again = 0
+        self._since = RESET_AFTER_WINDOWS
+        self._repeats = 0
         self._latest: deque[tuple[float, float]] = deque(maxlen=WINDOWS_MAX)
 
-    def observe(self, earned: float, borne: float) -> bool:
+    def observe(self, reward: float, baseline_cost: float) -> bool:
         """Record one finished window, and return whether it tripped the guardrail.
 
         Args:
@@ -48,13 +48,13 @@ class Guard:
             self.pause -= 1
             return False
         self._since += 1
-        self._latest.append((earned, borne))
-        lost = -sum(earned for earned, _ in self._latest)
-        bearable = max(LOSS_MIN, LOSS_MAX * sum(borne for _, borne in self._latest))
+        self._latest.append((reward, baseline_cost))
+        lost = -sum(reward for reward, _ in self._latest)
+        bearable = max(LOSS_MIN, LOSS_MAX * sum(baseline_cost for _, baseline_cost in self._latest))
         if len(self._latest) < WINDOWS_MIN or lost <= bearable:
             return False
-        self._again = 0 if self._since >= FORGIVEN_AFTER else self._again + 1
-        self.pause = PAUSE_WINDOWS * 2 ** min(self._again, PAUSE_DOUBLINGS_MAX)
+        self._repeats = 0 if self._since >= RESET_AFTER_WINDOWS else self._repeats + 1
+        self.pause = PAUSE_WINDOWS * 2 ** min(self._repeats, PAUSE_DOUBLINGS_MAX)
         self.trips += 1
         self._since = 0
         self._latest.clear()
@@ -66,5 +66,5 @@ class Guard:
             "is_tripped": self.pause > 0,
             "windows_left": self.pause,
             "trips": self.trips,
-            "reason": LOSS if self.pause else "",
+            "reason": TRIP_REASON if self.pause else "",
         }

@@ -138,7 +138,7 @@ class Decision(NamedTuple):
     before: float
     after: float
     by: By
-    why: str
+    reason: str
 
     def describe(self) -> dict[str, Any]:
         """Return the knob change as JSON data, with `off` as null."""
@@ -148,7 +148,7 @@ class Decision(NamedTuple):
             "from": to_json(self.before),
             "to": to_json(self.after),
             "by": self.by,
-            "reason": self.why,
+            "reason": self.reason,
         }
 
 
@@ -164,13 +164,13 @@ class _State:
     set_here: float | None = None
 
     @property
-    def said(self) -> float | None:
+    def operator_value(self) -> float | None:
         """The operator's override or configured value, or None."""
         return self.configured if self.set_here is None else self.set_here
 
     @property
     def value(self) -> float:
-        return self.own if self.said is None else self.said
+        return self.own if self.operator_value is None else self.operator_value
 
     def explain(self) -> tuple[By, str]:
         if self.set_here is not None:
@@ -186,18 +186,18 @@ class Knobs:
     def __init__(self, now_s: float) -> None:
         self._states = {name: _State(knob.start, now_s) for name, knob in KNOBS.items()}
         self._decisions: deque[Decision] = deque(maxlen=DECISIONS_MAX)
-        self._untold: list[Decision] = []
-        self.tried: Mapping[str, float] = {}
+        self._unlogged: list[Decision] = []
+        self.exploration_values: Mapping[str, float] = {}
         """Exploration values for the current window. They are too frequent to log as changes."""
 
     def __getitem__(self, name: str) -> float:
         """Return the effective value of a knob."""
         value = self._states[name].value
-        return self.tried.get(name, value) if self.is_free(name) else value
+        return self.exploration_values.get(name, value) if self.is_free(name) else value
 
     def is_free(self, name: str) -> bool:
         """Whether the node may tune this knob, because the operator has not set it."""
-        return self._states[name].said is None
+        return self._states[name].operator_value is None
 
     def configure(self, values: Mapping[str, float | None], now_s: float) -> None:
         """Replace the knob values from the configuration. None leaves a knob to the node."""
@@ -210,24 +210,24 @@ class Knobs:
         Raises:
             KnobInvalid: A name or value is invalid. Nothing was changed.
         """
-        said: dict[str, float | None] = {find_knob(name).name: None for name in reset}
+        overrides: dict[str, float | None] = {find_knob(name).name: None for name in reset}
         for name, value in values.items():
             knob = find_knob(name)
-            said[knob.name] = knob.check(value)
-        for name, checked in said.items():
+            overrides[knob.name] = knob.check(value)
+        for name, checked in overrides.items():
             self._put(name, now_s, set_here=checked)
 
-    def decide(self, name: str, value: float, by: By, why: str, now_s: float) -> None:
+    def decide(self, name: str, value: float, by: By, reason: str, now_s: float) -> None:
         """Set the node's own value for a knob, clamped to its bounds. Operator values prevail."""
         knob = KNOBS[name]
         if not (value == OFF and knob.may_be_off):
             value = min(knob.maximum, max(knob.minimum, value))
-        self._put(name, now_s, own=value, own_by=by, own_why=why)
+        self._put(name, now_s, own=value, own_by=by, own_why=reason)
 
-    def take_decisions(self) -> list[Decision]:
+    def pop_decisions(self) -> list[Decision]:
         """Return and clear the knob changes that have not been logged yet."""
-        untold, self._untold = self._untold, []
-        return untold
+        unlogged, self._unlogged = self._unlogged, []
+        return unlogged
 
     def describe(self) -> dict[str, Any]:
         """Return all knobs and their recent changes as JSON data, with `off` as null."""
@@ -236,14 +236,14 @@ class Knobs:
             "decisions": [one.describe() for one in reversed(self._decisions)],
         }
 
-    def _put(self, name: str, now_s: float, **said: Any) -> None:
+    def _put(self, name: str, now_s: float, **changes: Any) -> None:
         before = self._states[name]
-        after = self._states[name] = replace(before, **said)
+        after = self._states[name] = replace(before, **changes)
         if after.value != before.value:
             after.since_s = now_s
             decision = Decision(now_s, name, before.value, after.value, *after.explain())
             self._decisions.append(decision)
-            self._untold.append(decision)
+            self._unlogged.append(decision)
 
 
 def find_knob(name: object) -> Knob:
@@ -272,19 +272,19 @@ def _format_time(at_s: float) -> str:
 
 
 def _describe(knob: Knob, state: _State) -> dict[str, Any]:
-    by, why = state.explain()
+    by, reason = state.explain()
     return {
         "name": knob.name,
         "text": knob.text,
         "unit": knob.unit,
         "value": to_json(state.value),
-        "operator": None if state.said is None else to_json(state.said),
-        "is_off_by_operator": state.said == OFF,
+        "operator": None if state.operator_value is None else to_json(state.operator_value),
+        "is_off_by_operator": state.operator_value == OFF,
         "set_here": state.set_here is not None,
         "minimum": knob.minimum,
         "maximum": knob.maximum,
         "may_be_off": knob.may_be_off,
         "set_by": by,
         "since": _format_time(state.since_s),
-        "reason": why,
+        "reason": reason,
     }

@@ -21,7 +21,7 @@ from neuro.errors import NeuroCacheError
 from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT, RULE, Action
 
 if TYPE_CHECKING:
-    from neuro.tuning.core.policy_api import Adviser, Observation
+    from neuro.tuning.core.policy_api import ActionPolicy, Observation
 
 _log = logging.getLogger("neuro.tuning.core")
 
@@ -38,13 +38,13 @@ _GAP_MAX: Final = 20.0
 """Between two scores: no chance is so small that it has no logarithm."""
 
 
-class AdviserInvalid(NeuroCacheError):
+class WeightsInvalid(NeuroCacheError):
     """A file is no adviser that this version understands."""
 
     code = "weights_invalid"
 
 
-class AdviserConfigured(NeuroCacheError):
+class WeightsConfigured(NeuroCacheError):
     """An operator's configuration names the adviser; nobody else replaces it."""
 
     code = "weights_configured"
@@ -62,7 +62,7 @@ class Layer(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class TrainedAdviser:
+class LearnedPolicy:
     """What was learned; the same answer to the same observation."""
 
     name: str
@@ -99,7 +99,7 @@ def find_chances(scores: list[float]) -> list[list[float]]:
     return [[one / sum(odds) for one in odds] for odds in knobs]
 
 
-def write_adviser(
+def write_weights(
     name: str,
     means: list[float],
     deviations: list[float],
@@ -124,14 +124,14 @@ def write_adviser(
     return json.dumps(document, separators=(",", ":")) + "\n"
 
 
-def read_adviser(data: bytes) -> TrainedAdviser:
+def read_weights(data: bytes) -> LearnedPolicy:
     """Checks a file and makes its adviser.
 
     Raises:
         AdviserInvalid: with what is wrong.
     """
     if len(data) > FILE_BYTES_MAX:
-        raise AdviserInvalid(
+        raise WeightsInvalid(
             f"policy weights file too large: the limit is {FILE_BYTES_MAX >> 10} KiB"
         )
     try:
@@ -139,20 +139,20 @@ def read_adviser(data: bytes) -> TrainedAdviser:
         # What is kept is shown, too: NaN and halves of characters are no JSON for others.
         json.dumps(document, allow_nan=False, ensure_ascii=False).encode()
         if document["format"] != FORMAT:
-            raise AdviserInvalid(
+            raise WeightsInvalid(
                 f"unsupported policy weights format `{str(document['format'])[:64]}`: expected "
                 f"`{FORMAT}`; create a new file with `python -m neuro.train.policy`"
             )
         return _parse(document)
     except KeyError as error:
-        raise AdviserInvalid(f"invalid policy weights file: missing key {error}") from error
+        raise WeightsInvalid(f"invalid policy weights file: missing key {error}") from error
     except TypeError as error:
-        raise AdviserInvalid("invalid policy weights file: unexpected JSON structure") from error
+        raise WeightsInvalid("invalid policy weights file: unexpected JSON structure") from error
     except (ValueError, RecursionError) as error:
-        raise AdviserInvalid(f"invalid policy weights file: {error}") from error
+        raise WeightsInvalid(f"invalid policy weights file: {error}") from error
 
 
-def load_advisers(own: Path | None = None, own_name: str = "") -> list[Adviser]:
+def load_policies(own: Path | None = None, own_name: str = "") -> list[ActionPolicy]:
     """An operator's `own`, then those of this package.
 
     What is missing or damaged is told in the log: a node goes on without it, as it was.
@@ -161,17 +161,17 @@ def load_advisers(own: Path | None = None, own_name: str = "") -> list[Adviser]:
         own_name: else that of its file, which may have begun as a copy of another's.
     """
     shipped = [path for name in SHIPPED if (path := path_of(name)).exists()]
-    advisers: list[Adviser] = []
+    policies: list[ActionPolicy] = []
     for path in shipped if own is None else (own, *shipped):
         try:
             with path.open("rb") as file:
-                adviser = read_adviser(file.read(FILE_BYTES_MAX + 1))
-        except (AdviserInvalid, OSError) as error:
+                learned = read_weights(file.read(FILE_BYTES_MAX + 1))
+        except (WeightsInvalid, OSError) as error:
             facts = {"file": str(path), "reason": str(error)}
             _log.warning("cannot load policy weights", extra=facts)
             continue
-        advisers.append(replace(adviser, name=own_name or path.stem) if path == own else adviser)
-    return advisers
+        policies.append(replace(learned, name=own_name or path.stem) if path == own else learned)
+    return policies
 
 
 def path_of(name: str) -> Path:
@@ -184,7 +184,7 @@ def _split(scores: list[float]) -> list[list[float]]:
     return [scores[begin:end] for begin, end in pairwise(accumulate(CHOICE_COUNTS, initial=0))]
 
 
-def _parse(document: dict[str, Any]) -> TrainedAdviser:
+def _parse(document: dict[str, Any]) -> LearnedPolicy:
     means = _read_numbers(document["means"], INPUT_COUNT)
     deviations = _read_numbers(document["deviations"], INPUT_COUNT)
     if min(deviations) <= 0:
@@ -203,7 +203,7 @@ def _parse(document: dict[str, Any]) -> TrainedAdviser:
         width = len(biases)
     if width != sum(CHOICE_COUNTS):
         raise ValueError(f"expected {sum(CHOICE_COUNTS)} outputs, got {width}")
-    return TrainedAdviser(document["name"], means, deviations, layers)
+    return LearnedPolicy(document["name"], means, deviations, layers)
 
 
 def _read_numbers(values: Any, count: int) -> list[float]:

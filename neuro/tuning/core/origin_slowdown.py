@@ -15,19 +15,19 @@ from typing import Final
 Histogram = Sequence[int]
 """Cumulative response counts, indexed by the bit length of the latency in microseconds."""
 
-ANSWERS_MIN: Final = 8
+RESPONSES_MIN: Final = 8
 """Minimum responses per window for a meaningful median."""
 TOLERANCE: Final = 2.0
 """Slowdown that is tolerated, since pages normally differ by this factor."""
 NOISE_US: Final = 20_000.0
 """Latency increase that is ignored. A nearby origin varies from 1 to 10 ms unnoticed."""
-PRICE_MAX: Final = 10.0
+COST_MAX: Final = 10.0
 """Maximum cost in client waits. It admits only near-certain prefetches, and must be able to fall
 again.
 """
-QUIET_DOUBLES_S: Final = 3_600.0
+BASELINE_DOUBLING_S: Final = 3_600.0
 """Time in which the baseline can double, so that a lasting slowdown becomes normal."""
-PEAK_REMAINS: Final = 0.9
+PEAK_DECAY: Final = 0.9
 """Decay of the peak load per window, so that the cost does not drop at the first lull."""
 _COST: Final = 4.0
 _DOUBLINGS_MAX: Final = 32.0
@@ -37,10 +37,10 @@ _DOUBLINGS_MAX: Final = 32.0
 @dataclass(slots=True)
 class _Origin:
     seen: Histogram = field(default_factory=tuple)
-    quiet_us: float = 0.0
+    baseline_us: float = 0.0
 
 
-class Slowdown:
+class OriginSlowdown:
     """Latency of a node's origins relative to their baselines, weighted by response count."""
 
     def __init__(self) -> None:
@@ -57,9 +57,9 @@ class Slowdown:
         return 1 / (1 - self._load_peak)
 
     @property
-    def price(self) -> float:
+    def cost(self) -> float:
         """Cost of one background request implied by the slowdown, in client waits."""
-        return min(PRICE_MAX, _COST * (max(1.0, self.peak / TOLERANCE) - 1))
+        return min(COST_MAX, _COST * (max(1.0, self.peak / TOLERANCE) - 1))
 
     def observe(self, histograms: Mapping[str, Histogram], passed_s: float) -> None:
         """Update the slowdown after a window, from cumulative latency histograms by origin URL."""
@@ -67,16 +67,16 @@ class Slowdown:
         for url, histogram in histograms.items():
             origin = self._origins.setdefault(url, _Origin())
             seen = origin.seen or [0] * len(histogram)
-            answers = [now - before for now, before in zip(histogram, seen, strict=True)]
-            count = sum(answers)
-            if count < ANSWERS_MIN:
+            counts = [now - before for now, before in zip(histogram, seen, strict=True)]
+            count = sum(counts)
+            if count < RESPONSES_MIN:
                 continue  # These responses carry over to the next window.
             origin.seen = tuple(histogram)
-            latency_us = find_median(answers)
-            doublings = min(_DOUBLINGS_MAX, passed_s / QUIET_DOUBLES_S)
-            quiet_us = origin.quiet_us * 2**doublings or latency_us
-            origin.quiet_us = min(quiet_us, latency_us)
-            load = max(0.0, 1 - (origin.quiet_us + NOISE_US) / latency_us)
+            latency_us = compute_median(counts)
+            doublings = min(_DOUBLINGS_MAX, passed_s / BASELINE_DOUBLING_S)
+            baseline_us = origin.baseline_us * 2**doublings or latency_us
+            origin.baseline_us = min(baseline_us, latency_us)
+            load = max(0.0, 1 - (origin.baseline_us + NOISE_US) / latency_us)
             seen_now.append((count, latency_us, load))
         self._origins = {url: self._origins[url] for url in histograms}
         total = sum(count for count, _, _ in seen_now)
@@ -84,13 +84,13 @@ class Slowdown:
         if total:
             self.latency_ms = sum(count * us for count, us, _ in seen_now) / total / 1_000
         self.now = 1 / (1 - load)
-        self._load_peak = max(load, self._load_peak * PEAK_REMAINS)
+        self._load_peak = max(load, self._load_peak * PEAK_DECAY)
 
 
-def find_median(answers: Sequence[int]) -> float:
+def compute_median(counts: Sequence[int]) -> float:
     """Return the interpolated median of a histogram that is indexed by bit length."""
-    half = sum(answers) / 2
-    for bits, count in enumerate(answers):
+    half = sum(counts) / 2
+    for bits, count in enumerate(counts):
         if count and half <= count:
             return float(2 ** (bits - 1 + half / count))
         half -= count

@@ -3,9 +3,10 @@
 Owns the words between a node and its advisers. Pure Python: a node needs neither numpy nor torch to
 be advised. Never decides who is in force (that is the account's business), and never sets a knob.
 
-An own fetch is bought when it is worth `caution * price` (neuro.prefetch.predictors.prefetch_budget), and an expired copy
-is given when its risk is below `daring` times what the purse bears (neuro.stale.budget). Both
-factors are the adviser's. The budgets behind them are the operator's, and no advice moves them.
+An own fetch is bought when it is worth `caution * price`
+(neuro.prefetch.predictors.prefetch_budget), and an expired copy is given when its risk is below
+`daring` times what the purse bears (neuro.stale.budget). Both factors are the adviser's. The
+budgets behind them are the operator's, and no advice moves them.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ from neuro.stale.budget import KINDS
 CAUTIONS: Final = (math.inf, 2.5, 1.6, 1.0, 0.5)
 """What the price of an own fetch may be multiplied by; infinite: nothing is fetched. At a half one
 fetch just pays the operator's price."""
-DARINGS: Final = (0.3, 1.0, 3.0)
+STALE_RISKS: Final = (0.3, 1.0, 3.0)
 """What the risk of a stale answer may be multiplied by."""
-_CHOICES: Final = (CAUTIONS, CAUTIONS, *(DARINGS for _ in KINDS))
+_CHOICES: Final = (CAUTIONS, CAUTIONS, *(STALE_RISKS for _ in KINDS))
 _NONE: Final = (0.0,) * len(KINDS)
 
 
@@ -33,18 +34,22 @@ class Action:
     """One of `CAUTIONS`, for objects that are renewed when they expire."""
     prefetch_threshold: float = 1.0
     """One of `CAUTIONS`, for objects that may be asked for next."""
-    darings: tuple[float, ...] = (1.0,) * len(KINDS)
-    """One of `DARINGS` for each kind of object."""
+    stale_risks: tuple[float, ...] = (1.0,) * len(KINDS)
+    """One of `STALE_RISKS` for each kind of object."""
 
     @classmethod
-    def from_choices(cls, *places: int) -> Action:
-        """From places in `CAUTIONS`, `CAUTIONS`, and in `DARINGS` for each kind."""
-        refresh, prefetch, *darings = (each[at] for each, at in zip(_CHOICES, places, strict=True))
-        return cls(refresh_threshold=refresh, prefetch_threshold=prefetch, darings=tuple(darings))
+    def from_choices(cls, *positions: int) -> Action:
+        """From places in `CAUTIONS`, `CAUTIONS`, and in `STALE_RISKS` for each kind."""
+        refresh, prefetch, *stale_risks = (
+            each[at] for each, at in zip(_CHOICES, positions, strict=True)
+        )
+        return cls(
+            refresh_threshold=refresh, prefetch_threshold=prefetch, stale_risks=tuple(stale_risks)
+        )
 
     def to_choices(self) -> tuple[int, ...]:
         """Those places."""
-        values = (self.refresh_threshold, self.prefetch_threshold, *self.darings)
+        values = (self.refresh_threshold, self.prefetch_threshold, *self.stale_risks)
         return tuple(each.index(value) for each, value in zip(_CHOICES, values, strict=True))
 
 
@@ -67,21 +72,21 @@ class Observation:
     hits: float
     """Share of clients' requests that were answered from the cache."""
     requests_per_s: float
-    purse: float
+    budget: float
     """How full the emptiest purse of the budgets is."""
-    renewed: float
+    refreshed: float
     """Objects renewed at their expiry, for each request of a client."""
-    renewed_used: float
+    refreshed_used: float
     """Of the renewed copies whose end is known, the share that somebody asked for."""
     fetched: float
     """Objects fetched since they might be asked for next, for each request of a client."""
     fetched_used: float
-    earned: float
+    reward: float
     """The live account of the window: misses saved minus what was paid, for each request."""
     risk_max: float = 0.0
     """Of a stale answer by the rule, with a full purse; 0: no budget of outdated ones is set."""
-    stale_purse: float = 0.0
-    spared: float = 0.0
+    stale_budget: float = 0.0
+    served_stale: float = 0.0
     """Stale answers by that budget, for each request."""
     lost: float = 0.0
     """What the outdated ones among them are worth in waits, for each request."""
@@ -101,17 +106,17 @@ class Observation:
             min(3.0, math.log(max(self.slowdown_peak, 1.0))),
             self.hits,
             math.log10(max(self.requests_per_s, 0.001)),
-            self.purse,
-            min(3.0, self.renewed * 4),
-            self.renewed_used,
+            self.budget,
+            min(3.0, self.refreshed * 4),
+            self.refreshed_used,
             min(3.0, self.fetched * 4),
             self.fetched_used,
-            max(-3.0, min(3.0, self.earned * 10)),
+            max(-3.0, min(3.0, self.reward * 10)),
             refresh / (len(CAUTIONS) - 1),
             prefetch / (len(CAUTIONS) - 1),
             self.risk_max * 10,
-            self.stale_purse,
-            self.spared,
+            self.stale_budget,
+            self.served_stale,
             min(3.0, self.lost * 10),
             *(min(3.0, each * 4) for each in self.validated),
             *map(math.sqrt, self.changed),
@@ -121,7 +126,7 @@ class Observation:
 INPUT_COUNT: Final = 17 + 2 * len(KINDS)
 
 
-class Adviser(Protocol):
+class ActionPolicy(Protocol):
     """Says what it would do; whether it is done, others decide."""
 
     @property
@@ -132,7 +137,7 @@ class Adviser(Protocol):
         """For the next window, after the one that was observed."""
 
 
-class Rule:
+class BaselinePolicy:
     """The price decides, and the purse."""
 
     name: Final = "rule"

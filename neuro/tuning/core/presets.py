@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-ORIGIN_PRICES: Final = {"low": 0.1, "normal": 0.25, "high": 0.5}
+ORIGIN_COSTS: Final = {"low": 0.1, "normal": 0.25, "high": 0.5}
 """Cost of one background request for each preset, in client waits."""
 LARGE_BYTES: Final = 160 * 1024
 """Mean response size at which transfer is 25% of a miss (50 ms to first byte, then 10 MB/s), so
@@ -18,15 +18,15 @@ _WASTED_PERCENT: Final = 3.75
 _BUDGET_PERCENT_MAX: Final = 50
 
 
-def price_of(origin_work: str) -> float:
+def parse_origin_cost(origin_cost: str) -> float:
     """Convert a `policy.origin_cost` preset or number to a cost in client waits."""
-    return ORIGIN_PRICES.get(origin_work) or float(origin_work)
+    return ORIGIN_COSTS.get(origin_cost) or float(origin_cost)
 
 
-def budgets_of(price: float) -> tuple[int, int]:
+def budgets_of(cost: float) -> tuple[int, int]:
     """Return the extra request and wasted byte budgets for an origin cost, in percent."""
     extra, wasted = (
-        min(_BUDGET_PERCENT_MAX, int(percent / price + 0.5))
+        min(_BUDGET_PERCENT_MAX, int(percent / cost + 0.5))
         for percent in (_EXTRA_PERCENT, _WASTED_PERCENT)
     )
     return extra, wasted

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-SHOWN: Final = 60
+REPORTED_WINDOWS: Final = 60
 """Number of recent windows whose rewards are reported."""
 KNOWN_AFTER_S: Final = 3_600.0
 """Time after which a window's reward is final, even if its prefetches are still cached."""
@@ -29,20 +29,20 @@ CREDIT_WINDOWS: Final = 200
 
 
 @dataclass(slots=True, eq=False)
-class Page:
+class WindowRecord:
     """Traffic counts and accumulated reward of one tuning window."""
 
-    price: float
+    origin_cost: float
     """Cost of one origin request, in client waits."""
     requests: int = 0
-    kept: float = 0.0
+    baseline_hits: float = 0.0
     """Hits that did not depend on prefetching."""
     ended_s: float = 0.0
     open: int = 0
     """Prefetches that are not yet settled."""
-    earned: float = 0.0
+    reward: float = 0.0
     """Reward of the prefetches admitted in this window."""
-    earned_stale: float = 0.0
+    stale_reward: float = 0.0
     """Reward of stale responses: waits avoided, minus the cost of outdated responses."""
 
     def is_known(self, now_s: float) -> bool:
@@ -50,85 +50,87 @@ class Page:
         return bool(self.ended_s) and (not self.open or now_s - self.ended_s >= KNOWN_AFTER_S)
 
 
-def average_earnings(pages: Sequence[Page]) -> float:
+def mean_reward(windows: Sequence[WindowRecord]) -> float:
     """Return the mean reward per request over these windows, in client waits."""
-    earned = sum(page.earned + page.earned_stale for page in pages)
-    return earned / max(1, sum(page.requests for page in pages))
+    reward = sum(window.reward + window.stale_reward for window in windows)
+    return reward / max(1, sum(window.requests for window in windows))
 
 
-class Window(NamedTuple):
+class WindowResult(NamedTuple):
     """Reward and baseline cost of a window that has just ended, in client waits."""
 
-    page: Page
-    earned: float
+    window: WindowRecord
+    reward: float
     """Reward settled during the window, regardless of when the prefetches were admitted."""
-    borne: float
+    baseline_cost: float
     """Cost to clients and origins without prefetching."""
 
 
-class OwnCopy(Protocol):
+class PrefetchRecordLike(Protocol):
     """The fields of a prefetch record that reward accounting needs."""
 
-    page: Any
+    window: Any
     saved: int
 
 
-class LiveAccount:
+class RewardLedger:
     """Ledger of a node's prefetch rewards, which also limits the possible loss."""
 
-    def __init__(self, price: float) -> None:
-        self.page = Page(price)
+    def __init__(self, origin_cost: float) -> None:
+        self.window = WindowRecord(origin_cost)
         self.saved = self.unused = self.fetched = self.requests = self.windows = 0
-        self.earned = 0.0
-        self._earned_now = 0.0
+        self.reward = 0.0
+        self._window_reward = 0.0
         self._saved_now = 0
         self._credit = CREDIT_START
         self._at_risk = 0.0
-        self._latest: deque[float] = deque(maxlen=SHOWN)
+        self._latest: deque[float] = deque(maxlen=REPORTED_WINDOWS)
 
-    def may_buy(self) -> bool:
+    def may_admit(self) -> bool:
         """Whether the remaining credit covers one more wasted prefetch."""
-        return self._credit >= self._at_risk + self.page.price
+        return self._credit >= self._at_risk + self.window.origin_cost
 
-    def note_bought(self, copy: OwnCopy) -> None:
+    def record_admitted(self, record: PrefetchRecordLike) -> None:
         """Attribute an admitted prefetch to the current window, and reserve its cost."""
-        copy.page = self.page
-        self.page.open += 1
-        self._at_risk += self.page.price
+        record.window = self.window
+        self.window.open += 1
+        self._at_risk += self.window.origin_cost
 
-    def note_ended(self, copy: OwnCopy, *, was_fetched: bool) -> None:
+    def record_ended(self, record: PrefetchRecordLike, *, was_fetched: bool) -> None:
         """Release a prefetch's reserved cost and, if it was fetched, record its reward."""
-        page = copy.page
-        page.open -= 1
-        self._at_risk -= page.price
+        window = record.window
+        window.open -= 1
+        self._at_risk -= window.origin_cost
         if was_fetched:
-            self._note_saved(copy.saved)
+            self._add_saved(record.saved)
             self.fetched += 1
-            self.unused += not copy.saved
-            self._enter(page, copy.saved * (1 + page.price) - page.price)
+            self.unused += not record.saved
+            self._add_reward(window, record.saved * (1 + window.origin_cost) - window.origin_cost)
 
-    def note_lost(self, count: int) -> None:
+    def record_lost_hits(self, count: int) -> None:
         """Charge the current window for misses caused by fetching an object early."""
-        self._note_saved(-count)
-        self._enter(self.page, -count * (1 + self.page.price))
+        self._add_saved(-count)
+        self._add_reward(self.window, -count * (1 + self.window.origin_cost))
 
-    def end_window(self, requests: int, hits: int, price: float, now_s: float) -> Window:
+    def end_window(
+        self, requests: int, hits: int, origin_cost: float, now_s: float
+    ) -> WindowResult:
         """Close the current window, start the next, and return the closed window's result.
 
         Args:
             requests: Client requests in the window, of which `hits` did not wait for an origin.
             origin_cost: Cost of one origin request in the next window.
         """
-        page, self.page = self.page, Page(price)
-        page.requests, page.ended_s = requests, now_s
-        page.kept = hits - self._saved_now
-        earned, self._earned_now, self._saved_now = self._earned_now, 0.0, 0
+        window, self.window = self.window, WindowRecord(origin_cost)
+        window.requests, window.ended_s = requests, now_s
+        window.baseline_hits = hits - self._saved_now
+        reward, self._window_reward, self._saved_now = self._window_reward, 0.0, 0
         self.windows += 1
         self.requests += requests
-        self._latest.append(earned / max(1, requests))
-        borne = (requests - page.kept) * (1 + page.price)
-        self._credit += LOSS_MAX * borne - self._credit / CREDIT_WINDOWS
-        return Window(page, earned, borne)
+        self._latest.append(reward / max(1, requests))
+        baseline_cost = (requests - window.baseline_hits) * (1 + window.origin_cost)
+        self._credit += LOSS_MAX * baseline_cost - self._credit / CREDIT_WINDOWS
+        return WindowResult(window, reward, baseline_cost)
 
     def describe(self, wait_ms: float) -> dict[str, Any]:
         """Return the cumulative reward statistics as JSON data.
@@ -142,18 +144,18 @@ class LiveAccount:
             "saved": self.saved,
             "unused": self.unused,
             "extra": max(0, self.fetched - self.saved),
-            "total": round(self.earned, 1),
-            "total_ms": round(self.earned * wait_ms),
-            "per_request": round(self.earned / self.requests, 4) if self.requests else 0,
-            "latest": [round(earned, 4) for earned in self._latest],
+            "total": round(self.reward, 1),
+            "total_ms": round(self.reward * wait_ms),
+            "per_request": round(self.reward / self.requests, 4) if self.requests else 0,
+            "latest": [round(reward, 4) for reward in self._latest],
         }
 
-    def _note_saved(self, count: int) -> None:
+    def _add_saved(self, count: int) -> None:
         self.saved += count
         self._saved_now += count
 
-    def _enter(self, page: Page, amount: float) -> None:
-        page.earned += amount
+    def _add_reward(self, window: WindowRecord, amount: float) -> None:
+        window.reward += amount
         self._credit += amount
-        self.earned += amount
-        self._earned_now += amount
+        self.reward += amount
+        self._window_reward += amount

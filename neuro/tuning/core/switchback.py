@@ -26,13 +26,13 @@ from statistics import fmean, stdev
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.tuning.core.policy_api import RULE
-from neuro.tuning.core.reward import average_earnings
+from neuro.tuning.core.reward import mean_reward
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.tuning.core.policy_api import Adviser, Observation
-    from neuro.tuning.core.reward import Page
+    from neuro.tuning.core.policy_api import ActionPolicy, Observation
+    from neuro.tuning.core.reward import WindowRecord
 
 _log = logging.getLogger("neuro.tuning.core")
 
@@ -44,7 +44,7 @@ PAIRS_KEPT: Final = 40
 PAIRS_TO_REFUSE: Final = 3
 APART_WINDOWS: Final = 20
 """Between two pairs, while an adviser is in force."""
-SPARED_WINDOWS: Final = 50
+EXEMPT_WINDOWS: Final = 50
 """The same while it is tried: a twelfth of the time is its own. What it has not renewed is
 missing afterwards too: one that fetches nothing ahead costs up to a quarter of what that brings,
 until it is out."""
@@ -58,13 +58,13 @@ class Pair:
     """Two blocks next to each other, one of each."""
 
     starts_with_rule: bool
-    by_rule: list[Page] = field(default_factory=list)
-    by_adviser: list[Page] = field(default_factory=list)
+    by_rule: list[WindowRecord] = field(default_factory=list)
+    by_candidate: list[WindowRecord] = field(default_factory=list)
 
     @property
     def is_rules_turn(self) -> bool:
         """Who is in force in the next window."""
-        first, second = self.by_rule, self.by_adviser
+        first, second = self.by_rule, self.by_candidate
         if not self.starts_with_rule:
             first, second = second, first
         is_first = len(first) < BLOCK_WINDOWS
@@ -73,36 +73,36 @@ class Pair:
     @property
     def is_complete(self) -> bool:
         """Whether both have had their turn."""
-        return len(self.by_rule) == len(self.by_adviser) == BLOCK_WINDOWS
+        return len(self.by_rule) == len(self.by_candidate) == BLOCK_WINDOWS
 
     def find_gain(self, now_s: float) -> float | None:
         """What the adviser earned more, per request; None: that is not known yet."""
-        if not all(page.is_known(now_s) for page in self.by_rule + self.by_adviser):
+        if not all(page.is_known(now_s) for page in self.by_rule + self.by_candidate):
             return None
-        return average_earnings(self.by_adviser) - average_earnings(self.by_rule)
+        return mean_reward(self.by_candidate) - mean_reward(self.by_rule)
 
 
-class Trial:
+class SwitchbackTest:
     """Of one adviser."""
 
-    def __init__(self, adviser: Adviser) -> None:
-        self.adviser = adviser
+    def __init__(self, candidate: ActionPolicy) -> None:
+        self.candidate = candidate
         """The newest, of one that learns on."""
-        self._tried = self._proven = adviser
+        self._tried = self._proven = candidate
         self.state = "waiting"
         self.advice = RULE
         """For the window that passes."""
-        self._asked = self._differed = 0
+        self._queried = self._differed = 0
         self._gains: deque[float] = deque(maxlen=PAIRS_KEPT)
         self._pair: Pair | None = None
         self._pair_count = 0
-        self._waits = SPARED_WINDOWS  # a node learns its site first
-        self._refusals = 0
+        self._waits = EXEMPT_WINDOWS  # a node learns its site first
+        self._rejections = 0
 
     @property
     def name(self) -> str:
         """As people see it."""
-        return self.adviser.name
+        return self.candidate.name
 
     @property
     def is_on(self) -> bool:
@@ -132,13 +132,13 @@ class Trial:
         self._gains.clear()
         self._begin_pair()
 
-    def ask(self, observation: Observation) -> None:
+    def query(self, observation: Observation) -> None:
         """Hears its advice; one that fails is not asked again."""
         if self.state == "failed":
             return
-        adviser = self._proven if self.state == "active" else self.adviser
+        candidate = self._proven if self.state == "active" else self.candidate
         try:
-            self.advice = (self._tried if self.is_comparing else adviser).advise(observation)
+            self.advice = (self._tried if self.is_comparing else candidate).advise(observation)
             self.advice.to_choices()  # ValueError for what no adviser may say
         except Exception as error:  # noqa: BLE001  (whatever it is, the rule goes on)
             self.state, self.advice, self._pair = "failed", RULE, None
@@ -146,10 +146,10 @@ class Trial:
                 "learned policy failed", extra={"policy": self.name, "reason": repr(error)}
             )
             return
-        self._asked += 1
+        self._queried += 1
         self._differed += self.advice != RULE
 
-    def end_window(self, page: Page, now_s: float) -> None:
+    def end_window(self, page: WindowRecord, now_s: float) -> None:
         """A window has ended."""
         self._waits = max(0, self._waits - 1)
         if self.is_on and self._pair is not None:
@@ -157,11 +157,11 @@ class Trial:
         elif self.is_on and not self._waits:
             self._begin_pair()
 
-    def send_away(self) -> None:
+    def suspend(self) -> None:
         """It has lost; it may try again much later."""
         self.state, self._pair = "waiting", None
-        self._waits = AWAY_WINDOWS * 2 ** min(self._refusals, _AWAY_DOUBLINGS_MAX)
-        self._refusals += 1
+        self._waits = AWAY_WINDOWS * 2 ** min(self._rejections, _AWAY_DOUBLINGS_MAX)
+        self._rejections += 1
 
     def describe(self) -> dict[str, Any]:
         """Plain JSON."""
@@ -171,7 +171,7 @@ class Trial:
             "state": self.state,
             "windows": len(self._gains) * BLOCK_WINDOWS,
             "windows_needed": WINDOWS_NEEDED,
-            "differs": round(self._differed / self._asked, 3) if self._asked else 0,
+            "differs": round(self._differed / self._queried, 3) if self._queried else 0,
             "gain": round(fmean(self._gains), 4) if self._gains else None,
             "lower": None if lower == -math.inf else round(lower, 4),
             "upper": None if upper == math.inf else round(upper, 4),
@@ -181,29 +181,29 @@ class Trial:
 
     def _begin_pair(self) -> None:
         self._pair_count += 1
-        self._tried = self.adviser
+        self._tried = self.candidate
         self._pair = Pair(starts_with_rule=self._pair_count % 2 == 1)
 
-    def _compare(self, pair: Pair, page: Page, now_s: float) -> None:
+    def _compare(self, pair: Pair, page: WindowRecord, now_s: float) -> None:
         if not pair.is_complete:
-            (pair.by_rule if pair.is_rules_turn else pair.by_adviser).append(page)
+            (pair.by_rule if pair.is_rules_turn else pair.by_candidate).append(page)
             return
         gain = pair.find_gain(now_s)
         if gain is not None:
             self._gains.append(gain)
             self._proven = self._tried if gain > 0 else self._proven
             self._pair = None
-            self._judge()
+            self._evaluate()
 
-    def _judge(self) -> None:
+    def _evaluate(self) -> None:
         lower, upper = find_bounds(self._gains)
         count = len(self._gains)
         if (count >= PAIRS_TO_REFUSE and upper < 0) or (count == PAIRS_KEPT and lower <= 0):
-            self.send_away()
+            self.suspend()
         elif count >= PAIRS_NEEDED and lower > 0:
             self.state, self._waits = "active", APART_WINDOWS
         else:
-            self.state, self._waits = "trial", SPARED_WINDOWS
+            self.state, self._waits = "trial", EXEMPT_WINDOWS
 
 
 def find_bounds(gains: Sequence[float]) -> tuple[float, float]:

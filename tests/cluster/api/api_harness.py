@@ -7,14 +7,14 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from neuro.cluster.api.server import ClientApi
-from tests.cluster.member.memory_replica import MemoryGroup
+from tests.cluster.member.memory_replica import MemoryCluster
 
 
 class Cluster:
     """Cluster members with one API server each. `endpoints` is ordered by member ID."""
 
     def __init__(self, count: int) -> None:
-        self.group = MemoryGroup(count)
+        self.group = MemoryCluster(count)
         self.servers = [ClientApi(item, item.machine) for item in self.group.replicas]
         self.endpoints: list[str] = []
 

@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 
 from neuro.cluster.api import stream as api_stream
-from neuro.cluster.api.handlers import Requests
+from neuro.cluster.api.handlers import RequestHandlers
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.api.stream import Streams
 from neuro.cluster.client.client import Client
 from neuro.cluster.kv import Op, make_payload
 from neuro.cluster.pki.ca import (
-    init_authority,
+    init_ca,
     issue_client,
     issue_node,
     make_client_context,
@@ -37,37 +37,37 @@ from neuro.cluster.protocol.errors import (
     OutcomeUnknown,
     RequestTimeout,
 )
-from neuro.cluster.protocol.json_bytes import make_json_ready, take_bytes
+from neuro.cluster.protocol.json_bytes import make_json_ready, parse_bytes
 from neuro.cluster.replica import Alarm, AlarmKind, StateCorrupt
 from neuro.cluster.replica import OutcomeUnknown as ReplicaOutcomeUnknown
 from neuro.raft import Busy
 from neuro.raft import NotLeader as RaftNotLeader
 from tests.cluster.api.api_harness import serve
-from tests.cluster.member.memory_replica import MemoryGroup
+from tests.cluster.member.memory_replica import MemoryCluster
 
 WAIT_S = 30.0
 SHORT_MS = 900
 """Timeout that expires between two attempts (at 620 ms and 1,120 ms), not during one."""
 
 
-def ask_by_hand(endpoint: str, *requests: dict[str, Any]) -> list[dict[str, Any]]:
+def send_raw_requests(endpoint: str, *requests: dict[str, Any]) -> list[dict[str, Any]]:
     """Send requests using only a socket, JSON and a length prefix, as any language could."""
     host, _, port = endpoint.rpartition(":")
-    answers = []
+    responses = []
     with socket.create_connection((host, int(port)), timeout=WAIT_S) as connection:
         stream = connection.makefile("rwb")
         for request in requests:
             payload = json.dumps(request).encode()
             stream.write(len(payload).to_bytes(4, "big") + payload)
             stream.flush()
-            answers.append(json.loads(stream.read(int.from_bytes(stream.read(4), "big"))))
-    return answers
+            responses.append(json.loads(stream.read(int.from_bytes(stream.read(4), "big"))))
+    return responses
 
 
-async def test_ten_lines_of_any_language_can_talk_to_a_node() -> None:
+async def test_raw_socket_client_can_use_the_api() -> None:
     async with serve() as cluster:
         put, got, raw, missing = await asyncio.to_thread(
-            ask_by_hand,
+            send_raw_requests,
             cluster.endpoints[0],
             {"id": 1, "op": "put", "key": "k", "value": "grüße"},
             {"id": 2, "op": "get", "key": "k"},
@@ -84,7 +84,7 @@ async def test_ten_lines_of_any_language_can_talk_to_a_node() -> None:
             "code": "not_found", "message": "key not found", "certain": True,
         }  # fmt: skip
         (shown,) = await asyncio.to_thread(
-            ask_by_hand, cluster.endpoints[0], {"id": 5, "op": "get", "key": "raw"}
+            send_raw_requests, cluster.endpoints[0], {"id": 5, "op": "get", "key": "raw"}
         )
         assert shown["value_b64"] == "/wA="
         assert "value" not in shown
@@ -113,21 +113,21 @@ async def test_ten_lines_of_any_language_can_talk_to_a_node() -> None:
         ({"op": "watch", "key": ""}, "invalid_key", "must not be empty"),
     ],
 )
-async def test_a_bad_request_is_refused_with_its_code(
+async def test_a_bad_request_is_rejected_with_its_code(
     request_: dict[str, Any], code: str, part: str
 ) -> None:
     async with serve() as cluster:
-        (answer,) = await asyncio.to_thread(
-            ask_by_hand, cluster.endpoints[0], {"id": 7, **request_}
+        (response,) = await asyncio.to_thread(
+            send_raw_requests, cluster.endpoints[0], {"id": 7, **request_}
         )
-        assert (answer["id"], answer["ok"]) == (7, False)
-        assert answer["error"]["code"] == code
-        assert part in answer["error"]["message"]
-        assert answer["error"]["certain"] is True
+        assert (response["id"], response["ok"]) == (7, False)
+        assert response["error"]["code"] == code
+        assert part in response["error"]["message"]
+        assert response["error"]["certain"] is True
         assert cluster.group.replicas[0].machine.revision == 0
 
 
-async def test_a_broken_frame_is_answered_and_ends_the_connection() -> None:
+async def test_malformed_frame_gets_an_error_and_closes_the_connection() -> None:
     async with serve() as cluster:
         host, _, port = cluster.endpoints[0].rpartition(":")
         reader, writer = await asyncio.open_connection(host, int(port))
@@ -182,7 +182,7 @@ async def test_a_scan_gives_the_keys_of_one_moment_page_by_page() -> None:
         assert seen == [(f"k{number}", b"old") for number in range(10)]
 
 
-async def test_reads_are_linearizable_unless_asked_otherwise() -> None:
+async def test_reads_are_linearizable_by_default() -> None:
     async with serve() as cluster, Client(cluster.endpoints) as client:
         await client.put("k", b"1")
         replica = cluster.group.replicas[0]
@@ -192,7 +192,7 @@ async def test_reads_are_linearizable_unless_asked_otherwise() -> None:
         assert replica.barrier_count == 1
 
 
-async def test_a_write_whose_answer_was_lost_is_repeated_and_done_once() -> None:
+async def test_write_with_lost_response_is_retried_and_applied_once() -> None:
     async with serve() as cluster, Client(cluster.endpoints) as client:
         replica = cluster.group.replicas[0]
         await client.put("k", b"0")
@@ -212,7 +212,7 @@ async def test_a_write_without_session_is_not_repeated_when_it_may_have_happened
 
 
 @pytest.mark.parametrize("error", [RaftNotLeader("election"), Busy("full"), StateCorrupt("bad")])
-async def test_what_certainly_did_not_happen_is_repeated(error: Exception) -> None:
+async def test_request_that_had_no_effect_is_retried(error: Exception) -> None:
     async with serve() as cluster, Client(cluster.endpoints) as client:
         cluster.group.replicas[0].fail_before = [error, error]
         await client.call("put", key="k", value=b"1")
@@ -223,7 +223,7 @@ async def test_an_election_is_waited_for_within_the_timeout() -> None:
     async with serve() as cluster, Client(cluster.endpoints) as client:
         cluster.group.leader = 0
         waiting = asyncio.create_task(client.put("k", b"1"))
-        while cluster.group.replicas[0].refusal_count < 3:
+        while cluster.group.replicas[0].rejection_count < 3:
             await asyncio.sleep(0)
         cluster.group.leader = 1
         assert (await waiting)["revision"] == 1
@@ -239,7 +239,7 @@ async def test_no_leader_within_the_timeout_is_a_timeout_and_certainly_no_effect
             await client.put("k", b"1")
 
 
-async def test_no_answer_in_time_is_an_unknown_outcome_for_writes_only() -> None:
+async def test_timeout_is_an_unknown_outcome_for_writes_only() -> None:
     async with serve() as cluster, Client(cluster.endpoints, timeout_ms=SHORT_MS) as client:
         await client.put("k", b"0")
         cluster.group.replicas[0].gate.clear()
@@ -250,7 +250,7 @@ async def test_no_answer_in_time_is_an_unknown_outcome_for_writes_only() -> None
         cluster.group.replicas[0].gate.set()
 
 
-async def test_a_forgotten_session_is_renewed_when_nothing_was_sent_under_it() -> None:
+async def test_expired_session_is_reopened_if_unused() -> None:
     async with serve() as cluster, Client(cluster.endpoints) as client:
         await client.put("k", b"1")
         cluster.group.commit(make_payload(Op.SESSION_CLOSE, 2))
@@ -286,7 +286,7 @@ async def test_a_client_goes_to_another_member_when_one_is_gone() -> None:
         await client.put("k", b"2")
 
 
-async def test_nobody_there_is_unreachable() -> None:
+async def test_no_listener_raises_unreachable() -> None:
     async with serve() as cluster:
         await cluster.servers[0].close()
         async with Client(cluster.endpoints, timeout_ms=SHORT_MS) as client:
@@ -294,7 +294,7 @@ async def test_nobody_there_is_unreachable() -> None:
                 await client.get("k")
 
 
-async def test_what_only_the_leader_does_is_sent_to_the_leader() -> None:
+async def test_leader_only_operations_are_sent_to_the_leader() -> None:
     async with serve(3) as cluster:
         cluster.group.leader = 3
         async with Client(cluster.endpoints[:1]) as client:
@@ -313,7 +313,7 @@ async def test_what_only_the_leader_does_is_sent_to_the_leader() -> None:
             assert caught.value.remote_code == "transfer_invalid"
 
 
-async def test_a_leader_that_is_not_there_is_not_followed_for_ever() -> None:
+async def test_a_leader_that_is_not_there_is_not_followed_forever() -> None:
     async with serve(2) as cluster:
         cluster.group.leader = 2
         await cluster.servers[1].close()
@@ -345,7 +345,7 @@ async def test_deletes_are_marked_as_freeing_space_and_puts_are_not() -> None:
         assert marks == [False, False, False, True, True]
 
 
-async def test_status_health_members_and_alarms_tell_what_the_replica_says() -> None:
+async def test_status_health_members_and_alarms_reflect_the_replica() -> None:
     async with serve(2) as cluster, Client(cluster.endpoints[1:]) as client:
         cluster.group.replicas[1].present_alarms = (Alarm(2, AlarmKind.NO_SPACE),)
         await client.put("k", b"v")
@@ -381,7 +381,7 @@ async def test_a_watch_sees_each_change_once_in_order() -> None:
         ]  # fmt: skip
 
 
-async def test_a_member_that_nobody_watches_wakes_nobody() -> None:
+async def test_member_without_watches_has_no_listeners() -> None:
     async with serve() as cluster, Client(cluster.endpoints) as client:
         (replica,) = cluster.group.replicas
         await client.put("k", b"")
@@ -411,7 +411,7 @@ async def test_a_watch_goes_on_where_it_was_on_another_member() -> None:
         await changes.aclose()  # type: ignore[attr-defined]
 
 
-async def test_a_watch_from_a_forgotten_revision_is_refused() -> None:
+async def test_watch_from_a_compacted_revision_is_rejected() -> None:
     async with serve() as cluster, Client(cluster.endpoints) as client:
         for _ in range(5):
             await client.put("k", b"")
@@ -437,7 +437,7 @@ async def test_a_watch_from_now_begins_after_what_is_acknowledged() -> None:
         await watch.aclose()  # type: ignore[attr-defined]
 
 
-async def test_a_quiet_watch_tells_its_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_watch_reports_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(api_stream, "PROGRESS_S", 0.05)
     async with serve() as cluster, Client(cluster.endpoints) as client:
         host, _, port = cluster.endpoints[0].rpartition(":")
@@ -483,18 +483,18 @@ def test_bytes_have_two_spellings_in_json_and_one_in_msgpack() -> None:
     assert make_json_ready({"v": b"a", "list": [{"w": b"\xff"}]}) == {
         "v": "a", "list": [{"w_b64": "/w=="}],
     }  # fmt: skip
-    assert take_bytes({"v_b64": "/w=="}, "v") == b"\xff"
-    assert take_bytes({"v": "é"}, "v") == "é".encode()
-    assert take_bytes({}, "v") is None
+    assert parse_bytes({"v_b64": "/w=="}, "v") == b"\xff"
+    assert parse_bytes({"v": "é"}, "v") == "é".encode()
+    assert parse_bytes({}, "v") is None
 
 
 @pytest.mark.slow
 async def test_clients_and_members_show_each_other_certificates(tmp_path: Path) -> None:
-    init_authority(tmp_path)
+    init_ca(tmp_path)
     member = make_server_context(issue_node(tmp_path, 1))
     impostor = make_server_context(issue_client(tmp_path, "eve"))
     context = make_client_context(issue_client(tmp_path, "bob"))
-    group = MemoryGroup()
+    group = MemoryCluster()
     for tls, is_welcome in ((member, True), (impostor, False)):
         server = ClientApi(group.replicas[0], group.replicas[0].machine)
         _, port = await server.start("127.0.0.1", 0, tls=tls)
@@ -512,22 +512,22 @@ def test_the_reference_page_lists_every_operation() -> None:
     table = page.split("## Operations")[1].split("##")[0]
     rows = [line.split("|")[1] for line in table.splitlines() if line.startswith("| `")]
     listed = {name for row in rows for name in re.findall(r"`(\w+)`", row)} - {"op"}
-    replica = MemoryGroup().replicas[0]
-    requests = Requests(replica, replica.machine)
+    replica = MemoryCluster().replicas[0]
+    requests = RequestHandlers(replica, replica.machine)
     served = {*requests.writes, *requests.reads, *requests.calls, *Streams.names, "cancel"}
     assert listed == served
 
 
-async def test_a_transaction_is_answered_whatever_json_makes_of_its_values() -> None:
+async def test_transaction_succeeds_despite_a_large_json_encoding() -> None:
     """The transaction took effect, so a "response too large" error would be misleading."""
     async with serve() as cluster:
         text = "\x01" * ((1 << 20) - 1)
         read = [{"op": "get", "key": "k"}] * 4
         _, read_all = await asyncio.to_thread(
-            ask_by_hand,
+            send_raw_requests,
             cluster.endpoints[0],
             {"id": 1, "op": "put", "key": "k", "value": text},
             {"id": 2, "op": "txn", "then": read},
         )
         assert read_all["ok"]
-        assert [take_bytes(item, "value") for item in read_all["results"]] == [text.encode()] * 4
+        assert [parse_bytes(item, "value") for item in read_all["results"]] == [text.encode()] * 4

@@ -16,7 +16,7 @@ import pytest
 from neuro.cluster.api.connection import REQUEST_COUNT_MAX, ApiConnection
 from neuro.cluster.api.server import ClientApi
 from neuro.framing import FrameDecoder, FrameEncoder
-from tests.cluster.member.memory_replica import MemoryGroup
+from tests.cluster.member.memory_replica import MemoryCluster
 
 OPS = [
     "put",
@@ -140,7 +140,7 @@ def make_message(chance: random.Random, number: int) -> dict[str, Any]:
     return message
 
 
-def read_answers(wire: Wire) -> list[dict[str, Any]]:
+def read_responses(wire: Wire) -> list[dict[str, Any]]:
     """Decode everything that was written, which must be complete frames."""
     decoder = FrameDecoder()
     decoder.feed(bytes(wire.sent))
@@ -150,7 +150,7 @@ def read_answers(wire: Wire) -> list[dict[str, Any]]:
 
 
 async def connect() -> tuple[ClientApi, ApiConnection, Wire]:
-    replica = MemoryGroup().replicas[0]
+    replica = MemoryCluster().replicas[0]
     api = ClientApi(replica, replica.machine)
     connection, wire = ApiConnection(api), Wire()
     connection.connection_made(wire)
@@ -160,13 +160,13 @@ async def connect() -> tuple[ClientApi, ApiConnection, Wire]:
 async def settle(wire: Wire, count: int) -> None:
     """Run the event loop until `count` responses have arrived or the connection is closed."""
     async with asyncio.timeout(20):
-        while not wire.is_closed and len({a.get("id") for a in read_answers(wire)}) < count:
+        while not wire.is_closed and len({a.get("id") for a in read_responses(wire)}) < count:
             await asyncio.sleep(0)
 
 
 @pytest.mark.parametrize("seed", range(30))
 @pytest.mark.parametrize("encoding", ["msgpack", "json"])
-async def test_every_well_formed_frame_is_answered_once_or_streams(
+async def test_every_well_formed_frame_gets_one_response_or_a_stream(
     seed: int, encoding: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     chance = random.Random(seed)
@@ -181,7 +181,7 @@ async def test_every_well_formed_frame_is_answered_once_or_streams(
         await asyncio.sleep(0)
     await settle(wire, FRAME_COUNT)
     assert not wire.is_closed
-    plain = [a["id"] for a in read_answers(wire) if "event" not in a]
+    plain = [a["id"] for a in read_responses(wire) if "event" not in a]
     streams = {m["id"] for m in messages if m["op"] in ("watch", "snapshot_save")}
     assert len([number for number in plain if number not in streams]) == FRAME_COUNT - len(streams)
     assert len(plain) == len(set(plain))
@@ -190,7 +190,7 @@ async def test_every_well_formed_frame_is_answered_once_or_streams(
 
 
 @pytest.mark.parametrize("seed", range(60))
-async def test_damaged_bytes_end_the_connection_and_no_more(
+async def test_corrupt_bytes_end_the_connection_and_no_more(
     seed: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     chance = random.Random(1_000 + seed)
@@ -212,14 +212,14 @@ async def test_damaged_bytes_end_the_connection_and_no_more(
     connection.data_received(bytes(data))
     for _ in range(20):
         await asyncio.sleep(0)
-    answers = read_answers(wire)
+    responses = read_responses(wire)
     if wire.is_closed:
-        assert any(a.get("id") == 0 and a["error"]["code"].startswith("frame") for a in answers)
+        assert any(a.get("id") == 0 and a["error"]["code"].startswith("frame") for a in responses)
     assert "unexpectedly" not in caplog.text
     await connection.close()
 
 
-async def test_a_client_that_only_asks_is_held_at_the_bound_and_goes_on_later() -> None:
+async def test_client_that_does_not_read_is_paused_then_resumed() -> None:
     api, connection, wire = await connect()
     replica = cast("Any", api.replica)
     replica.gate.clear()
@@ -234,14 +234,14 @@ async def test_a_client_that_only_asks_is_held_at_the_bound_and_goes_on_later() 
     assert len(replica.tasks) == REQUEST_COUNT_MAX
     replica.gate.set()
     await settle(wire, count)
-    assert sorted(a["id"] for a in read_answers(wire)) == list(range(1, count + 1))
+    assert sorted(a["id"] for a in read_responses(wire)) == list(range(1, count + 1))
     async with asyncio.timeout(20):
         while wire.reading[-1] is False:
             await asyncio.sleep(0)
     await connection.close()
 
 
-async def test_a_client_that_closes_its_half_still_gets_its_answers() -> None:
+async def test_half_closed_client_still_gets_its_responses() -> None:
     _, connection, wire = await connect()
     request = FrameEncoder().encode({"id": 1, "op": "put", "key": "k", "value": b"v"})
     connection.data_received(request)
@@ -249,5 +249,5 @@ async def test_a_client_that_closes_its_half_still_gets_its_answers() -> None:
     async with asyncio.timeout(20):
         while not wire.is_closed:
             await asyncio.sleep(0)
-    assert [(a["id"], a["ok"]) for a in read_answers(wire)] == [(1, True)]
+    assert [(a["id"], a["ok"]) for a in read_responses(wire)] == [(1, True)]
     await connection.close()

@@ -14,8 +14,8 @@ from neuro.cluster.api import stream as api_stream
 from neuro.cluster.api.stream import make_events
 from neuro.cluster.client import client
 from neuro.cluster.client.client import Client
-from neuro.cluster.client.retry import Attempts, MemberSilent, WatchPlace
-from neuro.cluster.kv import KeyValueMachine, Op, make_payload
+from neuro.cluster.client.retry import Attempts, MemberSilent, WatchCursor
+from neuro.cluster.kv import KvStateMachine, Op, make_payload
 from neuro.cluster.protocol.errors import (
     ClusterUnreachable,
     NotLeader,
@@ -35,35 +35,35 @@ def frozen() -> Iterator[str]:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
 
 
-async def test_a_last_try_that_has_no_time_does_not_hide_what_the_member_said() -> None:
-    refusals = [ClusterUnreachable("its certificate is wrong", remote_code="node_untrusted")]
+async def test_final_timeout_does_not_hide_the_earlier_error() -> None:
+    rejections = [ClusterUnreachable("its certificate is wrong", remote_code="node_untrusted")]
 
     class Slow(Client):
         async def _connect(self, _endpoint: Address) -> Any:
-            if refusals:
-                raise refusals.pop()
+            if rejections:
+                raise rejections.pop()
             await asyncio.Event().wait()
 
-    async with Slow(["127.0.0.1:1"], timeout_ms=100) as asking:
+    async with Slow(["127.0.0.1:1"], timeout_ms=100) as pending:
         with pytest.raises(ClusterUnreachable, match="its certificate is wrong"):
-            await asking.get("k")
+            await pending.get("k")
 
 
-def test_a_silent_member_has_its_share_of_the_time_and_is_not_asked_again() -> None:
+def test_silent_member_gets_a_share_of_the_timeout_and_no_retry() -> None:
     first, second, third = (Address("h", port) for port in (1, 2, 3))
     attempts = Attempts([first, second, third], 0, is_repeatable=True)
     assert attempts.share_s(6.0) == 2.0
     assert attempts.may_retry(MemberSilent("silent"))
     assert attempts.share_s(4.0) == 2.0
-    asked = []
+    requested = []
     for _ in range(4):
-        asked.append(attempts.endpoint)
+        requested.append(attempts.endpoint)
         # A leader hint that names the silent member does not cause a retry there.
         leader = {"node": 1, "address": str(first)}
         assert attempts.may_retry(
             NotLeader("", remote_code="not_leader", details={"leader": leader})
         )
-    assert set(asked) == {second, third}
+    assert set(requested) == {second, third}
 
 
 @pytest.mark.slow
@@ -114,7 +114,7 @@ async def test_a_watch_leaves_a_member_that_has_fallen_silent(
         await watch.aclose()  # type: ignore[attr-defined]
 
 
-async def test_a_watch_that_never_began_ends_when_nobody_is_there() -> None:
+async def test_unstarted_watch_fails_when_no_member_is_reachable() -> None:
     async with Client(["127.0.0.1:1"]) as client:
         with pytest.raises(ClusterUnreachable):
             await asyncio.wait_for(anext(client.watch("k")), WAIT_S)
@@ -150,7 +150,7 @@ async def test_a_busy_store_does_not_keep_a_narrow_watch_silent(
 
 def make_large_history() -> list[dict[str, Any]]:
     """Revision 1 is small, revision 2 has more than fits an event, revision 3 is small."""
-    machine = KeyValueMachine()
+    machine = KvStateMachine()
     puts = [["put", f"k{number}", bytes(1 << 20), 0] for number in range(4)]
     for index, payload in enumerate(
         (
@@ -161,7 +161,7 @@ def make_large_history() -> list[dict[str, Any]]:
         1,
     ):
         assert machine.apply(index, 1, payload).is_ok
-    batch = machine.watch("k", is_prefix=True, next_revision=1).take(100)
+    batch = machine.watch("k", is_prefix=True, next_revision=1).read_batch(100)
     assert batch is not None
     return list(make_events(batch, with_previous=False))
 
@@ -174,10 +174,10 @@ def test_a_revision_that_is_too_large_for_a_frame_comes_in_parts() -> None:
 
 
 @pytest.mark.parametrize("lost_after", range(5))
-def test_a_watch_that_goes_on_within_a_revision_tells_each_change_once(lost_after: int) -> None:
+def test_watch_resumed_within_a_revision_delivers_each_change_once(lost_after: int) -> None:
     events = make_large_history()
-    place = WatchPlace(1)
-    seen = [change["key"] for event in events[:lost_after] for change in place.take(event)]
+    place = WatchCursor(1)
+    seen = [change["key"] for event in events[:lost_after] for change in place.advance(event)]
     place.resume()
     # The next member restarts at the revision that was only partly delivered.
     changes = [change for event in events for change in event["changes"]]
@@ -185,5 +185,5 @@ def test_a_watch_that_goes_on_within_a_revision_tells_each_change_once(lost_afte
     for change in again:
         is_last = change["key"] in ("k", "k3")
         event = {"revision": change["revision"] - (not is_last), "changes": [change]}
-        seen += [new["key"] for new in place.take(event)]
+        seen += [new["key"] for new in place.advance(event)]
     assert seen == ["k", "k0", "k1", "k2", "k3", "k"]

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.api.handlers import Requests
-from neuro.cluster.api.server import ClientApi, refuse_clients
+from neuro.cluster.api.handlers import RequestHandlers
+from neuro.cluster.api.server import ClientApi, reject_clients
 from neuro.cluster.api.stream import Streams
 from neuro.cluster.client.blocking import BlockingClient
 from neuro.cluster.client.client import Client
@@ -17,7 +17,7 @@ from neuro.cluster.pki import ca
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.protocol.permissions import ClientRole, Forbidden, check_allowed
 from neuro.units import Address
-from tests.cluster.member.memory_replica import MemoryGroup
+from tests.cluster.member.memory_replica import MemoryCluster
 
 READS = {"get", "scan", "watch", "cancel", "lease_show", "lease_list", "status", "health"}
 READS |= {"members", "alarms"}
@@ -33,8 +33,8 @@ def allowed(role: ClientRole, op: str) -> bool:
 
 
 def test_every_operation_there_is_belongs_to_exactly_one_first_role() -> None:
-    replica = MemoryGroup().replicas[0]
-    requests = Requests(replica, replica.machine)
+    replica = MemoryCluster().replicas[0]
+    requests = RequestHandlers(replica, replica.machine)
     known = {*requests.writes, *requests.reads, *requests.calls, *Streams.names, "cancel"}
     assert {op for op in known if allowed(ClientRole.READER, op)} == READS
     assert {op for op in known if not allowed(ClientRole.WRITER, op)} == ADMINS
@@ -44,7 +44,7 @@ def test_every_operation_there_is_belongs_to_exactly_one_first_role() -> None:
 def test_a_role_is_read_back_and_members_and_old_certificates_may_do_everything(
     tmp_path: Path,
 ) -> None:
-    ca.init_authority(tmp_path)
+    ca.init_ca(tmp_path)
 
     def role_of(files: ca.TlsFiles) -> ClientRole:
         return ca.read_role(ssl.PEM_cert_to_DER_cert(files.certificate.read_text()))
@@ -54,9 +54,9 @@ def test_a_role_is_read_back_and_members_and_old_certificates_may_do_everything(
     assert role_of(ca.issue_node(tmp_path, 1)) is ClientRole.ADMIN
 
 
-async def test_a_reader_reads_and_is_refused_the_rest(tmp_path: Path) -> None:
-    ca.init_authority(tmp_path)
-    replica = MemoryGroup().replicas[0]
+async def test_a_reader_reads_and_is_rejected_the_rest(tmp_path: Path) -> None:
+    ca.init_ca(tmp_path)
+    replica = MemoryCluster().replicas[0]
     api = ClientApi(replica, replica.machine)
     server = ca.make_server_context(ca.issue_node(tmp_path, 1))
     host, port = await api.start("127.0.0.1", 0, tls=server)
@@ -91,8 +91,8 @@ async def test_a_reader_reads_and_is_refused_the_rest(tmp_path: Path) -> None:
 # -- A node without a KV store reports that to both clients, in both encodings.
 
 
-async def test_whatever_is_asked_is_refused_with_the_reason_and_certainly() -> None:
-    server = await refuse_clients("127.0.0.1", 0, "there is none here")
+async def test_node_without_kv_store_rejects_every_request_with_a_reason() -> None:
+    server = await reject_clients("127.0.0.1", 0, "there is none here")
     address = Address("127.0.0.1", server.sockets[0].getsockname()[1])
     try:
         async with Client([address]) as client:

@@ -39,8 +39,8 @@ async def connect(cluster: Cluster) -> tuple[asyncio.StreamReader, asyncio.Strea
 async def read(reader: asyncio.StreamReader) -> dict[str, Any]:
     async with asyncio.timeout(WAIT_S):
         size = int.from_bytes(await reader.readexactly(4), "big")
-        answer: dict[str, Any] = json.loads(await reader.readexactly(size))
-        return answer
+        response: dict[str, Any] = json.loads(await reader.readexactly(size))
+        return response
 
 
 def unsent_bytes(cluster: Cluster) -> int:
@@ -59,23 +59,25 @@ def unsent_bytes(cluster: Cluster) -> int:
     ],
     ids=["get", "local", "scan", "txn", "watch"],
 )
-async def test_answers_are_made_as_they_are_read(request_: dict[str, Any], count: int) -> None:
+async def test_responses_are_generated_as_they_are_read(
+    request_: dict[str, Any], count: int
+) -> None:
     async with serve() as cluster, Client(cluster.endpoints) as other:
         await other.put("k", LARGE)
         reader, writer = await connect(cluster)
         writer.write(b"".join(frame({"id": at + 1, **request_}) for at in range(count)))
-        await wait_for(lambda: cluster.servers[0].backlog._slow)
+        await wait_for(lambda: cluster.servers[0].backpressure._slow)
         # Run several event loop iterations, each of which could produce another response.
         for _ in range(3):
             assert (await other.get("k"))["value"] == LARGE
-        known = next(iter(cluster.servers[0].backlog._slow))
+        known = next(iter(cluster.servers[0].backpressure._slow))
         assert known._transport.get_write_buffer_size() < UNSENT_BYTES_MAX + FRAME_BYTES_MAX  # type: ignore[attr-defined]
-        answered = {(await read(reader))["id"] for _ in range(2)}
-        assert answered <= set(range(1, count + 1))
+        completed = {(await read(reader))["id"] for _ in range(2)}
+        assert completed <= set(range(1, count + 1))
         writer.close()
 
 
-async def test_who_reads_nothing_for_longest_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_longest_stalled_client_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(api_backlog, "ALL_BYTES_MAX", 4 << 20)
     async with serve() as cluster, Client(cluster.endpoints) as other:
         await other.put("k", LARGE)

@@ -16,20 +16,20 @@ from typing import Protocol
 import pytest
 
 from neuro.clock import SystemClock
-from neuro.cluster.control_plane.control_plane import GroupPlane
-from neuro.cluster.control_plane.node_registration import GroupMember, PlaneSettings
+from neuro.cluster.control_plane.control_plane import ClusterControlPlane
+from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, NodeRegistration
 from neuro.cluster.control_plane.raft_log import RaftLog
-from neuro.cluster.control_plane.secret_store import GroupSecrets
+from neuro.cluster.control_plane.secret_store import ClusterSecrets
 from neuro.cluster.etcd.client import EtcdAccess, EtcdClient
 from neuro.cluster.etcd.replicated_log import EtcdLog
-from neuro.cluster.etcd.snapshots import LOG_BYTES_MIN, EtcdUpkeep
-from neuro.cluster.kv import Outcome
+from neuro.cluster.etcd.snapshots import LOG_BYTES_MIN, EtcdMaintenance
+from neuro.cluster.kv import CommandResult
 from neuro.cluster.log.disk import RealDisk
-from neuro.cluster.log.storage import Founding
+from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.driver import Driver
 from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.member.tick_proposer import MachineClock
+from neuro.cluster.member.tick_proposer import TickProposer
 from neuro.cluster.metadata.access_patterns import Patterns
 from neuro.cluster.metadata.directory_api import ControlPlane
 from neuro.raft import Configuration
@@ -39,14 +39,14 @@ from tests.nodes.etcd_server import EtcdServer
 from tests.waiting import wait_for
 
 DEADLINE_S = 60.0
-SETTINGS = PlaneSettings(
+SETTINGS = ControlPlaneSettings(
     lease_ttl_ms=15_000,  # Long enough that no lease expires and drops a test's announcements.
     gather_s=0.02,
     counts_s=0.1,
     retry_s=0.05,
     propose_ms=1_500,
     purge_attempt_ms=500,
-    refuse_after_s=3.0,
+    purge_timeout_s=3.0,
 )
 
 
@@ -54,18 +54,18 @@ class Plane(ControlPlane, Protocol):
     """The interface of a running control plane that the contract tests use."""
 
     @property
-    def member(self) -> GroupMember: ...
+    def member(self) -> NodeRegistration: ...
 
     @property
     def patterns(self) -> Patterns: ...
 
     @property
-    def secrets(self) -> GroupSecrets: ...
+    def secrets(self) -> ClusterSecrets: ...
 
     async def stop(self) -> None: ...
 
 
-class PlaneGroup(Protocol):
+class PlaneCluster(Protocol):
     """Nodes 1 to 3; `planes` holds those that run."""
 
     planes: dict[int, Plane]
@@ -86,7 +86,7 @@ class PlaneGroup(Protocol):
     async def close(self) -> None: ...
 
 
-class RaftGroup:
+class RaftCluster:
     """Three real members with disks, on a network in memory.
 
     With `has_learner`, node 1 is one, as an edge beyond the seventh is. A fourth member, which
@@ -94,47 +94,47 @@ class RaftGroup:
     """
 
     def __init__(
-        self, directory: Path, settings: PlaneSettings, *, has_learner: bool = False
+        self, directory: Path, settings: ControlPlaneSettings, *, has_learner: bool = False
     ) -> None:
         self._directory = directory
         self._settings = settings
         self._network = Network()
         self._needs_fourth = has_learner
         voters = (2, 3, 4) if has_learner else (1, 2, 3)
-        self._founders = Configuration(
+        self._initial_members = Configuration(
             voters=voters,
             learners=(1,) if has_learner else (),
             addresses=tuple((node, f"127.0.0.1:{node}") for node in {1, *voters}),
         )
         self.planes: dict[int, Plane] = {}
         self.states: dict[int, ReplicatedState] = {}
-        self._drivers: dict[int, Driver[Outcome]] = {}
-        self._clocks: dict[int, MachineClock] = {}
+        self._drivers: dict[int, Driver[CommandResult]] = {}
+        self._clocks: dict[int, TickProposer] = {}
 
-    async def start(self, node: int) -> GroupPlane:
+    async def start(self, node: int) -> ClusterControlPlane:
         needs_fourth, self._needs_fourth = self._needs_fourth, False
         if needs_fourth:
             await self._start_member(4)
         driver, state = await self._start_member(node)
         log = RaftLog(driver, state)
-        plane = GroupPlane(log, f"127.0.0.1:{9000 + node}", settings=self._settings)
+        plane = ClusterControlPlane(log, f"127.0.0.1:{9000 + node}", settings=self._settings)
         plane.start()
         self.planes[node] = plane
         return plane
 
-    async def _start_member(self, node: int) -> tuple[Driver[Outcome], ReplicatedState]:
+    async def _start_member(self, node: int) -> tuple[Driver[CommandResult], ReplicatedState]:
         directory = self._directory / str(node)
         directory.mkdir(exist_ok=True)
         state = self.states[node] = ReplicatedState()
         driver = self._drivers[node] = await Driver.start(
             RealDisk(directory),
-            Founding("test", node, self._founders, ReplicatedState().snapshot),
+            BootstrapOptions("test", node, self._initial_members, ReplicatedState().snapshot),
             state,
             MemoryTransport(self._network, node),
             options=FAST,
             settings=DriverSettings(space_reserve_bytes=0),
         )
-        clock = self._clocks[node] = MachineClock(driver, state, SystemClock())
+        clock = self._clocks[node] = TickProposer(driver, state, SystemClock())
         clock.start()
         return driver, state
 
@@ -167,15 +167,15 @@ class RaftGroup:
             await self._close(node)
 
 
-class EtcdGroup:
+class EtcdCluster:
     """Three nodes over one real etcd."""
 
-    def __init__(self, directory: Path, settings: PlaneSettings = SETTINGS) -> None:
+    def __init__(self, directory: Path, settings: ControlPlaneSettings = SETTINGS) -> None:
         self.server = EtcdServer(directory)
         self._settings = settings
         self.planes: dict[int, Plane] = {}
         self.logs: dict[int, EtcdLog] = {}
-        self._upkeep: dict[int, EtcdUpkeep] = {}
+        self._maintenance: dict[int, EtcdMaintenance] = {}
         self.log_bytes_min = LOG_BYTES_MIN
         self.starts_server = True
         self.history_s = 0.0
@@ -183,28 +183,28 @@ class EtcdGroup:
     @property
     def stored_count(self) -> int:
         """The number of snapshots that running nodes have stored."""
-        return sum(upkeep.stored_count for upkeep in self._upkeep.values())
+        return sum(maintenance.stored_count for maintenance in self._maintenance.values())
 
-    async def start(self, node: int) -> GroupPlane:
+    async def start(self, node: int) -> ClusterControlPlane:
         if self.starts_server and not self.server.is_running:
             self.server.start()
         client = EtcdClient(EtcdAccess((parse_address(self.server.address),)), timeout_s=1.0)
         silence_s = self._settings.lease_ttl_ms / 1_000
         log = self.logs[node] = EtcdLog(client, "test", node, silence_s=silence_s)
         log.start()
-        upkeep = EtcdUpkeep(
+        maintenance = EtcdMaintenance(
             client, log, history_s=self.history_s, log_bytes_min=self.log_bytes_min, round_s=0.05
         )
-        upkeep.start()
-        self._upkeep[node] = upkeep
-        plane = GroupPlane(log, f"127.0.0.1:{9000 + node}", settings=self._settings)
+        maintenance.start()
+        self._maintenance[node] = maintenance
+        plane = ClusterControlPlane(log, f"127.0.0.1:{9000 + node}", settings=self._settings)
         plane.start()
         self.planes[node] = plane
         return plane
 
     async def stop(self, node: int) -> None:
         await self.planes.pop(node).stop()
-        await self._upkeep.pop(node).stop()
+        await self._maintenance.pop(node).stop()
         await self.logs.pop(node).stop()
 
     async def kill(self, node: int) -> None:
@@ -228,14 +228,14 @@ KINDS = ("raft", "raft learner", pytest.param("etcd", marks=pytest.mark.needs("e
 
 
 @contextlib.asynccontextmanager
-async def running_group(
+async def running_cluster(
     kind: str, directory: Path, *, lease_ttl_ms: int = SETTINGS.lease_ttl_ms
-) -> AsyncIterator[PlaneGroup]:
+) -> AsyncIterator[PlaneCluster]:
     """Three nodes that know each other."""
     settings = replace(SETTINGS, lease_ttl_ms=lease_ttl_ms)
-    made: PlaneGroup = EtcdGroup(directory, settings)
+    made: PlaneCluster = EtcdCluster(directory, settings)
     if kind != "etcd":
-        made = RaftGroup(directory, settings, has_learner=kind == "raft learner")
+        made = RaftCluster(directory, settings, has_learner=kind == "raft learner")
     await asyncio.gather(*(made.start(node) for node in (1, 2, 3)))
     await wait_for(lambda: all(len(plane.metadata.nodes()) == 3 for plane in made.planes.values()))
     yield made

@@ -10,24 +10,29 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cache.purge_rule import Kind, Purge, Selector
+from neuro.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.cluster.control_plane.raft_log import RaftLog
-from neuro.cluster.control_plane.secret_store import GroupSecrets
+from neuro.cluster.control_plane.secret_store import ClusterSecrets
 from neuro.cluster.kv import Op as KeyOp
 from neuro.cluster.kv import make_payload
-from neuro.cluster.kv.command_result import Refusal
+from neuro.cluster.kv.command_result import CommandRejected
 from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.metadata import Op, commands, limits, make_command
 from neuro.cluster.metadata.access_patterns import BATCH_BYTES_MAX, AccessPattern, Patterns
-from neuro.cluster.metadata.auxiliary_tables import ANY_REVISION, SecretRecord
+from neuro.cluster.metadata.auxiliary_tables import ANY_REVISION, SecretTable
 from neuro.cluster.metadata.commands import pack_secret
-from neuro.cluster.metadata.directory_api import Holding, PurgeRefused, PurgeUncertain, hash_key
-from neuro.tls.acme_challenges import Proofs
-from neuro.tls.acme_client import Proof
+from neuro.cluster.metadata.directory_api import (
+    Announcement,
+    PurgeRejected,
+    PurgeUncertain,
+    hash_key,
+)
+from neuro.tls.acme_challenges import ChallengeResponses
+from neuro.tls.acme_client import ChallengeResponse
 from tests.cluster.control_plane import cluster_fixtures
-from tests.cluster.control_plane.cluster_fixtures import KINDS, PlaneGroup, running_group
+from tests.cluster.control_plane.cluster_fixtures import KINDS, PlaneCluster, running_cluster
 from tests.cluster.member.in_memory_cluster import FAST
-from tests.cluster.member.memory_replica import MemoryGroup
+from tests.cluster.member.memory_replica import MemoryCluster
 from tests.tls.test_secret_store import NoEngine
 from tests.waiting import wait_for
 
@@ -36,38 +41,40 @@ OTHER_KEY = hash_key(b"http://example.org/b")
 LEASE_MS = 5_000
 
 
-def holding(key: bytes = KEY, content: bytes = b"c" * 32, size: int = 1_000) -> Holding:
-    return Holding(key, content, size, 1_900_000_000)
+def holding(key: bytes = KEY, content: bytes = b"c" * 32, size: int = 1_000) -> Announcement:
+    return Announcement(key, content, size, 1_900_000_000)
 
 
 def purge_of(tag: bytes) -> Purge:
-    return Purge(0, 1_900_000_000, False, "test", (Selector(Kind.TAG, tag),))
+    return Purge(0, 1_900_000_000, False, "test", (Selector(SelectorKind.TAG, tag),))
 
 
 @pytest.fixture(params=KINDS)
-async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[PlaneGroup]:
-    async with running_group(request.param, tmp_path) as made:
+async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[PlaneCluster]:
+    async with running_cluster(request.param, tmp_path) as made:
         yield made
 
 
 @pytest.fixture(params=KINDS)
-async def brief_group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[PlaneGroup]:
+async def brief_group(
+    request: pytest.FixtureRequest, tmp_path: Path
+) -> AsyncIterator[PlaneCluster]:
     """A cluster with short leases, for tests that wait for expiry or a keepalive."""
-    async with running_group(request.param, tmp_path, lease_ttl_ms=4_000) as made:
+    async with running_cluster(request.param, tmp_path, lease_ttl_ms=4_000) as made:
         yield made
 
 
-def holders(group: PlaneGroup, node: int, key: bytes = KEY) -> tuple[int, ...]:
+def holders(group: PlaneCluster, node: int, key: bytes = KEY) -> tuple[int, ...]:
     entry = group.planes[node].metadata.find(key)
     return entry.nodes if entry is not None else ()
 
 
-async def wait_for_holders(group: PlaneGroup, nodes: tuple[int, ...], key: bytes = KEY) -> None:
+async def wait_for_holders(group: PlaneCluster, nodes: tuple[int, ...], key: bytes = KEY) -> None:
     await wait_for(lambda: all(holders(group, node, key) == nodes for node in group.planes))
 
 
 @pytest.mark.slow
-async def test_what_one_node_announces_every_node_finds(group: PlaneGroup) -> None:
+async def test_announcement_is_visible_on_every_node(group: PlaneCluster) -> None:
     assert group.planes[2].metadata.find(KEY) is None
     group.planes[1].metadata.announce(holding())
     await wait_for_holders(group, (1,))
@@ -81,7 +88,7 @@ async def test_what_one_node_announces_every_node_finds(group: PlaneGroup) -> No
 
 
 @pytest.mark.slow
-async def test_what_is_withdrawn_is_not_found_and_the_later_word_wins(group: PlaneGroup) -> None:
+async def test_withdrawal_removes_an_entry_and_the_latest_update_wins(group: PlaneCluster) -> None:
     metadata = group.planes[1].metadata
     metadata.announce(holding())
     metadata.announce(holding(OTHER_KEY))
@@ -100,7 +107,7 @@ def _size(plane: object) -> int:
 
 
 @pytest.mark.slow
-async def test_other_content_takes_the_place_of_what_others_hold(group: PlaneGroup) -> None:
+async def test_other_content_takes_the_place_of_what_others_hold(group: PlaneCluster) -> None:
     for node in (1, 2):
         group.planes[node].metadata.announce(holding())
     await wait_for_holders(group, (1, 2))
@@ -109,7 +116,7 @@ async def test_other_content_takes_the_place_of_what_others_hold(group: PlaneGro
 
 
 @pytest.mark.slow
-async def test_many_words_travel_together(group: PlaneGroup) -> None:
+async def test_announcements_are_batched(group: PlaneCluster) -> None:
     plane = group.planes[1]
     before = plane.member.batches_sent
     keys = [hash_key(b"%d" % number) for number in range(3_000)]
@@ -121,7 +128,7 @@ async def test_many_words_travel_together(group: PlaneGroup) -> None:
 
 
 @pytest.mark.slow
-async def test_accesses_are_added_up_over_the_nodes(group: PlaneGroup) -> None:
+async def test_accesses_are_added_up_over_the_nodes(group: PlaneCluster) -> None:
     group.planes[1].metadata.announce(holding())
     await wait_for_holders(group, (1,))
     group.planes[1].metadata.count_access(KEY)
@@ -135,7 +142,7 @@ async def test_accesses_are_added_up_over_the_nodes(group: PlaneGroup) -> None:
 
 
 @pytest.mark.slow
-async def test_a_node_that_leaves_takes_what_it_held_with_it(group: PlaneGroup) -> None:
+async def test_a_node_that_leaves_takes_what_it_held_with_it(group: PlaneCluster) -> None:
     group.planes[1].metadata.announce(holding())
     group.planes[2].metadata.announce(holding(OTHER_KEY))
     await wait_for_holders(group, (1,))
@@ -147,7 +154,7 @@ async def test_a_node_that_leaves_takes_what_it_held_with_it(group: PlaneGroup) 
 
 @pytest.mark.slow
 async def test_a_node_that_dies_is_withdrawn_by_its_lease_and_comes_back(
-    brief_group: PlaneGroup,
+    brief_group: PlaneCluster,
 ) -> None:
     group = brief_group
     group.planes[3].metadata.announce(holding())
@@ -172,14 +179,14 @@ async def test_a_node_that_dies_is_withdrawn_by_its_lease_and_comes_back(
 
 
 @pytest.mark.slow
-async def test_content_addresses_and_loads_are_told(brief_group: PlaneGroup) -> None:
+async def test_content_addresses_and_loads_are_published(brief_group: PlaneCluster) -> None:
     group = brief_group
     group.planes[1].metadata.report_load(700)
     await wait_for(lambda: group.planes[2].metadata.nodes()[0].load == 700)
     assert group.planes[2].metadata.nodes()[0].content_address == "127.0.0.1:9001"
 
 
-async def test_purges_have_one_order_and_say_who_has_applied_them(group: PlaneGroup) -> None:
+async def test_purges_have_one_order_and_say_who_has_applied_them(group: PlaneCluster) -> None:
     first = await group.planes[1].purges.append(purge_of(b"a"))
     second = await group.planes[2].purges.append(purge_of(b"b"))
     assert second == first + 1
@@ -202,7 +209,7 @@ async def test_purges_have_one_order_and_say_who_has_applied_them(group: PlaneGr
 
 @pytest.mark.slow
 async def test_a_purge_names_those_that_are_behind_and_those_that_are_down(
-    brief_group: PlaneGroup,
+    brief_group: PlaneCluster,
 ) -> None:
     group = brief_group
     await group.kill(3)
@@ -214,7 +221,7 @@ async def test_a_purge_names_those_that_are_behind_and_those_that_are_down(
 
 
 @pytest.mark.slow
-async def test_a_node_that_was_down_learns_what_it_missed(group: PlaneGroup) -> None:
+async def test_a_node_that_was_down_learns_what_it_missed(group: PlaneCluster) -> None:
     await group.kill(3)
     sequence = await group.planes[1].purges.append(purge_of(b"missed"))
     back = await group.start(3)
@@ -227,15 +234,15 @@ async def test_a_node_that_was_down_learns_what_it_missed(group: PlaneGroup) -> 
 
 
 @pytest.mark.slow
-async def test_without_a_quorum_nodes_find_what_they_knew_and_nobody_purges(
-    group: PlaneGroup,
+async def test_without_a_quorum_lookups_work_and_purges_fail(
+    group: PlaneCluster,
 ) -> None:
     group.planes[1].metadata.announce(holding())
     await wait_for_holders(group, (1,))
     await group.cut()
-    with pytest.raises((PurgeRefused, PurgeUncertain)):
+    with pytest.raises((PurgeRejected, PurgeUncertain)):
         await group.planes[2].purges.append(purge_of(b"a"))
-    with pytest.raises(PurgeRefused):  # By now every node knows that there is no leader.
+    with pytest.raises(PurgeRejected):  # By now every node knows that there is no leader.
         await group.planes[2].purges.append(purge_of(b"a"))
     assert holders(group, 3) == (1,)
     group.planes[2].metadata.announce(holding(OTHER_KEY))
@@ -253,15 +260,15 @@ def session(number: int, *, url_bytes: int = 0) -> AccessPattern:
     return AccessPattern(number.to_bytes(8, "big"), 1_900_000_000 + number, urls, (0, 7))
 
 
-def patterns_of(group: PlaneGroup, node: int) -> Patterns:
+def patterns_of(group: PlaneCluster, node: int) -> Patterns:
     return group.planes[node].patterns
 
 
-def recent(group: PlaneGroup, node: int) -> list[AccessPattern]:
+def recent(group: PlaneCluster, node: int) -> list[AccessPattern]:
     return [pattern for batch in patterns_of(group, node).recent() for pattern in batch]
 
 
-def is_told(group: PlaneGroup, node: int, pattern: AccessPattern) -> bool:
+def is_told(group: PlaneCluster, node: int, pattern: AccessPattern) -> bool:
     """Whether node 2 has the pattern. If not, publish it again.
 
     A pattern is lost if there is no leader, or if its node has not yet seen its previous batch.
@@ -274,7 +281,7 @@ def is_told(group: PlaneGroup, node: int, pattern: AccessPattern) -> bool:
 
 @pytest.mark.slow
 async def test_what_one_node_shares_every_node_learns_once_and_in_one_order(
-    group: PlaneGroup,
+    group: PlaneCluster,
 ) -> None:
     patterns_of(group, 1).share([session(1), session(2)])
     patterns_of(group, 2).share([session(3)])
@@ -284,7 +291,7 @@ async def test_what_one_node_shares_every_node_learns_once_and_in_one_order(
 
 
 @pytest.mark.slow
-async def test_node_that_was_down_learns_what_it_missed(group: PlaneGroup) -> None:
+async def test_node_that_was_down_learns_what_it_missed(group: PlaneCluster) -> None:
     await group.kill(3)
     await wait_for(functools.partial(is_told, group, 1, session(1)))
     await group.start(3)
@@ -292,7 +299,7 @@ async def test_node_that_was_down_learns_what_it_missed(group: PlaneGroup) -> No
 
 
 @pytest.mark.slow
-async def test_more_than_a_batch_is_left_out_and_nothing_waits(group: PlaneGroup) -> None:
+async def test_more_than_a_batch_is_left_out_and_nothing_waits(group: PlaneCluster) -> None:
     many = [session(number, url_bytes=1_000) for number in range(100)]
     patterns_of(group, 1).share(many)
     await wait_for(lambda: recent(group, 2))
@@ -303,7 +310,7 @@ async def test_more_than_a_batch_is_left_out_and_nothing_waits(group: PlaneGroup
 
 @pytest.mark.slow
 async def test_without_a_quorum_patterns_are_lost_and_purges_are_not_behind_them(
-    group: PlaneGroup,
+    group: PlaneCluster,
 ) -> None:
     await group.cut()
     for number in range(50):
@@ -315,7 +322,7 @@ async def test_without_a_quorum_patterns_are_lost_and_purges_are_not_behind_them
 
 
 @pytest.mark.slow
-async def test_picture_of_what_is_kept_stays_as_it_was(group: PlaneGroup) -> None:
+async def test_pattern_snapshot_is_immutable(group: PlaneCluster) -> None:
     patterns_of(group, 1).share([session(1)])
     await wait_for(lambda: recent(group, 2))
     picture = patterns_of(group, 2).recent()
@@ -326,12 +333,12 @@ async def test_picture_of_what_is_kept_stays_as_it_was(group: PlaneGroup) -> Non
 # -- Contract of shared secrets, which KV clients cannot read.
 
 
-def secrets_of(group: PlaneGroup, node: int) -> GroupSecrets:
+def secrets_of(group: PlaneCluster, node: int) -> ClusterSecrets:
     return group.planes[node].secrets
 
 
 @pytest.mark.slow
-async def test_what_one_node_keeps_all_have_until_it_is_forgotten(group: PlaneGroup) -> None:
+async def test_secret_reaches_all_nodes_until_deleted(group: PlaneCluster) -> None:
     heard: list[int] = []
     leave = secrets_of(group, 3).watch(lambda: heard.append(1))
     await secrets_of(group, 1).put("proof/http/x", b"text")
@@ -344,74 +351,74 @@ async def test_what_one_node_keeps_all_have_until_it_is_forgotten(group: PlaneGr
     await wait_for(lambda: secrets_of(group, 3).items("") == {"tickets": b"\0\1"})
 
 
-async def test_a_proof_that_is_shown_is_given_by_a_majority_at_once(
+async def test_challenge_response_is_on_a_quorum_when_published(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The ACME server queries whichever member DNS returns, and does not retry."""
     slow = replace(FAST, heartbeat_ms=200, commit_delay_ms=200)
     monkeypatch.setattr(cluster_fixtures, "FAST", slow)
-    async with running_group("raft", tmp_path) as group:
+    async with running_cluster("raft", tmp_path) as group:
         known = []
         for node in (1, 2, 3):  # one of them leads
             vault = secrets_of(group, node)
-            await Proofs(vault, NoEngine()).show(Proof("a.test", f"token{node}", b"text"))
+            await ChallengeResponses(vault, NoEngine()).show(
+                ChallengeResponse("a.test", f"token{node}", b"text")
+            )
             name = f"proof/http/token{node}"
             known.append(sum(name in secrets_of(group, each).items(name) for each in (1, 2, 3)))
     assert min(known) >= 2
 
 
 @pytest.mark.slow
-async def test_only_one_node_at_a_time_has_its_turn(group: PlaneGroup) -> None:
+async def test_only_one_node_holds_the_lock(group: PlaneCluster) -> None:
     now = [1_000.0]
     for node in (1, 2):
         secrets_of(group, node)._now_s = lambda: now[0]
-    assert await secrets_of(group, 1).take_turn(60)
+    assert await secrets_of(group, 1).try_lock(60)
     await wait_for(lambda: secrets_of(group, 2).items("turn"))
-    assert not await secrets_of(group, 2).take_turn(60)
+    assert not await secrets_of(group, 2).try_lock(60)
     now[0] += 1
-    assert await secrets_of(group, 1).take_turn(60)
+    assert await secrets_of(group, 1).try_lock(60)
     # A node that has not applied this yet would be rejected and retry later.
     await wait_for(lambda: secrets_of(group, 2).items("turn") == {"turn": b"1 1061"})
     now[0] += 61
-    assert await secrets_of(group, 2).take_turn(60)
+    assert await secrets_of(group, 2).try_lock(60)
     # Node 1 may not have applied this yet, so its claim is checked against the log.
-    assert not await secrets_of(group, 1).take_turn(60)
+    assert not await secrets_of(group, 1).try_lock(60)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-async def test_a_turn_ends_by_itself_or_with_the_lease_of_a_node_that_died(
-    kind: str, tmp_path: Path
-) -> None:
-    async with running_group(kind, tmp_path, lease_ttl_ms=4_000) as group:
+async def test_lock_expires_by_timeout_or_with_its_nodes_lease(kind: str, tmp_path: Path) -> None:
+    async with running_cluster(kind, tmp_path, lease_ttl_ms=4_000) as group:
         first, second = secrets_of(group, 1), secrets_of(group, 2)
-        assert await first.take_turn(600)
+        assert await first.try_lock(600)
         await wait_for(lambda: second.items("turn"))
-        await second.end_turn()  # This node does not hold the lock.
-        assert not await second.take_turn(600)
-        await first.end_turn()
+        await second.unlock()  # This node does not hold the lock.
+        assert not await second.try_lock(600)
+        await first.unlock()
         await wait_for(lambda: not second.items("turn"))
-        assert await second.take_turn(600)
+        assert await second.try_lock(600)
         await wait_for(lambda: secrets_of(group, 3).items("turn"))
-        assert not await secrets_of(group, 3).take_turn(600)
+        assert not await secrets_of(group, 3).try_lock(600)
         await group.kill(2)
         async with asyncio.timeout(60):
-            while not await secrets_of(group, 3).take_turn(600):
+            while not await secrets_of(group, 3).try_lock(600):
                 await asyncio.sleep(0.05)
 
 
-def test_secrets_have_bounds_and_a_refused_one_changes_nothing(
+def test_secrets_have_bounds_and_a_rejected_one_changes_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(limits, "SECRETS_COUNT_MAX", 2)
     monkeypatch.setattr(limits, "SECRETS_BYTES_MAX", 10)
-    record = SecretRecord()
+    record = SecretTable()
     record.put(5, "a", b"12345", 0)
     for name, value, expected in (("a", b"x", 4), ("a", b"x", 0), ("b", b"123456", ANY_REVISION)):
-        with pytest.raises(Refusal):
+        with pytest.raises(CommandRejected):
             record.put(6, name, value, expected)
     record.put(7, "b", b"12345", ANY_REVISION)
-    with pytest.raises(Refusal):
+    with pytest.raises(CommandRejected):
         record.put(8, "c", b"", 3)
     record.put(9, "a", b"", 5)
     assert record.items("") == {"b": (7, b"12345")}
@@ -433,13 +440,13 @@ def test_a_snapshot_has_them_and_a_key_of_the_same_name_is_another_thing() -> No
 # -- Which applied entries notify listeners of the cluster log.
 
 
-async def test_news_is_what_changes_the_metadata_and_nothing_else() -> None:
-    (replica,) = MemoryGroup(1).replicas
+async def test_only_metadata_changes_notify_listeners() -> None:
+    (replica,) = MemoryCluster(1).replicas
     state = ReplicatedState()
     log = RaftLog(replica, state)
-    news: list[int] = []
+    updates: list[int] = []
     index = 0
-    log.watch(lambda: news.append(index))
+    log.watch(lambda: updates.append(index))
 
     def apply(payload: bytes) -> None:
         nonlocal index
@@ -449,15 +456,15 @@ async def test_news_is_what_changes_the_metadata_and_nothing_else() -> None:
             listener.on_applied(index)
 
     apply(make_payload(KeyOp.PUT, "k", b"v", 0))
-    news.clear()  # the first call compares with nothing
+    updates.clear()  # the first call compares with nothing
     apply(make_payload(KeyOp.PUT, "k", b"v", 0))
-    assert news == []
+    assert updates == []
     join = commands.JOIN_HEAD.pack(LEASE_MS, 0, 0) + b"127.0.0.1:9"
     apply(make_command(Op.JOIN, 1, 0, join))
     apply(make_payload(KeyOp.TICK, 0, LEASE_MS - 1))
     apply(make_payload(KeyOp.PUT, "k", b"v", 0))
-    assert news == [3]
+    assert updates == [3]
     apply(make_payload(KeyOp.TICK, LEASE_MS - 1, 1))
-    assert news == [3, 6], "a lease that ends is news, though no command was said"
+    assert updates == [3, 6], "a lease that ends is news, though no command was said"
     log.close()
     assert not replica.listeners

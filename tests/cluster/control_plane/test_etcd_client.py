@@ -16,11 +16,11 @@ from neuro.cluster.etcd.client import (
     EtcdAccess,
     EtcdClient,
     EtcdCompacted,
-    EtcdRefused,
+    EtcdRejected,
 )
 from neuro.cluster.etcd.key_layout import end_of
 from neuro.cluster.etcd.replicated_log import EtcdLog
-from neuro.cluster.pki.ca import init_authority, issue_client, issue_node
+from neuro.cluster.pki.ca import init_ca, issue_client, issue_node
 from neuro.cluster.replica import OutcomeUnknown
 from neuro.config.secret import Secret
 from neuro.units import Address, parse_address
@@ -44,14 +44,14 @@ def connect(*endpoints: Address, timeout_s: float = 2.0) -> EtcdClient:
 
 
 @asynccontextmanager
-async def answering(answer: bytes) -> AsyncIterator[Address]:
+async def serving_response(response: bytes) -> AsyncIterator[Address]:
     """Run a server that sends `response` to every request, or stays silent if it is empty."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
-        if answer:
-            head = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % len(answer)
-            writer.write(head + answer)
+        if response:
+            head = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % len(response)
+            writer.write(head + response)
             await writer.drain()
         else:
             await reader.read()
@@ -66,7 +66,7 @@ async def answering(answer: bytes) -> AsyncIterator[Address]:
 @needs_etcd
 async def test_a_member_that_is_gone_or_silent_is_passed_over(server: EtcdServer) -> None:
     nobody = Address("127.0.0.1", reserve_port())
-    async with answering(b"") as silent:
+    async with serving_response(b"") as silent:
         client = connect(nobody, silent, parse_address(server.address), timeout_s=3)
         await client.check_version()
         assert client.endpoint == server.address
@@ -76,18 +76,18 @@ async def test_a_member_that_is_gone_or_silent_is_passed_over(server: EtcdServer
 
 
 @needs_etcd
-async def test_a_closed_client_keeps_no_connection_of_who_still_asks(server: EtcdServer) -> None:
+async def test_closing_the_client_closes_connections_in_use(server: EtcdServer) -> None:
     client = connect(parse_address(server.address))
     await client.check_version()
-    asked = asyncio.create_task(client.read(b"k"))
+    requested = asyncio.create_task(client.read(b"k"))
     await asyncio.sleep(0)
     client.close()
-    await asked
+    await requested
     assert not client._endpoints[0]._idle
 
 
 async def test_a_write_in_doubt_is_not_repeated_at_another_member() -> None:
-    async with answering(b"") as silent, answering(b'{"header":{}}') as other:
+    async with serving_response(b"") as silent, serving_response(b'{"header":{}}') as other:
         client = connect(silent, other, timeout_s=0.2)
         with pytest.raises(OutcomeUnknown):
             await client.put(b"k", b"v")
@@ -98,16 +98,16 @@ async def test_a_write_in_doubt_is_not_repeated_at_another_member() -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "reason"),
+    ("response", "reason"),
     [
         (b'{"etcdserver":"3.3.27","etcdcluster":"3.3.0"}', "runs version 3.3.27"),
         (b"<html>hello</html>", "is not etcd"),
     ],
 )
-async def test_what_cannot_serve_is_named(answer: bytes, reason: str) -> None:
-    async with answering(answer) as address:
+async def test_unusable_endpoint_is_reported_with_a_reason(response: bytes, reason: str) -> None:
+    async with serving_response(response) as address:
         client = connect(address)
-        with pytest.raises(EtcdRefused, match=f"{reason}.*3.4 or later"):
+        with pytest.raises(EtcdRejected, match=f"{reason}.*3.4 or later"):
             await client.check_version()
         client.close()
 
@@ -158,22 +158,22 @@ async def test_a_user_needs_a_password_and_permission_and_keeps_both(server: Etc
     ):
         log = log_of(user, password)
         log.start()
-        await wait_for(lambda log=log, reason=reason: reason in log.fault)  # type: ignore[misc]
+        await wait_for(lambda log=log, reason=reason: reason in log.last_error)  # type: ignore[misc]
         await log.stop()
     log = log_of("cache", "pass")
     log.start()
-    await wait_for(lambda: not log.fault)
+    await wait_for(lambda: not log.last_error)
     server.kill()  # its tokens go with it
-    await wait_for(lambda: log.fault)
+    await wait_for(lambda: log.last_error)
     await asyncio.to_thread(server.start)
-    await wait_for(lambda: not log.fault)
+    await wait_for(lambda: not log.last_error)
     await log.stop()
 
 
 @needs_etcd
 async def test_both_sides_show_certificates(tmp_path: Path) -> None:
     authority = tmp_path / "ca"
-    init_authority(authority)
+    init_ca(authority)
     own = issue_node(authority, 1, hosts=["127.0.0.1"])
     ours = issue_client(authority, "edge")
     words: tuple[str, ...] = ("--cert-file", str(own.certificate), "--key-file", str(own.key))
@@ -182,9 +182,9 @@ async def test_both_sides_show_certificates(tmp_path: Path) -> None:
     server.start()
     try:
         context = ssl.create_default_context(cafile=str(ours.ca))
-        stranger = EtcdClient(EtcdAccess((parse_address(server.address),), context))
+        foreign = EtcdClient(EtcdAccess((parse_address(server.address),), context))
         with pytest.raises(LogUnavailable):
-            await stranger.check_version()
+            await foreign.check_version()
         context = ssl.create_default_context(cafile=str(ours.ca))
         context.load_cert_chain(ours.certificate, ours.key)
         client = EtcdClient(EtcdAccess((parse_address(server.address),), context))
@@ -196,7 +196,7 @@ async def test_both_sides_show_certificates(tmp_path: Path) -> None:
         server.kill()
 
 
-async def test_a_port_that_speaks_something_else_is_an_answer_like_none() -> None:
+async def test_non_etcd_port_counts_as_unreachable() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         client = connect(Address("127.0.0.1", listener.getsockname()[1]), timeout_s=0.2)
         with pytest.raises(LogUnavailable, match="does not respond"):

@@ -16,14 +16,14 @@ import pytest
 
 from neuro.cluster.etcd import snapshots
 from neuro.cluster.etcd.client import EtcdAccess, EtcdClient, EtcdCompacted
-from neuro.cluster.etcd.key_layout import EtcdStateWrong, Head, Layout
+from neuro.cluster.etcd.key_layout import EtcdStateWrong, Head, KeyLayout
 from neuro.cluster.etcd.snapshots import load_state, put, store_state
 from neuro.cluster.feature_versions import FIRST_VERSIONS, HEAD_BYTES, VERSION
-from neuro.cluster.metadata import MetadataMachine, Op, make_command
+from neuro.cluster.metadata import MetadataStateMachine, Op, make_command
 from neuro.cluster.metadata.commands import pack_secret
-from neuro.cluster.metadata.directory_api import PurgeRefused, hash_key
+from neuro.cluster.metadata.directory_api import PurgeRejected, hash_key
 from neuro.units import parse_address
-from tests.cluster.control_plane.cluster_fixtures import EtcdGroup
+from tests.cluster.control_plane.cluster_fixtures import EtcdCluster
 from tests.cluster.control_plane.test_control_plane import (
     KEY,
     OTHER_KEY,
@@ -38,13 +38,13 @@ pytestmark = pytest.mark.needs("etcd", "etcdctl")
 
 
 @pytest.fixture
-async def group(tmp_path: Path) -> AsyncIterator[EtcdGroup]:
-    made = EtcdGroup(tmp_path)
+async def group(tmp_path: Path) -> AsyncIterator[EtcdCluster]:
+    made = EtcdCluster(tmp_path)
     yield made
     await made.close()
 
 
-async def start(group: EtcdGroup, *nodes: int) -> None:
+async def start(group: EtcdCluster, *nodes: int) -> None:
     for node in nodes:
         await group.start(node)
     await wait_for(
@@ -53,13 +53,13 @@ async def start(group: EtcdGroup, *nodes: int) -> None:
 
 
 @pytest.mark.slow
-async def test_etcd_may_be_killed_and_come_back(group: EtcdGroup) -> None:
+async def test_etcd_may_be_killed_and_come_back(group: EtcdCluster) -> None:
     await start(group, 1, 2)
     group.planes[1].metadata.announce(holding())
     await wait_for_holders(group, (1,))
     before = await group.planes[1].purges.append(purge_of(b"a"))
     group.server.kill()
-    await wait_for(lambda: group.logs[1].fault)
+    await wait_for(lambda: group.logs[1].last_error)
     assert group.planes[2].metadata.find(KEY) is not None, "what was known is known"
     group.planes[2].metadata.announce(holding(OTHER_KEY))
     await asyncio.to_thread(group.server.start)
@@ -69,23 +69,23 @@ async def test_etcd_may_be_killed_and_come_back(group: EtcdGroup) -> None:
     assert [log.restore_count for log in group.logs.values()] == [1, 1], "the watch went on"
 
 
-async def test_a_command_that_some_node_may_not_know_is_refused(
-    group: EtcdGroup, monkeypatch: pytest.MonkeyPatch
+async def test_a_command_that_some_node_may_not_know_is_rejected(
+    group: EtcdCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await start(group, 1)
     monkeypatch.setitem(FIRST_VERSIONS, make_command(Op.PURGE, 1, 0)[:HEAD_BYTES], VERSION)
-    with pytest.raises(PurgeRefused, match="do not negotiate versions"):
+    with pytest.raises(PurgeRejected, match="do not negotiate versions"):
         await group.planes[1].purges.append(purge_of(b"a"))
 
 
 @pytest.mark.slow
-async def test_a_node_may_begin_before_etcd(group: EtcdGroup) -> None:
+async def test_a_node_may_begin_before_etcd(group: EtcdCluster) -> None:
     group.starts_server = False
     plane = await group.start(1)
-    await wait_for(lambda: "cannot connect to etcd" in group.logs[1].fault)
+    await wait_for(lambda: "cannot connect to etcd" in group.logs[1].last_error)
     assert plane.purges.identity == bytes(16)
     assert not plane.purges.is_current
-    with pytest.raises(PurgeRefused, match="cannot connect to etcd"):
+    with pytest.raises(PurgeRejected, match="cannot connect to etcd"):
         await plane.purges.append(purge_of(b"a"))
     await asyncio.to_thread(group.server.start)
     await wait_for(lambda: plane.purges.is_current and plane.membership.own)
@@ -93,7 +93,7 @@ async def test_a_node_may_begin_before_etcd(group: EtcdGroup) -> None:
 
 
 @pytest.mark.slow
-async def test_history_may_be_forgotten_under_the_watch(group: EtcdGroup) -> None:
+async def test_watch_survives_compaction(group: EtcdCluster) -> None:
     # The maintenance node now stores a snapshot constantly, even while its watch is down.
     group.log_bytes_min = 1
     await start(group, 1, 2)
@@ -117,7 +117,7 @@ async def test_history_may_be_forgotten_under_the_watch(group: EtcdGroup) -> Non
     await wait_for_holders(group, (2,), OTHER_KEY)
 
 
-async def test_a_lease_that_is_lost_is_noticed_and_all_is_announced_anew(group: EtcdGroup) -> None:
+async def test_lost_lease_is_detected_and_objects_are_announced_again(group: EtcdCluster) -> None:
     await start(group, 1, 2)
     epochs: list[int] = []
     group.planes[2].membership.watch_epoch(epochs.append)
@@ -136,7 +136,7 @@ async def test_a_lease_that_is_lost_is_noticed_and_all_is_announced_anew(group: 
 
 
 @pytest.mark.slow
-async def test_a_long_log_becomes_a_stored_state_and_nobody_loses_a_word(group: EtcdGroup) -> None:
+async def test_long_log_is_compacted_without_losing_announcements(group: EtcdCluster) -> None:
     group.log_bytes_min = 100_000
     await start(group, 1, 2)
     group.planes[1].patterns.share([session(1)])
@@ -166,12 +166,12 @@ async def test_a_long_log_becomes_a_stored_state_and_nobody_loses_a_word(group: 
     assert len(listed.split()) < 200, "old words and old states are gone"
 
 
-def _have_size(group: EtcdGroup, keys: list[bytes], size: int) -> bool:
+def _have_size(group: EtcdCluster, keys: list[bytes], size: int) -> bool:
     entries = [plane.metadata.find(key) for plane in group.planes.values() for key in keys]
     return all(entry is not None and entry.size_bytes == size for entry in entries)
 
 
-async def test_of_two_writers_of_a_state_one_wins_and_it_is_whole(group: EtcdGroup) -> None:
+async def test_of_two_writers_of_a_state_one_wins_and_it_is_whole(group: EtcdCluster) -> None:
     await start(group, 1, 2)
     group.planes[1].metadata.announce(holding())
     await wait_for_holders(group, (1,))
@@ -196,7 +196,7 @@ async def test_of_two_writers_of_a_state_one_wins_and_it_is_whole(group: EtcdGro
 
 
 async def test_a_writer_that_has_not_heard_of_its_success_leaves_the_state_whole(
-    group: EtcdGroup,
+    group: EtcdCluster,
 ) -> None:
     await start(group, 1)
     group.planes[1].metadata.announce(holding())
@@ -216,7 +216,7 @@ async def test_a_writer_that_has_not_heard_of_its_success_leaves_the_state_whole
 
 
 @pytest.mark.slow
-async def test_a_group_that_was_wiped_is_another_log(group: EtcdGroup) -> None:
+async def test_wiped_cluster_starts_a_new_log(group: EtcdCluster) -> None:
     await start(group, 1, 2)
     purges = group.planes[1].purges
     purges.mark_applied(await purges.append(purge_of(b"a")))
@@ -231,7 +231,7 @@ async def test_a_group_that_was_wiped_is_another_log(group: EtcdGroup) -> None:
 
 @pytest.mark.slow
 async def test_a_backup_that_is_restored_is_noticed_and_its_purges_are_replayed(
-    group: EtcdGroup, tmp_path: Path
+    group: EtcdCluster, tmp_path: Path
 ) -> None:
     await start(group, 1)
     purges = group.planes[1].purges
@@ -253,7 +253,7 @@ async def test_a_backup_that_is_restored_is_noticed_and_its_purges_are_replayed(
     assert await purges.append(purge_of(b"c")) == 2
 
 
-async def test_history_is_forgotten_after_a_while(group: EtcdGroup) -> None:
+async def test_history_is_forgotten_after_a_while(group: EtcdCluster) -> None:
     group.history_s = 0.3
     await start(group, 1)
     client = EtcdClient(EtcdAccess((parse_address(group.server.address),)))
@@ -268,12 +268,14 @@ async def test_history_is_forgotten_after_a_while(group: EtcdGroup) -> None:
     assert group.logs[1].restore_count == 1, "those that follow do not notice"
 
 
-async def test_another_version_of_the_format_is_refused_by_name(group: EtcdGroup) -> None:
+async def test_another_version_of_the_format_is_rejected_by_name(group: EtcdCluster) -> None:
     group.server.start()
     head = '{"version": 2, "identity": "00"}'
     await asyncio.to_thread(group.server.control, "put", "/neurocache/test/head", head)
     await group.start(1)
-    await wait_for(lambda: "has format 2, but this build supports format 1" in group.logs[1].fault)
+    await wait_for(
+        lambda: "has format 2, but this build supports format 1" in group.logs[1].last_error
+    )
     assert not group.planes[1].purges.is_current
 
 
@@ -293,7 +295,7 @@ class Pieces:
 
 @pytest.mark.parametrize("has_secret", [False, True])
 async def test_a_state_without_secrets_is_as_nodes_of_before_know_it(has_secret: bool) -> None:
-    machine = MetadataMachine()
+    machine = MetadataStateMachine()
     if has_secret:
         machine.apply(1, 1, make_command(Op.SECRET, 1, 0, pack_secret("a", b"b", 0)), 0)
     pieces = list(snapshots._freeze(machine))
@@ -302,6 +304,6 @@ async def test_a_state_without_secrets_is_as_nodes_of_before_know_it(has_secret:
     digest = blake2b(b"".join(pieces), digest_size=16).hexdigest()
     head = Head("test", revision=1, piece_count=len(pieces), digest=digest)
     client = cast("Any", Pieces(pieces))
-    loaded = await snapshots.load_state(client, Layout("test"), head, 1)
+    loaded = await snapshots.load_state(client, KeyLayout("test"), head, 1)
     assert loaded.secrets.items("") == machine.secrets.items("")
     assert loaded.chain == machine.chain

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from neuro import cluster
-from neuro.cluster.kv import Outcome, explain_key
+from neuro.cluster.kv import CommandResult, find_key_error
 from neuro.cluster.kv.error_messages import describe_rejection, translate_reason
 
 SOURCES = ("machine/execution", "machine/commands", "metadata/commands", "metadata/machine")
@@ -40,9 +40,15 @@ def test_every_constant_reason_has_a_translation(source: str) -> None:
     ids=["type", "empty", "surrogate", "control", "length"],
 )
 def test_an_invalid_key_is_explained(key: object, message: str) -> None:
-    assert describe_rejection(Outcome("invalid_key", 0, {"reason": explain_key(key)})) == message
+    assert (
+        describe_rejection(CommandResult("invalid_key", 0, {"reason": find_key_error(key)}))
+        == message
+    )
 
 
 def test_an_unknown_reason_or_code_is_shown_unchanged() -> None:
-    assert describe_rejection(Outcome("invalid_request", 0, {"reason": "new text"})) == "new text"
-    assert describe_rejection(Outcome("new_code", 0, {})) == "new code"
+    assert (
+        describe_rejection(CommandResult("invalid_request", 0, {"reason": "new text"}))
+        == "new text"
+    )
+    assert describe_rejection(CommandResult("new_code", 0, {})) == "new code"

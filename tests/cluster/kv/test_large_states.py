@@ -106,4 +106,4 @@ def test_a_state_of_before_with_a_longer_row_is_read() -> None:
     state.restore([block, blake2b(block, digest_size=16).digest()])
     assert state.session_count == 1
     payload = make_payload(Op.TXN, [], [["get", "k"]], [], session=3, sequence=1)
-    assert len(state.apply(10, 1, payload).facts["results"]) == 1
+    assert len(state.apply(10, 1, payload).details["results"]) == 1

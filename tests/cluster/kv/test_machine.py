@@ -6,7 +6,15 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.kv import KeyValueMachine, Op, Outcome, Ticker, explain_key, limits, make_payload
+from neuro.cluster.kv import (
+    CommandResult,
+    KvStateMachine,
+    Op,
+    Ticker,
+    find_key_error,
+    limits,
+    make_payload,
+)
 from neuro.cluster.kv import revision_history as history_module
 
 
@@ -14,14 +22,14 @@ class Log:
     """Driver that applies commands to a state machine at consecutive indexes."""
 
     def __init__(self) -> None:
-        self.machine = KeyValueMachine()
+        self.machine = KvStateMachine()
         self.index = 1
 
-    def run(self, op: Op, *arguments: Any, **session: int) -> Outcome:
+    def run(self, op: Op, *arguments: Any, **session: int) -> CommandResult:
         self.index += 1
         return self.machine.apply(self.index, 1, make_payload(op, *arguments, **session))
 
-    def tick(self, elapsed_ms: int) -> Outcome:
+    def tick(self, elapsed_ms: int) -> CommandResult:
         return self.run(Op.TICK, self.machine.time_ms, elapsed_ms)
 
 
@@ -31,7 +39,7 @@ def log() -> Log:
 
 
 def test_a_repeated_command_gives_its_first_result_and_changes_nothing(log: Log) -> None:
-    session = log.run(Op.SESSION_OPEN).facts["session"]
+    session = log.run(Op.SESSION_OPEN).details["session"]
     first = log.run(Op.PUT, "k", b"1", 0, session=session, sequence=1)
     log.run(Op.PUT, "k", b"other", 0)
     assert log.run(Op.PUT, "k", b"1", 0, session=session, sequence=1) == first
@@ -40,8 +48,8 @@ def test_a_repeated_command_gives_its_first_result_and_changes_nothing(log: Log)
     assert record.value == b"other"
 
 
-def test_a_repeated_refusal_is_the_same_refusal_although_it_would_succeed_now(log: Log) -> None:
-    session = log.run(Op.SESSION_OPEN).facts["session"]
+def test_retried_command_repeats_its_rejection_even_if_now_valid(log: Log) -> None:
+    session = log.run(Op.SESSION_OPEN).details["session"]
     refused = log.run(Op.CAS, "k", 1, None, b"x", 0, session=session, sequence=4)
     assert refused.code == "compare_failed"
     log.run(Op.PUT, "k", b"1", 0)
@@ -49,7 +57,7 @@ def test_a_repeated_refusal_is_the_same_refusal_although_it_would_succeed_now(lo
 
 
 def test_commands_of_a_session_may_arrive_in_any_order(log: Log) -> None:
-    session = log.run(Op.SESSION_OPEN).facts["session"]
+    session = log.run(Op.SESSION_OPEN).details["session"]
     later = log.run(Op.PUT, "b", b"2", 0, session=session, sequence=2)
     earlier = log.run(Op.PUT, "a", b"1", 0, session=session, sequence=1)
     assert later.is_ok
@@ -58,11 +66,11 @@ def test_commands_of_a_session_may_arrive_in_any_order(log: Log) -> None:
 
 
 def test_an_acknowledged_sequence_is_never_executed_again(log: Log) -> None:
-    session = log.run(Op.SESSION_OPEN).facts["session"]
+    session = log.run(Op.SESSION_OPEN).details["session"]
     log.run(Op.PUT, "k", b"1", 0, session=session, sequence=1)
     log.run(Op.PUT, "k", b"2", 0, session=session, sequence=2, acknowledged=2)
     late = log.run(Op.PUT, "k", b"1", 0, session=session, sequence=1)
-    assert (late.code, late.facts["floor"]) == ("session_stale", 2)
+    assert (late.code, late.details["floor"]) == ("session_stale", 2)
     assert log.machine.revision == 2
 
 
@@ -72,7 +80,7 @@ def test_a_session_that_is_gone_executes_nothing(log: Log) -> None:
 
 
 def test_a_session_holds_a_bounded_number_of_results(log: Log) -> None:
-    session = log.run(Op.SESSION_OPEN).facts["session"]
+    session = log.run(Op.SESSION_OPEN).details["session"]
     for sequence in range(1, limits.SESSION_RESULT_COUNT_MAX + 1):
         assert log.run(Op.PUT, "k", b"", 0, session=session, sequence=sequence).is_ok
     full = log.run(Op.PUT, "k", b"", 0, session=session, sequence=999)
@@ -82,7 +90,7 @@ def test_a_session_holds_a_bounded_number_of_results(log: Log) -> None:
 
 
 def test_sessions_expire_by_the_log_when_unused(log: Log) -> None:
-    old, used = (log.run(Op.SESSION_OPEN).facts["session"] for _ in range(2))
+    old, used = (log.run(Op.SESSION_OPEN).details["session"] for _ in range(2))
     for sequence in range(1, limits.SESSION_TTL_MS // 60_000 + 2):
         log.tick(60_000)
         log.run(Op.PUT, "k", b"", 0, session=used, sequence=sequence, acknowledged=sequence)
@@ -94,7 +102,7 @@ def test_too_many_sessions_push_out_the_least_recently_used(
     log: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("neuro.cluster.kv.sessions.SESSION_COUNT_MAX", 2)
-    first, second = (log.run(Op.SESSION_OPEN).facts["session"] for _ in range(2))
+    first, second = (log.run(Op.SESSION_OPEN).details["session"] for _ in range(2))
     log.run(Op.PUT, "k", b"", 0, session=first, sequence=1)
     log.run(Op.SESSION_OPEN)
     assert log.run(Op.PUT, "k", b"", 0, session=second, sequence=1).code == "session_expired"
@@ -102,7 +110,7 @@ def test_too_many_sessions_push_out_the_least_recently_used(
 
 
 def test_a_lease_takes_its_keys_along_in_one_revision(log: Log) -> None:
-    lease = log.run(Op.LEASE_GRANT, 1_000).facts["lease"]
+    lease = log.run(Op.LEASE_GRANT, 1_000).details["lease"]
     for key in ("b", "a", "c"):
         log.run(Op.PUT, key, b"", lease)
     log.run(Op.PUT, "c", b"", 0)
@@ -114,13 +122,13 @@ def test_a_lease_takes_its_keys_along_in_one_revision(log: Log) -> None:
 
 
 def test_a_former_holder_of_a_lock_writes_nothing(log: Log) -> None:
-    lease = log.run(Op.LEASE_GRANT, 1_000).facts["lease"]
+    lease = log.run(Op.LEASE_GRANT, 1_000).details["lease"]
     held = log.run(Op.PUT, "lock", b"first", lease).revision
 
     def write(value: bytes) -> bool:
         compares = [["lock", "create_revision", "=", held]]
         done = log.run(Op.TXN, compares, [["put", "result", value, 0]], [])
-        return bool(done.facts["succeeded"])
+        return bool(done.details["succeeded"])
 
     assert write(b"in time")
     log.tick(10)
@@ -138,7 +146,7 @@ def test_a_lease_never_expires_early_whenever_it_was_granted(log: Log, granted_a
     lease = granted_ms = 0
     while True:
         if now_ms >= granted_at_ms and not lease:
-            lease, granted_ms = log.run(Op.LEASE_GRANT, 3_000).facts["lease"], now_ms + 499
+            lease, granted_ms = log.run(Op.LEASE_GRANT, 3_000).details["lease"], now_ms + 499
         now_ms += 500
         log.tick(500)
         if lease and not log.machine.lease_count:
@@ -152,13 +160,13 @@ def test_a_tick_measured_from_another_time_is_void(log: Log) -> None:
     assert log.machine.time_ms == 300
 
 
-def test_a_tick_is_believed_up_to_a_bound(log: Log) -> None:
+def test_tick_duration_is_capped(log: Log) -> None:
     log.tick(10**9)
     assert log.machine.time_ms == limits.TICK_ELAPSED_MS_MAX
 
 
 def test_a_kept_lease_lives_and_a_revoked_one_is_gone(log: Log) -> None:
-    lease = log.run(Op.LEASE_GRANT, 1_000).facts["lease"]
+    lease = log.run(Op.LEASE_GRANT, 1_000).details["lease"]
     for _ in range(5):
         log.tick(1_000)
         assert log.run(Op.LEASE_KEEPALIVE, lease).is_ok
@@ -167,7 +175,7 @@ def test_a_kept_lease_lives_and_a_revoked_one_is_gone(log: Log) -> None:
     assert log.run(Op.PUT, "k", b"", lease).code == "lease_not_found"
 
 
-def test_two_members_that_believe_to_lead_do_not_make_time_run_faster(log: Log) -> None:
+def test_two_leaders_do_not_speed_up_time(log: Log) -> None:
     tickers = [Ticker(), Ticker()]
     log.run(Op.LEASE_GRANT, 60_000)
     for now_ms in range(0, 20_000, 100):
@@ -207,9 +215,9 @@ def test_a_transaction_is_one_revision_and_reads_its_own_writes(log: Log) -> Non
         [],
     )
     assert done.revision == 2
-    assert done.facts["succeeded"] is True
-    assert done.facts["results"][2]["value"] == b"2"
-    assert done.facts["results"][3] == {"exists": False}
+    assert done.details["succeeded"] is True
+    assert done.details["results"][2]["value"] == b"2"
+    assert done.details["results"][3] == {"exists": False}
     assert {change.key for change in log.machine.changes_at(2)} == {"a", "b"}
 
 
@@ -219,7 +227,7 @@ def test_a_transaction_with_a_bad_operation_has_no_effect_at_all(log: Log) -> No
     assert log.machine.key_count == 0
 
 
-def test_a_transaction_that_moves_too_many_bytes_is_refused_before_it_begins(log: Log) -> None:
+def test_a_transaction_that_moves_too_many_bytes_is_rejected_before_it_begins(log: Log) -> None:
     value = bytes(limits.VALUE_BYTES_MAX)
     for key in "abcde":
         log.run(Op.PUT, key, value, 0)
@@ -241,26 +249,26 @@ def test_a_prefix_is_deleted_in_bounded_steps(log: Log, monkeypatch: pytest.Monk
     monkeypatch.setattr("neuro.cluster.kv.apply.DELETE_COUNT_MAX", 3)
     for n in range(7):
         log.run(Op.PUT, f"k{n}", b"", 0)
-    done = [log.run(Op.DELETE, "k", True).facts for _ in range(3)]
+    done = [log.run(Op.DELETE, "k", True).details for _ in range(3)]
     assert [item["deleted"] for item in done] == [3, 3, 1]
     assert [item["more"] for item in done] == [True, True, False]
 
 
-def test_a_watch_that_comes_too_late_is_told_and_never_skips(
+def test_watch_from_compacted_revision_fails_instead_of_skipping(
     log: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(history_module, "HISTORY_CHANGE_COUNT_MAX", 10)
     early = log.machine.watch("k", is_prefix=True, next_revision=1)
     for n in range(5):
         log.run(Op.PUT, f"k{n}", b"", 0)
-    batch = early.take(3)
+    batch = early.read_batch(3)
     assert batch is not None
     assert [revision for revision, _ in batch.changes] == [1, 2, 3]
     for n in range(20):
         log.run(Op.PUT, f"k{n}", b"", 0)
-    assert early.take(3) is None
+    assert early.read_batch(3) is None
     assert early.find_compacted() == log.machine.compacted_revision == 15
-    ready = log.machine.watch("k", is_prefix=True, next_revision=16).take(1_000)
+    ready = log.machine.watch("k", is_prefix=True, next_revision=16).read_batch(1_000)
     assert ready is not None
     assert [revision for revision, _ in ready.changes] == list(range(16, 26))
 
@@ -270,30 +278,30 @@ def test_a_watch_of_one_key_sees_its_deletion_and_reports_progress(log: Log) -> 
     log.run(Op.PUT, "k", b"1", 0)
     log.run(Op.PUT, "kk", b"1", 0)
     log.run(Op.DELETE, "k", False)
-    batch = watch.take(10)
+    batch = watch.read_batch(10)
     assert batch is not None
     assert [(revision, change.record is None) for revision, change in batch.changes] == [
         (1, False),
         (3, True),
     ]
     log.run(Op.PUT, "other", b"", 0)
-    progress = watch.take(10)
+    progress = watch.read_batch(10)
     assert progress is not None
     assert (progress.changes, progress.revision) == ((), 4)
 
 
 def test_a_watch_goes_on_after_the_state_was_replaced_by_a_snapshot(log: Log) -> None:
-    follower = KeyValueMachine()
+    follower = KvStateMachine()
     watch = follower.watch("k", is_prefix=True, next_revision=1)
     for n in range(3):
         log.run(Op.PUT, f"k{n}", b"", 0)
     follower.restore(log.machine.snapshot())
-    batch = watch.take(2)
+    batch = watch.read_batch(2)
     assert batch is not None
     assert [revision for revision, _ in batch.changes] == [1, 2]
     log.run(Op.PUT, "k9", b"", 0)
     follower.restore(log.machine.snapshot())
-    batch = watch.take(5)
+    batch = watch.read_batch(5)
     assert batch is not None
     assert [revision for revision, _ in batch.changes] == [3, 4]
 
@@ -301,7 +309,7 @@ def test_a_watch_goes_on_after_the_state_was_replaced_by_a_snapshot(log: Log) ->
 def test_history_is_compacted_by_command(log: Log) -> None:
     for n in range(5):
         log.run(Op.PUT, f"k{n}", b"", 0)
-    assert log.run(Op.COMPACT, 3).facts == {"compacted": 3}
+    assert log.run(Op.COMPACT, 3).details == {"compacted": 3}
     assert log.run(Op.COMPACT, 2).code == "compacted"
     assert log.run(Op.COMPACT, 6).code == "invalid_request"
     assert log.machine.scan("", revision=2) is None
@@ -326,7 +334,7 @@ def test_pages_of_one_scan_belong_together_while_others_write(log: Log) -> None:
 
 
 def test_a_snapshot_is_of_the_moment_it_was_taken(log: Log) -> None:
-    lease = log.run(Op.LEASE_GRANT, 9_000).facts["lease"]
+    lease = log.run(Op.LEASE_GRANT, 9_000).details["lease"]
     log.run(Op.PUT, "a", b"1", lease)
     frozen = log.machine.snapshot()
     before = b"".join(log.machine.snapshot())
@@ -342,7 +350,7 @@ def test_a_snapshot_holds_each_value_of_the_history_once(log: Log) -> None:
     data = b"".join(log.machine.snapshot())
     # The last one stands for the key as well.
     assert [data.count(value) for value in values] == [1] * 49 + [2]
-    other = KeyValueMachine()
+    other = KvStateMachine()
     other.restore([data])
     assert [other.changes_at(n) for n in range(1, 51)] == [
         log.machine.changes_at(n) for n in range(1, 51)
@@ -364,17 +372,17 @@ def test_a_snapshot_of_the_first_form_can_still_be_read(log: Log) -> None:
         "6b6579a161c401340505010097a36b6579a162c401330303010000000000223e4c29e93d9cf4ddc318c1ff8c53"
         "e1"
     )
-    other = KeyValueMachine()
+    other = KvStateMachine()
     other.restore([stored])
     assert b"".join(other.snapshot()) == b"".join(log.machine.snapshot())
 
 
-def test_a_damaged_or_cut_snapshot_is_refused_and_the_state_stays(log: Log) -> None:
-    lease = log.run(Op.LEASE_GRANT, 9_000).facts["lease"]
-    session = log.run(Op.SESSION_OPEN).facts["session"]
+def test_a_corrupt_or_cut_snapshot_is_rejected_and_the_state_stays(log: Log) -> None:
+    lease = log.run(Op.LEASE_GRANT, 9_000).details["lease"]
+    session = log.run(Op.SESSION_OPEN).details["session"]
     log.run(Op.PUT, "a", b"1", lease, session=session, sequence=1)
     data = b"".join(log.machine.snapshot())
-    other = KeyValueMachine()
+    other = KvStateMachine()
     other.apply(9, 1, make_payload(Op.PUT, "mine", b"", 0))
     for at in range(len(data)):
         changed = bytearray(data)
@@ -385,7 +393,7 @@ def test_a_damaged_or_cut_snapshot_is_refused_and_the_state_stays(log: Log) -> N
     assert other.get("mine") is not None
     other.restore([])
     assert other.key_count == 0
-    assert other.state_hash == KeyValueMachine().state_hash
+    assert other.state_hash == KvStateMachine().state_hash
 
 
 def test_the_hash_depends_on_order_term_and_results(log: Log) -> None:
@@ -393,7 +401,7 @@ def test_the_hash_depends_on_order_term_and_results(log: Log) -> None:
     payloads = [make_payload(Op.PUT, key, b"", 0) for key in "ab"]
     for order in (payloads, payloads[::-1]):
         for term in (1, 2):
-            machine = KeyValueMachine()
+            machine = KvStateMachine()
             for index, payload in enumerate(order, 1):
                 machine.apply(index, term, payload)
             hashes.add(machine.state_hash)
@@ -407,8 +415,8 @@ def test_the_hash_depends_on_order_term_and_results(log: Log) -> None:
         ("x" * 1_025, "1024 bytes"), ("é" * 513, "1024 bytes"), (b"k", "text"), ("\ud800", "Unicode"),
     ],
 )  # fmt: skip
-def test_what_is_no_key_is_explained(key: object, part: str, log: Log) -> None:
-    assert part in (explain_key(key) or "")
+def test_invalid_key_is_explained(key: object, part: str, log: Log) -> None:
+    assert part in (find_key_error(key) or "")
     if key != "\ud800":
         expected = "invalid_key"
         assert log.run(Op.PUT, key, b"", 0).code == expected
@@ -416,4 +424,4 @@ def test_what_is_no_key_is_explained(key: object, part: str, log: Log) -> None:
 
 @pytest.mark.parametrize("key", ["a", "é" * 512, "a b", "\u00a0", "\u200b", "/x/y?z=1"])
 def test_ordinary_text_is_a_key(key: str) -> None:
-    assert explain_key(key) is None
+    assert find_key_error(key) is None

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro.cluster.kv import KeyValueMachine, Op, Outcome, make_payload
+from neuro.cluster.kv import CommandResult, KvStateMachine, Op, make_payload
 from neuro.cluster.kv.ordered_keys import OrderedKeys
 from tests.cluster.kv.reference_machine import NaiveMachine
 
@@ -57,7 +57,7 @@ def fill_in(command: tuple[Any, ...], time_ms: int) -> tuple[Any, ...]:
     return ("tick", time_ms, command[2]) if command[:2] == ("tick", None) else command
 
 
-def rows_of(machine: KeyValueMachine, revision: int = 0) -> dict[str, tuple[Any, ...]]:
+def rows_of(machine: KvStateMachine, revision: int = 0) -> dict[str, tuple[Any, ...]]:
     rows: dict[str, tuple[Any, ...]] = {}
     after = ""
     while True:
@@ -71,8 +71,8 @@ def rows_of(machine: KeyValueMachine, revision: int = 0) -> dict[str, tuple[Any,
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(COMMANDS, max_size=40))
-def test_machine_does_what_the_naive_twin_does(commands: list[tuple[Any, ...]]) -> None:
-    machine, twin = KeyValueMachine(), NaiveMachine()
+def test_state_machine_matches_the_reference(commands: list[tuple[Any, ...]]) -> None:
+    machine, reference = KvStateMachine(), NaiveMachine()
     seen: dict[str, tuple[Any, ...]] = {}
     watch = machine.watch("", is_prefix=True, next_revision=1)
     for index, unfilled in enumerate(commands, 2):
@@ -80,15 +80,15 @@ def test_machine_does_what_the_naive_twin_does(commands: list[tuple[Any, ...]]) 
         op, *arguments = command
         result = machine.apply(index, 1, make_payload(Op[op.upper()], *arguments))
         # A transaction with duplicate written keys is rejected, whichever error is checked first.
-        code, revision = twin.apply(index, op, *arguments)
+        code, revision = reference.apply(index, op, *arguments)
         assert (result.code, result.revision) == (code, revision), command
-        assert rows_of(machine) == twin.rows
-        assert machine.time_ms == twin.time_ms
-        assert machine.lease_ids() == sorted(twin.leases)
+        assert rows_of(machine) == reference.rows
+        assert machine.time_ms == reference.time_ms
+        assert machine.lease_ids() == sorted(reference.leases)
         assert machine.size_bytes == sum(
-            len(key.encode()) + len(row[0]) + 128 for key, row in twin.rows.items()
+            len(key.encode()) + len(row[0]) + 128 for key, row in reference.rows.items()
         )
-        batch = watch.take(1_000)
+        batch = watch.read_batch(1_000)
         assert batch is not None
         for _, change in batch.changes:
             assert (tuple(change.previous) if change.previous else None) == seen.get(change.key)
@@ -96,9 +96,9 @@ def test_machine_does_what_the_naive_twin_does(commands: list[tuple[Any, ...]]) 
                 del seen[change.key]
             else:
                 seen[change.key] = tuple(change.record)
-        assert seen == twin.rows
+        assert seen == reference.rows
         assert batch.revision == revision
-    for revision, rows in enumerate(twin.states):
+    for revision, rows in enumerate(reference.states):
         if revision:
             assert rows_of(machine, revision) == rows
 
@@ -108,7 +108,7 @@ def test_machine_does_what_the_naive_twin_does(commands: list[tuple[Any, ...]]) 
 def test_a_restored_machine_goes_on_as_if_nothing_had_happened(
     commands: list[tuple[Any, ...]], cut: int, width: int
 ) -> None:
-    machine, restored = KeyValueMachine(), KeyValueMachine()
+    machine, restored = KvStateMachine(), KvStateMachine()
     for index, unfilled in enumerate(commands, 2):
         if index == cut + 2:
             data = b"".join(machine.snapshot())
@@ -134,7 +134,7 @@ def test_a_restored_machine_goes_on_as_if_nothing_had_happened(
     lambda inner: st.lists(inner, max_size=6), max_leaves=12,
 ).map(lambda arguments: make_payload(Op.TXN, arguments)), max_size=5))  # fmt: skip
 def test_no_payload_makes_the_machine_raise(payloads: list[bytes]) -> None:
-    machine = KeyValueMachine()
+    machine = KvStateMachine()
     for index, payload in enumerate(payloads, 1):
         result = machine.apply(index, 1, payload)
         assert not result.is_ok or result.revision == 0
@@ -145,7 +145,7 @@ def test_no_payload_makes_the_machine_raise(payloads: list[bytes]) -> None:
 def test_a_state_s_hash_covers_the_last_one_the_command_and_its_outcome(
     payload: bytes, index: int, term: int
 ) -> None:
-    machine = KeyValueMachine()
+    machine = KvStateMachine()
     machine.apply(1, 1, make_payload(Op.PUT, "a", b"1", 0))
     before = machine.state_hash
     result = machine.apply(index, term, payload)
@@ -163,14 +163,14 @@ def test_a_state_s_hash_covers_the_last_one_the_command_and_its_outcome(
         max_size=5,
     ),
 )  # fmt: skip
-def test_arguments_of_any_kind_are_refused_or_obeyed(op: int, arguments: list[Any]) -> None:
-    machine = KeyValueMachine()
+def test_arguments_of_any_kind_are_rejected_or_obeyed(op: int, arguments: list[Any]) -> None:
+    machine = KvStateMachine()
     machine.apply(1, 1, make_payload(Op.PUT, "a", b"1", 0))
     before = rows_of(machine)
     result = machine.apply(2, 1, make_payload(Op(op), *arguments))
     if not result.is_ok:
         assert rows_of(machine) == before
-    restored = KeyValueMachine()
+    restored = KvStateMachine()
     restored.restore(machine.snapshot())
     assert list(restored.snapshot()) == list(machine.snapshot())
 
@@ -183,7 +183,7 @@ def test_ordered_keys_are_a_sorted_set(words: list[str], prefix: str, after: str
     keys, model = OrderedKeys(), set[str]()
     frozen = []
     for word in words:
-        frozen.append((keys.freeze(), sorted(model)))
+        frozen.append((keys.snapshot(), sorted(model)))
         (keys.remove if word in model else keys.add)(word)
         model ^= {word}
         expected = sorted(name for name in model if name.startswith(prefix) and name > after)
@@ -204,7 +204,7 @@ def test_ordered_keys_divide_and_vanish_run_by_run() -> None:
     frozen = []
     while names:
         if len(names) % 500 == 0:
-            frozen.append((keys.freeze(), sorted(names)))
+            frozen.append((keys.snapshot(), sorted(names)))
         keys.remove(names.pop())
         if len(names) % 500 == 0:
             assert list(keys.iterate_from("03")) == sorted(n for n in names if n >= "03")
@@ -215,9 +215,9 @@ def test_ordered_keys_divide_and_vanish_run_by_run() -> None:
 HISTORY_PROGRAM = """
 import random
 from hashlib import sha256
-from neuro.cluster.kv import KeyValueMachine, Op, Outcome, make_payload
+from neuro.cluster.kv import KvStateMachine, Op, Outcome, make_payload
 random = random.Random(7)
-machine = KeyValueMachine()
+machine = KvStateMachine()
 for index in range(2, 3_000):
     key = "k%d" % random.randrange(200)
     lease = random.choice([0, 0, *machine.lease_ids()[-3:]])
@@ -238,7 +238,7 @@ print(machine.state_hash.hex(), machine.revision, machine.lease_count, sha256(b"
 
 @pytest.mark.slow
 def test_equal_logs_give_equal_bytes_whatever_the_hash_seed() -> None:
-    answers = {
+    responses = {
         subprocess.run(
             [sys.executable, "-c", HISTORY_PROGRAM],
             env={**os.environ, "PYTHONHASHSEED": seed},
@@ -246,14 +246,14 @@ def test_equal_logs_give_equal_bytes_whatever_the_hash_seed() -> None:
         ).stdout
         for seed in ("0", "1", "4242", "random")
     }  # fmt: skip
-    assert len(answers) == 1
-    assert int(answers.pop().split()[1]) > 500
+    assert len(responses) == 1
+    assert int(responses.pop().split()[1]) > 500
 
 
 def test_large_values_compact_the_history() -> None:
-    machine = KeyValueMachine()
+    machine = KvStateMachine()
     payload = make_payload(Op.PUT, "key", bytes(1 << 20), 0)
     for index in range(2, 42):
-        assert type(machine.apply(index, 1, payload)) is Outcome
+        assert type(machine.apply(index, 1, payload)) is CommandResult
         assert machine.applied_index == index
     assert machine.compacted_revision > 0

@@ -16,7 +16,7 @@ from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.metadata import commands
 from neuro.cluster.metadata.commands import Op, make_command, pack_changes
 from neuro.native import MetadataTable
-from tests.nodes.peer_cluster import find_holding
+from tests.nodes.peer_cluster import directory_counter
 
 KEYS = [blake2b(bytes([n]), digest_size=16).digest() for n in range(40)]
 # These keys collide in one index slot of one shard, so each removal moves others.
@@ -84,16 +84,16 @@ def content_of(table: MetadataTable) -> dict[bytes, NaiveEntry]:
 
 def test_the_engine_knows_for_which_keys_a_holder_may_be_listed() -> None:
     table, key = MetadataTable(1_000), blake2b(b"alone", digest_size=16).digest()
-    before = find_holding(key).value
-    table.announce(1, commands.HOLDING.pack(key, CONTENTS[0], 1, 1))
-    assert find_holding(key).value == before + 1
+    before = directory_counter(key).value
+    table.announce(1, commands.DIRECTORY_ENTRY.pack(key, CONTENTS[0], 1, 1))
+    assert directory_counter(key).value == before + 1
     table.withdraw(1, key)
-    assert find_holding(key).value == before
+    assert directory_counter(key).value == before
 
 
 @given(st.lists(STEPS, max_size=120))
 @settings(deadline=None)
-def test_the_table_does_what_a_dictionary_does_and_pictures_stay_as_they_were(
+def test_table_matches_a_dictionary_and_snapshots_are_immutable(
     steps: list[tuple[Any, ...]],
 ) -> None:
     table, naive = MetadataTable(1_000), NaiveTable()
@@ -102,7 +102,10 @@ def test_the_table_does_what_a_dictionary_does_and_pictures_stay_as_they_were(
     for name, *arguments in steps:
         if name == "announce":
             slot, key, content, size, expires = arguments
-            assert table.announce(slot, commands.HOLDING.pack(key, content, size, expires)) == 0
+            assert (
+                table.announce(slot, commands.DIRECTORY_ENTRY.pack(key, content, size, expires))
+                == 0
+            )
             naive.announce(slot, key, content, size, expires)
         elif name == "withdraw":
             table.withdraw(arguments[0], arguments[1])
@@ -136,9 +139,9 @@ def test_the_table_does_what_a_dictionary_does_and_pictures_stay_as_they_were(
 def test_a_slot_that_does_not_count_hides_what_only_it_holds() -> None:
     table = MetadataTable(10)
     table.set_live(0b11)
-    table.announce(0, commands.HOLDING.pack(KEYS[0], CONTENTS[0], 1, 1))
-    table.announce(1, commands.HOLDING.pack(KEYS[0], CONTENTS[0], 1, 1))
-    table.announce(1, commands.HOLDING.pack(KEYS[1], CONTENTS[0], 1, 1))
+    table.announce(0, commands.DIRECTORY_ENTRY.pack(KEYS[0], CONTENTS[0], 1, 1))
+    table.announce(1, commands.DIRECTORY_ENTRY.pack(KEYS[0], CONTENTS[0], 1, 1))
+    table.announce(1, commands.DIRECTORY_ENTRY.pack(KEYS[1], CONTENTS[0], 1, 1))
     table.set_live(0b01)
     assert table.find(KEYS[1]) is None
     entry = table.find(KEYS[0])
@@ -149,14 +152,14 @@ def test_a_slot_that_does_not_count_hides_what_only_it_holds() -> None:
 def test_a_full_table_leaves_new_keys_out_and_keeps_what_it_has() -> None:
     table = MetadataTable(2)
     table.set_live(1)
-    records = b"".join(commands.HOLDING.pack(key, CONTENTS[0], 1, 1) for key in KEYS[:5])
+    records = b"".join(commands.DIRECTORY_ENTRY.pack(key, CONTENTS[0], 1, 1) for key in KEYS[:5])
     assert table.announce(0, records) == 3
-    assert table.announce(0, records[: 2 * commands.HOLDING.size]) == 0
+    assert table.announce(0, records[: 2 * commands.DIRECTORY_ENTRY.size]) == 0
     assert len(table) == 2
 
 
 @pytest.mark.parametrize("piece", [b"", b"\1\0\0\0", b"\1\0\0\0" + b"\xff" * 80])
-def test_a_piece_that_is_no_shard_is_refused(piece: bytes) -> None:
+def test_a_piece_that_is_no_shard_is_rejected(piece: bytes) -> None:
     with pytest.raises(ValueError, match="shard"):
         MetadataTable(10).load_shard(0, piece)
 
@@ -175,7 +178,7 @@ COMMANDS = st.one_of(
     st.builds(
         lambda node, epoch, keys, gone: make_command(
             *(Op.CHANGES, node, epoch),
-            pack_changes([commands.HOLDING.pack(k, CONTENTS[0], 5, 9) for k in keys], gone),
+            pack_changes([commands.DIRECTORY_ENTRY.pack(k, CONTENTS[0], 5, 9) for k in keys], gone),
         ),
         *(st.integers(1, 4), st.integers(0, 30)),
         *(st.lists(st.sampled_from(KEYS[:9]), unique=True), st.lists(st.sampled_from(KEYS[9:]))),
@@ -215,7 +218,7 @@ def run(state: ReplicatedState, payloads: list[bytes | int], index: int) -> None
 
 
 @given(st.integers(0, 10**6), st.integers(0, 255))
-def test_a_changed_or_cut_snapshot_is_refused(at: int, value: int) -> None:
+def test_a_changed_or_cut_snapshot_is_rejected(at: int, value: int) -> None:
     state = ReplicatedState()
     state.apply(1, 1, join(1))
     data = b"".join(state.snapshot())

@@ -77,7 +77,7 @@ def test_snapshot_from_before_there_were_patterns_is_read() -> None:
     assert b"".join(state.snapshot()) == before
 
 
-def test_patterns_of_another_version_are_refused_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_patterns_of_another_version_are_rejected_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
     state = ReplicatedState()
     state.apply(1, 1, share(1, b"first"))
     monkeypatch.setattr(replicated_state, "PATTERNS_VERSION", 2)
@@ -88,7 +88,7 @@ def test_patterns_of_another_version_are_refused_by_name(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("size", [0, PATTERNS_BATCH_BYTES_MAX + 1])
-def test_empty_and_too_large_batches_are_refused(size: int) -> None:
+def test_empty_and_too_large_batches_are_rejected(size: int) -> None:
     state = ReplicatedState()
     assert not state.apply(1, 1, share(1, bytes(size))).is_ok
     assert state.metadata.patterns.last_sequence == 0

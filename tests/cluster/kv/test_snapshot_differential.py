@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro.cluster.kv import KeyValueMachine, Op, make_payload, snapshot_codec
+from neuro.cluster.kv import KvStateMachine, Op, make_payload, snapshot_codec
 from neuro.cluster.kv.ordered_keys import OrderedKeys
 from neuro.cluster.kv.revision_history import Change, Record
 from neuro.cluster.kv.state import State
@@ -21,11 +21,11 @@ from tests.cluster.kv.test_machine_differential import COMMANDS, fill_in
 
 def list_rows(state: State) -> Iterator[list[Any]]:
     yield ["state", 2, state.applied_index, state.chain, state.time_ms]
-    yield from (["lease", *row] for row in state.leases.freeze())
-    yield from (["session", *row] for row in state.sessions.freeze())
+    yield from (["lease", *row] for row in state.leases.to_rows())
+    yield from (["session", *row] for row in state.sessions.to_rows())
     yield ["history", state.history.compacted]
     known: set[str] = set()
-    for revision, changes, _ in state.history.freeze():
+    for revision, changes, _ in state.history.snapshot():
         yield ["group", revision, [c[:2] if c.key in known else c for c in changes]]
         known |= {change.key for change in changes}
     yield from (["key", key, *state.records[key]] for key in sorted(state.records))
@@ -46,7 +46,7 @@ def write_slowly(state: State, block_bytes: int) -> list[bytes]:
 def test_a_snapshot_has_the_bytes_of_its_rows(
     commands: list[tuple[Any, ...]], block_bytes: int
 ) -> None:
-    machine = KeyValueMachine()
+    machine = KvStateMachine()
     for index, unfilled in enumerate(commands, 2):
         op, *arguments = fill_in(unfilled, machine.time_ms)
         machine.apply(index, 1, make_payload(Op[op.upper()], *arguments))
@@ -69,20 +69,20 @@ def test_rows_hold_whatever_fits_a_state(records: dict[str, Record], revision: i
     state.keys = OrderedKeys(records)
     state.history.compacted = revision - 1
     state.commit([Change(key, record, None) for key, record in records.items()])
-    chunks = list(snapshot_codec.freeze(state))
+    chunks = list(snapshot_codec.encode_snapshot(state))
     assert chunks == write_slowly(state, snapshot_codec.BLOCK_BYTES)
-    restored = snapshot_codec.thaw(chunks)
+    restored = snapshot_codec.decode_snapshot(chunks)
     assert restored.records == state.records
-    assert restored.history.freeze() == state.history.freeze()
+    assert restored.history.snapshot() == state.history.snapshot()
 
 
 def test_a_revision_split_over_several_rows_is_restored_as_one() -> None:
     state = State()
     state.commit([state.put(f"k{number}", b"v", 0, 1) for number in range(20)])
     with patch.object(snapshot_codec, "HISTORY_BYTES_MAX", 500):
-        data = b"".join(snapshot_codec.freeze(state))
+        data = b"".join(snapshot_codec.encode_snapshot(state))
     assert data.count(b"group") == 5
-    assert snapshot_codec.thaw([data]).history.freeze() == state.history.freeze()
+    assert snapshot_codec.decode_snapshot([data]).history.snapshot() == state.history.snapshot()
 
 
 def seal(payload: bytes) -> bytes:
@@ -94,10 +94,10 @@ def seal(payload: bytes) -> bytes:
 @pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(st.lists(COMMANDS, max_size=12), st.data())
-def test_damaged_rows_are_refused_or_make_a_whole_state(
+def test_corrupt_rows_are_rejected_or_make_a_whole_state(
     commands: list[tuple[Any, ...]], data: st.DataObject
 ) -> None:
-    machine = KeyValueMachine()
+    machine = KvStateMachine()
     for index, unfilled in enumerate(commands, 2):
         op, *arguments = fill_in(unfilled, machine.time_ms)
         machine.apply(index, 1, make_payload(Op[op.upper()], *arguments))
@@ -108,13 +108,13 @@ def test_damaged_rows_are_refused_or_make_a_whole_state(
             payload[at] = data.draw(st.integers(0, 255) | st.sampled_from([0x91, 0xC0, 0xC6, 0xDD]))
         else:
             del payload[at : at + data.draw(st.integers(1, 9))]
-    restored = KeyValueMachine()
+    restored = KvStateMachine()
     try:
         restored.restore([seal(bytes(payload))])
     except ValueError:
         assert (restored.revision, restored.key_count) == (0, 0)
         return
-    again = KeyValueMachine()
+    again = KvStateMachine()
     again.restore(restored.snapshot())
     assert list(again.snapshot()) == list(restored.snapshot())
     restored.apply(99, 1, make_payload(Op.PUT, "a", b"1", 0))
@@ -124,4 +124,4 @@ def test_damaged_rows_are_refused_or_make_a_whole_state(
 def test_a_record_with_an_invalid_value_or_number_is_rejected(record: list[Any]) -> None:
     rows = [*list_rows(State()), ["key", "a", *record]]
     with pytest.raises(ValueError, match="corrupt row"):
-        snapshot_codec.thaw([seal(b"".join(map(msgpack.packb, rows)))])
+        snapshot_codec.decode_snapshot([seal(b"".join(map(msgpack.packb, rows)))])

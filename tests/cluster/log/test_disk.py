@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.log.disk import PIECE_BYTES, Disk, RealDisk, replace_file
+from neuro.cluster.log.disk import SYNC_CHUNK_BYTES, Disk, RealDisk, replace_file
 from neuro.cluster.log.slow_disk import VARIABLE, SlowDisk, open_disk
 from neuro.errors import StartError
 from tests.cluster.log.fault_disk import FaultDisk
@@ -39,7 +39,7 @@ def test_what_is_written_is_read(disk: Disk) -> None:
     again.close()
 
 
-def test_allocated_room_reads_as_zeros(disk: Disk) -> None:
+def test_allocated_space_reads_as_zeros(disk: Disk) -> None:
     file = disk.create("a")
     file.write(0, b"x")
     file.allocate(5000)
@@ -79,7 +79,7 @@ def test_a_created_file_is_empty_whatever_it_was(disk: Disk) -> None:
     file.close()
 
 
-def test_two_processes_can_not_use_one_directory(tmp_path: Path) -> None:
+def test_two_processes_cannot_use_one_directory(tmp_path: Path) -> None:
     first = RealDisk(tmp_path / "data")
     with pytest.raises(StartError, match="in use by another process"):
         RealDisk(tmp_path / "data")
@@ -87,7 +87,7 @@ def test_two_processes_can_not_use_one_directory(tmp_path: Path) -> None:
     RealDisk(tmp_path / "data").close()
 
 
-def test_a_directory_that_can_not_be_made_is_a_start_error(tmp_path: Path) -> None:
+def test_a_directory_that_cannot_be_made_is_a_start_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StartError, match="cannot open"):
         RealDisk(tmp_path / "file" / "data")
@@ -138,9 +138,7 @@ def test_a_disk_is_only_slow_where_the_environment_says_so(
     disk.close()
 
 
-def test_room_is_made_in_pieces_that_are_synced_one_by_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_preallocation_is_synced_in_chunks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A WAL sync waits for all earlier writes to the same disk."""
     waiting_bytes: list[int] = [0]
     real_pwrite, real_sync = os.pwrite, os.fdatasync
@@ -157,7 +155,7 @@ def test_room_is_made_in_pieces_that_are_synced_one_by_one(
     monkeypatch.setattr(os, "fdatasync", fdatasync)
     disk = RealDisk(tmp_path)
     file = disk.create("a")
-    file.allocate(3 * PIECE_BYTES + 5)
-    assert waiting_bytes == [PIECE_BYTES, PIECE_BYTES, PIECE_BYTES, 5, 0]
+    file.allocate(3 * SYNC_CHUNK_BYTES + 5)
+    assert waiting_bytes == [SYNC_CHUNK_BYTES, SYNC_CHUNK_BYTES, SYNC_CHUNK_BYTES, 5, 0]
     file.close()
     disk.close()

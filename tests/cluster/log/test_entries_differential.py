@@ -63,7 +63,7 @@ VALUES = (
 @pytest.mark.slow
 @settings(max_examples=400)
 @given(st.lists(VALUES, max_size=8))
-def test_what_is_no_entry_is_refused_and_never_half_read(values: list[Any]) -> None:
+def test_invalid_entry_is_rejected_without_a_partial_result(values: list[Any]) -> None:
     read = native.read_entries(values)
     first = values[0] if values and type(values[0]) is int else 1
     message = [5, 1, 2, 3, first - 1, 0, values, 0, 0]

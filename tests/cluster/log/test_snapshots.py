@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.log.disk import PIECE_BYTES, DiskFile, DiskFull, RealDisk
+from neuro.cluster.log.disk import SYNC_CHUNK_BYTES, DiskFile, DiskFull, RealDisk
 from neuro.cluster.log.snapshot_format import CHUNK_BYTES_MAX, SnapshotCorrupt
 from neuro.cluster.log.snapshots import SnapshotStore, StoredSnapshot
 from neuro.cluster.system_state import WITHHELD
@@ -63,13 +63,14 @@ def test_a_long_snapshot_is_synced_in_pieces() -> None:
     SnapshotStore(disk).write(meta(9), {}, [b"state"])
     short_syncs = disk.counts["sync"]
     chunks = [
-        Random(at).randbytes(CHUNK_BYTES_MAX) for at in range(4 * PIECE_BYTES // CHUNK_BYTES_MAX)
+        Random(at).randbytes(CHUNK_BYTES_MAX)
+        for at in range(4 * SYNC_CHUNK_BYTES // CHUNK_BYTES_MAX)
     ]
     SnapshotStore(disk).write(meta(10), {}, chunks)
     assert disk.counts["sync"] - short_syncs >= 4
 
 
-def test_any_flipped_bit_is_refused() -> None:
+def test_any_flipped_bit_is_rejected() -> None:
     disk = FaultDisk()
     stored = SnapshotStore(disk).write(meta(9), CONTROL, [b"some state " * 20])
     content = disk.content(stored.name)
@@ -81,7 +82,7 @@ def test_any_flipped_bit_is_refused() -> None:
     assert state(SnapshotStore(disk)) == b"some state " * 20
 
 
-def test_a_snapshot_cut_or_grown_anywhere_is_refused() -> None:
+def test_a_snapshot_cut_or_grown_anywhere_is_rejected() -> None:
     disk = FaultDisk()
     stored = SnapshotStore(disk).write(meta(9), {}, [b"some state " * 20])
     content = disk.content(stored.name)
@@ -130,15 +131,16 @@ def test_a_full_disk_leaves_nothing_behind() -> None:
 
 def test_a_snapshot_that_would_touch_the_reserve_is_given_up() -> None:
     """The WAL needs the reserved space long before the disk is full."""
-    disk = FaultDisk(capacity_bytes=4 * PIECE_BYTES)
+    disk = FaultDisk(capacity_bytes=4 * SYNC_CHUNK_BYTES)
     store = SnapshotStore(disk)
     chunks = [
-        Random(at).randbytes(CHUNK_BYTES_MAX) for at in range(3 * PIECE_BYTES // CHUNK_BYTES_MAX)
+        Random(at).randbytes(CHUNK_BYTES_MAX)
+        for at in range(3 * SYNC_CHUNK_BYTES // CHUNK_BYTES_MAX)
     ]
     with pytest.raises(DiskFull):
-        store.write(meta(9), {}, chunks, reserve_bytes=2 * PIECE_BYTES)
+        store.write(meta(9), {}, chunks, reserve_bytes=2 * SYNC_CHUNK_BYTES)
     assert disk.names() == []
-    assert store.write(meta(9), {}, chunks, reserve_bytes=PIECE_BYTES // 2).meta == meta(9)
+    assert store.write(meta(9), {}, chunks, reserve_bytes=SYNC_CHUNK_BYTES // 2).meta == meta(9)
 
 
 def test_parts_may_be_repeated_lost_and_resumed_over_a_restart() -> None:
@@ -171,7 +173,7 @@ def test_parts_may_be_repeated_lost_and_resumed_over_a_restart() -> None:
     source.close()
 
 
-def test_an_incoming_snapshot_damaged_anywhere_is_thrown_away() -> None:
+def test_an_incoming_snapshot_corrupt_anywhere_is_thrown_away() -> None:
     stored_disk = FaultDisk()
     stored = SnapshotStore(stored_disk).write(meta(9), {}, [b"some state " * 20])
     offer = offer_of(stored)
@@ -201,7 +203,7 @@ def test_a_new_offer_takes_the_place_of_an_unfinished_one() -> None:
     assert store.write_incoming(first, 4, b"late") == 0
 
 
-def test_a_transfer_goes_on_where_what_is_missing_has_room() -> None:
+def test_transfer_resumes_if_the_remainder_fits() -> None:
     offer = offer_of(SnapshotStore(FaultDisk()).write(meta(9), {}, [Random(1).randbytes(10_000)]))
     disk = FaultDisk(capacity_bytes=offer.size_bytes)
     store = SnapshotStore(disk)
@@ -213,7 +215,7 @@ def test_a_transfer_goes_on_where_what_is_missing_has_room() -> None:
         store.begin_incoming(offer)
 
 
-def test_an_unfinished_transfer_takes_no_room_from_the_next() -> None:
+def test_unfinished_transfer_does_not_use_the_space_of_the_next() -> None:
     first = offer_of(SnapshotStore(FaultDisk()).write(meta(9), {}, [Random(1).randbytes(9_000)]))
     second = offer_of(SnapshotStore(FaultDisk()).write(meta(12), {}, [Random(2).randbytes(9_500)]))
     disk = FaultDisk(capacity_bytes=10_000)
@@ -282,7 +284,7 @@ def test_a_new_offer_while_one_is_verified_is_no_failure_of_the_disk(tmp_path: P
     assert len(disk.names()) == 1
 
 
-def test_what_was_verified_in_vain_is_thrown_away() -> None:
+def test_unused_verified_snapshot_is_deleted() -> None:
     source, disk = SnapshotStore(FaultDisk()), FaultDisk()
     target = SnapshotStore(disk)
     stored = source.write(meta(5), {}, [b"old news"])
@@ -310,7 +312,7 @@ def test_a_snapshot_that_is_not_held_any_more_is_not_offered() -> None:
     assert store.open_source(InstallSnapshot(1, 2, 5, meta(5), 7)) is None
 
 
-def test_a_snapshot_that_can_not_be_read_back_takes_the_place_of_none() -> None:
+def test_a_snapshot_that_cannot_be_read_back_takes_the_place_of_none() -> None:
     def refuse(chunks: Iterable[bytes]) -> None:
         assert b"".join(chunks) == b"new"
         raise ValueError("a row is too long")

@@ -13,7 +13,7 @@ from neuro.cluster.log.disk import RealDisk, replace_file
 from neuro.cluster.log.identity import IdentityError, load_identity, save_identity
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
 from neuro.cluster.log.snapshots import SnapshotStore
-from neuro.cluster.log.storage import Founding, Opened, Storage
+from neuro.cluster.log.storage import BootstrapOptions, InitialState, Storage
 from neuro.cluster.log.wal import segment_name
 from neuro.cluster.log.wal_format import Base, Reset, WalCorrupt
 from neuro.cluster.system_state import WITHHELD
@@ -24,29 +24,33 @@ from neuro.raft import (
     EntryKind,
     HardState,
     SnapshotMeta,
-    found_group,
+    bootstrap_snapshot,
 )
 from tests.cluster.log.fault_disk import FaultDisk
 
-FOUNDERS = Configuration(voters=(1, 2, 3), addresses=((1, "a"), (2, "b"), (3, "c")))
+INITIAL_MEMBERS = Configuration(voters=(1, 2, 3), addresses=((1, "a"), (2, "b"), (3, "c")))
 SMALL_BYTES = 8192
 
 
-def founding(node: int = 1, founders: Configuration | None = FOUNDERS) -> Founding:
-    return Founding("cluster", node, founders, lambda: [b"empty"])
+def bootstrap(
+    node: int = 1, initial_members: Configuration | None = INITIAL_MEMBERS
+) -> BootstrapOptions:
+    return BootstrapOptions("cluster", node, initial_members, lambda: [b"empty"])
 
 
-def open_storage(disk: FaultDisk, what: Founding | None = None) -> tuple[Storage, Opened]:
-    return Storage.open(disk, what or founding(), SMALL_BYTES)
+def open_storage(
+    disk: FaultDisk, what: BootstrapOptions | None = None
+) -> tuple[Storage, InitialState]:
+    return Storage.open(disk, what or bootstrap(), SMALL_BYTES)
 
 
 def entry(index: int, data: bytes = b"data") -> Entry:
     return Entry(index, 2, EntryKind.COMMAND, data)
 
 
-def test_a_founder_begins_with_the_empty_state_and_without_a_vote() -> None:
+def test_initial_member_starts_empty_and_without_a_vote() -> None:
     storage, opened = open_storage(FaultDisk())
-    assert opened.base == found_group(FOUNDERS)
+    assert opened.base == bootstrap_snapshot(INITIAL_MEMBERS)
     assert (list(opened.entries), opened.hard_state) == ([], HardState())
     assert storage.snapshots.latest is not None
     assert list(storage.snapshots.read(storage.snapshots.latest)) == [b"empty"]
@@ -55,14 +59,14 @@ def test_a_founder_begins_with_the_empty_state_and_without_a_vote() -> None:
 
 
 def test_a_member_that_joins_begins_with_nothing() -> None:
-    storage, opened = open_storage(FaultDisk(), founding(4, None))
+    storage, opened = open_storage(FaultDisk(), bootstrap(4, None))
     assert opened.base == EMPTY_BASE
     assert storage.snapshots.latest is None
     assert storage.identity.is_voteless
 
 
-def test_the_only_founder_may_vote_at_once() -> None:
-    storage, _ = open_storage(FaultDisk(), founding(1, Configuration(voters=(1,))))
+def test_sole_initial_member_may_vote_immediately() -> None:
+    storage, _ = open_storage(FaultDisk(), bootstrap(1, Configuration(voters=(1,))))
     assert not storage.identity.is_voteless
 
 
@@ -81,16 +85,20 @@ def test_a_restart_counts_and_remembers() -> None:
 
 
 @pytest.mark.parametrize(
-    "other", [Founding("other", 1, FOUNDERS, list), Founding("cluster", 2, FOUNDERS, list)]
+    "other",
+    [
+        BootstrapOptions("other", 1, INITIAL_MEMBERS, list),
+        BootstrapOptions("cluster", 2, INITIAL_MEMBERS, list),
+    ],
 )
-def test_a_directory_of_another_member_is_refused(other: Founding) -> None:
+def test_a_directory_of_another_member_is_rejected(other: BootstrapOptions) -> None:
     disk = FaultDisk()
     open_storage(disk)
     with pytest.raises(IdentityError, match="belongs to node 1"):
         open_storage(disk, other)
 
 
-def test_a_log_without_its_identity_is_refused() -> None:
+def test_a_log_without_its_identity_is_rejected() -> None:
     disk = FaultDisk()
     open_storage(disk)
     disk.remove("identity.json")
@@ -98,7 +106,7 @@ def test_a_log_without_its_identity_is_refused() -> None:
         open_storage(disk)
 
 
-def test_any_flipped_bit_of_the_identity_is_made_good_by_its_copy_or_refused() -> None:
+def test_any_flipped_bit_of_the_identity_is_made_good_by_its_copy_or_rejected() -> None:
     disk = FaultDisk()
     open_storage(disk)
     good = load_identity(disk)
@@ -166,7 +174,7 @@ def test_the_identity_of_an_earlier_build_is_taken_over() -> None:
     assert disk.content("identity.json") == disk.content("identity-copy.json")
 
 
-def test_a_damaged_log_is_refused_at_start_and_the_directory_left_alone() -> None:
+def test_a_corrupt_log_is_rejected_at_start_and_the_directory_left_alone() -> None:
     disk = FaultDisk()
     storage, _ = open_storage(disk)
     storage.commit([entry(2), HardState(2, 1, 1)])
@@ -182,7 +190,7 @@ def test_a_crash_between_snapshot_and_reset_is_ended_at_the_next_start() -> None
     disk = FaultDisk()
     storage, _ = open_storage(disk)
     storage.commit([entry(2), entry(3), HardState(2, 1, 2)])
-    arrived = SnapshotMeta(50, 4, FOUNDERS)
+    arrived = SnapshotMeta(50, 4, INITIAL_MEMBERS)
     storage.snapshots.write(arrived, {}, [b"state"])
     _, opened = open_storage(disk)
     assert (opened.base, list(opened.entries)) == (arrived, [])
@@ -190,7 +198,7 @@ def test_a_crash_between_snapshot_and_reset_is_ended_at_the_next_start() -> None
     assert again.base == arrived
 
 
-def test_every_failing_operation_while_founding_can_be_repeated() -> None:
+def test_bootstrap_can_be_retried_after_any_failure() -> None:
     failing = 0
     while True:
         failing += 1
@@ -203,7 +211,7 @@ def test_every_failing_operation_while_founding_can_be_repeated() -> None:
         reached = disk.operation_count
         disk.lose_power(Random(failing))
         _, opened = open_storage(disk)
-        assert opened.base == found_group(FOUNDERS)
+        assert opened.base == bootstrap_snapshot(INITIAL_MEMBERS)
         if reached < failing:
             break
     assert failing > 20
@@ -215,9 +223,9 @@ def test_compaction_frees_segments_and_keeps_what_follows() -> None:
     for index in range(2, 80):
         storage.commit([entry(index, b"x" * 1000)])
     before = storage.wal.status().segment_count
-    snapshot = SnapshotMeta(70, 2, FOUNDERS)
+    snapshot = SnapshotMeta(70, 2, INITIAL_MEMBERS)
     storage.snapshots.write(snapshot, {}, [b"state"])
-    storage.commit([Base(SnapshotMeta(60, 2, FOUNDERS))])
+    storage.commit([Base(SnapshotMeta(60, 2, INITIAL_MEMBERS))])
     assert storage.wal.status().segment_count < before - 5
     _, opened = open_storage(disk)
     assert opened.base.index == 60
@@ -231,12 +239,12 @@ def used_disk() -> FaultDisk:
     disk = FaultDisk()
     storage, _ = open_storage(disk)
     storage.commit([entry(2), entry(3), HardState(2, 1, 3)])
-    storage.commit([Reset(SnapshotMeta(3, 2, FOUNDERS)), entry(4)])
-    storage.snapshots.write(SnapshotMeta(3, 2, FOUNDERS), {}, [b"state"])
+    storage.commit([Reset(SnapshotMeta(3, 2, INITIAL_MEMBERS)), entry(4)])
+    storage.snapshots.write(SnapshotMeta(3, 2, INITIAL_MEMBERS), {}, [b"state"])
     return disk
 
 
-def test_dump_tells_every_record() -> None:
+def test_dump_lists_every_record() -> None:
     lines = list(recovery.dump(used_disk()))
     assert [line.kind for line in lines] == [
         "segment",
@@ -275,14 +283,14 @@ def test_missing_files_are_named_by_a_start_and_by_verify(prefix: str) -> None:
             read(disk)
 
 
-def test_force_new_leaves_one_voter_and_removes_the_others_for_ever() -> None:
+def test_force_new_leaves_one_voter_and_removes_the_others_forever() -> None:
     disk = used_disk()
     configuration = recovery.force_new(disk, "rescued")
     assert configuration.voters == (1,)
     assert configuration.removed == (2, 3)
     with pytest.raises(IdentityError):
         open_storage(disk)
-    rescued = Founding("rescued", 1, FOUNDERS, list)
+    rescued = BootstrapOptions("rescued", 1, INITIAL_MEMBERS, list)
     storage, opened = open_storage(disk, rescued)
     assert [each.index for each in opened.entries] == [4, 5]
     assert Configuration.from_bytes(opened.entries[-1].data) == configuration
@@ -308,7 +316,7 @@ def test_force_new_can_be_repeated_after_a_crash_at_any_moment() -> None:
             with suppress(recovery.NotUsable):
                 recovery.force_new(disk, "rescued")
         disk.fail_at = 0
-        storage, opened = open_storage(disk, Founding("rescued", 1, FOUNDERS, list))
+        storage, opened = open_storage(disk, BootstrapOptions("rescued", 1, INITIAL_MEMBERS, list))
         assert [each.index for each in opened.entries] == [4, 5]
         assert Configuration.from_bytes(opened.entries[-1].data).voters == (1,)
         assert opened.hard_state == HardState(3, 1, 5)
@@ -316,7 +324,7 @@ def test_force_new_can_be_repeated_after_a_crash_at_any_moment() -> None:
     assert failing > 8
 
 
-def test_a_backup_begins_a_new_group(tmp_path: Path) -> None:
+def test_a_backup_begins_a_new_cluster(tmp_path: Path) -> None:
     source = used_disk()
     store = SnapshotStore(source)
     assert store.latest is not None
@@ -326,7 +334,7 @@ def test_a_backup_begins_a_new_group(tmp_path: Path) -> None:
     assert recovery.restore(disk, backup, "restored", 7, "host:1") == 3
     with pytest.raises(recovery.NotUsable):
         recovery.restore(disk, backup, "restored", 7)
-    storage, opened = Storage.open(disk, Founding("restored", 7, None, list))
+    storage, opened = Storage.open(disk, BootstrapOptions("restored", 7, None, list))
     assert opened.base.configuration.voters == (7,)
     assert opened.base.configuration.removed == (1, 2, 3)
     assert storage.snapshots.latest is not None
@@ -334,7 +342,7 @@ def test_a_backup_begins_a_new_group(tmp_path: Path) -> None:
     storage.close()
 
 
-def test_a_damaged_backup_is_refused_before_anything_is_written(tmp_path: Path) -> None:
+def test_a_corrupt_backup_is_rejected_before_anything_is_written(tmp_path: Path) -> None:
     store = SnapshotStore(used_disk())
     assert store.latest is not None
     content = bytearray(b"".join(store.read_file(store.latest)))
@@ -350,7 +358,7 @@ def test_a_damaged_backup_is_refused_before_anything_is_written(tmp_path: Path) 
 def test_a_witness_is_neither_rescued_nor_a_backup(tmp_path: Path) -> None:
     disk = used_disk()
     store = SnapshotStore(disk)
-    stored = store.write(SnapshotMeta(4, 2, FOUNDERS), WITHHELD, ())
+    stored = store.write(SnapshotMeta(4, 2, INITIAL_MEMBERS), WITHHELD, ())
     with pytest.raises(recovery.NotUsable, match="witness"):
         recovery.force_new(disk, "rescued")
     backup = tmp_path / "backup"

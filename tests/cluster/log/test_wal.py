@@ -17,10 +17,10 @@ from neuro.cluster.log.wal import (
     segment_sequences,
 )
 from neuro.cluster.log.wal_format import Base, Record, Reset, WalCorrupt
-from neuro.raft import Configuration, Entry, EntryKind, HardState, SnapshotMeta, found_group
+from neuro.raft import Configuration, Entry, EntryKind, HardState, SnapshotMeta, bootstrap_snapshot
 from tests.cluster.log.fault_disk import FaultDisk
 
-BASE = found_group(Configuration(voters=(1, 2, 3)))
+BASE = bootstrap_snapshot(Configuration(voters=(1, 2, 3)))
 SMALL_BYTES = 4096
 
 
@@ -162,7 +162,7 @@ def test_a_tail_file_shortened_at_any_byte_is_cut() -> None:
         assert reopen(torn).entries == [entry(2)], cut
 
 
-def test_any_flipped_bit_of_the_log_is_refused_with_file_and_offset() -> None:
+def test_any_flipped_bit_of_the_log_is_rejected_with_file_and_offset() -> None:
     disk = FaultDisk()
     wal = new_wal(disk)
     for index in range(2, 5):
@@ -188,7 +188,7 @@ def test_any_flipped_bit_of_the_log_is_refused_with_file_and_offset() -> None:
     assert refused > used
 
 
-def test_damage_is_refused_in_any_segment_but_never_repaired() -> None:
+def test_damage_is_rejected_in_any_segment_but_never_repaired() -> None:
     disk = FaultDisk()
     wal = new_wal(disk)
     for index in range(2, 60):
@@ -203,7 +203,7 @@ def test_damage_is_refused_in_any_segment_but_never_repaired() -> None:
         assert bytes(copy.content(name)) == before
 
 
-def test_a_missing_segment_is_refused() -> None:
+def test_a_missing_segment_is_rejected() -> None:
     disk = FaultDisk()
     wal = new_wal(disk)
     for index in range(2, 60):
@@ -224,9 +224,9 @@ def test_a_stale_sector_that_comes_back_is_noticed() -> None:
     middle = bytes(disk.content(name))
     other = FaultDisk()
     other.create(name).write(0, old)
-    twin, _ = Wal.open(other, SMALL_BYTES)
-    twin.commit([entry(3, 3, b"c" * 476)])
-    twin.commit([entry(4, 3, b"d" * 476)])
+    reference, _ = Wal.open(other, SMALL_BYTES)
+    reference.commit([entry(3, 3, b"c" * 476)])
+    reference.commit([entry(4, 3, b"d" * 476)])
     content = other.content(name)
     # The disk gives back the batch that a crash had cut and another one replaced.
     start = end + -end % 32
@@ -313,11 +313,11 @@ def test_every_failing_operation_leaves_a_log_that_restarts_with_all_that_was_co
         if state_of(found) != states[-1]:
             assert attempted is not None
             assert has_failed
-            twin = FaultDisk()
-            other = new_wal(twin, 2048)
+            reference = FaultDisk()
+            other = new_wal(reference, 2048)
             for records in batches[: len(states)]:
                 other.commit(records)
-            assert state_of(found) == state_of(recover(twin))
+            assert state_of(found) == state_of(recover(reference))
         again.commit([HardState(99, 1, 1)])
         assert recover(disk).hard_state == HardState(99, 1, 1)
         if not has_failed:
@@ -325,7 +325,7 @@ def test_every_failing_operation_leaves_a_log_that_restarts_with_all_that_was_co
     assert fired > 50
 
 
-def test_after_a_failed_sync_the_log_refuses_everything() -> None:
+def test_after_a_failed_sync_the_log_rejects_everything() -> None:
     disk = FaultDisk()
     wal = new_wal(disk)
     disk.operation_count, disk.fail_at = 0, 2

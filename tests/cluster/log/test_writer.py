@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from neuro.cluster.log.disk import RealDisk
-from neuro.cluster.log.storage import Founding, Storage
+from neuro.cluster.log.storage import BootstrapOptions, Storage
 from neuro.cluster.log.wal import Wal, WalFailed
 from neuro.cluster.log.wal_format import Base, Record
-from neuro.cluster.log.wal_writer import DiskThread, Writer
+from neuro.cluster.log.wal_writer import DiskThread, WalWriter
 from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import (
     Configuration,
@@ -25,7 +25,7 @@ from neuro.raft import (
     Message,
     Ready,
     SnapshotMeta,
-    found_group,
+    bootstrap_snapshot,
 )
 from neuro.raft.messages import AppendReply, PreVoteReply, VoteReply
 from tests.cluster.log.fault_disk import FaultDisk
@@ -33,7 +33,7 @@ from tests.waiting import wait_for
 
 SEGMENT_BYTES = 8_192
 TERM = 5
-BASE = found_group(Configuration(voters=(1, 2, 3)))
+BASE = bootstrap_snapshot(Configuration(voters=(1, 2, 3)))
 
 
 def ready(
@@ -54,33 +54,33 @@ class Case:
 
     def __init__(self) -> None:
         self.disk = FaultDisk()
-        founding = Founding("test", 1, Configuration(voters=(1, 2, 3)), list)
-        self.storage, _ = Storage.open(self.disk, founding, SEGMENT_BYTES)
+        bootstrap = BootstrapOptions("test", 1, Configuration(voters=(1, 2, 3)), list)
+        self.storage, _ = Storage.open(self.disk, bootstrap, SEGMENT_BYTES)
         self.told: list[Ready] = []
         installs: dict[SnapshotMeta, SnapshotOffer] = {}
         self.failures: list[BaseException] = []
-        self.writer = Writer(
+        self.writer = WalWriter(
             self.storage, self.told.extend, self.failures.append, installs.__getitem__, 0
         )
-        self._room_bytes = self.disk.capacity_bytes
+        self._space_bytes = self.disk.capacity_bytes
         self.disk.capacity_bytes -= self.disk.free_bytes()
         large = Entry(2, TERM, EntryKind.COMMAND, bytes(2 * SEGMENT_BYTES))
         self.writer.add(ready(1, (acknowledge(2, 2, 0),), entries=(large,)))
 
     async def end(self) -> None:
         """Free disk space and wait for the queue to drain."""
-        self.disk.capacity_bytes = self._room_bytes
+        self.disk.capacity_bytes = self._space_bytes
         await wait_for(lambda: self.writer.is_idle)
         await self.writer.close()
         self.storage.close()
         assert not self.failures
 
 
-async def test_what_only_acknowledges_does_not_pile_up_while_the_disk_is_full() -> None:
+async def test_acknowledgments_are_coalesced_while_the_disk_is_full() -> None:
     case = Case()
     for number in range(2, 1_002):
-        answers = (acknowledge(2, 2, number), PreVoteReply(1, 3, TERM, False))
-        case.writer.add(ready(number, answers, HardState(TERM, 0, number)))
+        responses = (acknowledge(2, 2, number), PreVoteReply(1, 3, TERM, False))
+        case.writer.add(ready(number, responses, HardState(TERM, 0, number)))
     await wait_for(lambda: case.writer.is_full)
     assert not case.told
     await case.end()
@@ -89,7 +89,7 @@ async def test_what_only_acknowledges_does_not_pile_up_while_the_disk_is_full() 
     assert case.told[1].messages_after_persist == last
 
 
-async def test_an_answer_that_says_more_stays_and_entries_keep_their_order() -> None:
+async def test_other_replies_are_kept_and_entries_stay_ordered() -> None:
     case = Case()
     await wait_for(lambda: case.writer.is_full)
     entries = tuple(Entry(index, TERM, EntryKind.COMMAND, b"x") for index in (3, 4))
@@ -133,7 +133,7 @@ async def test_what_is_written_natively_is_in_the_file(tmp_path: Path) -> None:
     await thread.close()
 
 
-async def test_errors_of_the_write_and_of_the_sync_are_told_by_their_number(tmp_path: Path) -> None:
+async def test_write_and_sync_errors_report_their_errno(tmp_path: Path) -> None:
     thread = DiskThread(asyncio.get_running_loop())
     (tmp_path / "log").write_bytes(b"kept")
     reading, writing = os.pipe()
@@ -159,7 +159,7 @@ def stand_still_until_written(fd: int) -> None:
         time.sleep(0.0001)
 
 
-async def test_closing_waits_for_the_write_under_way_and_tells_nobody(tmp_path: Path) -> None:
+async def test_close_waits_for_the_running_write_without_calling_back(tmp_path: Path) -> None:
     thread = DiskThread(asyncio.get_running_loop())
     told: list[object] = []
     data = b"x" * (8 << 20)
@@ -187,7 +187,7 @@ async def test_a_planned_commit_leaves_the_bytes_that_a_commit_leaves(tmp_path: 
         planned += 1
         error, sync_us = await write(thread, plan.descriptor, plan.offset, plan.data)
         assert error is None
-        wal.note_written(plan, records, sync_us)
+        wal.record_written(plan, records, sync_us)
     await thread.close()
     assert planned > 50
     assert wal.status().segment_count > 3
@@ -206,7 +206,7 @@ async def test_after_a_planned_write_failed_the_log_takes_nothing_more(tmp_path:
     wal = Wal.create(disk, "disk", BASE, 4_096)
     records: list[Record] = [HardState(2, 1, 1)]
     assert wal.plan(records) is not None
-    wal.note_failed(OSError(errno.EIO, "broken"))
+    wal.record_failure(OSError(errno.EIO, "broken"))
     assert wal.plan(records) is None
     with pytest.raises(WalFailed):
         wal.commit(records)

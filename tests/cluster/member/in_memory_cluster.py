@@ -14,7 +14,7 @@ from dataclasses import replace
 
 from neuro.cluster.feature_versions import VERSION
 from neuro.cluster.log.disk import Disk
-from neuro.cluster.log.storage import Founding
+from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.driver import Driver
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica import ReplicaError
@@ -45,7 +45,7 @@ class ListMachine:
     def state_hash(self) -> bytes:
         return self._hash.digest()
 
-    def spoil(self) -> None:
+    def corrupt_state(self) -> None:
         """Simulate memory corruption of the state."""
         self._hash.update(b"x")
 
@@ -81,7 +81,7 @@ class Network:
         self.cut: set[tuple[NodeId, NodeId]] = set()
         self.interrupt_snapshot_at = 0
         self.snapshot_part_s = 0.0
-        self.offsets_asked: list[int] = []
+        self.offsets_requested: list[int] = []
         self.damage_snapshots = False
         self.loses: Callable[[Message], bool] = lambda _: False
         self.incarnations: Counter[NodeId] = Counter()
@@ -168,7 +168,7 @@ class MemoryTransport:
         if first is None:
             return False
         offset = first.begin_snapshot(offer)
-        self._network.offsets_asked.append(offset)
+        self._network.offsets_requested.append(offset)
         while offset < offer.size_bytes:
             await asyncio.sleep(self._network.snapshot_part_s)
             receiver = self._reach(offer.message.to)
@@ -190,7 +190,7 @@ class MemoryTransport:
 Member = Driver[tuple[bytes, int]]
 
 
-class Group:
+class InMemoryCluster:
     """Initial members 1..n, each with a disk that survives restarts."""
 
     def __init__(
@@ -208,7 +208,7 @@ class Group:
         self.segment_bytes = segment_bytes
         self.cluster_id = "test"
         self.network = Network()
-        self.founders = Configuration(
+        self.initial_members = Configuration(
             voters=tuple(range(1, count + 1)),
             addresses=tuple((node, f"node-{node}") for node in range(1, count + 1)),
         )
@@ -216,24 +216,24 @@ class Group:
         self.make_machine: Callable[[], ListMachine] = ListMachine
 
     async def start(self, node: NodeId, *, joins: bool = False, version: int = VERSION) -> Member:
-        founding = Founding(
-            self.cluster_id, node, None if joins else self.founders, ListMachine().snapshot
+        bootstrap = BootstrapOptions(
+            self.cluster_id, node, None if joins else self.initial_members, ListMachine().snapshot
         )
         member = await Driver.start(
             self.make_disk(node),
-            founding,
+            bootstrap,
             self.make_machine(),
             MemoryTransport(self.network, node, version),
             options=self.options,
             settings=replace(self.settings, version=version),
-            seeds=dict(self.founders.addresses),
+            seeds=dict(self.initial_members.addresses),
             segment_bytes=self.segment_bytes,
         )
         self.members[node] = member
         return member
 
     async def start_all(self) -> None:
-        for node in self.founders.voters:
+        for node in self.initial_members.voters:
             await self.start(node)
 
     async def stop(self, node: NodeId) -> None:
@@ -251,7 +251,7 @@ class Group:
                 status = None if member.is_over else member.status()
                 if status is not None and status.role == 3 and not member.node.is_change_pending:
                     others = [m for m in self.members.values() if m.node.leader == member.node.id]
-                    if len(others) > len(self.founders.voters) // 2:
+                    if len(others) > len(self.initial_members.voters) // 2:
                         return member
             return None
 

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import TypeVar
 
-from neuro.cluster.kv import KeyValueMachine, Outcome
+from neuro.cluster.kv import CommandResult, KvStateMachine
 from neuro.cluster.replica import (
     REPLICA_TIMEOUT_MS,
     Alarm,
@@ -22,20 +22,20 @@ from neuro.cluster.replica import (
     Waiter,
 )
 from neuro.errors import NeuroCacheError
-from neuro.raft import Change, Configuration, InvalidTransfer, NotLeader, PeerPosition, Role
+from neuro.raft import Change, Configuration, InvalidTransfer, NotLeader, PeerStatus, Role
 from neuro.raft.configuration import change_configuration
 
 ResultT = TypeVar("ResultT")
 
 
-class MemoryGroup:
+class MemoryCluster:
     """A shared log and its leader ID, which is 0 if there is no leader."""
 
     def __init__(self, count: int = 1) -> None:
         self.leader = 1
         self.index = 1
         self.addresses: dict[int, str] = {}
-        self.peers: list[PeerPosition] = []
+        self.peers: list[PeerStatus] = []
         """What the leader knows of the others."""
         self.replicas = [MemoryReplica(self, node) for node in range(1, count + 1)]
         self.configuration = Configuration(
@@ -43,7 +43,7 @@ class MemoryGroup:
             addresses=tuple((node, f"127.0.0.1:{7000 + node}") for node in range(1, count + 1)),
         )
 
-    def commit(self, payload: bytes) -> Applied[Outcome]:
+    def commit(self, payload: bytes) -> Applied[CommandResult]:
         """Applies a command everywhere."""
         self.index += 1
         results = [replica.machine.apply(self.index, 1, payload) for replica in self.replicas]
@@ -56,10 +56,10 @@ class MemoryGroup:
 class MemoryReplica:
     """One member."""
 
-    def __init__(self, group: MemoryGroup, node: int) -> None:
+    def __init__(self, group: MemoryCluster, node: int) -> None:
         self.group = group
         self.node = node
-        self.machine = KeyValueMachine()
+        self.machine = KvStateMachine()
         self.listeners: list[ReplicaListener] = []
         self.fail_before: list[Exception] = []
         """Raised by the next calls, which have no effect."""
@@ -68,7 +68,7 @@ class MemoryReplica:
         self.present_alarms: tuple[Alarm, ...] = ()
         self.proposals: list[tuple[bytes, bool]] = []
         self.barrier_count = 0
-        self.refusal_count = 0
+        self.rejection_count = 0
         self.gate = asyncio.Event()
         self.gate.set()
         self.tasks: set[asyncio.Task[None]] = set()
@@ -77,12 +77,12 @@ class MemoryReplica:
         if self.fail_before:
             raise self.fail_before.pop(0)
         if not self.group.leader:
-            self.refusal_count += 1
+            self.rejection_count += 1
             raise NotLeader("no leader is known")
 
     async def propose(
         self, payload: bytes, *, frees_space: bool = False, timeout_ms: int = REPLICA_TIMEOUT_MS
-    ) -> Applied[Outcome]:
+    ) -> Applied[CommandResult]:
         """Applies a command everywhere."""
         await self.gate.wait()
         self._check()
@@ -95,7 +95,7 @@ class MemoryReplica:
     def submit(
         self,
         payload: bytes,
-        waiter: Waiter[Applied[Outcome]],
+        waiter: Waiter[Applied[CommandResult]],
         *,
         frees_space: bool = False,
         timeout_ms: int = REPLICA_TIMEOUT_MS,

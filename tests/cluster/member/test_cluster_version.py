@@ -25,7 +25,7 @@ from neuro.cluster.replica import OutcomeUnknown
 from neuro.errors import NeuroCacheError
 from neuro.raft import Busy, Change, ChangeKind, NodeId
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import Group, Member
+from tests.cluster.member.in_memory_cluster import InMemoryCluster, Member
 from tests.waiting import wait_for
 
 NEW = b"new command"
@@ -40,22 +40,22 @@ OF_VERSION_1 = {
 
 
 @pytest.fixture
-async def group(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
+async def group(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[InMemoryCluster]:
     monkeypatch.setitem(FIRST_VERSIONS, NEW[:HEAD_BYTES], VERSION)
     disks: dict[NodeId, FaultDisk] = {}
-    group = Group(3, lambda node: disks.setdefault(node, FaultDisk()))
+    group = InMemoryCluster(3, lambda node: disks.setdefault(node, FaultDisk()))
     yield group
     await group.close()
 
 
-async def start(group: Group, *versions: int) -> None:
+async def start(group: InMemoryCluster, *versions: int) -> None:
     """Start three members, and wait until the leader has recorded their versions."""
     for node, version in enumerate(versions, 1):
         await group.start(node, version=version)
     await wait_for_versions(group, *versions)
 
 
-async def wait_for_versions(group: Group, *versions: int) -> None:
+async def wait_for_versions(group: InMemoryCluster, *versions: int) -> None:
     """Wait until all members know these versions. Version 1 cannot record them, so it must not
     lead.
     """
@@ -85,7 +85,7 @@ def test_every_command_that_version_1_does_not_know_says_since_when() -> None:
     assert all(1 < version <= VERSION for version in FIRST_VERSIONS.values())
 
 
-async def test_a_command_is_refused_until_the_last_member_knows_it(group: Group) -> None:
+async def test_a_command_is_rejected_until_the_last_member_knows_it(group: InMemoryCluster) -> None:
     await start(group, VERSION, VERSION, OLD)
     for member in group.members.values():
         with pytest.raises(MembersTooOld, match="node 3") as refused:
@@ -100,7 +100,7 @@ async def test_a_command_is_refused_until_the_last_member_knows_it(group: Group)
     assert {member.status().version for member in group.members.values()} == {VERSION}
 
 
-async def test_a_member_may_go_back_while_nothing_newer_is_used(group: Group) -> None:
+async def test_a_member_may_go_back_while_nothing_newer_is_used(group: InMemoryCluster) -> None:
     await start(group, VERSION, VERSION, VERSION)
     await group.stop(2)
     member = await group.start(2, version=OLD)
@@ -112,7 +112,7 @@ async def test_a_member_may_go_back_while_nothing_newer_is_used(group: Group) ->
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_a_build_that_is_too_old_says_so_and_applies_nothing(
-    group: Group, *, has_snapshot: bool
+    group: InMemoryCluster, *, has_snapshot: bool
 ) -> None:
     await start(group, VERSION, VERSION, VERSION)
     await propose(group.members[1], NEW)
@@ -130,13 +130,13 @@ async def test_a_build_that_is_too_old_says_so_and_applies_nothing(
     assert NEW not in group.items(2)
 
 
-async def test_a_newcomer_that_is_too_old_gets_nothing_and_is_named(group: Group) -> None:
+async def test_a_newcomer_that_is_too_old_gets_nothing_and_is_named(group: InMemoryCluster) -> None:
     await start(group, VERSION, VERSION, VERSION)
     await propose(group.members[1], NEW)
     leader = await group.leader()
     await leader.change_members([Change(ChangeKind.ADD_LEARNER, 4, address="node-4")])
     refused: list[str] = []
-    hear = leader.version.hear
+    hear = leader.version.record_peer_version
 
     def note(peer: NodeId, version: int) -> None:
         try:
@@ -144,7 +144,7 @@ async def test_a_newcomer_that_is_too_old_gets_nothing_and_is_named(group: Group
         except NeuroCacheError as error:
             refused.append(error.message)
 
-    leader.version.hear = note  # type: ignore[method-assign]
+    leader.version.record_peer_version = note  # type: ignore[method-assign]
     await group.start(4, joins=True, version=OLD)
     await wait_for(lambda: refused)
     assert f"node 4 runs a build that supports version {OLD}" in refused[0]

@@ -17,13 +17,13 @@ from neuro.cluster.replica import (
     ReplicaStopped,
     StateCorrupt,
 )
-from neuro.cluster.system_state import Control
+from neuro.cluster.system_state import SystemState
 from neuro.raft import Change, ChangeKind, NodeId, NotLeader, Role
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import Group
+from tests.cluster.member.in_memory_cluster import InMemoryCluster
 from tests.waiting import wait_for
 
-MakeGroup = Callable[..., Group]
+MakeGroup = Callable[..., InMemoryCluster]
 
 
 @pytest.fixture
@@ -33,11 +33,11 @@ def disks() -> dict[NodeId, FaultDisk]:
 
 @pytest.fixture
 async def make_group(disks: dict[NodeId, FaultDisk]) -> AsyncIterator[MakeGroup]:
-    groups: list[Group] = []
+    groups: list[InMemoryCluster] = []
 
-    def make(count: int, **settings: int) -> Group:
+    def make(count: int, **settings: int) -> InMemoryCluster:
         held = {"space_reserve_bytes": 0, "housekeeping_ms": 50, **settings}
-        group = Group(
+        group = InMemoryCluster(
             count,
             lambda node: disks.setdefault(node, FaultDisk()),
             settings=DriverSettings(**held),
@@ -110,7 +110,7 @@ async def test_a_follower_forwards_commands_and_reads(make_group: MakeGroup) -> 
     assert (hint.node, hint.address) == (leader.node.id, f"node-{leader.node.id}")
 
 
-async def test_an_isolated_leader_answers_unknown_and_another_takes_over(
+async def test_isolated_leader_returns_unknown_outcome_and_is_replaced(
     make_group: MakeGroup,
 ) -> None:
     group = make_group(3)
@@ -142,7 +142,7 @@ async def test_a_read_or_a_command_never_waits_in_silence(make_group: MakeGroup)
     assert all(isinstance(each, Exception) for each in results)
 
 
-async def test_a_failing_sync_ends_the_member_and_tells_everybody(
+async def test_failed_sync_stops_the_member_and_fails_all_waiters(
     make_group: MakeGroup, disks: dict[NodeId, FaultDisk]
 ) -> None:
     group = make_group(1)
@@ -183,7 +183,7 @@ async def test_a_late_member_is_sent_a_snapshot_that_resumes(
     await group.start(late)
     await wait_for(lambda: len(group.items(late)) == 600)
     assert group.items(late) == group.items(leader.node.id)
-    resumed = [offset for offset in group.network.offsets_asked if offset >= 150_000]
+    resumed = [offset for offset in group.network.offsets_requested if offset >= 150_000]
     assert resumed
     await group.stop(late)
     disks[late].lose_power(Random(2))
@@ -191,7 +191,7 @@ async def test_a_late_member_is_sent_a_snapshot_that_resumes(
     await wait_for(lambda: group.items(late) == group.items(leader.node.id))
 
 
-async def test_a_snapshot_damaged_on_the_way_is_thrown_away_and_sent_again(
+async def test_a_snapshot_corrupt_on_the_way_is_thrown_away_and_sent_again(
     make_group: MakeGroup,
 ) -> None:
     group = make_group(3, snapshot_entry_count=50, entry_count_kept=5)
@@ -204,7 +204,7 @@ async def test_a_snapshot_damaged_on_the_way_is_thrown_away_and_sent_again(
     await wait_for(lambda: leader.status().first_index > 50)
     group.network.damage_snapshots = True
     await group.start(late)
-    await wait_for(lambda: len(group.network.offsets_asked) > 1)
+    await wait_for(lambda: len(group.network.offsets_requested) > 1)
     assert group.items(late) == []
     group.network.damage_snapshots = False
     await wait_for(lambda: len(group.items(late)) == 100)
@@ -295,7 +295,7 @@ async def test_a_member_with_a_wiped_disk_does_not_vote(
     await wait_for(lambda: group.items(behind)[-1:] == [b"only on two"])
 
 
-async def test_a_full_disk_refuses_growth_and_recovers_by_itself(
+async def test_a_full_disk_rejects_growth_and_recovers_by_itself(
     make_group: MakeGroup, disks: dict[NodeId, FaultDisk]
 ) -> None:
     disks[1] = FaultDisk(capacity_bytes=1 << 20)
@@ -369,12 +369,12 @@ async def test_a_witness_votes_and_keeps_no_data(make_group: MakeGroup) -> None:
         witness.open_snapshot()
     await group.stop(3)
     witness = await group.start(3, joins=True)
-    assert witness.applier.is_blind
+    assert witness.applier.lacks_data
     await leader.propose(b"after its restart")
     assert group.items(3) == []
 
 
-async def test_a_leader_whose_disk_is_full_hands_over_to_one_with_room(
+async def test_leader_with_a_full_disk_transfers_leadership(
     make_group: MakeGroup, disks: dict[NodeId, FaultDisk]
 ) -> None:
     group = make_group(3, space_reserve_bytes=100_000)
@@ -384,11 +384,11 @@ async def test_a_leader_whose_disk_is_full_hands_over_to_one_with_room(
     await leader.propose(b"before")
     disks[first].capacity_bytes -= disks[first].free_bytes() - 50_000
     await wait_for(lambda: any(m.node.leader not in (0, first) for m in group.members.values()))
-    heir = await group.leader()
-    assert heir.node.id != first
-    assert (await heir.propose(b"x" * 1_000)).index
+    successor = await group.leader()
+    assert successor.node.id != first
+    assert (await successor.propose(b"x" * 1_000)).index
     # Leadership stays there, because the new leader has free space.
-    assert Alarm(first, AlarmKind.NO_SPACE) in heir.alarms()
+    assert Alarm(first, AlarmKind.NO_SPACE) in successor.alarms()
 
 
 async def test_members_say_where_their_clients_reach_them(make_group: MakeGroup) -> None:
@@ -412,6 +412,6 @@ async def test_members_say_where_their_clients_reach_them(make_group: MakeGroup)
     addresses = dict(follower.status().configuration.addresses)
     assert (addresses[4], addresses[5]) == ("h:7004 h:27104", "h:7005 proxy:99")
     assert follower.address_of(4) == "h:7004 h:27104"
-    restored = Control()
+    restored = SystemState()
     restored.restore(control.to_fields())
     assert restored.clients == control.clients

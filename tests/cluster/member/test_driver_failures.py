@@ -16,7 +16,7 @@ from neuro.errors import NeuroCacheError
 from neuro.invariants import check
 from neuro.raft import NodeId, Options
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import DEADLINE_S, Group
+from tests.cluster.member.in_memory_cluster import DEADLINE_S, InMemoryCluster
 from tests.waiting import wait_for
 
 QUICK = Options(
@@ -27,17 +27,17 @@ FAULT_COUNT = 6
 CLIENT_COUNT = 4
 
 
-def group_on(disk: FaultDisk) -> Group:
+def group_on(disk: FaultDisk) -> InMemoryCluster:
     def make_disk(_: NodeId) -> Disk:
         return disk
 
     settings = DriverSettings(
         snapshot_entry_count=10, entry_count_kept=3, space_reserve_bytes=0, housekeeping_ms=50
     )
-    return Group(1, make_disk, settings=settings, options=QUICK, segment_bytes=2048)
+    return InMemoryCluster(1, make_disk, settings=settings, options=QUICK, segment_bytes=2048)
 
 
-async def write_until_failure(group: Group) -> list[bytes]:
+async def write_until_failure(group: InMemoryCluster) -> list[bytes]:
     """Write until the member fails, and return the acknowledged payloads in order."""
     acknowledged: list[bytes] = []
     try:
@@ -52,7 +52,7 @@ async def write_until_failure(group: Group) -> list[bytes]:
     return acknowledged
 
 
-async def test_every_failing_operation_of_a_life_is_survived_by_what_was_acknowledged() -> None:
+async def test_acknowledged_writes_survive_a_failure_at_any_operation() -> None:
     failing = 0
     ended = 0
     while True:
@@ -80,7 +80,7 @@ async def test_every_failing_operation_of_a_life_is_survived_by_what_was_acknowl
     assert ended > 10
 
 
-async def test_a_member_that_ended_answers_nothing_and_is_closed_in_order() -> None:
+async def test_failed_member_serves_nothing_and_closes_cleanly() -> None:
     disk = FaultDisk()
     group = group_on(disk)
     member = await group.start(1)
@@ -108,7 +108,7 @@ async def test_a_broken_invariant_in_a_tick_ends_the_member() -> None:
     await group.stop(1)
 
 
-async def test_a_snapshot_that_no_restart_could_read_costs_nothing_but_room() -> None:
+async def test_unreadable_snapshot_only_costs_disk_space() -> None:
     disk = FaultDisk()
     group = group_on(disk)
     member = await group.start(1)
@@ -144,7 +144,7 @@ async def test_a_snapshot_that_no_restart_could_read_costs_nothing_but_room() ->
 class Clients:
     """Writers of commands that never repeat; each command is sent once."""
 
-    def __init__(self, group: Group, random: Random) -> None:
+    def __init__(self, group: InMemoryCluster, random: Random) -> None:
         self.group = group
         self.random = random
         self.acknowledged: set[bytes] = set()
@@ -170,7 +170,7 @@ class Clients:
                 self.refused.add(command)
 
 
-async def cut_power(group: Group, disk: FaultDisk, node: NodeId, random: Random) -> None:
+async def cut_power(group: InMemoryCluster, disk: FaultDisk, node: NodeId, random: Random) -> None:
     disk.is_frozen = True
     await asyncio.sleep(random.random() * 0.05)
     await group.stop(node)
@@ -188,7 +188,7 @@ async def test_acknowledged_commands_survive_power_cuts_and_isolation(seed: int)
     settings = DriverSettings(
         snapshot_entry_count=60, entry_count_kept=10, space_reserve_bytes=0, housekeeping_ms=50
     )
-    group = Group(3, disks.__getitem__, settings=settings, segment_bytes=4096)
+    group = InMemoryCluster(3, disks.__getitem__, settings=settings, segment_bytes=4096)
     await group.start_all()
     await group.leader()
     clients = Clients(group, random)

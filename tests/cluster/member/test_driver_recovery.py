@@ -11,7 +11,7 @@ from typing import ClassVar
 
 import pytest
 
-from neuro.cluster.log.disk import PIECE_BYTES
+from neuro.cluster.log.disk import SYNC_CHUNK_BYTES
 from neuro.cluster.log.recovery import force_new
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica import Alarm, AlarmKind, NoSpace, StateCorrupt
@@ -19,7 +19,7 @@ from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import Change, ChangeKind, LogIndex, Message, NodeId, SnapshotMeta, Term
 from neuro.raft.messages import AppendReply, InstallSnapshot
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import DEADLINE_S, FAST, Group, ListMachine
+from tests.cluster.member.in_memory_cluster import DEADLINE_S, FAST, InMemoryCluster, ListMachine
 from tests.waiting import wait_for
 
 SETTINGS = DriverSettings(
@@ -36,7 +36,9 @@ class Case:
 
     def __init__(self) -> None:
         self.disks: dict[NodeId, FaultDisk] = {node: FaultDisk() for node in (1, 2, 3)}
-        self.group = Group(3, self.disks.__getitem__, settings=SETTINGS, segment_bytes=4096)
+        self.group = InMemoryCluster(
+            3, self.disks.__getitem__, settings=SETTINGS, segment_bytes=4096
+        )
         self.victim: NodeId = 0
 
     async def start(self) -> None:
@@ -58,7 +60,7 @@ class Case:
         leader = await self.group.leader()
         await wait_for(lambda: leader.node.first_index > 30)
 
-    async def wait_until_level(self) -> None:
+    async def wait_until_caught_up(self) -> None:
         leader = await self.group.leader()
         expected = self.group.items(leader.node.id)
         await wait_for(lambda: self.group.items(self.victim) == expected)
@@ -69,35 +71,35 @@ async def test_a_wiped_member_catches_up_although_its_leader_stays_in_office() -
     case = Case()
     await case.start()
     await case.write(10)
-    await case.wait_until_level()
+    await case.wait_until_caught_up()
     term = (await case.group.leader()).node.term
     await case.group.stop(case.victim)
     case.disks[case.victim] = FaultDisk()
     member = await case.group.start(case.victim)
     assert member.status().is_voteless
-    await case.wait_until_level()
+    await case.wait_until_caught_up()
     await wait_for(lambda: not member.status().is_voteless)
     leader = await case.group.leader()
     assert leader.node.id != case.victim
     assert leader.node.term > term, "the leader must be reelected without the wiped member"
     await case.write(50, b"y")
-    await case.wait_until_level()
+    await case.wait_until_caught_up()
     await case.group.close()
 
 
 @pytest.mark.parametrize(
-    ("founder_count", "kind"), [(2, ChangeKind.ADD_WITNESS), (1, ChangeKind.ADD_LEARNER)]
+    ("initial_member_count", "kind"), [(2, ChangeKind.ADD_WITNESS), (1, ChangeKind.ADD_LEARNER)]
 )
-async def test_a_wiped_member_catches_up_where_nobody_else_could_lead(
-    founder_count: int, kind: ChangeKind
+async def test_wiped_member_catches_up_if_only_the_leader_has_data(
+    initial_member_count: int, kind: ChangeKind
 ) -> None:
     """Only the leader has data, so it gets itself reelected without the wiped member."""
     disks = {node: FaultDisk() for node in (1, 2, 3)}
-    group = Group(founder_count, disks.__getitem__, settings=SETTINGS)
+    group = InMemoryCluster(initial_member_count, disks.__getitem__, settings=SETTINGS)
     await group.start_all()
     leader = await group.leader()
     await leader.propose(b"before")
-    added = founder_count + 1
+    added = initial_member_count + 1
     await group.start(added, joins=True)
     await leader.change_members([Change(kind, added, address=f"node-{added}")])
     await wait_for(lambda: not group.members[added].status().is_voteless)
@@ -118,7 +120,7 @@ async def test_a_wiped_member_confirms_no_read_and_commits_nothing() -> None:
     case = Case()
     await case.start()
     await case.write(10)
-    await case.wait_until_level()
+    await case.wait_until_caught_up()
     leader = await case.group.leader()
     third = next(n for n in (1, 2, 3) if n not in (leader.node.id, case.victim))
     await case.group.stop(third)
@@ -130,11 +132,11 @@ async def test_a_wiped_member_confirms_no_read_and_commits_nothing() -> None:
     assert leader.node.commit_index == committed
     assert member.status().is_voteless
     await case.group.start(third)
-    await case.wait_until_level()
+    await case.wait_until_caught_up()
     await case.group.close()
 
 
-async def test_a_lost_acknowledgement_of_a_snapshot_is_asked_for_again() -> None:
+async def test_lost_snapshot_acknowledgment_is_requested_again() -> None:
     case = Case()
     await case.start()
     await case.fall_behind()
@@ -151,7 +153,7 @@ async def test_a_lost_acknowledgement_of_a_snapshot_is_asked_for_again() -> None
 
     case.group.network.loses = loses
     await case.group.start(case.victim)
-    await case.wait_until_level()
+    await case.wait_until_caught_up()
     assert restored
     await case.group.close()
 
@@ -169,12 +171,12 @@ class SlowMachine(ListMachine):
         super().restore(chunks)
 
 
-async def test_a_long_transfer_is_neither_begun_again_nor_in_vain() -> None:
+async def test_long_snapshot_transfer_completes_without_restarting() -> None:
     """Meanwhile the leader writes, takes snapshots and compacts its log."""
     disks = {node: FaultDisk() for node in (1, 2, 3)}
     settings = replace(SETTINGS, snapshot_log_bytes=1 << 20)
     options = replace(FAST, snapshot_timeout_ms=100)
-    group = Group(3, disks.__getitem__, settings=settings, options=options)
+    group = InMemoryCluster(3, disks.__getitem__, settings=settings, options=options)
     await group.start_all()
     leader = await group.leader()
     victim = next(node for node in (1, 2, 3) if node != leader.node.id)
@@ -185,13 +187,13 @@ async def test_a_long_transfer_is_neither_begun_again_nor_in_vain() -> None:
     await wait_for(lambda: leader.node.first_index > 30)
     group.network.snapshot_part_s = 0.1
     await group.start(victim)
-    await wait_for(lambda: group.network.offsets_asked)
+    await wait_for(lambda: group.network.offsets_requested)
     first_index = leader.node.first_index
     while not group.items(victim):
         await leader.propose(b"meanwhile")
         await asyncio.sleep(0.005)
     await wait_for(lambda: group.items(victim) == group.items(leader.node.id))
-    assert group.network.offsets_asked == [0]
+    assert group.network.offsets_requested == [0]
     assert len(group.items(victim)) > 60 + SETTINGS.snapshot_entry_count
     for _ in range(SETTINGS.snapshot_entry_count):  # the next snapshot shortens the log again
         await leader.propose(b"later")
@@ -205,7 +207,7 @@ async def test_a_state_is_restored_beside_the_event_loop() -> None:
     case.group.make_machine = SlowMachine
     await case.start()
     await case.write(5)
-    await case.wait_until_level()
+    await case.wait_until_caught_up()
     case.group.network.isolate(case.victim)
     await case.write(60)
     leader = await case.group.leader()
@@ -220,13 +222,13 @@ async def test_a_state_is_restored_beside_the_event_loop() -> None:
     assert len(case.group.items(case.victim)) == 5
     assert leader.node.term == term
     SlowMachine.may_end.set()
-    await case.wait_until_level()
+    await case.wait_until_caught_up()
     await case.group.close()
 
 
-async def test_a_group_that_writes_little_compares_its_states_too() -> None:
+async def test_a_cluster_that_writes_little_compares_its_states_too() -> None:
     settings = DriverSettings(space_reserve_bytes=0, housekeeping_ms=20, compare_ms=40)
-    group = Group(3, lambda _: FaultDisk(), settings=settings)
+    group = InMemoryCluster(3, lambda _: FaultDisk(), settings=settings)
     await group.start_all()
     leader = await group.leader()
     await leader.propose(b"one")
@@ -234,7 +236,7 @@ async def test_a_group_that_writes_little_compares_its_states_too() -> None:
     await wait_for(lambda: group.items(wrong.node.id) == [b"one"])
     machine = wrong.applier.machine
     assert isinstance(machine, ListMachine)
-    machine.spoil()
+    machine.corrupt_state()
     await leader.propose(b"two")
     alarm = Alarm(wrong.node.id, AlarmKind.CORRUPT)
     await wait_for(lambda: all(alarm in m.alarms() for m in group.members.values()))
@@ -255,7 +257,7 @@ class Register(ListMachine):
 async def test_a_disk_that_its_own_log_has_filled_is_cleared_without_help() -> None:
     settings = DriverSettings(space_reserve_bytes=300_000, housekeeping_ms=20)
     disk = FaultDisk(capacity_bytes=1 << 20)
-    group = Group(1, lambda _: disk, settings=settings)
+    group = InMemoryCluster(1, lambda _: disk, settings=settings)
     group.make_machine = Register
     member = await group.start(1)
     await group.leader()
@@ -283,15 +285,15 @@ class Counting(ListMachine):
         return super().snapshot()
 
 
-async def test_a_snapshot_that_found_no_room_is_not_tried_again_at_once() -> None:
+async def test_snapshot_is_not_retried_immediately_on_a_full_disk() -> None:
     disk = FaultDisk()
     settings = replace(SETTINGS, snapshot_log_bytes=1 << 20)
-    group = Group(1, lambda _: disk, settings=settings)
+    group = InMemoryCluster(1, lambda _: disk, settings=settings)
     group.make_machine = Counting
     member = await group.start(1)
     await group.leader()
     await member.propose(Random(1).randbytes(30_000))
-    await wait_for(lambda: not member.writer.is_short and member.writer.is_idle)
+    await wait_for(lambda: not member.writer.is_low_on_space and member.writer.is_idle)
     disk.capacity_bytes -= disk.free_bytes() - 10_000
     machine = member.applier.machine
     assert isinstance(machine, Counting)
@@ -306,7 +308,7 @@ async def test_a_snapshot_that_found_no_room_is_not_tried_again_at_once() -> Non
 async def test_an_arriving_snapshot_is_synced_in_pieces() -> None:
     """A WAL sync waits for all earlier writes to the same disk."""
     disks = {node: FaultDisk() for node in (1, 2, 3)}
-    group = Group(3, disks.__getitem__)
+    group = InMemoryCluster(3, disks.__getitem__)
     for node in disks:
         await group.start(node)
     leader = (await group.leader()).node
@@ -314,15 +316,15 @@ async def test_an_arriving_snapshot_is_synced_in_pieces() -> None:
     member, disk = group.members[to], disks[to]
     snapshot = SnapshotMeta(1_000, leader.term, leader.configuration)
     message = InstallSnapshot(leader.id, to, leader.term, snapshot, 1)
-    offer = SnapshotOffer(message, 9 * PIECE_BYTES, b"digest")
-    assert member.messenger.begin_snapshot(offer) == 0
+    offer = SnapshotOffer(message, 9 * SYNC_CHUNK_BYTES, b"digest")
+    assert member.router.begin_snapshot(offer) == 0
     for count in range(1, 9):
-        member.messenger.write_snapshot(offer, (count - 1) * PIECE_BYTES, bytes(PIECE_BYTES))
+        member.router.write_snapshot(offer, (count - 1) * SYNC_CHUNK_BYTES, bytes(SYNC_CHUNK_BYTES))
         await wait_for(lambda: disk.unsynced_bytes("incoming-") == 0)
     await group.close()
 
 
-async def test_two_founders_of_three_wait_and_say_for_whom(
+async def test_two_of_three_initial_members_wait_and_name_the_third(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """After one disk is lost, two empty members could outvote a third that has data."""
@@ -336,7 +338,7 @@ async def test_two_founders_of_three_wait_and_say_for_whom(
     await case.group.close()
 
 
-async def test_a_lost_disk_and_a_member_that_never_came_do_not_found_the_group_anew() -> None:
+async def test_wiped_and_absent_members_do_not_bootstrap_again() -> None:
     """Bootstrapping by quorum would lose data: 1 and 3 are empty, 2 holds committed entries.
 
     Node 3 restarts empty, and looks like an initial member that never started.
@@ -350,7 +352,7 @@ async def test_a_lost_disk_and_a_member_that_never_came_do_not_found_the_group_a
         await case.group.stop(node)
     case.disks[1], case.disks[3] = FaultDisk(), FaultDisk()
     empty = [await case.group.start(node) for node in (1, 3)]
-    heard = [member.ballot for member in empty]
+    heard = [member.vote_gate for member in empty]
     await wait_for(lambda: [ballot.unheard for ballot in heard] == [(2,), (2,)])
     # The leader may have sent an entry of its own before it was stopped.
     kept = (await case.group.start(2)).node.last_index
@@ -362,7 +364,7 @@ async def test_a_lost_disk_and_a_member_that_never_came_do_not_found_the_group_a
     await case.group.close()
 
 
-async def test_a_damaged_snapshot_is_made_anew_for_who_needs_it() -> None:
+async def test_corrupt_snapshot_is_recreated_for_a_lagging_member() -> None:
     """This also holds without new writes, when the new snapshot has the old one's index."""
     case = Case()
     await case.start()
@@ -373,17 +375,17 @@ async def test_a_damaged_snapshot_is_made_anew_for_who_needs_it() -> None:
     assert latest is not None
     case.disks[leader.node.id].content(latest.name)[latest.size_bytes // 2] ^= 0x40
     await case.group.start(case.victim)
-    await case.wait_until_level()
+    await case.wait_until_caught_up()
     assert leader.storage.snapshots.verify(leader.storage.snapshots.latest)  # type: ignore[arg-type]
     await case.group.close()
 
 
-async def test_who_joins_a_rescued_group_is_sent_nothing_of_the_one_before() -> None:
+async def test_member_joining_a_recovered_cluster_gets_no_old_snapshot() -> None:
     """The new member would take the old cluster ID from the snapshot, and its leader would reject
     it.
     """
     disks = {node: FaultDisk() for node in (1, 2)}
-    group = Group(1, disks.__getitem__, settings=SETTINGS)
+    group = InMemoryCluster(1, disks.__getitem__, settings=SETTINGS)
     member = await group.start(1)
     await group.leader()
     await member.propose(b"x")

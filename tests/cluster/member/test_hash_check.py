@@ -9,11 +9,11 @@ import pytest
 
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica import CONTROL_MARK, Alarm, AlarmKind, StateCorrupt
-from neuro.cluster.system_state import Control, HashCheck, encode_alarm, encode_hash
+from neuro.cluster.system_state import HashCheck, SystemState, encode_alarm, encode_hash
 from neuro.errors import NeuroCacheError
 from neuro.raft import Change, ChangeKind, Configuration, InvalidTransfer, NodeId
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import FAST, Group, Member
+from tests.cluster.member.in_memory_cluster import FAST, InMemoryCluster, Member
 from tests.waiting import wait_for
 
 SETTINGS = DriverSettings(
@@ -27,7 +27,7 @@ class Case:
 
     def __init__(self, count: int) -> None:
         self.disks: dict[NodeId, FaultDisk] = {}
-        self.group = Group(
+        self.group = InMemoryCluster(
             count,
             lambda node: self.disks.setdefault(node, FaultDisk()),
             settings=SETTINGS,
@@ -43,7 +43,7 @@ class Case:
         await wait_for(lambda: all(len(self.group.items(n)) == 2 for n in self.group.members))
         return leader
 
-    def spoil(self, node: NodeId) -> None:
+    def corrupt_state(self, node: NodeId) -> None:
         """Damages a member's state in memory."""
         machine = self.group.members[node].applier.machine
         machine.spoil()  # type: ignore[attr-defined]
@@ -89,7 +89,7 @@ async def two() -> AsyncIterator[Case]:
 
 async def test_a_leader_whose_state_is_wrong_is_found_out_and_replaced(three: Case) -> None:
     bad = (await three.start()).node.id
-    three.spoil(bad)
+    three.corrupt_state(bad)
     await three.wait_for_corrupt(bad)
     await wait_for(lambda: three.group.members[bad].node.leader not in (0, bad))
     for node in {1, 2, 3} - {bad}:
@@ -101,7 +101,7 @@ async def test_a_leader_whose_state_is_wrong_is_found_out_and_replaced(three: Ca
 async def test_a_corrupt_follower_is_not_made_leader(three: Case) -> None:
     leader = await three.start()
     bad = next(node for node in (1, 2, 3) if node != leader.node.id)
-    three.spoil(bad)
+    three.corrupt_state(bad)
     await three.wait_for_corrupt(bad)
     with pytest.raises(InvalidTransfer, match="corrupt"):
         await leader.transfer_leadership(bad)
@@ -110,7 +110,7 @@ async def test_a_corrupt_follower_is_not_made_leader(three: Case) -> None:
 async def test_a_corrupt_member_that_wins_an_election_hands_over(three: Case) -> None:
     leader = await three.start()
     bad = next(node for node in (1, 2, 3) if node != leader.node.id)
-    three.spoil(bad)
+    three.corrupt_state(bad)
     await three.wait_for_corrupt(bad)
     leader.node.transfer_leadership(bad, leader.now_ms)
     leader.wake()
@@ -124,7 +124,7 @@ async def test_a_corrupt_member_stores_nothing_and_a_restart_heals_it(three: Cas
     """Replaying the log from the last good snapshot rebuilds the state; a hash check confirms it."""
     leader = await three.start()
     bad = next(node for node in (1, 2, 3) if node != leader.node.id)
-    three.spoil(bad)
+    three.corrupt_state(bad)
     await three.wait_for_corrupt(bad)
     with pytest.raises(StateCorrupt):
         await three.group.members[bad].take_snapshot()
@@ -134,10 +134,10 @@ async def test_a_corrupt_member_stores_nothing_and_a_restart_heals_it(three: Cas
     assert (await three.read(bad))[0] == b"one"
 
 
-async def test_a_damaged_snapshot_keeps_its_member_out_over_restarts(three: Case) -> None:
+async def test_a_corrupt_snapshot_keeps_its_member_out_over_restarts(three: Case) -> None:
     leader = await three.start()
     bad = next(node for node in (1, 2, 3) if node != leader.node.id)
-    three.spoil(bad)
+    three.corrupt_state(bad)
     await three.group.members[bad].take_snapshot()
     await three.wait_for_corrupt(bad)
     for _ in range(2):
@@ -154,9 +154,9 @@ async def test_a_damaged_snapshot_keeps_its_member_out_over_restarts(three: Case
 
 
 @pytest.mark.slow
-async def test_of_two_that_differ_none_serves_until_one_is_made_anew(two: Case) -> None:
+async def test_two_diverged_members_stop_serving_until_one_is_rebuilt(two: Case) -> None:
     leader = await two.start()
-    two.spoil(leader.node.id)
+    two.corrupt_state(leader.node.id)
     await two.wait_for_corrupt(1, 2)
     for node in (1, 2):
         with pytest.raises(StateCorrupt):
@@ -171,18 +171,18 @@ async def test_a_third_voter_decides_when_it_comes_back(three: Case) -> None:
     leader = await three.start()
     bad, away = (node for node in (1, 2, 3) if node != leader.node.id)
     await three.group.stop(away)
-    three.spoil(bad)
+    three.corrupt_state(bad)
     await three.wait_for_corrupt(leader.node.id, bad)
     await three.group.start(away)
     await three.wait_for_corrupt(bad)
 
 
-async def test_what_was_let_in_before_is_not_answered_from_a_corrupt_state(three: Case) -> None:
+async def test_pending_request_is_not_served_from_a_corrupt_state(three: Case) -> None:
     leader = await three.start()
     bad = next(node for node in (1, 2, 3) if node != leader.node.id)
     reader = asyncio.get_running_loop().create_future()
-    three.group.members[bad].waiting.ask_read(1, [reader])
-    three.spoil(bad)
+    three.group.members[bad].waiters.add_read(1, [reader])
+    three.corrupt_state(bad)
     with pytest.raises(StateCorrupt):
         await reader
 
@@ -192,48 +192,48 @@ async def test_a_learner_is_compared_and_does_not_count(two: Case) -> None:
     await two.group.start(4, joins=True)
     await leader.change_members([Change(ChangeKind.ADD_LEARNER, 4, address="node-4")])
     await wait_for(lambda: len(two.group.items(4)) == 2)
-    two.spoil(4)
+    two.corrupt_state(4)
     await two.wait_for_corrupt(4)
 
 
 # -- the entries themselves
 
 
-def make_control(*voters: NodeId) -> Control:
-    control = Control()
-    control.keep_members(Configuration(voters=voters))
+def make_control(*voters: NodeId) -> SystemState:
+    control = SystemState()
+    control.update_members(Configuration(voters=voters))
     return control
 
 
-def say(control: Control, index: int, **states: str) -> set[NodeId]:
+def say(control: SystemState, index: int, **states: str) -> set[NodeId]:
     """Apply hash reports of members a, b, c, ..., and return the corrupt members."""
     for name, state in states.items():
         control.apply(encode_hash(HashCheck(index, state), ord(name) - ord("a") + 1))
     return {alarm.node for alarm in control.alarms}
 
 
-def test_nobody_speaks_while_all_are_equal() -> None:
+def test_no_member_reports_while_hashes_match() -> None:
     control = make_control(1, 2, 3)
     control.record_hash(8, b"\1")
     say(control, 8, a="01")
-    assert control.find_answer(2) is None
+    assert control.find_hash_to_report(2) is None
     say(control, 8, c="02")
-    assert control.find_answer(2) == HashCheck(8, "01")
+    assert control.find_hash_to_report(2) == HashCheck(8, "01")
     say(control, 8, b="01")
-    assert control.find_answer(2) is None
+    assert control.find_hash_to_report(2) is None
 
 
-def test_news_of_an_older_comparison_changes_nothing() -> None:
+def test_report_for_an_older_check_is_ignored() -> None:
     control = make_control(1, 2, 3)
     assert say(control, 8, a="01", b="01", c="02") == {3}
     assert say(control, 16, a="03", b="03", c="03") == set()
     assert say(control, 8, a="01", b="01", c="02") == set()
 
 
-def test_what_a_removed_member_said_condemns_nobody() -> None:
+def test_report_of_a_removed_member_is_ignored() -> None:
     control = make_control(1, 2, 3)
     say(control, 8, a="01", c="02")
-    control.keep_members(Configuration(voters=(1, 2), removed=(3,)))
+    control.update_members(Configuration(voters=(1, 2), removed=(3,)))
     assert say(control, 16, a="03") == set()
 
 
@@ -259,17 +259,17 @@ def test_entries_of_other_builds_change_nothing() -> None:
 
 
 def test_removal_takes_a_members_alarm_along() -> None:
-    control = Control()
+    control = SystemState()
     control.apply(encode_alarm(FULL, is_on=True))
     assert control.alarms == {FULL}
-    control.keep_members(Configuration(voters=(1, 2, 3), removed=(4,)))
+    control.update_members(Configuration(voters=(1, 2, 3), removed=(4,)))
     assert control.alarms == set()
 
 
-def test_an_alarm_that_comes_after_the_removal_is_nobodys() -> None:
-    control = Control()
-    control.keep_members(Configuration(voters=(1, 2, 3), removed=(4,)))
-    restored = Control()
+def test_alarm_for_a_removed_member_is_ignored() -> None:
+    control = SystemState()
+    control.update_members(Configuration(voters=(1, 2, 3), removed=(4,)))
+    restored = SystemState()
     restored.restore(control.to_fields())
     for each in (control, restored):
         each.apply(encode_alarm(FULL, is_on=True))
@@ -277,8 +277,8 @@ def test_an_alarm_that_comes_after_the_removal_is_nobodys() -> None:
 
 
 @pytest.mark.parametrize("text", [b"", b"{", b"[]", b"7", b'{"alarm":"x","node":1,"on":true}'])
-def test_an_entry_that_is_none_changes_nothing(text: bytes) -> None:
+def test_malformed_entry_is_ignored(text: bytes) -> None:
     """Raising here would crash every member, again on each restart."""
-    control = Control()
+    control = SystemState()
     assert not control.apply(bytes([CONTROL_MARK]) + text)
-    assert control.to_fields() == Control().to_fields()
+    assert control.to_fields() == SystemState().to_fields()

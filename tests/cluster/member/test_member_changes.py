@@ -10,7 +10,7 @@ import pytest
 
 from neuro.cluster.client.client import Client
 from neuro.cluster.log.identity import new_identity
-from neuro.cluster.member.vote_gate import Ballot
+from neuro.cluster.member.vote_gate import VoteGate
 from neuro.cluster.protocol.errors import InvalidRequest
 from neuro.raft import (
     Change,
@@ -21,7 +21,7 @@ from neuro.raft import (
     Node,
     NodeId,
     Role,
-    found_group,
+    bootstrap_snapshot,
 )
 from neuro.raft.messages import (
     Append,
@@ -34,22 +34,22 @@ from neuro.raft.messages import (
 )
 from tests.cluster.api.api_harness import serve
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import Group, Member
+from tests.cluster.member.in_memory_cluster import InMemoryCluster, Member
 from tests.waiting import wait_for
 
-MakeGroup = Callable[[int], Group]
-FOUNDERS = Configuration(voters=(1, 2, 3))
+MakeGroup = Callable[[int], InMemoryCluster]
+INITIAL_MEMBERS = Configuration(voters=(1, 2, 3))
 IDENTITY = new_identity("cluster", 1, is_voteless=True)
-NODE = Node(1, found_group(FOUNDERS), Random(1), 0)
+NODE = Node(1, bootstrap_snapshot(INITIAL_MEMBERS), Random(1), 0)
 
 
 @pytest.fixture
 async def make_group() -> AsyncIterator[MakeGroup]:
-    groups: list[Group] = []
+    groups: list[InMemoryCluster] = []
 
-    def make(count: int) -> Group:
+    def make(count: int) -> InMemoryCluster:
         disks = {node: FaultDisk() for node in range(1, 8)}
-        groups.append(Group(count, disks.__getitem__))
+        groups.append(InMemoryCluster(count, disks.__getitem__))
         return groups[-1]
 
     yield make
@@ -57,7 +57,7 @@ async def make_group() -> AsyncIterator[MakeGroup]:
         await group.close()
 
 
-async def start(group: Group) -> Member:
+async def start(group: InMemoryCluster) -> Member:
     """Start the cluster and return its leader once all members have caught up."""
     await group.start_all()
     leader = await group.leader()
@@ -104,7 +104,7 @@ async def test_a_lone_member_takes_no_voter_that_does_not_run(make_group: MakeGr
     await refuse(leader, "not caught up", replace, remove(1))
 
 
-async def test_a_learner_that_is_level_is_promoted(make_group: MakeGroup) -> None:
+async def test_caught_up_learner_is_promoted(make_group: MakeGroup) -> None:
     group = make_group(1)
     leader = await start(group)
     await group.start(2, joins=True)
@@ -115,7 +115,7 @@ async def test_a_learner_that_is_level_is_promoted(make_group: MakeGroup) -> Non
     await leader.propose(b"with both")
 
 
-async def test_who_is_a_member_is_not_added_again(make_group: MakeGroup) -> None:
+async def test_existing_member_is_not_added_again(make_group: MakeGroup) -> None:
     leader = await start(make_group(3))
     own = leader.node.id
     other = next(node for node in (1, 2, 3) if node != own)
@@ -165,7 +165,7 @@ async def test_a_leader_that_is_removed_says_that_it_was(make_group: MakeGroup) 
         (4, " h:1"),
     ],
 )
-async def test_who_could_never_be_reached_is_no_member(node: int, address: str) -> None:
+async def test_invalid_id_or_address_is_rejected(node: int, address: str) -> None:
     async with serve() as cluster, Client(cluster.endpoints) as client:
         for kind in ("add_learner", "add_voter", "add_witness"):
             change = {"kind": kind, "node": node, "address": address}
@@ -180,12 +180,12 @@ def pre_vote(sender: int, last_index: int = 1, last_term: int = 1) -> PreVote:
     return PreVote(sender, 1, 2, last_index, last_term)
 
 
-def is_decided(ballot: Ballot) -> bool:
+def is_decided(ballot: VoteGate) -> bool:
     return ballot.is_decided
 
 
-def test_it_may_vote_when_every_other_founder_was_heard_at_the_founding_position() -> None:
-    ballot = Ballot(IDENTITY, FOUNDERS)
+def test_may_vote_once_all_initial_members_report_the_bootstrap_position() -> None:
+    ballot = VoteGate(IDENTITY, INITIAL_MEMBERS)
     ballot.admits(pre_vote(2), NODE)
     assert not is_decided(ballot)
     ballot.admits(pre_vote(2), NODE)
@@ -198,15 +198,15 @@ def test_it_may_vote_when_every_other_founder_was_heard_at_the_founding_position
     assert ballot.admits(RequestVote(2, 1, 2, 1, 1), NODE)
 
 
-def test_a_founder_with_a_longer_log_means_that_the_disk_was_lost() -> None:
-    ballot = Ballot(IDENTITY, FOUNDERS)
+def test_initial_member_with_a_longer_log_implies_a_lost_disk() -> None:
+    ballot = VoteGate(IDENTITY, INITIAL_MEMBERS)
     ballot.admits(pre_vote(2), NODE)
     ballot.admits(pre_vote(3, last_index=2, last_term=2), NODE)
     assert not is_decided(ballot)
 
 
 def test_nothing_of_an_election_passes_before_and_everything_else_does() -> None:
-    ballot = Ballot(IDENTITY, FOUNDERS)
+    ballot = VoteGate(IDENTITY, INITIAL_MEMBERS)
     refused: list[Message] = [
         pre_vote(2),
         PreVoteReply(2, 1, 2, True),
@@ -222,10 +222,10 @@ def test_nothing_of_an_election_passes_before_and_everything_else_does() -> None
 
 
 def test_an_applied_entry_of_the_current_term_decides_but_never_for_that_term() -> None:
-    ballot = Ballot(IDENTITY, FOUNDERS)
-    ballot.note_applied(4, 5)
+    ballot = VoteGate(IDENTITY, INITIAL_MEMBERS)
+    ballot.record_applied(4, 5)
     assert not is_decided(ballot)
-    ballot.note_applied(5, 5)
+    ballot.record_applied(5, 5)
     assert is_decided(ballot)
     ballot.open()
     assert not ballot.admits(RequestVote(2, 1, 5, 9, 5), NODE)
@@ -234,15 +234,15 @@ def test_an_applied_entry_of_the_current_term_decides_but_never_for_that_term() 
 
 
 def test_the_floor_holds_over_a_restart() -> None:
-    ballot = Ballot(replace(IDENTITY, is_voteless=False, vote_floor=7), FOUNDERS)
+    ballot = VoteGate(replace(IDENTITY, is_voteless=False, vote_floor=7), INITIAL_MEMBERS)
     assert not ballot.admits(RequestVote(2, 1, 7, 9, 5), NODE)
     assert ballot.admits(RequestVote(2, 1, 8, 9, 5), NODE)
 
 
 def test_a_member_that_joins_waits_for_its_leader() -> None:
-    ballot = Ballot(IDENTITY, None)
+    ballot = VoteGate(IDENTITY, None)
     for sender in (2, 3, 4):
         ballot.admits(pre_vote(sender), NODE)
     assert not is_decided(ballot)
-    ballot.note_applied(3, 3)
+    ballot.record_applied(3, 3)
     assert is_decided(ballot)

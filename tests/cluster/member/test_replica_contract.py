@@ -15,27 +15,27 @@ import pytest
 from neuro.clock import SystemClock
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.client.client import Client
-from neuro.cluster.kv import KeyValueMachine, Op, Outcome, make_payload
+from neuro.cluster.kv import CommandResult, KvStateMachine, Op, make_payload
 from neuro.cluster.log.disk import RealDisk
-from neuro.cluster.log.storage import Founding
+from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.driver import Driver
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.member.tick_proposer import MachineClock
+from neuro.cluster.member.tick_proposer import TickProposer
 from neuro.cluster.protocol.errors import KeyNotFound
 from neuro.cluster.replica import Replica
 from neuro.raft import Change, ChangeKind, Configuration, InvalidTransfer, Role
 from tests.cluster.member.in_memory_cluster import FAST, MemoryTransport, Network
-from tests.cluster.member.memory_replica import MemoryGroup
+from tests.cluster.member.memory_replica import MemoryCluster
 
-Pair = tuple[Replica[Outcome], KeyValueMachine]
+Pair = tuple[Replica[CommandResult], KvStateMachine]
 
 
-async def start_driver(directory: Path) -> tuple[Driver[Outcome], KeyValueMachine]:
-    machine = KeyValueMachine()
-    founders = Configuration(voters=(1,), addresses=((1, "127.0.0.1:7001"),))
+async def start_driver(directory: Path) -> tuple[Driver[CommandResult], KvStateMachine]:
+    machine = KvStateMachine()
+    initial_members = Configuration(voters=(1,), addresses=((1, "127.0.0.1:7001"),))
     driver = await Driver.start(
         RealDisk(directory),
-        Founding("test", 1, founders, KeyValueMachine().snapshot),
+        BootstrapOptions("test", 1, initial_members, KvStateMachine().snapshot),
         machine,
         MemoryTransport(Network(), 1),
         options=FAST,
@@ -51,7 +51,7 @@ async def start_driver(directory: Path) -> tuple[Driver[Outcome], KeyValueMachin
 @pytest.fixture(params=["memory", "driver"])
 async def pair(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Pair]:
     if request.param == "memory":
-        replica = MemoryGroup().replicas[0]
+        replica = MemoryCluster().replicas[0]
         yield replica, replica.machine
         return
     driver, machine = await start_driver(tmp_path)
@@ -59,7 +59,7 @@ async def pair(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
     await driver.close()
 
 
-class Ears:
+class RecordingListener:
     def __init__(self) -> None:
         self.indices: list[int] = []
 
@@ -102,7 +102,7 @@ async def test_after_the_barrier_the_machine_has_what_was_acknowledged(pair: Pai
 
 async def test_listeners_hear_of_each_command_in_order_until_they_leave(pair: Pair) -> None:
     replica, _ = pair
-    ears = Ears()
+    ears = RecordingListener()
     leave = replica.subscribe(ears)
     first = await replica.propose(make_payload(Op.PUT, "a", b"", 0))
     second = await replica.propose(make_payload(Op.PUT, "b", b"", 0))
@@ -159,7 +159,7 @@ async def test_a_log_without_a_tail_says_nothing_of_what_was_forgotten(tmp_path:
 async def test_clients_are_served_whatever_is_below(pair: Pair) -> None:
     replica, machine = pair
     server = ClientApi(replica, machine)
-    clock = MachineClock(replica, machine, SystemClock())
+    clock = TickProposer(replica, machine, SystemClock())
     clock.start()
     _, port = await server.start("127.0.0.1", 0)
     async with Client([f"127.0.0.1:{port}"]) as client:
@@ -185,7 +185,7 @@ async def test_clients_are_served_whatever_is_below(pair: Pair) -> None:
 
 async def test_what_was_acknowledged_is_there_after_a_restart(tmp_path: Path) -> None:
     driver, machine = await start_driver(tmp_path)
-    session = (await driver.propose(make_payload(Op.SESSION_OPEN))).result.facts["session"]
+    session = (await driver.propose(make_payload(Op.SESSION_OPEN))).result.details["session"]
     payload = make_payload(Op.PUT, "k", b"v", 0, session=session, sequence=1)
     first = await driver.propose(payload)
     await driver.take_snapshot()

@@ -11,13 +11,13 @@ import pytest
 from neuro.clock import SystemClock
 from neuro.cluster.client.client import Client
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.member.status_reporter import Reporter
-from neuro.cluster.member.tick_proposer import MachineClock
+from neuro.cluster.member.status_reporter import StatusReporter
+from neuro.cluster.member.tick_proposer import TickProposer
 from neuro.cluster.replica import Alarm, AlarmKind
 from neuro.raft import Change, ChangeKind, NodeId
 from tests.cluster.api.api_harness import Cluster, serve
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import Group
+from tests.cluster.member.in_memory_cluster import InMemoryCluster
 from tests.waiting import wait_for
 
 SETTINGS = DriverSettings(space_reserve_bytes=0, housekeeping_ms=50)
@@ -30,9 +30,9 @@ def disks() -> Disks:
 
 
 @pytest.fixture
-async def three(disks: Disks, caplog: pytest.LogCaptureFixture) -> AsyncIterator[Group]:
+async def three(disks: Disks, caplog: pytest.LogCaptureFixture) -> AsyncIterator[InMemoryCluster]:
     caplog.set_level(logging.INFO)
-    group = Group(3, disks.__getitem__, settings=SETTINGS)
+    group = InMemoryCluster(3, disks.__getitem__, settings=SETTINGS)
     await group.start_all()
     yield group
     await group.close()
@@ -44,8 +44,8 @@ def find_members(caplog: pytest.LogCaptureFixture, event: str) -> list[int]:
 
 
 @pytest.mark.slow
-async def test_a_leader_and_the_loss_of_the_quorum_are_told_once(
-    three: Group, caplog: pytest.LogCaptureFixture
+async def test_leader_change_and_quorum_loss_are_logged_once(
+    three: InMemoryCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     leader = await three.leader()
     await wait_for(lambda: caplog.text.count("raft leader elected") == 3)
@@ -59,25 +59,25 @@ async def test_a_leader_and_the_loss_of_the_quorum_are_told_once(
     assert "raft leader elected" not in caplog.text
 
 
-async def test_an_alarm_is_told_when_it_is_raised_and_when_it_is_over(
-    three: Group, caplog: pytest.LogCaptureFixture
+async def test_alarm_is_logged_when_raised_and_cleared(
+    three: InMemoryCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     leader = await three.leader()
-    alarms, reporter = leader.applier.control.alarms, Reporter(leader)
+    alarms, reporter = leader.applier.control.alarms, StatusReporter(leader)
     alarms.add(Alarm(9, AlarmKind.NO_SPACE))
     caplog.clear()
     for _ in range(3):
-        reporter.look()
+        reporter.poll()
     assert find_members(caplog, "alarm raised") == [9]
     alarms.clear()
     for _ in range(3):
-        reporter.look()
+        reporter.poll()
     assert find_members(caplog, "alarm cleared") == [9]
 
 
 @pytest.mark.parametrize("joins", [True, False])
-async def test_a_removed_id_with_an_empty_directory_is_told_so(
-    three: Group, disks: Disks, caplog: pytest.LogCaptureFixture, joins: bool
+async def test_a_removed_id_with_an_empty_directory_is_reported(
+    three: InMemoryCluster, disks: Disks, caplog: pytest.LogCaptureFixture, joins: bool
 ) -> None:
     leader = await three.leader()
     await leader.propose(b"x")
@@ -105,8 +105,8 @@ class SteadyClock(SystemClock):
     wall_s = wall_ms
 
 
-def make_clocks(cluster: Cluster) -> list[MachineClock]:
-    clocks = [MachineClock(item, item.machine, SteadyClock()) for item in cluster.group.replicas]
+def make_clocks(cluster: Cluster) -> list[TickProposer]:
+    clocks = [TickProposer(item, item.machine, SteadyClock()) for item in cluster.group.replicas]
     for clock in clocks:
         clock.start()
     return clocks
@@ -128,7 +128,7 @@ async def test_an_unkept_lease_ends_on_all_members_and_never_early() -> None:
         await asyncio.gather(*(clock.close() for clock in clocks))
 
 
-async def test_time_stands_still_while_nobody_leads() -> None:
+async def test_lease_time_stops_without_a_leader() -> None:
     async with serve() as cluster, Client(cluster.endpoints) as client:
         (clock,) = make_clocks(cluster)
         replica = cluster.group.replicas[0]
@@ -138,8 +138,8 @@ async def test_time_stands_still_while_nobody_leads() -> None:
                 await asyncio.sleep(0.01)
             before_ms = replica.machine.time_ms
             cluster.group.leader = 0
-            refusals = replica.refusal_count
-            while replica.refusal_count < refusals + 2:
+            rejections = replica.rejection_count
+            while replica.rejection_count < rejections + 2:
                 await asyncio.sleep(0.01)
         assert replica.machine.time_ms == before_ms
         assert replica.machine.lease_count == 1

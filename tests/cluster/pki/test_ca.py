@@ -19,7 +19,7 @@ from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind
 
 @pytest.fixture
 def authority(tmp_path: Path) -> Path:
-    ca.init_authority(tmp_path / "ca")
+    ca.init_ca(tmp_path / "ca")
     return tmp_path / "ca"
 
 
@@ -61,11 +61,11 @@ def test_nothing_is_ever_overwritten(authority: Path) -> None:
     with pytest.raises(CertificateError, match="already exists"):
         ca.issue_node(authority, 1)
     with pytest.raises(CertificateError, match="already exists"):
-        ca.init_authority(authority)
+        ca.init_ca(authority)
     assert (files.key.read_bytes(), (authority / "ca.key").read_bytes()) == before
 
 
-def test_validity_is_what_was_asked_for(authority: Path) -> None:
+def test_certificate_has_the_requested_validity(authority: Path) -> None:
     certificate = load(ca.issue_node(authority, 1, days=30).certificate)
     left = certificate.not_valid_after_utc - datetime.now(UTC)
     assert timedelta(days=29) < left <= timedelta(days=30)
@@ -74,14 +74,14 @@ def test_validity_is_what_was_asked_for(authority: Path) -> None:
         ca.issue_node(authority, 2, days=0)
 
 
-def test_a_key_of_another_authority_is_noticed(authority: Path, tmp_path: Path) -> None:
-    ca.init_authority(tmp_path / "other")
+def test_a_key_of_another_ca_is_noticed(authority: Path, tmp_path: Path) -> None:
+    ca.init_ca(tmp_path / "other")
     (authority / "ca.key").write_bytes((tmp_path / "other" / "ca.key").read_bytes())
     with pytest.raises(CertificateError, match="does not match"):
         ca.issue_node(authority, 1)
 
 
-def test_a_missing_or_damaged_authority_is_told(authority: Path, tmp_path: Path) -> None:
+def test_a_missing_or_corrupt_ca_is_reported(authority: Path, tmp_path: Path) -> None:
     with pytest.raises(CertificateError, match="cannot read"):
         ca.issue_node(tmp_path / "nowhere", 1)
     (authority / "ca.pem").write_text("rubbish")
@@ -128,7 +128,7 @@ def forge(urns: list[str]) -> bytes:
         ["urn:neurocache:client:A"],
     ],
 )
-def test_a_certificate_that_names_nobody_or_two_is_refused(urns: list[str]) -> None:
+def test_certificate_without_exactly_one_identity_is_rejected(urns: list[str]) -> None:
     with pytest.raises(CertificateError):
         ca.read_identity(forge(urns))
 
@@ -138,14 +138,14 @@ def test_rubbish_is_no_certificate() -> None:
         ca.read_identity(b"rubbish")
 
 
-def test_contexts_ask_for_tls_1_3_and_for_a_certificate(authority: Path) -> None:
+def test_contexts_require_tls_1_3_and_a_certificate(authority: Path) -> None:
     files = ca.issue_node(authority, 1)
     for context in (ca.make_server_context(files), ca.make_client_context(files)):
         assert context.minimum_version is ssl.TLSVersion.TLSv1_3
         assert context.verify_mode is ssl.CERT_REQUIRED
 
 
-def test_a_key_that_does_not_fit_is_told(authority: Path) -> None:
+def test_a_key_that_does_not_fit_is_reported(authority: Path) -> None:
     one, two = ca.issue_node(authority, 1), ca.issue_node(authority, 2)
     with pytest.raises(CertificateError, match="cannot load"):
         ca.make_server_context(ca.TlsFiles(one.ca, one.certificate, two.key))

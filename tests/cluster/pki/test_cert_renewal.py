@@ -13,7 +13,7 @@ from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.cluster.pki import ca, trust_store
 from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind
-from neuro.cluster.pki.cert_renewal import find_lives, is_ending, renew
+from neuro.cluster.pki.cert_renewal import is_expiring_soon, read_validity_periods, renew
 from neuro.cluster.protocol.permissions import ClientRole
 from tests.certificate_files import issue, write
 
@@ -24,10 +24,10 @@ def read(file: Path) -> x509.Certificate:
     return x509.load_pem_x509_certificate(file.read_bytes())
 
 
-def test_a_renewed_certificate_says_the_same_for_another_year_and_needs_no_other_key(
+def test_reissued_certificate_keeps_identity_and_key_for_another_year(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    ca.init_authority(tmp_path)
+    ca.init_ca(tmp_path)
     files = [
         ca.issue_node(tmp_path, 1, hosts=["db.example"], days=3),
         ca.issue_client(tmp_path, "me", role=ClientRole.READER, days=3),
@@ -48,25 +48,25 @@ def test_a_renewed_certificate_says_the_same_for_another_year_and_needs_no_other
     assert len(trust_store.revoke(tmp_path, Identity(IdentityKind.NODE, "1"))) == 2
 
 
-def test_an_authority_that_ends_first_is_renewed_too_and_both_are_believed(tmp_path: Path) -> None:
-    ca.init_authority(tmp_path, days=100)
+def test_expiring_ca_is_reissued_and_both_are_trusted(tmp_path: Path) -> None:
+    ca.init_ca(tmp_path, days=100)
     old = read(tmp_path / "ca.pem")
     files = ca.issue_node(tmp_path, 1)
-    stranger = ca.init_authority(tmp_path / "other").read_bytes()
+    foreign = ca.init_ca(tmp_path / "other").read_bytes()
     with files.ca.open("ab") as stream:  # as while authorities change
-        stream.write(stranger)
+        stream.write(foreign)
     assert list(renew(tmp_path)) == [files.ca, files.certificate]
     new, other = x509.load_pem_x509_certificates(files.ca.read_bytes())
     assert new.not_valid_after_utc > old.not_valid_after_utc
-    assert other == x509.load_pem_x509_certificate(stranger)
+    assert other == x509.load_pem_x509_certificate(foreign)
     for authority in (old, new):
         read(files.certificate).verify_directly_issued_by(authority)
     assert list(renew(tmp_path)) == [files.certificate]
 
 
-def test_what_was_taken_back_or_is_a_strangers_is_not_renewed(tmp_path: Path) -> None:
-    ca.init_authority(tmp_path / "ca")
-    ca.init_authority(tmp_path / "other")
+def test_revoked_or_foreign_certificate_is_not_reissued(tmp_path: Path) -> None:
+    ca.init_ca(tmp_path / "ca")
+    ca.init_ca(tmp_path / "other")
     with pytest.raises(CertificateError, match="pass the files"):
         renew(tmp_path / "ca")
     good, bad = (ca.issue_node(tmp_path / "ca", node).certificate for node in (1, 2))
@@ -74,9 +74,9 @@ def test_what_was_taken_back_or_is_a_strangers_is_not_renewed(tmp_path: Path) ->
     assert list(renew(tmp_path / "ca")) == [good]
     with pytest.raises(CertificateError, match="revoked"):
         renew(tmp_path / "ca", [bad])
-    strangers = ca.issue_node(tmp_path / "other", 1).certificate
+    foreign = ca.issue_node(tmp_path / "other", 1).certificate
     with pytest.raises(CertificateError, match="not issued by this CA"):
-        renew(tmp_path / "ca", [strangers])
+        renew(tmp_path / "ca", [foreign])
 
 
 @pytest.mark.parametrize(
@@ -90,21 +90,21 @@ def test_what_was_taken_back_or_is_a_strangers_is_not_renewed(tmp_path: Path) ->
         (1, -1, True),
     ],
 )
-def test_two_weeks_before_the_end_somebody_is_told_or_later_where_lives_are_short(
+def test_expiry_warning_starts_two_weeks_ahead_or_later_if_short_lived(
     life_days: float, left_days: float, *, is_due: bool
 ) -> None:
     end = NOW + timedelta(days=left_days)
-    assert is_ending(end - timedelta(days=life_days), end, NOW) is is_due
+    assert is_expiring_soon(end - timedelta(days=life_days), end, NOW) is is_due
 
 
-def test_a_chain_ends_with_its_first_certificate_and_authorities_with_the_last_of_them(
+def test_a_chain_ends_with_its_first_certificate_and_cas_with_the_last_of_them(
     tmp_path: Path,
 ) -> None:
     old, new = (issue("root", is_authority=True, days=days) for days in (10, 3_000))
     leaf = issue("node-1", new, days=90)
     chain = write(tmp_path / "tls.crt", leaf.pem, new.pem)
     authorities = write(tmp_path / "ca.pem", old.pem, new.pem)
-    ends = {file: end for file, (_, end) in find_lives([chain, authorities]).items()}
+    ends = {file: end for file, (_, end) in read_validity_periods([chain, authorities]).items()}
     assert ends == {
         chain: leaf.certificate.not_valid_after_utc,
         authorities: new.certificate.not_valid_after_utc,

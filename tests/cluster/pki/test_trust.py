@@ -14,47 +14,47 @@ from neuro.cluster.pki import ca
 from neuro.cluster.pki import trust_store as trust
 from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind, TlsFiles
 from neuro.cluster.protocol.errors import ClientError
-from tests.cluster.member.memory_replica import MemoryGroup
+from tests.cluster.member.memory_replica import MemoryCluster
 
 
 def der_of(files: TlsFiles) -> bytes:
     return ssl.PEM_cert_to_DER_cert(files.certificate.read_text())
 
 
-def test_every_certificate_of_a_node_is_taken_back_and_a_new_one_counts(tmp_path: Path) -> None:
-    ca.init_authority(tmp_path)
+def test_every_certificate_of_a_node_is_revoked_and_a_new_one_counts(tmp_path: Path) -> None:
+    ca.init_ca(tmp_path)
     first, second = (ca.issue_node(tmp_path, 3, out=tmp_path / name) for name in ("a", "b"))
     other = ca.issue_node(tmp_path, 4)
-    judge = trust.Trust(first)
+    check = trust.TrustStore(first)
     assert len(trust.revoke(tmp_path, Identity(IdentityKind.NODE, "3"))) == 2
-    judge.check(der_of(first))
-    judge.reload()
+    check.check(der_of(first))
+    check.reload()
     for files in (first, second):
         with pytest.raises(CertificateError, match=r"`CN=node-3` is revoked"):
-            judge.check(der_of(files))
-    judge.check(der_of(other))
-    judge.check(der_of(ca.issue_node(tmp_path, 3)))
+            check.check(der_of(files))
+    check.check(der_of(other))
+    check.check(der_of(ca.issue_node(tmp_path, 3)))
 
 
-def test_one_certificate_is_taken_back_by_its_file_once(tmp_path: Path) -> None:
-    ca.init_authority(tmp_path / "one")
-    ca.init_authority(tmp_path / "two")
+def test_one_certificate_is_revoked_by_its_file_once(tmp_path: Path) -> None:
+    ca.init_ca(tmp_path / "one")
+    ca.init_ca(tmp_path / "two")
     kept, lost = (ca.issue_client(tmp_path / "one", "bob", out=tmp_path / name) for name in "ab")
     for _ in range(2):
         assert len(trust.revoke_file(tmp_path / "one", lost.certificate)) == 1
     assert len((tmp_path / "one" / "revoked").read_text().splitlines()) == 1
-    judge = trust.Trust(kept)
-    judge.check(der_of(kept))
+    check = trust.TrustStore(kept)
+    check.check(der_of(kept))
     with pytest.raises(CertificateError, match="revoked"):
-        judge.check(der_of(lost))
+        check.check(der_of(lost))
     with pytest.raises(CertificateError, match="not issued by this CA"):
         trust.revoke_file(tmp_path / "two", lost.certificate)
 
 
-def test_a_certificate_from_before_the_record_is_found_beside_the_authority(
+def test_a_certificate_from_before_the_record_is_found_beside_the_ca(
     tmp_path: Path,
 ) -> None:
-    ca.init_authority(tmp_path)
+    ca.init_ca(tmp_path)
     ca.issue_node(tmp_path, 3)
     (tmp_path / "issued").unlink()
     assert len(trust.revoke(tmp_path, Identity(IdentityKind.NODE, "3"))) == 1
@@ -62,54 +62,54 @@ def test_a_certificate_from_before_the_record_is_found_beside_the_authority(
         trust.revoke(tmp_path, Identity(IdentityKind.NODE, "5"))
 
 
-def test_a_replaced_authority_is_trusted_as_long_as_its_certificate_is_there(
+def test_a_replaced_ca_is_trusted_as_long_as_its_certificate_is_there(
     tmp_path: Path,
 ) -> None:
     old, new = tmp_path / "old", tmp_path / "new"
     for directory in (old, new):
-        ca.init_authority(directory)
+        ca.init_ca(directory)
     before, after = ca.issue_node(old, 1), ca.issue_node(new, 1)
-    judge = trust.Trust(before)
+    check = trust.TrustStore(before)
     with pytest.raises(CertificateError, match="no longer trusted"):
-        judge.check(der_of(after))
+        check.check(der_of(after))
     both = before.ca.read_text() + after.ca.read_text()
     before.ca.write_text(both)
-    judge.reload()
-    judge.check(der_of(before))
-    judge.check(der_of(after))
+    check.reload()
+    check.check(der_of(before))
+    check.check(der_of(after))
     before.ca.write_text(after.ca.read_text())
-    judge.reload()
-    judge.check(der_of(after))
+    check.reload()
+    check.check(der_of(after))
     with pytest.raises(CertificateError, match="no longer trusted"):
-        judge.check(der_of(before))
+        check.check(der_of(before))
 
 
-def test_files_that_can_not_be_read_leave_things_as_they_are(tmp_path: Path) -> None:
-    ca.init_authority(tmp_path)
+def test_files_that_cannot_be_read_leave_things_as_they_are(tmp_path: Path) -> None:
+    ca.init_ca(tmp_path)
     files = ca.issue_node(tmp_path, 1)
-    judge = trust.Trust(files)
+    check = trust.TrustStore(files)
     good = files.ca.read_text()
     for name, text in (("revoked", "no number"), ("ca.pem", "no certificate")):
         (tmp_path / name).write_text(text)
         with pytest.raises(CertificateError, match=name):
-            judge.reload()
-        judge.check(der_of(files))
+            check.reload()
+        check.check(der_of(files))
         (tmp_path / "revoked").unlink(missing_ok=True)
     files.ca.write_text(good)
-    judge.reload()
-    judge.check(der_of(files))
+    check.reload()
+    check.check(der_of(files))
 
 
 @pytest.mark.slow
-async def test_a_client_whose_certificate_is_taken_back_is_cut_and_comes_back_in_vain(
+async def test_revoked_client_is_disconnected_and_cannot_reconnect(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    ca.init_authority(tmp_path)
+    ca.init_ca(tmp_path)
     node = ca.issue_node(tmp_path, 1)
-    judge = trust.Trust(node)
-    replica = MemoryGroup().replicas[0]
+    check = trust.TrustStore(node)
+    replica = MemoryCluster().replicas[0]
     api = ClientApi(replica, replica.machine)
-    host, port = await api.start("127.0.0.1", 0, tls=ca.make_server_context(node), trust=judge)
+    host, port = await api.start("127.0.0.1", 0, tls=ca.make_server_context(node), trust=check)
 
     def connect(name: str) -> Client:
         context = ca.make_client_context(ca.issue_client(tmp_path, name))
@@ -119,7 +119,7 @@ async def test_a_client_whose_certificate_is_taken_back_is_cut_and_comes_back_in
         await bob.put("k", b"v")
         await eve.put("k", b"w")
         trust.revoke(tmp_path, Identity(IdentityKind.CLIENT, "eve"))
-        judge.reload()
+        check.reload()
         async with asyncio.timeout(30):
             while api.connection_count > 1:
                 await asyncio.sleep(0.005)

@@ -13,10 +13,10 @@ import uvloop
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.cluster.transport import (
-    CarrierKind,
     Member,
     MemberTransport,
     TransportLimits,
+    TransportProtocol,
     TransportSettings,
     make_transport,
 )
@@ -46,7 +46,7 @@ QUICK = TransportLimits(
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """One authority with certificates for nodes 1 to 4 and a client."""
     directory = tmp_path_factory.mktemp("authority")
-    ca.init_authority(directory)
+    ca.init_ca(directory)
     for node in range(1, 5):
         ca.issue_node(directory, node)
     ca.issue_client(directory, "reader")
@@ -54,10 +54,10 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="session")
-def stranger(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def foreign_ca(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Another cluster's authority, with a certificate for node 1."""
     directory = tmp_path_factory.mktemp("foreign")
-    ca.init_authority(directory)
+    ca.init_ca(directory)
     ca.issue_node(directory, 1)
     return directory
 
@@ -98,11 +98,11 @@ class Net:
         port: int = 0,
     ) -> MemberTransport:
         """A transport that does not listen yet."""
-        carrier = CarrierKind.QUIC if self.is_udp else CarrierKind.TCP
+        carrier = TransportProtocol.QUIC if self.is_udp else TransportProtocol.TCP
         tls = None if self.is_plain else files or files_of(self._authority, f"node-{node}")
         member = Member(cluster_id, node, incarnation)
         bind = Address("127.0.0.1", port)
-        settings = TransportSettings(member, bind, tls=tls, carrier=carrier, limits=limits)
+        settings = TransportSettings(member, bind, tls=tls, protocol=carrier, limits=limits)
         transport = make_transport(settings)
         self._ends.append(transport.close)
         return transport

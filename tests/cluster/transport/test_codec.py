@@ -18,7 +18,7 @@ from neuro.cluster.transport.codec import (
     KIND_NUMBERS,
     decode_message,
     encode_message,
-    weigh_message,
+    estimate_size,
 )
 from neuro.framing import FrameDecoder, FrameEncoder
 from neuro.invariants import InvariantError
@@ -162,7 +162,7 @@ def test_bytes_of_an_append_are_frozen() -> None:
 @settings(max_examples=200, deadline=None)
 @given(MESSAGES)
 def test_the_weight_bounds_the_encoded_size(message: Message) -> None:
-    size_bytes, items = weigh_message(message)
+    size_bytes, items = estimate_size(message)
     value = encode_message(message)
     if not isinstance(message, kinds.InstallSnapshot):
         assert len(msgpack.packb(value)) <= size_bytes
@@ -227,7 +227,7 @@ def changed(value: list[Any], position: int, item: Any) -> list[Any]:
         ([13, 1, 2, 3, 4], "requests"),
     ],
 )
-def test_what_no_member_would_say_is_refused(value: Any, reason: str) -> None:
+def test_invalid_message_is_rejected(value: Any, reason: str) -> None:
     with pytest.raises(MessageMalformed) as caught:
         decode_message(value)
     assert caught.value.reason == reason
@@ -239,7 +239,7 @@ def test_an_append_with_a_gap_is_never_sent() -> None:
         encode_message(kinds.Append(1, 2, 3, 7, 3, entries, 6, 9))
 
 
-def test_damaged_messages_are_refused_or_read_but_never_fail_otherwise() -> None:
+def test_corrupt_messages_are_rejected_or_read_but_never_fail_otherwise() -> None:
     """Ten thousand mutations of real messages, bytes and structure, from a fixed seed."""
     chance = random.Random(20_11_22)
     samples = [HEARTBEAT, APPEND, INSTALL]
@@ -282,7 +282,7 @@ def test_damaged_messages_are_refused_or_read_but_never_fail_otherwise() -> None
         max_leaves=20,
     )
 )
-def test_arbitrary_values_are_refused_with_a_reason(value: Any) -> None:
+def test_arbitrary_values_are_rejected_with_a_reason(value: Any) -> None:
     try:
         message = decode_message(value)
     except MessageMalformed as error:

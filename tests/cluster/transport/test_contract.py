@@ -134,7 +134,7 @@ async def test_attempts_back_off(net: Net) -> None:
         dead = f"127.0.0.1:{taken.getsockname()[1]}"
         one, driver = await net.member(1)
         opened = 0
-        connect = one.carrier.open
+        connect = one.channel_factory.open
 
         async def count(*arguments: object) -> object:
             nonlocal opened
@@ -143,7 +143,7 @@ async def test_attempts_back_off(net: Net) -> None:
                 raise ConnectionRefusedError
             return await connect(*arguments)  # type: ignore[arg-type]
 
-        one.carrier.open = count  # type: ignore[method-assign,assignment]
+        one.channel_factory.open = count  # type: ignore[method-assign,assignment]
         one.set_peers({2: dead})
         loop = asyncio.get_running_loop()
         begin, sent = loop.time(), 0
@@ -179,7 +179,7 @@ async def test_a_cut_link_fills_a_bounded_queue_and_recovers(net: Net) -> None:
 
     await wait_for(is_full)
     assert number < 400
-    relay.mend()
+    relay.heal()
 
     def arrived() -> bool:
         one.send([heartbeat(1, 2, 777_777)])
@@ -213,7 +213,7 @@ async def test_a_link_that_is_silent_for_long_stays_open(net: Net) -> None:
     assert driver_one.unreachable == []
 
 
-async def test_a_joining_member_answers_those_it_does_not_know(net: Net) -> None:
+async def test_joining_member_responds_to_unknown_peers(net: Net) -> None:
     one, driver_one = await net.member(1)
     two, driver_two = await net.member(2)
     one.set_peers({1: str(one.address), 2: str(two.address)})
@@ -274,7 +274,7 @@ async def test_an_earlier_incarnation_is_heard_once_the_later_one_is_long_gone(n
         await one.close()
 
 
-async def test_another_cluster_is_refused(net: Net) -> None:
+async def test_another_cluster_is_rejected(net: Net) -> None:
     one, driver_one = await net.member(1, cluster_id="beef")
     two, driver_two = await net.member(2)
     one.set_peers({2: str(two.address)})
@@ -283,7 +283,7 @@ async def test_another_cluster_is_refused(net: Net) -> None:
     assert driver_two.messages == []
 
 
-async def test_a_node_at_anothers_address_is_refused(net: Net) -> None:
+async def test_a_node_at_anothers_address_is_rejected(net: Net) -> None:
     one, driver_one = await net.member(1)
     two, driver_two = await net.member(2)
     one.set_peers({3: str(two.address)})
@@ -301,7 +301,7 @@ async def test_a_message_in_anothers_name_ends_the_channel(net: Net) -> None:
     assert driver_two.messages == [heartbeat(1, 2, 1)]
 
 
-async def test_a_snapshot_is_never_believed_without_its_bytes(net: Net) -> None:
+async def test_snapshot_message_without_data_is_not_accepted(net: Net) -> None:
     one, driver_one, _, driver_two = await net.pair()
     one.send([MemorySource(1, 2, b"x").offer.message])
     await wait_for(lambda: driver_one.unreachable)
@@ -368,7 +368,7 @@ async def test_a_broken_transfer_goes_on_where_it_stopped(net: Net) -> None:
     one.send_snapshot(MemorySource(1, 2, data))
     await wait_for(lambda: driver_one.reports)
     assert driver_one.reports == [(2, False)]
-    relay.mend()
+    relay.heal()
     while driver_one.reports[-1] != (2, True):
         # The core offers it again; how often depends on how long the carrier was cut off.
         assert len(driver_one.reports) < 5
@@ -390,9 +390,9 @@ async def test_a_snapshot_that_is_not_wanted_is_reported_failed(net: Net) -> Non
     assert source.is_closed
 
 
-async def test_a_snapshot_that_is_damaged_is_reported_failed(net: Net) -> None:
+async def test_a_snapshot_that_is_corrupt_is_reported_failed(net: Net) -> None:
     one, driver_one, _, driver_two = await net.pair()
-    driver_two.believes_snapshots = False
+    driver_two.accepts_snapshots = False
     one.send_snapshot(MemorySource(1, 2, bytes(1 << 20)))
     await wait_for(lambda: driver_one.reports)
     assert driver_one.reports == [(2, False)]

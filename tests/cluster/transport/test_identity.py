@@ -16,11 +16,11 @@ from neuro.cluster.pki import trust_store as trust
 from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind, TlsFiles
 from neuro.cluster.protocol.permissions import ClientRole
 from neuro.cluster.transport import (
-    CarrierKind,
     InsecureTransport,
     Member,
     MemberTransport,
-    PeerRefused,
+    PeerRejected,
+    TransportProtocol,
     TransportSettings,
     make_transport,
 )
@@ -48,25 +48,25 @@ async def assert_refused(net: Net, files: TlsFiles | None) -> None:
     assert driver_two.messages == []
 
 
-async def test_a_foreign_authority_is_refused_by_the_accepting_side(
-    tls_net: Net, authority: Path, stranger: Path
+async def test_a_foreign_ca_is_rejected_by_the_accepting_side(
+    tls_net: Net, authority: Path, foreign_ca: Path
 ) -> None:
     """The foreign node trusts our CA, so only the accepting side can reject it."""
-    await assert_refused(tls_net, files_of(stranger, "node-1", authority))
+    await assert_refused(tls_net, files_of(foreign_ca, "node-1", authority))
 
 
-async def test_a_foreign_authority_is_refused_by_the_dialling_side(
-    tls_net: Net, authority: Path, stranger: Path
+async def test_a_foreign_ca_is_rejected_by_the_dialling_side(
+    tls_net: Net, authority: Path, foreign_ca: Path
 ) -> None:
     """The node has our certificate but trusts another CA, so it rejects the server."""
-    await assert_refused(tls_net, files_of(authority, "node-1", stranger))
+    await assert_refused(tls_net, files_of(authority, "node-1", foreign_ca))
 
 
 async def test_a_clients_certificate_does_not_make_a_member(tls_net: Net, authority: Path) -> None:
     await assert_refused(tls_net, files_of(authority, "client-reader"))
 
 
-async def test_another_nodes_certificate_is_refused(tls_net: Net, authority: Path) -> None:
+async def test_another_nodes_certificate_is_rejected(tls_net: Net, authority: Path) -> None:
     await assert_refused(tls_net, files_of(authority, "node-3"))
 
 
@@ -75,7 +75,7 @@ async def test_a_witness_is_heard_as_a_voter_and_as_nothing_else(
 ) -> None:
     files = files_of(tmp_path, "witness", authority)
     key = ca.read_key(write(files.key, (authority / "node-1.key").read_bytes()))
-    issuer = ca.read_authority(authority)
+    issuer = ca.read_ca(authority)
     signed = ca.sign_node(*issuer, 1, key.public_key(), (), 1, ClientRole.READER)
     write(files.certificate, signed.public_bytes(Encoding.PEM))
     one, driver_one = await tls_net.member(1, files=files)
@@ -104,28 +104,28 @@ async def test_a_server_with_another_nodes_certificate_is_not_talked_to(
     one, driver_one = await tls_net.member(1)
     two, driver_two = await tls_net.member(2, files=files_of(authority, "node-3"))
     one.set_peers({2: str(two.address)})
-    with pytest.raises(PeerRefused) as caught:
-        await one.carrier.open(two.address, 2, _Nobody())
+    with pytest.raises(PeerRejected) as caught:
+        await one.channel_factory.open(two.address, 2, _NullReceiver())
     assert caught.value.reason == "certificate"
     one.send([HEARTBEAT])
     await wait_for(lambda: driver_one.unreachable)
     assert driver_two.messages == []
 
 
-async def test_no_certificate_is_refused(tls_net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_certificate_is_rejected(tls_net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     """The dialling side is changed so that it shows none; it must come no further."""
     one, driver_one = await tls_net.member(1)
     two, driver_two = await tls_net.member(2)
     one.set_peers({2: str(two.address)})
     if tls_net.is_udp:
-        configure = one.carrier._configure  # type: ignore[attr-defined]
+        configure = one.channel_factory._configure  # type: ignore[attr-defined]
 
         def without(*, is_client: bool) -> Any:
             configuration = configure(is_client=is_client)
             configuration.certificate = configuration.private_key = None
             return configuration
 
-        monkeypatch.setattr(one.carrier, "_configure", without)
+        monkeypatch.setattr(one.channel_factory, "_configure", without)
     else:
         import ssl
 
@@ -133,17 +133,17 @@ async def test_no_certificate_is_refused(tls_net: Net, monkeypatch: pytest.Monke
         context.check_hostname = False
         assert one.settings.tls is not None
         context.load_verify_locations(one.settings.tls.ca)
-        monkeypatch.setattr(one.carrier, "_client_context", context)
+        monkeypatch.setattr(one.channel_factory, "_client_context", context)
     one.send([HEARTBEAT])
     await wait_for(lambda: driver_one.unreachable)
     assert driver_two.messages == []
     assert not [peer for peer in two._inbound if peer.hello is not None]
 
 
-class _Nobody:
+class _NullReceiver:
     def data_arrived(self, data: bytes) -> None: ...
 
-    def room_returned(self) -> None: ...
+    def on_writable(self) -> None: ...
 
     def channel_closed(self, reason: str) -> None: ...
 
@@ -162,20 +162,22 @@ def test_quic_is_never_clear() -> None:
     settings = TransportSettings(
         Member(CLUSTER, 1, 1),
         Address("127.0.0.1", 0),
-        carrier=CarrierKind.QUIC,
+        protocol=TransportProtocol.QUIC,
         is_insecure=True,
     )
     with pytest.raises(InsecureTransport):
         make_transport(settings)
 
 
-@pytest.mark.parametrize("carrier", list(CarrierKind))
-def test_missing_files_are_told_at_the_start(carrier: CarrierKind, tmp_path: Path) -> None:
+@pytest.mark.parametrize("carrier", list(TransportProtocol))
+def test_missing_files_are_reported_at_the_start(
+    carrier: TransportProtocol, tmp_path: Path
+) -> None:
     files = TlsFiles(tmp_path / "ca.pem", tmp_path / "a.pem", tmp_path / "a.key")
     with pytest.raises(CertificateError):
         make_transport(
             TransportSettings(
-                Member(CLUSTER, 1, 1), Address("127.0.0.1", 0), tls=files, carrier=carrier
+                Member(CLUSTER, 1, 1), Address("127.0.0.1", 0), tls=files, protocol=carrier
             )
         )
 
@@ -187,7 +189,7 @@ async def plain(authority: Path) -> Any:
     await net.close()
 
 
-async def say(transport: MemberTransport, *frames: Any) -> list[dict[str, Any]]:
+async def send_frames(transport: MemberTransport, *frames: Any) -> list[dict[str, Any]]:
     """Sends frames by hand; what came back until the other side closed."""
     reader, writer = await asyncio.open_connection(transport.address.host, transport.address.port)
     for frame in frames:
@@ -226,12 +228,12 @@ BEAT = [7, 1, 2, 3, 4, 5]
         (b"GET / HTTP/1.1\r\n\r\n", "hello_size"),
     ],
 )
-async def test_a_wrong_introduction_is_answered_with_the_reason(
+async def test_invalid_handshake_is_rejected_with_a_reason(
     plain: Net, hello: Any, reason: str
 ) -> None:
     two, driver = await plain.member(2)
     two.set_peers({}, "group")
-    assert await say(two, hello, {**MARK, "m": [BEAT]}) == [{"refuse": reason}]
+    assert await send_frames(two, hello, {**MARK, "m": [BEAT]}) == [{"refuse": reason}]
     assert driver.messages == []
 
 
@@ -256,20 +258,22 @@ async def test_a_wrong_frame_ends_the_channel_and_nothing_of_it_is_used(
 ) -> None:
     two, driver = await plain.member(2)
     two.set_peers({}, "group")
-    answers = await say(two, {"hello": HELLO}, {**MARK, "m": [BEAT]}, frame, {**MARK, "m": [BEAT]})
-    assert answers[0] == {"welcome": [2, CLUSTER, 2, 1]}
-    assert answers[1:] == [{"refuse": reason}]
+    responses = await send_frames(
+        two, {"hello": HELLO}, {**MARK, "m": [BEAT]}, frame, {**MARK, "m": [BEAT]}
+    )
+    assert responses[0] == {"welcome": [2, CLUSTER, 2, 1]}
+    assert responses[1:] == [{"refuse": reason}]
     assert len(driver.messages) == 1
 
 
 @pytest.mark.parametrize("known", ["", "group"])
-async def test_who_has_no_group_yet_is_spoken_to(plain: Net, known: str) -> None:
+async def test_peer_without_a_cluster_id_is_accepted(plain: Net, known: str) -> None:
     two, driver = await plain.member(2)
     two.set_peers({}, known)
     theirs = "" if known else "group"
     hello = {"hello": [*HELLO[:7], theirs]}
-    answers = await say(two, hello, {**MARK, "g": theirs, "m": [BEAT]}, {})
-    assert answers[1:] == [{"refuse": "cluster_id"}]
+    responses = await send_frames(two, hello, {**MARK, "g": theirs, "m": [BEAT]}, {})
+    assert responses[1:] == [{"refuse": "cluster_id"}]
     assert len(driver.messages) == 1
 
 
@@ -305,26 +309,26 @@ async def test_a_wrong_transfer_is_ended_with_the_reason(
 ) -> None:
     two, driver = await plain.member(2)
     hello = {"hello": [*HELLO[:5], "snapshot", *HELLO[6:]]}
-    answers = await say(two, hello, *frames)
-    assert answers[-1] == {"refuse": reason}
+    responses = await send_frames(two, hello, *frames)
+    assert responses[-1] == {"refuse": reason}
     assert driver.finished == []
 
 
 async def test_a_right_transfer_by_hand_is_finished(plain: Net) -> None:
     two, driver = await plain.member(2)
     hello = {"hello": [*HELLO[:5], "snapshot", *HELLO[6:]]}
-    answers = await say(two, hello, OFFER, part(0, b"01234"), part(5, b"56789"), END)
+    responses = await send_frames(two, hello, OFFER, part(0, b"01234"), part(5, b"56789"), END)
     mine = {"c": CLUSTER, "i": 1, "g": "", "v": VERSION}
-    assert answers[1:] == [{**mine, "at": 0}, {**mine, "done": True}]
+    assert responses[1:] == [{**mine, "at": 0}, {**mine, "done": True}]
     assert driver.finished == [b"0123456789"]
 
 
-async def test_a_peer_that_does_not_know_enough_is_told_so(plain: Net) -> None:
+async def test_a_peer_that_does_not_know_enough_is_reported(plain: Net) -> None:
     two, driver = await plain.member(2)
     driver.version_needed = VERSION
     knows, does_not = {**MARK, "v": VERSION, "m": [BEAT]}, {**MARK, "m": [BEAT]}
-    answers = await say(two, {"hello": HELLO}, knows, does_not)
-    assert answers[1:] == [{"refuse": "build_too_old"}]
+    responses = await send_frames(two, {"hello": HELLO}, knows, does_not)
+    assert responses[1:] == [{"refuse": "build_too_old"}]
     assert len(driver.messages) == 1
 
 
@@ -341,7 +345,7 @@ async def test_a_frame_split_at_every_byte_is_read(plain: Net) -> None:
     writer.close()
 
 
-async def test_whoever_says_nothing_is_put_out(plain: Net) -> None:
+async def test_silent_peer_is_disconnected(plain: Net) -> None:
     two, _ = await plain.member(2)
     reader, writer = await asyncio.open_connection(two.address.host, two.address.port)
     async with asyncio.timeout(30):
@@ -351,25 +355,25 @@ async def test_whoever_says_nothing_is_put_out(plain: Net) -> None:
     await wait_for(lambda: not two._inbound)
 
 
-async def test_a_member_whose_certificate_is_taken_back_is_cut_off_without_a_restart(
+async def test_a_member_whose_certificate_is_revoked_is_cut_off_without_a_restart(
     tls_net: Net, tmp_path: Path
 ) -> None:
     """Each side enforces the revocation independently, on inbound and outbound connections."""
-    ca.init_authority(tmp_path)
+    ca.init_ca(tmp_path)
     files = {node: ca.issue_node(tmp_path, node) for node in (1, 2)}
     one, driver_one = await tls_net.member(1, files=files[1])
     two, driver_two = await tls_net.member(2, files=files[2])
     for member in (one, two):
         member.set_peers({1: str(one.address), 2: str(two.address)})
     await keep_sending(one, HEARTBEAT, lambda: driver_two.messages)
-    answer = kinds.Heartbeat(2, 1, 3, 4, 5)
-    await keep_sending(two, answer, lambda: driver_one.messages)
+    response = kinds.Heartbeat(2, 1, 3, 4, 5)
+    await keep_sending(two, response, lambda: driver_one.messages)
     trust.revoke(tmp_path, Identity(IdentityKind.NODE, "1"))
-    two.carrier.reload()
+    two.channel_factory.reload()
     await wait_for(lambda: not [each for each in two._inbound if each.hello is not None])
     driver_one.unreachable.clear()
     driver_two.messages.clear()
     driver_two.unreachable.clear()
     await keep_sending(one, HEARTBEAT, lambda: driver_one.unreachable)
-    await keep_sending(two, answer, lambda: driver_two.unreachable)
+    await keep_sending(two, response, lambda: driver_two.unreachable)
     assert driver_two.messages == []

@@ -48,7 +48,7 @@ class RecordingDriver:
     finished: list[bytes] = field(default_factory=list)
     begun_at: list[int] = field(default_factory=list)
     wants_snapshots: bool = True
-    believes_snapshots: bool = True
+    accepts_snapshots: bool = True
     version_needed: int = 0
     part_is_done: Callable[[int], None] | None = None
 
@@ -80,7 +80,7 @@ class RecordingDriver:
 
     async def finish_snapshot(self, offer: SnapshotOffer) -> None:
         await asyncio.sleep(0)
-        if not self.believes_snapshots:
+        if not self.accepts_snapshots:
             self.held.pop(offer.digest)
             raise ReplicaError("damaged")
         self.finished.append(bytes(self.held[offer.digest]))

@@ -33,7 +33,7 @@ class Frame:
 
 
 @dataclass
-class Answer:
+class Http2Response:
     """The response received on one stream. `reset` is the RST_STREAM error code."""
 
     status: int = 0
@@ -59,16 +59,16 @@ def _integer(value: int) -> bytes:
     return bytes((*parts, value))
 
 
-def block(*fields: tuple[str | bytes, str | bytes]) -> bytes:
+def block(*headers: tuple[str | bytes, str | bytes]) -> bytes:
     """Encode a header block of never-indexed literals."""
-    texts = [text.encode() if isinstance(text, str) else text for pair in fields for text in pair]
+    texts = [text.encode() if isinstance(text, str) else text for pair in headers for text in pair]
     parts = [_integer(len(text)) + text for text in texts]
     return b"".join(
         b"\x10" + name + value for name, value in zip(parts[::2], parts[1::2], strict=True)
     )
 
 
-def request_fields(path: str = "/a", method: str = "GET") -> tuple[tuple[str, str], ...]:
+def request_headers(path: str = "/a", method: str = "GET") -> tuple[tuple[str, str], ...]:
     return ((":method", method), (":scheme", "http"), (":authority", HOST), (":path", path))
 
 
@@ -80,28 +80,28 @@ class Http2Client(Client):
     ) -> None:
         super().__init__(port, address=address)
         self.next_stream = 1
-        self.answers: dict[int, Answer] = {}
+        self.responses: dict[int, Http2Response] = {}
         self.goaway: int | None = None
         self.credit: dict[int, int] = {0: WINDOW_BYTES}
         self.opens_windows = True
         payload = b"".join(struct.pack(">HI", *pair) for pair in (settings or {}).items())
         self.send(PREFACE + frame(SETTINGS, 0, 0, payload))
 
-    def ask(
-        self, path: str = "/a", *fields: tuple[str, str], method: str = "GET", is_end: bool = True
+    def send_request(
+        self, path: str = "/a", *headers: tuple[str, str], method: str = "GET", is_end: bool = True
     ) -> int:
         """Send request headers and return the stream ID."""
-        payload = block(*request_fields(path, method), *fields)
-        return self.ask_raw(payload, is_end=is_end)
+        payload = block(*request_headers(path, method), *headers)
+        return self.send_header_block(payload, is_end=is_end)
 
     def open_stream(self) -> int:
         stream = self.next_stream
         self.next_stream += 2
-        self.answers[stream] = Answer()
+        self.responses[stream] = Http2Response()
         self.credit[stream] = WINDOW_BYTES
         return stream
 
-    def ask_raw(self, payload: bytes, *, is_end: bool = True) -> int:
+    def send_header_block(self, payload: bytes, *, is_end: bool = True) -> int:
         """Send a header block that fits in one frame as a request."""
         stream = self.open_stream()
         self.send(frame(HEADERS, END_HEADERS | (END_STREAM if is_end else 0), stream, payload))
@@ -113,18 +113,18 @@ class Http2Client(Client):
         length = int.from_bytes(head[:3], "big")
         kind, flags, stream = struct.unpack(">BBI", head[3:])
         found = Frame(kind, flags, stream, self.read_exactly(length))
-        self._note(found)
+        self._record_frame(found)
         return found
 
-    def _note(self, found: Frame) -> None:
-        answer = self.answers.get(found.stream, Answer())
+    def _record_frame(self, found: Frame) -> None:
+        response = self.responses.get(found.stream, Http2Response())
         if found.kind == HEADERS:
             # A dynamic table size update may come first.
             first = found.payload.lstrip(b"\x20")[0]
-            answer.heads.append(found.payload)
-            answer.status = _STATUS.get(first, -1)
+            response.heads.append(found.payload)
+            response.status = _STATUS.get(first, -1)
         elif found.kind == DATA:
-            answer.body += found.payload
+            response.body += found.payload
             if self.opens_windows and found.payload:
                 update = struct.pack(">I", len(found.payload))
                 both = frame(WINDOW_UPDATE, 0, 0, update)
@@ -132,7 +132,7 @@ class Http2Client(Client):
                     both += frame(WINDOW_UPDATE, 0, found.stream, update)
                 self.send(both)
         elif found.kind == RST_STREAM:
-            answer.reset = int.from_bytes(found.payload, "big")
+            response.reset = int.from_bytes(found.payload, "big")
         elif found.kind == WINDOW_UPDATE:
             self.credit[found.stream] = self.credit.get(found.stream, 0) + int.from_bytes(
                 found.payload, "big"
@@ -142,17 +142,19 @@ class Http2Client(Client):
         elif found.kind == SETTINGS and not found.flags & ACK:
             self.send(frame(SETTINGS, ACK, 0))
         if found.kind in (HEADERS, DATA) and found.flags & END_STREAM:
-            answer.is_whole = True
+            response.is_whole = True
 
-    def read_answer(self, stream: int) -> Answer:
+    def read_stream(self, stream: int) -> Http2Response:
         """Read until the stream ends, and return its response."""
-        answer = self.answers[stream]
-        while not answer.is_whole and answer.reset is None:
+        response = self.responses[stream]
+        while not response.is_whole and response.reset is None:
             self.read_frame()
-        return answer
+        return response
 
-    def fetch(self, path: str = "/a", *fields: tuple[str, str], method: str = "GET") -> Answer:
-        return self.read_answer(self.ask(path, *fields, method=method))
+    def fetch(
+        self, path: str = "/a", *headers: tuple[str, str], method: str = "GET"
+    ) -> Http2Response:
+        return self.read_stream(self.send_request(path, *headers, method=method))
 
     def read_goaway(self) -> int:
         """Read until GOAWAY, and return its error code."""

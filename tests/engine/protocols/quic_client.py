@@ -53,7 +53,7 @@ HTTP = (b"", b"", b"\x01\x03\x00\x00\xd1", b"\x00\x04\x00", b"\x02", b"\x07\x01\
 
 
 @dataclass
-class Answer:
+class Http3Response:
     """The part of a response that has arrived."""
 
     fields: list[tuple[bytes, bytes]] = field(default_factory=list)
@@ -138,7 +138,7 @@ class QuicClient:
         )
         self.address = ("127.0.0.1", port)
         self.socket = self.open_socket()
-        self.answers: dict[int, Answer] = {}
+        self.responses: dict[int, Http3Response] = {}
         self.events: list[QuicEvent] = []
         self.closed: ConnectionTerminated | None = None
         self.loss = 0.0
@@ -188,7 +188,7 @@ class QuicClient:
             [(name.encode(), value.encode()) for name, value in [*head, *lines]],
             end_stream=is_end,
         )
-        self.answers[stream] = Answer()
+        self.responses[stream] = Http3Response()
         if method == "HEAD":
             self.http.bodiless.add(stream)
         self.send()
@@ -205,16 +205,16 @@ class QuicClient:
         assert control is not None
         self.quic.send_stream_data(control, encode_frame(PRIORITY_UPDATE, payload))
 
-    def read(self, stream: int) -> Answer:
+    def read(self, stream: int) -> Http3Response:
         """Read the complete response."""
-        answer = self.answers[stream]
-        self.pump(lambda: answer.is_over or answer.reset_code is not None)
-        return answer
+        response = self.responses[stream]
+        self.pump(lambda: response.is_over or response.reset_code is not None)
+        return response
 
-    def get(self, path: str = "/a", *lines: tuple[str, str], method: str = "GET") -> Answer:
+    def get(self, path: str = "/a", *lines: tuple[str, str], method: str = "GET") -> Http3Response:
         return self.read(self.begin(path, *lines, method=method))
 
-    def get_all(self, paths: Iterable[str]) -> list[Answer]:
+    def get_all(self, paths: Iterable[str]) -> list[Http3Response]:
         """Send concurrent requests and return their responses."""
         return [self.read(stream) for stream in [self.begin(path) for path in paths]]
 
@@ -294,21 +294,21 @@ class QuicClient:
         self.events.append(event)
         if isinstance(event, ConnectionTerminated):
             self.closed = event
-        elif isinstance(event, StreamReset) and event.stream_id in self.answers:
-            self.answers[event.stream_id].reset_code = event.error_code
-        elif isinstance(event, StopSendingReceived) and event.stream_id in self.answers:
-            self.answers[event.stream_id].stop_code = event.error_code
+        elif isinstance(event, StreamReset) and event.stream_id in self.responses:
+            self.responses[event.stream_id].reset_code = event.error_code
+        elif isinstance(event, StopSendingReceived) and event.stream_id in self.responses:
+            self.responses[event.stream_id].stop_code = event.error_code
         for part in self.http.handle_event(event):
             if isinstance(part, HeadersReceived):
-                answer = self.answers[part.stream_id]
-                if answer.fields:
-                    answer.early.append(answer.fields)
-                answer.fields = part.headers
-                answer.is_over = part.stream_ended
+                response = self.responses[part.stream_id]
+                if response.fields:
+                    response.early.append(response.fields)
+                response.fields = part.headers
+                response.is_over = part.stream_ended
             elif isinstance(part, DataReceived):
-                answer = self.answers[part.stream_id]
-                answer.data += part.data
-                answer.is_over = part.stream_ended
+                response = self.responses[part.stream_id]
+                response.data += part.data
+                response.is_over = part.stream_ended
 
 
 # -- Random QUIC frames that are well formed but semantically invalid.

@@ -10,7 +10,7 @@ import pytest
 from aioquic.quic.events import ConnectionTerminated
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from neuro.engine.settings import ClientCheck
+from neuro.engine.settings import ClientVerification
 from neuro.errors import InvalidArgument
 from tests.certificate_files import Issued, issue, write
 from tests.certificates import make_certificate
@@ -23,7 +23,7 @@ ROOT = issue("Clients", is_authority=True)
 BELOW = issue("Clients of one team", ROOT, is_authority=True)
 OTHER_ROOT = issue("Others", is_authority=True)
 GOOD = issue("client", ROOT)
-STRANGER = issue("client", OTHER_ROOT)
+UNTRUSTED = issue("client", OTHER_ROOT)
 SERVER = issue("a server", ROOT, purposes=(ExtendedKeyUsageOID.SERVER_AUTH,))
 EXPIRED = issue("client", ROOT, days=-1)
 TLS_VERSIONS = (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3)
@@ -35,13 +35,13 @@ BAD, EXPIRED_ALERT, UNKNOWN_AUTHORITY = 42, 45, 48
 @pytest.fixture
 def driver() -> Iterator[EngineDriver]:
     with EngineDriver() as driver:
-        ask(driver, ROOT)
+        require_certificate(driver, ROOT)
         driver.put(key=f"https://{HOST}/a".encode(), body=b"for friends")
         yield driver
 
 
-def ask(driver: EngineDriver, root: Issued, *, is_required: bool = True) -> None:
-    driver.engine.set_certificates([OWN], ClientCheck(root.pem, is_required))
+def require_certificate(driver: EngineDriver, root: Issued, *, is_required: bool = True) -> None:
+    driver.engine.set_certificates([OWN], ClientVerification(root.pem, is_required))
 
 
 def make_context(
@@ -66,14 +66,14 @@ def get(
 
 
 @pytest.mark.parametrize("version", TLS_VERSIONS)
-def test_only_who_is_signed_by_the_authority_is_served(
+def test_only_certificates_signed_by_the_ca_are_accepted(
     driver: EngineDriver, tmp_path: Path, version: ssl.TLSVersion
 ) -> None:
     get(driver, make_context(tmp_path, GOOD, version))
     is_new = version is ssl.TLSVersion.TLSv1_3
     for client, alert in (
         (None, "certificate required" if is_new else "handshake failure"),
-        (STRANGER, "unknown ca"),
+        (UNTRUSTED, "unknown ca"),
         (SERVER, "unsupported certificate|certificate unknown|bad certificate"),
         (EXPIRED, "certificate expired"),
     ):
@@ -81,46 +81,46 @@ def test_only_who_is_signed_by_the_authority_is_served(
             get(driver, make_context(tmp_path, client, version))
 
 
-def test_an_authority_below_another_is_enough(driver: EngineDriver, tmp_path: Path) -> None:
-    ask(driver, BELOW)
+def test_intermediate_ca_is_sufficient(driver: EngineDriver, tmp_path: Path) -> None:
+    require_certificate(driver, BELOW)
     get(driver, make_context(tmp_path, issue("client", BELOW)))
     with pytest.raises(ssl.SSLError):
         get(driver, make_context(tmp_path, GOOD))
 
 
-def test_who_need_not_show_one_must_not_show_a_false_one(
-    driver: EngineDriver, tmp_path: Path
-) -> None:
-    ask(driver, ROOT, is_required=False)
+def test_optional_certificate_must_still_be_valid(driver: EngineDriver, tmp_path: Path) -> None:
+    require_certificate(driver, ROOT, is_required=False)
     get(driver, make_context(tmp_path, None))
     get(driver, make_context(tmp_path, GOOD))
     with pytest.raises(ssl.SSLError, match=r"(?i)unknown.ca"):
-        get(driver, make_context(tmp_path, STRANGER))
+        get(driver, make_context(tmp_path, UNTRUSTED))
 
 
 @pytest.mark.parametrize("version", TLS_VERSIONS)
-def test_a_ticket_is_good_for_the_authority_that_it_was_given_under(
+def test_ticket_is_valid_only_for_its_original_ca(
     driver: EngineDriver, tmp_path: Path, version: ssl.TLSVersion
 ) -> None:
     context = make_context(tmp_path, GOOD, version)
     session = get(driver, context).socket.session
     assert get(driver, context, session).socket.session_reused
-    ask(driver, OTHER_ROOT)
+    require_certificate(driver, OTHER_ROOT)
     with pytest.raises(ssl.SSLError):
         get(driver, context, session)
     # The ticket dates from when certificates were not requested, or were optional.
-    for is_asked in (False, True):
-        driver.engine.set_certificates([OWN], ClientCheck(ROOT.pem, False) if is_asked else None)
+    for is_requested in (False, True):
+        driver.engine.set_certificates(
+            [OWN], ClientVerification(ROOT.pem, False) if is_requested else None
+        )
         context = make_context(tmp_path, None, version)
         session = get(driver, context).socket.session
         assert get(driver, context, session).socket.session_reused
-        ask(driver, ROOT)
+        require_certificate(driver, ROOT)
         with pytest.raises(ssl.SSLError):
             get(driver, context, session)
 
 
 @pytest.mark.parametrize("version", TLS_VERSIONS)
-def test_a_ticket_of_an_authority_that_proves_a_name_opens_nothing(
+def test_ticket_from_an_acme_challenge_grants_no_access(
     driver: EngineDriver, tmp_path: Path, version: ssl.TLSVersion
 ) -> None:
     driver.engine.set_challenges({HOST: OWN})
@@ -139,10 +139,10 @@ def test_a_ticket_of_an_authority_that_proves_a_name_opens_nothing(
         get(driver, context, session)
 
 
-def test_authorities_that_are_none_change_nothing(driver: EngineDriver, tmp_path: Path) -> None:
+def test_invalid_ca_bundle_changes_nothing(driver: EngineDriver, tmp_path: Path) -> None:
     for text in (b"", b"no PEM", GOOD.key_pem()):
         with pytest.raises(InvalidArgument):
-            driver.engine.set_certificates([OWN], ClientCheck(text, False))
+            driver.engine.set_certificates([OWN], ClientVerification(text, False))
     with pytest.raises(ssl.SSLError):
         get(driver, make_context(tmp_path, None))
 
@@ -157,37 +157,37 @@ def connect(driver: EngineDriver, client: Issued | None, **options: object) -> Q
     return made
 
 
-def find_refusal(client: QuicClient) -> ConnectionTerminated:
+def read_rejection(client: QuicClient) -> ConnectionTerminated:
     client.begin("/a")
     client.pump(lambda: client.closed is not None)
     assert client.closed is not None
-    assert not any(answer.fields for answer in client.answers.values())
+    assert not any(response.fields for response in client.responses.values())
     return client.closed
 
 
-def test_http3_asks_the_same(driver: EngineDriver) -> None:
+def test_http3_requires_client_certificates_too(driver: EngineDriver) -> None:
     assert connect(driver, GOOD).get("/a").body == b"for friends"
-    assert find_refusal(connect(driver, None)).error_code == CRYPTO_ERROR + CERTIFICATE_REQUIRED
-    for client, alert in ((STRANGER, UNKNOWN_AUTHORITY), (SERVER, BAD), (EXPIRED, EXPIRED_ALERT)):
-        assert find_refusal(connect(driver, client)).error_code == CRYPTO_ERROR + alert
-    ask(driver, ROOT, is_required=False)
+    assert read_rejection(connect(driver, None)).error_code == CRYPTO_ERROR + CERTIFICATE_REQUIRED
+    for client, alert in ((UNTRUSTED, UNKNOWN_AUTHORITY), (SERVER, BAD), (EXPIRED, EXPIRED_ALERT)):
+        assert read_rejection(connect(driver, client)).error_code == CRYPTO_ERROR + alert
+    require_certificate(driver, ROOT, is_required=False)
     assert connect(driver, None).get("/a").body == b"for friends"
     assert connect(driver, GOOD).get("/a").body == b"for friends"
-    find_refusal(connect(driver, STRANGER))
+    read_rejection(connect(driver, UNTRUSTED))
 
 
-def test_early_requests_need_a_ticket_of_the_same_authority(driver: EngineDriver) -> None:
+def test_early_data_needs_a_ticket_of_the_same_ca(driver: EngineDriver) -> None:
     client = connect(driver, GOOD)
     assert client.get("/a").body == b"for friends"
     client.pump(lambda: bool(client.tickets))
     again = connect(driver, None, session_ticket=client.tickets[0])
     assert again.get("/a").body == b"for friends"
     assert again.quic.tls.early_data_accepted
-    ask(driver, OTHER_ROOT)
-    find_refusal(connect(driver, None, session_ticket=client.tickets[-1]))
+    require_certificate(driver, OTHER_ROOT)
+    read_rejection(connect(driver, None, session_ticket=client.tickets[-1]))
     driver.engine.set_certificates([OWN])
     client = connect(driver, None)
     assert client.get("/a").body == b"for friends"
     client.pump(lambda: bool(client.tickets))
-    ask(driver, ROOT)
-    find_refusal(connect(driver, None, session_ticket=client.tickets[0]))
+    require_certificate(driver, ROOT)
+    read_rejection(connect(driver, None, session_ticket=client.tickets[0]))

@@ -25,7 +25,7 @@ from tests.engine.protocols.http2_client import (
     Http2Client,
     block,
     frame,
-    request_fields,
+    request_headers,
 )
 from tests.engine.test_tunnels import FIELDS, tcp_pair
 
@@ -52,8 +52,8 @@ def test_hits_heads_conditions_and_ranges(driver: EngineDriver) -> None:
     assert client.fetch("/a").body == b"hello"
     assert client.fetch("/a", method="HEAD").body == b""
     assert client.fetch("/a", ("if-none-match", ETAG.decode())).status == 304
-    answer = client.fetch("/large", ("range", "bytes=7-100006"))
-    assert (answer.status, answer.body) == (206, LARGE[7:100007])
+    response = client.fetch("/large", ("range", "bytes=7-100006"))
+    assert (response.status, response.body) == (206, LARGE[7:100007])
     assert client.fetch("/gone").status == 404
     assert client.fetch("/large").body == LARGE
     driver.assert_no_event()
@@ -63,37 +63,37 @@ def test_a_thousand_streams_on_one_connection(driver: EngineDriver) -> None:
     bodies = {f"/{number}": driver.put(f"/{number}", b"%d" % number * 999) for number in range(50)}
     client = connect(driver)
     for _ in range(20):
-        streams = {client.ask(path): body for path, body in bodies.items()}
+        streams = {client.send_request(path): body for path, body in bodies.items()}
         for stream, body in streams.items():
-            assert client.read_answer(stream).body == body
+            assert client.read_stream(stream).body == body
     assert driver.engine.stats()["hits_native"] == 1000
 
 
-def test_misses_are_answered_in_any_order(driver: EngineDriver) -> None:
+def test_misses_are_served_in_any_order(driver: EngineDriver) -> None:
     client = connect(driver)
-    streams = [client.ask(f"/{number}") for number in range(5)]
+    streams = [client.send_request(f"/{number}") for number in range(5)]
     requests = [driver.next_request() for _ in streams]
     assert [request.target for request in requests] == [b"/%d" % number for number in range(5)]
     assert {request.authority for request in requests} == {HOST.encode()}
     for stream, request in reversed(list(zip(streams, requests, strict=True))):
-        driver.answer_all(request.request, request.target * 30_000)
-        assert client.read_answer(stream).body == request.target * 30_000
+        driver.respond_in_full(request.request, request.target * 30_000)
+        assert client.read_stream(stream).body == request.target * 30_000
 
 
-def test_an_upload_goes_at_the_pace_of_its_reader(driver: EngineDriver) -> None:
+def test_upload_is_flow_controlled_by_its_reader(driver: EngineDriver) -> None:
     client = connect(driver)
-    stream = client.ask("/up", method="PUT", is_end=False)
+    stream = client.send_request("/up", method="PUT", is_end=False)
     request = driver.next_request()
     assert (request.has_body, request.content_length) == (True, None)
     sent = 0
 
     def send() -> None:
         nonlocal sent
-        while room := min(client.credit[stream], client.credit[0], 16384, len(LARGE) - sent):
-            client.send(frame(DATA, 0, stream, LARGE[sent : sent + room]))
-            client.credit[stream] -= room
-            client.credit[0] -= room
-            sent += room
+        while window := min(client.credit[stream], client.credit[0], 16384, len(LARGE) - sent):
+            client.send(frame(DATA, 0, stream, LARGE[sent : sent + window]))
+            client.credit[stream] -= window
+            client.credit[0] -= window
+            sent += window
 
     send()
     client.ping()
@@ -110,47 +110,47 @@ def test_an_upload_goes_at_the_pace_of_its_reader(driver: EngineDriver) -> None:
     client.send(frame(DATA, END_STREAM, stream))
     assert driver.next_event(BodyEvent).is_last
     assert received == LARGE
-    driver.answer_all(request.request, b"thanks")
-    assert client.read_answer(stream).body == b"thanks"
+    driver.respond_in_full(request.request, b"thanks")
+    assert client.read_stream(stream).body == b"thanks"
 
 
 def send_what_fits(client: Http2Client, stream: int, count: int) -> int:
     """Send up to `count` body bytes, as flow control allows, and return how many were sent."""
     sent = 0
-    while room := min(client.credit[stream], client.credit[0], 16384, count - sent):
-        client.send(frame(DATA, 0, stream, bytes(room)))
-        client.credit[stream] -= room
-        client.credit[0] -= room
-        sent += room
+    while window := min(client.credit[stream], client.credit[0], 16384, count - sent):
+        client.send(frame(DATA, 0, stream, bytes(window)))
+        client.credit[stream] -= window
+        client.credit[0] -= window
+        sent += window
         if client.credit[0] == 0:
             client.ping()
     return sent
 
 
-def test_uploads_that_nobody_takes_any_further_stop_no_other_one(driver: EngineDriver) -> None:
+def test_stalled_uploads_do_not_block_others(driver: EngineDriver) -> None:
     client = connect(driver)
     for _ in range(20):
-        stalled = client.ask("/stalled", method="PUT", is_end=False)
+        stalled = client.send_request("/stalled", method="PUT", is_end=False)
         request = driver.next_request().request
         send_what_fits(client, stalled, 1000)
         driver.engine.read(request, 1000)
         assert len(driver.next_event(BodyEvent, request).data) == 1000
         client.ping()
         assert send_what_fits(client, stalled, len(LARGE)) < 1 << 20
-    stream = client.ask("/up", method="PUT", is_end=False)
+    stream = client.send_request("/up", method="PUT", is_end=False)
     request = driver.next_request().request
     assert send_what_fits(client, stream, 10_000) == 10_000
     client.send(frame(DATA, END_STREAM, stream))
     assert driver.read_body(request) == bytes(10_000)
-    driver.answer_all(request, b"thanks")
-    assert client.read_answer(stream).body == b"thanks"
+    driver.respond_in_full(request, b"thanks")
+    assert client.read_stream(stream).body == b"thanks"
 
 
 def test_the_end_of_an_upload_comes_however_many_pieces_wait(driver: EngineDriver) -> None:
     """Eight chunks may be queued for Python. END_STREAM arrives in its own frame."""
     client = connect(driver)
     for count in range(6, 11):
-        stream = client.ask("/up", method="PUT", is_end=False)
+        stream = client.send_request("/up", method="PUT", is_end=False)
         request = driver.next_request()
         driver.engine.read(request.request, 1000)
         client.ping()
@@ -160,21 +160,21 @@ def test_the_end_of_an_upload_comes_however_many_pieces_wait(driver: EngineDrive
         while not pieces[-1].is_last:
             pieces.append(driver.next_event(BodyEvent))
         assert b"".join(piece.data for piece in pieces) == b"x" * count
-        driver.answer_all(request.request, b"thanks")
-        assert client.read_answer(stream).body == b"thanks"
+        driver.respond_in_full(request.request, b"thanks")
+        assert client.read_stream(stream).body == b"thanks"
         driver.next_event(ClosedEvent)
 
 
-def test_an_answer_before_the_end_of_its_request(driver: EngineDriver) -> None:
+def test_a_response_before_the_end_of_its_request(driver: EngineDriver) -> None:
     driver.put("/a", b"hello")
     client = connect(driver)
-    stream = client.ask("/up", method="PUT", is_end=False)
+    stream = client.send_request("/up", method="PUT", is_end=False)
     request = driver.next_request()
-    driver.answer_all(request.request, b"no")
-    answer = client.read_answer(stream)
-    while answer.reset is None:
+    driver.respond_in_full(request.request, b"no")
+    response = client.read_stream(stream)
+    while response.reset is None:
         client.read_frame()
-    assert (answer.body, answer.reset) == (b"no", NO_ERROR)
+    assert (response.body, response.reset) == (b"no", NO_ERROR)
     # Data in flight is discarded and credited back to the connection window.
     before = client.credit[0]
     for _ in range(40):
@@ -190,16 +190,16 @@ def test_a_window_that_is_shut_holds_one_stream_and_no_other(driver: EngineDrive
     client = connect(driver)
     client.opens_windows = False
     client.send(frame(WINDOW_UPDATE, 0, 0, (1 << 24).to_bytes(4, "big")))
-    large = client.ask("/large")
-    while len(client.answers[large].body) < WINDOW_BYTES:
+    large = client.send_request("/large")
+    while len(client.responses[large].body) < WINDOW_BYTES:
         client.read_frame()
     assert client.fetch("/a").body == b"hello"
-    assert len(client.answers[large].body) == WINDOW_BYTES
+    assert len(client.responses[large].body) == WINDOW_BYTES
     client.send(frame(WINDOW_UPDATE, 0, large, (1 << 24).to_bytes(4, "big")))
-    assert client.read_answer(large).body == LARGE
+    assert client.read_stream(large).body == LARGE
 
 
-def test_urgent_answers_come_first(driver: EngineDriver) -> None:
+def test_urgent_responses_come_first(driver: EngineDriver) -> None:
     """RFC 9218: of two ready responses, the more urgent one is sent first."""
     driver.put("/large", LARGE)
     client = connect(driver, settings={4: 1 << 24})
@@ -207,12 +207,12 @@ def test_urgent_answers_come_first(driver: EngineDriver) -> None:
     later, sooner = client.open_stream(), client.open_stream()
     client.send(
         frame(WINDOW_UPDATE, 0, 0, (1 << 24).to_bytes(4, "big"))
-        + frame(HEADERS, 5, later, block(*request_fields("/large"), ("priority", "u=7")))
-        + frame(HEADERS, 5, sooner, block(*request_fields("/large"), ("priority", "u=0")))
+        + frame(HEADERS, 5, later, block(*request_headers("/large"), ("priority", "u=7")))
+        + frame(HEADERS, 5, sooner, block(*request_headers("/large"), ("priority", "u=0")))
     )
-    assert client.read_answer(sooner).body == LARGE
-    assert not client.answers[later].is_whole
-    assert client.read_answer(later).body == LARGE
+    assert client.read_stream(sooner).body == LARGE
+    assert not client.responses[later].is_whole
+    assert client.read_stream(later).body == LARGE
 
 
 def test_the_access_log_names_the_protocol() -> None:
@@ -221,9 +221,9 @@ def test_the_access_log_names_the_protocol() -> None:
         while not driver.engine.are_sites_settled():
             pass
         client = connect(driver)
-        stream = client.ask("/page")
-        driver.answer_all(driver.next_request().request, b"hello")
-        client.read_answer(stream)
+        stream = client.send_request("/page")
+        driver.respond_in_full(driver.next_request().request, b"hello")
+        client.read_stream(stream)
         client.ping()
         engine = driver.engine
         [line] = AccessJoiner().join(engine.poll_access(), engine.poll_access_text(), {})
@@ -236,13 +236,13 @@ def test_a_cancelled_request_ends_for_python_too(driver: EngineDriver) -> None:
     driver.put("/a", b"hello")
     client = connect(driver)
     client.send(frame(WINDOW_UPDATE, 0, 0, (1 << 20).to_bytes(4, "big")))
-    miss = client.ask("/slow")
+    miss = client.send_request("/slow")
     client.opens_windows = False
-    hit = client.ask("/large")
+    hit = client.send_request("/large")
     request = driver.next_request()
-    driver.engine.answer(request.request, 200, b"", length=None, outcome=OUTCOME_MISS)
+    driver.engine.respond(request.request, 200, b"", length=None, outcome=OUTCOME_MISS)
     driver.engine.write(request.request, b"begin")
-    while client.answers[miss].body != b"begin":
+    while client.responses[miss].body != b"begin":
         client.read_frame()
     for stream in (miss, hit):
         client.send(frame(RST_STREAM, 0, stream, (8).to_bytes(4, "big")))
@@ -251,17 +251,17 @@ def test_a_cancelled_request_ends_for_python_too(driver: EngineDriver) -> None:
     assert client.fetch("/a").body == b"hello"
 
 
-def test_a_broken_answer_resets_its_stream_alone(driver: EngineDriver) -> None:
+def test_a_broken_response_resets_its_stream_alone(driver: EngineDriver) -> None:
     driver.put("/a", b"hello")
     client = connect(driver)
-    stream = client.ask("/b")
+    stream = client.send_request("/b")
     request = driver.next_request()
-    driver.engine.answer(request.request, 200, b"", length=10, outcome=OUTCOME_MISS)
+    driver.engine.respond(request.request, 200, b"", length=10, outcome=OUTCOME_MISS)
     driver.engine.write(request.request, b"half")
-    while client.answers[stream].body != b"half":
+    while client.responses[stream].body != b"half":
         client.read_frame()
     driver.engine.abort(request.request)
-    assert client.read_answer(stream).reset not in (None, NO_ERROR)
+    assert client.read_stream(stream).reset not in (None, NO_ERROR)
     assert client.fetch("/a").body == b"hello"
 
 
@@ -269,8 +269,8 @@ def test_requests_join_a_fill(driver: EngineDriver) -> None:
     fill = driver.slab.begin_fill(
         f"http://{HOST}/f".encode(),
         status=200,
-        fields=b"",
-        fields_304=b"",
+        headers=b"",
+        headers_304=b"",
         meta=b"",
         body_length=len(LARGE),
         born=0,
@@ -279,25 +279,25 @@ def test_requests_join_a_fill(driver: EngineDriver) -> None:
     fill.write(LARGE[:100])
     driver.engine.set_joinable(fill.handle, True)
     client = connect(driver)
-    streams = [client.ask("/f") for _ in range(3)]
-    while not all(len(client.answers[stream].body) == 100 for stream in streams):
+    streams = [client.send_request("/f") for _ in range(3)]
+    while not all(len(client.responses[stream].body) == 100 for stream in streams):
         client.read_frame()
     fill.write(LARGE[100:])
     driver.engine.notify_fill(fill.handle)
     driver.engine.set_joinable(fill.handle, False)
     fill.publish().release()
     driver.engine.notify_fill(fill.handle)
-    assert all(client.read_answer(stream).body == LARGE for stream in streams)
+    assert all(client.read_stream(stream).body == LARGE for stream in streams)
 
 
-def test_a_stopping_server_says_goodbye_and_finishes(driver: EngineDriver) -> None:
+def test_stopping_server_sends_goaway_and_finishes(driver: EngineDriver) -> None:
     client = connect(driver)
-    stream = client.ask("/slow")
+    stream = client.send_request("/slow")
     request = driver.next_request()
     driver.engine.drain()
     assert client.read_goaway() == NO_ERROR
-    driver.answer_all(request.request, b"still")
-    assert client.read_answer(stream).body == b"still"
+    driver.respond_in_full(request.request, b"still")
+    assert client.read_stream(stream).body == b"still"
     client.read_rest()
 
 
@@ -310,7 +310,7 @@ def test_a_stopping_server_waits_for_a_slow_download() -> None:
         driver.clients.append(client)
         client.opens_windows = False
         client.send(frame(WINDOW_UPDATE, 0, 0, (1 << 30).to_bytes(4, "big")))
-        stream = client.ask("/large")
+        stream = client.send_request("/large")
         sent: object = 0
         before: object = -1
         while sent != before or not sent:  # Continue until the socket buffer is full.
@@ -319,7 +319,7 @@ def test_a_stopping_server_waits_for_a_slow_download() -> None:
             sent, before = driver.engine.stats()["bytes_sent"], sent
         driver.engine.drain()
         select.select([], [], [], 1.2)
-        assert client.read_answer(stream).body == body
+        assert client.read_stream(stream).body == body
         assert client.read_goaway() == NO_ERROR
         client.read_rest()
 
@@ -329,8 +329,8 @@ def test_both_ends_of_a_connection_close_with_streams_open(driver: EngineDriver)
     client = connect(driver)
     client.opens_windows = False
     for _ in range(5):
-        client.ask("/large")
-    client.ask("/miss")
+        client.send_request("/large")
+    client.send_request("/miss")
     request = driver.next_request()
     client.close()
     assert not driver.next_event(ClosedEvent, request.request).is_complete
@@ -341,8 +341,10 @@ def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver) -> None:
     driver.put("/a", b"hello")
     client = connect(driver)
     client.opens_windows = False
-    fields = (*request_fields("/chat", "CONNECT"), (":protocol", "websocket"))
-    stream = client.ask_raw(block(*fields, ("sec-websocket-version", "13")), is_end=False)
+    headers = (*request_headers("/chat", "CONNECT"), (":protocol", "websocket"))
+    stream = client.send_header_block(
+        block(*headers, ("sec-websocket-version", "13")), is_end=False
+    )
     request = driver.next_request()
     assert request.is_upgrade
     assert (request.method, request.target, request.has_body) == (b"GET", b"/chat", False)
@@ -351,22 +353,22 @@ def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver) -> None:
     client.send(frame(DATA, 0, stream, b"early"))
     assert driver.engine.tunnel(request.request, near.detach(), FIELDS, b"hi", idle_ms=60_000)
     assert far.recv(5) == b"early"
-    answer = client.answers[stream]
-    while answer.body != b"hi":
+    response = client.responses[stream]
+    while response.body != b"hi":
         client.read_frame()
-    assert answer.status == 200
+    assert response.status == 200
     assert client.fetch("/a").body == b"hello"
     # This exceeds one window, so it waits for a window update.
     sender = threading.Thread(target=far.sendall, args=(LARGE,))
     sender.start()
-    while len(answer.body) < WINDOW_BYTES - len("hello"):
+    while len(response.body) < WINDOW_BYTES - len("hello"):
         client.read_frame()
     client.opens_windows = True
     update = (1 << 24).to_bytes(4, "big")
     client.send(frame(WINDOW_UPDATE, 0, 0, update) + frame(WINDOW_UPDATE, 0, stream, update))
-    while len(answer.body) < 2 + len(LARGE):
+    while len(response.body) < 2 + len(LARGE):
         client.read_frame()
-    assert answer.body[2:] == LARGE
+    assert response.body[2:] == LARGE
     sender.join()
     client.send(4 * frame(DATA, 0, stream, LARGE[:10_000]) + frame(DATA, END_STREAM, stream))
     received = b""
@@ -374,5 +376,5 @@ def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver) -> None:
         received += piece
     assert received == 4 * LARGE[:10_000]
     far.close()
-    assert client.read_answer(stream).is_whole
+    assert client.read_stream(stream).is_whole
     assert driver.next_event(ClosedEvent, request.request).is_complete

@@ -65,7 +65,7 @@ def test_curl_sees_every_head(driver: EngineDriver, certificate_file: Path) -> N
         assert request.scheme == b"https"
         driver.engine.inform(request.request, 103, b"Link: </a.css>; rel=preload\r\n")
         assert driver.read_body(request.request) == b"body"
-        driver.answer_all(request.request, b"done")
+        driver.respond_in_full(request.request, b"done")
         assert process.stdout is not None
         text = process.stdout.read().decode()
     heads = text.split("\r\n\r\n")
@@ -88,11 +88,11 @@ def test_curl_sees_what_came_of_a_body_that_broke_off(
         ) as process:
             request = driver.next_request()
             fill = driver.slab.begin_fill(
-                b"cut", status=200, fields=b"", fields_304=b"", meta=b"", body_length=100, born=0,
+                b"cut", status=200, headers=b"", headers_304=b"", meta=b"", body_length=100, born=0,
                 expires=4_000_000_000,
             )  # fmt: skip
             fill.write(b"half")
-            driver.engine.answer(
+            driver.engine.respond(
                 request.request,
                 200,
                 b"",
@@ -142,8 +142,8 @@ def test_chromium_loads_a_page_over_http3(tmp_path: Path) -> None:
             ("/", images + REPORT, b"text/html"),
             *((name, PART, b"image/svg+xml") for name in names),
         ):
-            fields = b"Content-Type: " + kind + b"\r\n" + DATE
-            driver.put(key=f"https://{HOST}:{port}{path}".encode(), body=body, fields=fields)
+            headers = b"Content-Type: " + kind + b"\r\n" + DATE
+            driver.put(key=f"https://{HOST}:{port}{path}".encode(), body=body, headers=headers)
         command = [
             *(
                 "chromium",
@@ -165,7 +165,7 @@ def test_chromium_loads_a_page_over_http3(tmp_path: Path) -> None:
                 select.select([driver.engine.event_fd], [], [], 0.1)
                 for event in driver.engine.poll():
                     if isinstance(event, RequestEvent):  # The favicon request.
-                        driver.answer_all(event.request, b"", 404)
+                        driver.respond_in_full(event.request, b"", 404)
             browser.kill()
             assert browser.stdout is not None
             page = browser.stdout.read()

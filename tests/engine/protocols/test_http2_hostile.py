@@ -29,7 +29,7 @@ from tests.engine.protocols.http2_client import (
     Http2Client,
     block,
     frame,
-    request_fields,
+    request_headers,
 )
 
 
@@ -59,7 +59,7 @@ def send_all(client: Http2Client, data: bytes) -> None:
 
 
 def flood_of_resets(client: Http2Client) -> bytes:
-    head = block(*request_fields("/miss"))
+    head = block(*request_headers("/miss"))
     return b"".join(
         frame(HEADERS, 5, stream, head) + frame(RST_STREAM, 0, stream, bytes((0, 0, 0, 8)))
         for stream in range(1, 2001, 2)
@@ -67,7 +67,7 @@ def flood_of_resets(client: Http2Client) -> bytes:
 
 
 def flood_of_windows(client: Http2Client) -> bytes:
-    head = frame(HEADERS, 5, 1, block(*request_fields("/large")))
+    head = frame(HEADERS, 5, 1, block(*request_headers("/large")))
     return head + 5000 * frame(WINDOW_UPDATE, 0, 1, bytes((0, 0, 0, 1)))
 
 
@@ -78,7 +78,7 @@ FLOODS: dict[str, Callable[[Http2Client], bytes]] = {
     "settings": lambda _: 3000 * frame(SETTINGS, 0, 0),
     "priorities": lambda _: 3000 * frame(PRIORITY, 0, 1, bytes((0, 0, 0, 3, 1))),
     "empty data": lambda _: (
-        frame(HEADERS, END_HEADERS, 1, block(*request_fields("/up", "PUT")))
+        frame(HEADERS, END_HEADERS, 1, block(*request_headers("/up", "PUT")))
         + 3000 * frame(DATA, 0, 1)
     ),
 }
@@ -86,7 +86,7 @@ FLOODS: dict[str, Callable[[Http2Client], bytes]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FLOODS)
-def test_floods_are_told_to_calm_down(driver: EngineDriver, name: str) -> None:
+def test_floods_get_enhance_your_calm(driver: EngineDriver, name: str) -> None:
     client = connect(driver)
     client.opens_windows = False
     send_all(client, FLOODS[name](client))
@@ -101,7 +101,7 @@ def test_floods_are_told_to_calm_down(driver: EngineDriver, name: str) -> None:
 
 
 @pytest.mark.slow
-def test_who_asks_on_and_reads_no_refusal_is_cut() -> None:
+def test_client_that_never_reads_its_rejections_is_disconnected() -> None:
     """The client opens excess streams, 12 bytes each, while responses block the connection."""
     with EngineDriver(arena_bytes=64 << 20, client_bytes_per_s_min=500) as driver:
         driver.put("/large", bytes(16 << 20))
@@ -109,7 +109,7 @@ def test_who_asks_on_and_reads_no_refusal_is_cut() -> None:
         window = struct.pack(">I", (1 << 31) - 1 - WINDOW_BYTES)
         client.send(PREFACE + frame(SETTINGS, 0, 0, b"\0\4\x7f\xff\xff\xff"))
         client.send(frame(WINDOW_UPDATE, 0, 0, window))
-        large = block(*request_fields("/large"))
+        large = block(*request_headers("/large"))
         client.send(b"".join(frame(HEADERS, 5, 2 * number + 1, large) for number in range(128)))
         driver.wait_for_stat("requests", 128)
         sent: object = 0
@@ -127,27 +127,27 @@ def test_who_asks_on_and_reads_no_refusal_is_cut() -> None:
         driver.wait_for_stat("connections_open", 0)
 
 
-def test_a_head_without_an_end_is_cut(driver: EngineDriver) -> None:
+def test_a_head_without_an_end_is_aborted(driver: EngineDriver) -> None:
     client = connect(driver)
-    part = block(*request_fields(), ("x", "y" * 1000))
+    part = block(*request_headers(), ("x", "y" * 1000))
     send_all(client, frame(HEADERS, 0, 1, part) + 100 * frame(CONTINUATION, 0, 1, part))
     client.assert_cut()
 
 
-def test_a_head_that_is_too_long_is_refused(driver: EngineDriver) -> None:
+def test_a_head_that_is_too_long_is_rejected(driver: EngineDriver) -> None:
     client = connect(driver)
     many = [(f"x-{number}", "y") for number in range(200)]
     large = [("x", "y" * 15_000)] * 3
-    for fields in (many, large):
-        payload = block(*request_fields(), *fields)
+    for headers in (many, large):
+        payload = block(*request_headers(), *headers)
         stream = client.open_stream()
         pieces = [payload[at : at + 16384] for at in range(0, len(payload), 16384)]
         for number, piece in enumerate(pieces):
             flags = END_HEADERS if number == len(pieces) - 1 else 0
             kind, first = (HEADERS, 1) if number == 0 else (CONTINUATION, 0)
             client.send(frame(kind, flags | first, stream, piece))
-        answer = client.read_answer(stream)
-        assert answer.body == b"Request Header Fields Too Large\n"
+        response = client.read_stream(stream)
+        assert response.body == b"Request Header Fields Too Large\n"
     assert driver.engine.stats()["rejected_431"] == 2
 
 
@@ -155,18 +155,18 @@ BOMB_FIELD = b"\x40\x01a" + b"\x7f\xa1\x1e" + b"b" * 4000
 """Inserts a 4 KB header into the dynamic table, after which one byte refers to it."""
 
 
-def test_a_compressed_bomb_is_refused(driver: EngineDriver) -> None:
+def test_a_compressed_bomb_is_rejected(driver: EngineDriver) -> None:
     client = connect(driver)
-    client.ask_raw(block(*request_fields()) + BOMB_FIELD)
-    stream = client.ask_raw(block(*request_fields()) + b"\xbe" * 15_000)
-    assert client.read_answer(stream).body == b"Request Header Fields Too Large\n"
+    client.send_header_block(block(*request_headers()) + BOMB_FIELD)
+    stream = client.send_header_block(block(*request_headers()) + b"\xbe" * 15_000)
+    assert client.read_stream(stream).body == b"Request Header Fields Too Large\n"
 
 
-FIELDS = dict(request_fields())
+FIELDS = dict(request_headers())
 
 
 @pytest.mark.parametrize(
-    "fields",
+    "headers",
     [
         [("transfer-encoding", "chunked")],
         [("connection", "close")],
@@ -185,12 +185,14 @@ FIELDS = dict(request_fields())
         [("te", "gzip")],
     ],
 )
-def test_messages_with_two_readings_are_refused(
-    driver: EngineDriver, fields: list[tuple[str, str]]
+def test_ambiguous_messages_are_rejected(
+    driver: EngineDriver, headers: list[tuple[str, str]]
 ) -> None:
     client = connect(driver)
-    answer = client.read_answer(client.ask_raw(block(*request_fields("/miss"), *fields)))
-    assert answer.status == 400 or answer.reset == PROTOCOL_ERROR
+    response = client.read_stream(
+        client.send_header_block(block(*request_headers("/miss"), *headers))
+    )
+    assert response.status == 400 or response.reset == PROTOCOL_ERROR
     driver.assert_no_event()
 
 
@@ -210,44 +212,44 @@ def test_messages_with_two_readings_are_refused(
         {":authority": "a\r\nb: c"},
     ],
 )
-def test_heads_that_name_nothing_are_refused(
+def test_heads_that_name_nothing_are_rejected(
     driver: EngineDriver, head: dict[str, str | None]
 ) -> None:
     client = connect(driver)
-    fields = [(name, value) for name, value in (FIELDS | head).items() if value is not None]
-    answer = client.read_answer(client.ask_raw(block(*fields)))
-    assert answer.status == 400 or answer.reset == PROTOCOL_ERROR
+    headers = [(name, value) for name, value in (FIELDS | head).items() if value is not None]
+    response = client.read_stream(client.send_header_block(block(*headers)))
+    assert response.status == 400 or response.reset == PROTOCOL_ERROR
     driver.assert_no_event()
 
 
-def test_a_body_of_another_length_than_told_is_reset(driver: EngineDriver) -> None:
+def test_body_length_mismatch_resets_the_stream(driver: EngineDriver) -> None:
     client = connect(driver)
-    stream = client.ask("/up", ("content-length", "3"), method="PUT", is_end=False)
+    stream = client.send_request("/up", ("content-length", "3"), method="PUT", is_end=False)
     request = driver.next_request()
     driver.engine.read(request.request, 100)
     client.send(frame(DATA, 1, stream, b"12345"))
-    assert client.read_answer(stream).reset == PROTOCOL_ERROR
+    assert client.read_stream(stream).reset == PROTOCOL_ERROR
     while not isinstance(event := driver.next_any(), ClosedEvent):
         pass
     assert not event.is_complete
 
 
 @pytest.mark.slow
-def test_who_takes_nothing_is_cut_in_time(driver: EngineDriver) -> None:
+def test_client_that_never_reads_times_out(driver: EngineDriver) -> None:
     client = connect(driver)
     client.opens_windows = False
-    stream = client.ask("/large")
-    assert client.read_answer(stream).reset is not None
+    stream = client.send_request("/large")
+    assert client.read_stream(stream).reset is not None
 
 
 @pytest.mark.slow
-def test_who_begins_a_head_and_waits_is_cut(driver: EngineDriver) -> None:
+def test_incomplete_headers_time_out(driver: EngineDriver) -> None:
     client = connect(driver)
-    client.send(frame(HEADERS, 0, 1, block(*request_fields())))
+    client.send(frame(HEADERS, 0, 1, block(*request_headers())))
     client.assert_cut()
 
 
-def test_random_frames_never_hurt_anybody_else(driver: EngineDriver) -> None:
+def test_random_frames_do_not_affect_other_clients(driver: EngineDriver) -> None:
     """Valid and broken frames of all kinds in any order, on streams that are in use."""
     held: list[Http2Client] = []
     for seed in seeds():
@@ -260,7 +262,7 @@ def test_random_frames_never_hurt_anybody_else(driver: EngineDriver) -> None:
             payload = source.choice(
                 [
                     source.randbytes(source.randrange(40)),
-                    block(*request_fields(source.choice(["/a", "/large", "/miss"]))),
+                    block(*request_headers(source.choice(["/a", "/large", "/miss"]))),
                     struct.pack(">I", source.choice([1, 1000, 1 << 31, 0, 1 << 20])),
                     bytes(source.choice([0, 5, 8, 6])),
                 ]
@@ -277,7 +279,7 @@ def test_random_frames_never_hurt_anybody_else(driver: EngineDriver) -> None:
 @pytest.mark.parametrize(
     "junk", [PREFACE[:10], PREFACE[:-1] + b"x", PREFACE + b"GET / HTTP/1.1\r\n\r\n", PREFACE]
 )
-def test_who_only_begins_to_speak_http2_is_cut(driver: EngineDriver, junk: bytes) -> None:
+def test_incomplete_preface_times_out(driver: EngineDriver, junk: bytes) -> None:
     with EngineDriver(header_timeout_ms=200, idle_timeout_ms=200) as other:
         client = other.client()
         client.send(junk)
@@ -286,7 +288,7 @@ def test_who_only_begins_to_speak_http2_is_cut(driver: EngineDriver, junk: bytes
 
 def test_the_host_of_a_key_is_the_authority(driver: EngineDriver) -> None:
     client = connect(driver)
-    client.ask("/miss", ("host", HOST.upper()))
+    client.send_request("/miss", ("host", HOST.upper()))
     request = driver.next_request()
     assert request.key == f"http://{HOST}/miss".encode()
-    assert [value for name, value in request.fields if name == b"host"] == [HOST.encode()]
+    assert [value for name, value in request.headers if name == b"host"] == [HOST.encode()]

@@ -22,7 +22,7 @@ from neuro._core.engine import (
 from tests.certificates import make_certificate
 from tests.engine.engine_driver import ETAG, HOST, E, EngineDriver
 from tests.engine.protocols.http3_streams import BEGIN, HEADERS
-from tests.engine.protocols.quic_client import Answer, QuicClient
+from tests.engine.protocols.quic_client import Http3Response, QuicClient
 from tests.engine.test_tunnels import tcp_pair
 
 OWN = make_certificate(HOST)
@@ -76,11 +76,11 @@ def test_hits_of_any_size_ranges_heads_and_validations(
     put(driver, "/a", b"hello")
     put(driver, "/large", LARGE)
     put(driver, "/empty", b"")
-    answer = client.get("/a")
-    assert (answer.status, answer.body) == (200, b"hello")
-    assert answer.get(b"content-length") == b"5"
-    assert answer.get(b"etag") == ETAG
-    assert answer.get(b"connection") is None
+    response = client.get("/a")
+    assert (response.status, response.body) == (200, b"hello")
+    assert response.get(b"content-length") == b"5"
+    assert response.get(b"etag") == ETAG
+    assert response.get(b"connection") is None
     assert client.get("/empty").body == b""
     assert client.get("/large").body == LARGE
     part = client.get("/large", ("range", "bytes=5-100004"))
@@ -91,9 +91,7 @@ def test_hits_of_any_size_ranges_heads_and_validations(
     assert client.get("/a", ("if-none-match", ETAG.decode())).status == 304
 
 
-def test_field_lines_are_read_in_each_of_their_forms(
-    driver: EngineDriver, client: QuicClient
-) -> None:
+def test_headers_are_read_in_each_of_their_forms(driver: EngineDriver, client: QuicClient) -> None:
     """RFC 9204 section 4.5, except the forms that need a dynamic table, which the server lacks."""
     put(driver, "/a", b"hello")
     coded = bytes.fromhex("18c6318c63")  # The letter "a" 8 times (RFC 7541 appendix B).
@@ -116,7 +114,7 @@ def test_field_lines_are_read_in_each_of_their_forms(
         _, read = Decoder(0, 0).feed_header(0, head)
         assert len(read) == 10
         stream = client.quic.get_next_available_stream_id()
-        client.answers[stream] = Answer()
+        client.responses[stream] = Http3Response()
         client.quic.send_stream_data(stream, encode_frame(HEADERS, head), end_stream=True)
         assert client.read(stream).body == b"hello"
 
@@ -126,14 +124,12 @@ def test_hundreds_of_requests_on_one_connection(driver: EngineDriver, client: Qu
     for number, body in enumerate(bodies):
         put(driver, f"/{number}", body)
     for _ in range(8):
-        answers = client.get_all([f"/{number}" for number in range(40)])
-        assert [bytes(answer.body) for answer in answers] == bodies
+        responses = client.get_all([f"/{number}" for number in range(40)])
+        assert [bytes(response.body) for response in responses] == bodies
 
 
 @pytest.mark.slow
-def test_browsers_say_what_is_urgent_before_they_ask(
-    driver: EngineDriver, client: QuicClient
-) -> None:
+def test_priority_update_may_precede_its_request(driver: EngineDriver, client: QuicClient) -> None:
     """RFC 9218 section 7.2. Chromium does this even for the last streams that it may open."""
     put(driver, "/a", b"hello")
     for _ in range(120):
@@ -154,9 +150,9 @@ def test_a_miss_with_an_upload_passes_both_ways(driver: EngineDriver, client: Qu
         for event in driver.engine.poll():
             received += event.data  # type: ignore[union-attr]
     assert received == sent
-    driver.answer_all(request.request, b"taken", 201)
-    answer = client.read(stream)
-    assert (answer.status, answer.body) == (201, b"taken")
+    driver.respond_in_full(request.request, b"taken", 201)
+    response = client.read(stream)
+    assert (response.status, response.body) == (201, b"taken")
     assert driver.next_event(ClosedEvent, request.request).is_complete
 
 
@@ -179,9 +175,7 @@ def test_nothing_is_missing_where_datagrams_get_lost(
     assert received == LARGE[: 1 << 20]
 
 
-def test_a_request_that_nobody_reads_stops_the_client(
-    driver: EngineDriver, client: QuicClient
-) -> None:
+def test_unread_request_body_blocks_the_client(driver: EngineDriver, client: QuicClient) -> None:
     stream = client.begin("/up", method="PUT", is_end=False)
     client.send_body(stream, LARGE)
     request = next_request(driver, client)
@@ -192,14 +186,12 @@ def test_a_request_that_nobody_reads_stops_the_client(
     # Other requests continue meanwhile.
     put(driver, "/a", b"hello")
     assert client.get("/a").body == b"hello"
-    driver.answer_all(request.request, b"no", 413)
-    answer = client.read(stream)
-    assert (answer.status, answer.body, answer.stop_code) == (413, b"no", NO_ERROR)
+    driver.respond_in_full(request.request, b"no", 413)
+    response = client.read(stream)
+    assert (response.status, response.body, response.stop_code) == (413, b"no", NO_ERROR)
 
 
-def test_uploads_that_nobody_takes_any_further_stop_no_other_one(
-    driver: EngineDriver, client: QuicClient
-) -> None:
+def test_stalled_uploads_do_not_block_others(driver: EngineDriver, client: QuicClient) -> None:
     for _ in range(20):
         stalled = client.begin("/stalled", method="PUT", is_end=False)
         client.send_body(stalled, LARGE)
@@ -211,15 +203,15 @@ def test_uploads_that_nobody_takes_any_further_stop_no_other_one(
     request = next_request(driver, client)
     driver.engine.read(request.request, 1000)
     assert wait_for(driver, client, BodyEvent).data == b"hello"
-    driver.answer_all(request.request, b"thanks")
+    driver.respond_in_full(request.request, b"thanks")
     assert client.read(stream).body == b"thanks"
 
 
-def test_an_answer_that_nobody_reads_stops_python(driver: EngineDriver, client: QuicClient) -> None:
+def test_unread_response_blocks_python(driver: EngineDriver, client: QuicClient) -> None:
     stream = client.begin("/long")
     request = next_request(driver, client)
     engine = driver.engine
-    assert engine.answer(request.request, 200, b"", length=len(LARGE), outcome=OUTCOME_MISS)
+    assert engine.respond(request.request, 200, b"", length=len(LARGE), outcome=OUTCOME_MISS)
     for start in range(0, len(LARGE), 1 << 16):
         assert engine.write(request.request, LARGE[start : start + (1 << 16)])
     # The client has read nothing, so the node buffers what exceeds the client's window.
@@ -253,9 +245,7 @@ def test_a_client_that_vanishes_ends_its_requests(driver: EngineDriver, client: 
     driver.wait_for_stat("connections_open", 0)
 
 
-def test_a_stopping_node_answers_what_it_has_taken(
-    driver: EngineDriver, client: QuicClient
-) -> None:
+def test_stopping_node_finishes_accepted_requests(driver: EngineDriver, client: QuicClient) -> None:
     idle = connect(driver)
     put(driver, "/a", b"hello")
     assert idle.get("/a").body == b"hello"
@@ -265,7 +255,7 @@ def test_a_stopping_node_answers_what_it_has_taken(
     while idle.closed is None:
         idle.turn()
     assert idle.closed.error_code == NO_ERROR
-    driver.answer_all(request.request, b"late")
+    driver.respond_in_full(request.request, b"late")
     assert client.read(stream).body == b"late"
     while client.closed is None:
         client.turn()
@@ -277,8 +267,8 @@ def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver, client: QuicCl
     put(driver, "/a", b"hello")
     client.pump(lambda: client.http.received_settings is not None)
     assert (client.http.received_settings or {})[ENABLE_CONNECT_PROTOCOL] == 1
-    fields = ((":protocol", "websocket"), ("sec-websocket-version", "13"))
-    stream = client.begin("/chat", *fields, method="CONNECT", is_end=False)
+    headers = ((":protocol", "websocket"), ("sec-websocket-version", "13"))
+    stream = client.begin("/chat", *headers, method="CONNECT", is_end=False)
     request = next_request(driver, client)
     assert request.is_upgrade
     assert (request.method, request.target, request.has_body) == (b"GET", b"/chat", False)
@@ -287,17 +277,17 @@ def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver, client: QuicCl
     client.send_body(stream, b"early")
     head = b"sec-websocket-protocol: chat\r\n"
     assert driver.engine.tunnel(request.request, near.detach(), head, b"hi", idle_ms=60_000)
-    answer = client.answers[stream]
-    client.pump(lambda: answer.body == b"hi")
-    assert (answer.status, answer.get(b"sec-websocket-protocol")) == (200, b"chat")
+    response = client.responses[stream]
+    client.pump(lambda: response.body == b"hi")
+    assert (response.status, response.get(b"sec-websocket-protocol")) == (200, b"chat")
     assert far.recv(5) == b"early"
     assert client.get("/a").body == b"hello"
     # This exceeds one window in both directions.
     sender = threading.Thread(target=far.sendall, args=(LARGE,))
     sender.start()
-    client.pump(lambda: len(answer.data) == 2 + len(LARGE))
+    client.pump(lambda: len(response.data) == 2 + len(LARGE))
     sender.join()
-    assert answer.body[2:] == LARGE
+    assert response.body[2:] == LARGE
     client.send_body(stream, LARGE[:200_000], is_end=True)
     received = bytearray()
     far.setblocking(False)
@@ -317,7 +307,7 @@ def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver, client: QuicCl
     assert driver.next_event(ClosedEvent, request.request).is_complete
 
 
-def test_a_client_that_moves_is_followed(driver: EngineDriver, client: QuicClient) -> None:
+def test_connection_migration_works(driver: EngineDriver, client: QuicClient) -> None:
     put(driver, "/large", LARGE[:100_000])
     for _ in range(3):
         assert client.get("/large").body == LARGE[:100_000]

@@ -52,7 +52,7 @@ def connect(driver: EngineDriver, **options: object) -> QuicClient:
     return client
 
 
-def come_again(driver: EngineDriver, *, is_known: bool = True, ahead_s: float = 0) -> QuicClient:
+def resume(driver: EngineDriver, *, is_known: bool = True, ahead_s: float = 0) -> QuicClient:
     """Return a client that resumes with a ticket, and with an address token if `is_known`."""
     first = connect(driver)
     first.pump(lambda: bool(first.tickets and first.tokens))
@@ -70,27 +70,27 @@ def next_request(driver: EngineDriver, client: QuicClient) -> RequestEvent:
     return driver.next_event(RequestEvent)
 
 
-def assert_unheard(driver: EngineDriver) -> None:
+def assert_no_request(driver: EngineDriver) -> None:
     """Assert that no request arrived, after the same thread has served another client."""
     assert connect(driver).get("/a").body == b"hello"
     driver.assert_no_event()
 
 
-def ask_for_websocket(client: QuicClient) -> int:
+def open_websocket(client: QuicClient) -> int:
     """Open a WebSocket (RFC 9220) with a first message, which an observer could replay."""
     stream = client.begin("/chat", (":protocol", "websocket"), method="CONNECT", is_end=False)
     client.send_body(stream, b"\x81\x85\0\0\0\0hello")
     return stream
 
 
-def test_a_known_client_asks_with_its_first_datagram(driver: EngineDriver) -> None:
+def test_validated_client_may_send_early_requests(driver: EngineDriver) -> None:
     """Only safe methods are allowed, because an observer can replay the datagram (RFC 8470)."""
-    client = come_again(driver)
+    client = resume(driver)
     hit, miss, unsafe = client.begin("/a"), client.begin("/b"), client.begin("/c", method="POST")
-    chat = ask_for_websocket(client)
+    chat = open_websocket(client)
     request = driver.next_event(RequestEvent)
-    assert (request.target, (b"early-data", b"1") in request.fields) == (b"/b", True)
-    driver.answer_all(request.request, b"miss")
+    assert (request.target, (b"early-data", b"1") in request.headers) == (b"/b", True)
+    driver.respond_in_full(request.request, b"miss")
     assert client.read(hit).body == b"hello"
     assert client.read(miss).body == b"miss"
     assert client.read(unsafe).status == TOO_EARLY
@@ -99,57 +99,57 @@ def test_a_known_client_asks_with_its_first_datagram(driver: EngineDriver) -> No
     assert driver.next_event(ClosedEvent, request.request).is_complete
     # After the handshake all methods are allowed.
     late = client.begin("/c", method="POST")
-    driver.answer_all(next_request(driver, client).request, b"taken")
+    driver.respond_in_full(next_request(driver, client).request, b"taken")
     assert client.read(late).body == b"taken"
 
 
-def test_nobody_asks_in_the_name_of_another_address(driver: EngineDriver) -> None:
+def test_early_request_from_an_unvalidated_address_waits(driver: EngineDriver) -> None:
     """A datagram's source address can be spoofed (RFC 9000 section 8.1)."""
-    client = come_again(driver, is_known=False)
+    client = resume(driver, is_known=False)
     stream = client.begin("/b")
     ended = client.begin("/a", is_end=False)
     client.send_body(ended, b"", is_end=True)
     client.quic.reset_stream(client.begin("/d", is_end=False), REQUEST_CANCELLED)
     with_body = client.begin("/c", is_end=False)
     client.send_body(with_body, b"x", is_end=True)
-    assert_unheard(driver)
+    assert_no_request(driver)
     # Completing the handshake validates the address, and the request then proceeds normally.
     request = next_request(driver, client)
     assert client.quic.tls.early_data_accepted
-    assert (request.target, (b"early-data", b"1") in request.fields) == (b"/b", False)
-    driver.answer_all(request.request, b"miss")
+    assert (request.target, (b"early-data", b"1") in request.headers) == (b"/b", False)
+    driver.respond_in_full(request.request, b"miss")
     assert client.read(stream).body == b"miss"
     assert client.read(ended).body == b"hello"
     assert client.read(with_body).status == TOO_EARLY
 
 
 def test_a_token_proves_one_address(driver: EngineDriver) -> None:
-    client = come_again(driver)
+    client = resume(driver)
     client.socket.close()
     client.socket = client.open_socket(FORGED)
     client.begin("/b")
-    assert_unheard(driver)
+    assert_no_request(driver)
 
 
 def test_waiting_requests_are_bounded(driver: EngineDriver) -> None:
-    client = come_again(driver, is_known=False)
-    answers = [client.answers[client.begin("/a", *[LONG] * 90)] for _ in range(30)]
-    client.pump(lambda: all(answer.is_over for answer in answers))
-    assert {answer.status for answer in answers} == {200, TOO_EARLY}
+    client = resume(driver, is_known=False)
+    responses = [client.responses[client.begin("/a", *[LONG] * 90)] for _ in range(30)]
+    client.pump(lambda: all(response.is_over for response in responses))
+    assert {response.status for response in responses} == {200, TOO_EARLY}
 
 
 @pytest.mark.parametrize("ahead_s", [0.0, 0.9])
 def test_a_clients_clock_need_not_run_as_ours(driver: EngineDriver, ahead_s: float) -> None:
     """Chrome counts whole seconds and may be 1 s ahead."""
-    client = come_again(driver, ahead_s=ahead_s)
+    client = resume(driver, ahead_s=ahead_s)
     assert client.get("/a").body == b"hello"
     assert client.quic.tls.early_data_accepted
 
 
 @pytest.mark.slow
-def test_one_client_after_the_other_comes_again(driver: EngineDriver) -> None:
+def test_consecutive_clients_can_resume(driver: EngineDriver) -> None:
     """By default GnuTLS accepts one per 10 s, and none with an older ticket."""
-    guests = [come_again(driver) for _ in range(3)]
+    guests = [resume(driver) for _ in range(3)]
     time.sleep(GNUTLS_WINDOW_S)
     for client in guests:
         assert client.get("/a").body == b"hello"
@@ -157,11 +157,11 @@ def test_one_client_after_the_other_comes_again(driver: EngineDriver) -> None:
 
 
 @pytest.mark.slow
-def test_what_somebody_has_seen_on_its_way_counts_once(driver: EngineDriver) -> None:
+def test_replayed_early_data_is_processed_once(driver: EngineDriver) -> None:
     """This holds after the original connection closes, which an attacker can force, and after a
     restart.
     """
-    client = come_again(driver)
+    client = resume(driver)
     stream = client.quic.get_next_available_stream_id()
     client.http.send_headers(stream, HEAD, end_stream=True)
     flight = [data for data, _ in client.quic.datagrams_to_send(now=time.monotonic())]
@@ -176,4 +176,4 @@ def test_what_somebody_has_seen_on_its_way_counts_once(driver: EngineDriver) -> 
             client.socket.connect(("127.0.0.1", one.engine.port))
             for data in flight:
                 client.socket.send(data)
-            assert_unheard(one)
+            assert_no_request(one)

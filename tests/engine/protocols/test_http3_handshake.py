@@ -16,7 +16,7 @@ from aioquic.quic.packet import QuicStreamFrame
 from aioquic.tls import ClientHello, Epoch, Group, SessionTicket
 from cryptography.hazmat.primitives import hashes
 
-from neuro.engine.settings import ClientCheck
+from neuro.engine.settings import ClientVerification
 from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.fuzz_budget import LIFETIME_S, seeds
@@ -106,7 +106,7 @@ def hello_again(client: QuicClient) -> None:
 
 
 @pytest.mark.parametrize("name", BEHIND_THE_HANDSHAKE)
-def test_behind_its_handshake_a_client_has_nothing_to_say(driver: EngineDriver, name: str) -> None:
+def test_post_handshake_tls_messages_are_rejected(driver: EngineDriver, name: str) -> None:
     """RFC 9001 sections 4.4 and 6. QUIC signals key updates with a packet header bit."""
     with closing(QuicClient(driver.engine.port)) as client:
         client.pump(lambda: client.quic._handshake_confirmed)
@@ -116,7 +116,7 @@ def test_behind_its_handshake_a_client_has_nothing_to_say(driver: EngineDriver, 
 
 
 @pytest.mark.parametrize("says_on", [False, True])
-def test_early_data_does_not_go_with_another_hello(driver: EngineDriver, says_on: bool) -> None:
+def test_early_data_with_a_hello_retry_is_rejected(driver: EngineDriver, says_on: bool) -> None:
     """Without a usable key share the server would send a HelloRetryRequest (RFC 8446 section
     4.1.4), after it has already accepted the early data.
     """
@@ -130,7 +130,7 @@ def test_early_data_does_not_go_with_another_hello(driver: EngineDriver, says_on
         assert client.read_close() == HANDSHAKE_FAILURE
 
 
-def test_who_is_asked_for_another_hello_gets_no_ticket(driver: EngineDriver) -> None:
+def test_client_that_needs_a_hello_retry_gets_no_ticket(driver: EngineDriver) -> None:
     """With a ticket the client would send early data next time and be rejected."""
     with hello_changed(share_no_key):
         client = QuicClient(driver.engine.port)
@@ -181,13 +181,13 @@ def cut(client: QuicClient, epoch: Epoch, size: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_asked", [False, True])
+@pytest.mark.parametrize("is_requested", [False, True])
 def test_random_messages_end_their_connection_and_nothing_else(
-    driver: EngineDriver, is_asked: bool
+    driver: EngineDriver, is_requested: bool
 ) -> None:
     """This also holds when client certificates are requested."""
     own = make_certificate(HOST)
-    check = ClientCheck(own.chain_pem, is_required=False) if is_asked else None
+    check = ClientVerification(own.chain_pem, is_required=False) if is_requested else None
     driver.engine.set_certificates([own], check)
     ticket = take_ticket(driver)
     honest = QuicClient(driver.engine.port)

@@ -18,7 +18,7 @@ from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver
 from tests.engine.protocols.fuzz_budget import CONNECTION_COUNT, FIRST_SEED, LIFETIME_S, seeds
 from tests.engine.protocols.http3_streams import Streams
-from tests.engine.protocols.quic_client import Answer, Frames, Mute, QuicClient
+from tests.engine.protocols.quic_client import Frames, Http3Response, Mute, QuicClient
 
 LARGE = bytes(200_000)
 NO_ERROR = 0x100
@@ -42,14 +42,14 @@ def connect(driver: EngineDriver) -> QuicClient:
     return client
 
 
-def shake_hands(client: QuicClient) -> None:
+def handshake(client: QuicClient) -> None:
     client.pump(lambda: client.quic._handshake_confirmed)
 
 
 def attack(client: QuicClient, frames: Frames) -> None:
     """Complete a handshake, maybe start requests, then send random packets from any address."""
     draw = frames.random
-    shake_hands(client)
+    handshake(client)
     if draw.random() < 0.8:
         for _ in range(draw.choice((1, 2, 4))):
             client.begin("/large")
@@ -86,7 +86,7 @@ def go_on(quic: QuicConnection, streams: Streams, begun: list[int]) -> None:
 def converse(driver: EngineDriver, client: QuicClient, streams: Streams) -> None:
     """Send valid and invalid stream data while some requests get responses."""
     draw, quic = streams.random, client.quic
-    shake_hands(client)
+    handshake(client)
     for stream, data in ((2, b"\0" + streams.settings()), (6, b"\2"), (10, b"\3")):
         quic.send_stream_data(stream, data)
     begun: list[int] = []
@@ -103,7 +103,7 @@ def converse(driver: EngineDriver, client: QuicClient, streams: Streams) -> None
         for event in driver.engine.poll():
             if isinstance(event, RequestEvent) and draw.random() < 0.7:
                 field = b"X-Number: %d\r\n" % draw.randrange(9)
-                driver.engine.answer(event.request, 200, field, length=5, outcome=OUTCOME_MISS)
+                driver.engine.respond(event.request, 200, field, length=5, outcome=OUTCOME_MISS)
                 driver.engine.write(event.request, b"hello"[: draw.choice((2, 5))])
 
 
@@ -144,10 +144,10 @@ def test_random_streams_end_their_connection_and_nothing_else(driver: EngineDriv
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_whole", [True, False])
-def test_who_cancels_request_after_request_is_cut(driver: EngineDriver, is_whole: bool) -> None:
+def test_rapid_reset_closes_the_connection(driver: EngineDriver, is_whole: bool) -> None:
     """Rapid reset (CVE-2023-44487): each request reaches the origin before it is cancelled."""
     client = connect(driver)
-    shake_hands(client)
+    handshake(client)
     for number in range(1500):
         stream = client.begin("/miss", method="POST", is_end=is_whole)
         if is_whole:
@@ -166,14 +166,14 @@ def test_who_cancels_request_after_request_is_cut(driver: EngineDriver, is_whole
     assert connect(driver).get("/a").body == b"hello"
 
 
-def has_taken(client: QuicClient, upload: int, download: Answer, wanted: int) -> bool:
+def has_taken(client: QuicClient, upload: int, download: Http3Response, wanted: int) -> bool:
     """Whether the upload is reset and `wanted` bytes are downloaded, or the connection has closed."""
-    is_over = client.answers[upload].reset_code is not None and len(download.data) >= wanted
+    is_over = client.responses[upload].reset_code is not None and len(download.data) >= wanted
     return is_over or client.closed is not None
 
 
 @pytest.mark.slow
-def test_who_cancels_slowly_goes_on_by_another_connection(driver: EngineDriver) -> None:
+def test_slow_cancellations_get_one_goaway(driver: EngineDriver) -> None:
     """Thousands of cancelled uploads during a long download are legitimate.
 
     The server sends GOAWAY only once. A second one, from a stopping node, would carry a higher
@@ -182,7 +182,7 @@ def test_who_cancels_slowly_goes_on_by_another_connection(driver: EngineDriver) 
     body = os.urandom(6 << 20)
     driver.put(key=f"https://{HOST}/long".encode(), body=body)
     client = connect(driver)
-    download = client.answers[client.begin("/long")]
+    download = client.responses[client.begin("/long")]
     client.pump(lambda: download.status == 200)
     for number in range(650):
         if client.closed:
@@ -203,7 +203,7 @@ def test_who_cancels_slowly_goes_on_by_another_connection(driver: EngineDriver) 
     assert client.closed.error_code == NO_ERROR
 
 
-def test_noise_and_begun_handshakes_leave_room_for_clients(driver: EngineDriver) -> None:
+def test_noise_and_half_open_connections_do_not_lock_out_clients(driver: EngineDriver) -> None:
     """Beyond 64 half-open connections, a client is served after address validation."""
     frames = Frames(FIRST_SEED)
     begun = [QuicClient(driver.engine.port) for _ in range(70)]
@@ -222,7 +222,7 @@ def test_noise_and_begun_handshakes_leave_room_for_clients(driver: EngineDriver)
 
 
 @pytest.mark.parametrize("token", [b"", b"\0invented", b"\x36" + bytes(40)])
-def test_an_address_that_is_not_proven_gets_three_times_what_it_sent(
+def test_unvalidated_address_gets_at_most_three_times_its_bytes(
     driver: EngineDriver, token: bytes
 ) -> None:
     """RFC 9000 section 8.1: spoofing the source address must not give amplification."""
@@ -240,35 +240,35 @@ def test_an_address_that_is_not_proven_gets_three_times_what_it_sent(
     assert 0 < received <= 3 * len(datagram)
 
 
-def test_an_unknown_version_is_answered_with_ours(driver: EngineDriver) -> None:
+def test_unknown_version_gets_version_negotiation(driver: EngineDriver) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
         client.settimeout(WAIT_S)
         names = b"\x08" + b"d" * 8 + b"\x08" + b"s" * 8
         client.sendto(
             b"\xc0\x1a\x2a\x3a\x4a" + names + bytes(1200), ("127.0.0.1", driver.engine.port)
         )
-        answer = client.recv(2000)
-    assert answer[1:23] == bytes(4) + b"\x08" + b"s" * 8 + b"\x08" + b"d" * 8
-    assert answer[23:] == b"\0\0\0\x01"
+        response = client.recv(2000)
+    assert response[1:23] == bytes(4) + b"\x08" + b"s" * 8 + b"\x08" + b"d" * 8
+    assert response[23:] == b"\0\0\0\x01"
 
 
-def test_clients_of_http3_leave_places_to_others() -> None:
+def test_http3_clients_leave_slots_for_others() -> None:
     """They can keep a connection alive indefinitely, and it is never evicted."""
     with EngineDriver(connections_max=4) as driver:
         driver.engine.set_certificates([make_certificate(HOST)])
         driver.put("/a", b"hello")
         held = [connect(driver) for _ in range(4)]
         for client in held[:2]:
-            shake_hands(client)
+            handshake(client)
         for client in held[2:]:
             with pytest.raises(AssertionError, match="closed by the server"):
-                shake_hands(client)
+                handshake(client)
         other = driver.client()
         other.get("/a")
         assert other.read_response().body == b"hello"
 
 
-def test_names_of_any_length_hurt_nobody(driver: EngineDriver) -> None:
+def test_connection_ids_of_any_length_are_harmless(driver: EngineDriver) -> None:
     """RFC 8999 section 6 allows 255 bytes in version negotiation, which only servers send."""
     client = connect(driver)
     assert client.get("/a").body == b"hello"

@@ -26,10 +26,10 @@ from tests.engine.protocols.http2_client import (
     block,
     frame,
 )
-from tests.engine.protocols.quic_client import Answer, QuicClient
+from tests.engine.protocols.quic_client import Http3Response, QuicClient
 
 MESSAGE_ERROR = 0x10E
-REFUSALS = {b"URI Too Long\n": 414, b"Request Header Fields Too Large\n": 431}
+REJECTIONS = {b"URI Too Long\n": 414, b"Request Header Fields Too Large\n": 431}
 HOST_LINE = ("host", HOST)
 
 
@@ -127,7 +127,7 @@ def driver() -> Iterator[EngineDriver]:
         yield made
 
 
-def ask_by_http1(driver: EngineDriver, request: Request) -> int:
+def send_over_http1(driver: EngineDriver, request: Request) -> int:
     """Send the request and return the status."""
     names_host = any(name == "host" for name, _ in request.lines)
     lines = request.lines if names_host else (HOST_LINE, *request.lines)
@@ -139,40 +139,40 @@ def ask_by_http1(driver: EngineDriver, request: Request) -> int:
         return client.read_response().status
 
 
-def ask_by_http2(driver: EngineDriver, request: Request) -> int:
+def send_over_http2(driver: EngineDriver, request: Request) -> int:
     """Send the request and return the status or the error code."""
     client = Http2Client(driver.engine.port)
     with closing(client):
-        fields = [(a.encode("latin-1"), b.encode("latin-1")) for a, b in request.head("http")]
-        stream = client.ask_raw(block(*fields), is_end=not request.body)
+        headers = [(a.encode("latin-1"), b.encode("latin-1")) for a, b in request.head("http")]
+        stream = client.send_header_block(block(*headers), is_end=not request.body)
         if request.body:
             client.send(frame(DATA, 0 if request.trailer else END_STREAM, stream, request.body))
         if request.trailer:
             client.send(frame(HEADERS, END_HEADERS | END_STREAM, stream, block(*request.trailer)))
-        answer = client.answers[stream]
-        while not answer.is_whole and answer.reset is None and client.goaway is None:
+        response = client.responses[stream]
+        while not response.is_whole and response.reset is None and client.goaway is None:
             client.read_frame()
-        if answer.status == -1:  # The client decodes only statuses in the HPACK static table.
-            return REFUSALS.get(answer.body, -1)
-        return answer.status or answer.reset or client.goaway or 0
+        if response.status == -1:  # The client decodes only statuses in the HPACK static table.
+            return REJECTIONS.get(response.body, -1)
+        return response.status or response.reset or client.goaway or 0
 
 
-def ask_by_http3(driver: EngineDriver, request: Request) -> int:
+def send_over_http3(driver: EngineDriver, request: Request) -> int:
     """Send the request and return the status or the error code."""
     client = QuicClient(driver.engine.port)
     with closing(client):
         client.pump(lambda: client.quic._handshake_confirmed)
         stream = client.quic.get_next_available_stream_id()
-        answer = client.answers[stream] = Answer()
+        response = client.responses[stream] = Http3Response()
         data = encode_frame(HEADERS, section(request.head("https")))
         if request.body:
             data += encode_frame(DATA, request.body)
         if request.trailer:
             data += encode_frame(HEADERS, section(request.trailer))
         client.quic.send_stream_data(stream, data, end_stream=True)
-        client.pump(lambda: bool(answer.is_over or answer.reset_code or client.closed))
+        client.pump(lambda: bool(response.is_over or response.reset_code or client.closed))
         closed = client.closed.error_code if client.closed else 0
-        return answer.status or answer.reset_code or closed
+        return response.status or response.reset_code or closed
 
 
 def section(lines: tuple[tuple[str, str], ...]) -> bytes:
@@ -191,26 +191,29 @@ def section(lines: tuple[tuple[str, str], ...]) -> bytes:
     return bytes(out)
 
 
-def test_what_is_well_formed_is_answered(driver: EngineDriver) -> None:
+def test_well_formed_request_is_served(driver: EngineDriver) -> None:
     for request in (Request(), line("a", "b \t\xe9"), line("te", "trailers")):
-        for ask in (ask_by_http1, ask_by_http2, ask_by_http3):
-            assert ask(driver, request) == 200
+        for send_request in (send_over_http1, send_over_http2, send_over_http3):
+            assert send_request(driver, request) == 200
 
 
 @pytest.mark.parametrize("name", MALFORMED)
-def test_what_one_protocol_refuses_none_takes(driver: EngineDriver, name: str) -> None:
+def test_all_protocols_reject_the_same_requests(driver: EngineDriver, name: str) -> None:
     request = MALFORMED[name]
     if not request.is_new:
-        assert ask_by_http1(driver, request) == 400
-    assert ask_by_http2(driver, request) in (PROTOCOL_ERROR, 400)
-    assert ask_by_http3(driver, request) in (MESSAGE_ERROR, 400)
+        assert send_over_http1(driver, request) == 400
+    assert send_over_http2(driver, request) in (PROTOCOL_ERROR, 400)
+    assert send_over_http3(driver, request) in (MESSAGE_ERROR, 400)
     driver.assert_no_event()
 
 
 @pytest.mark.parametrize("name", BROKEN_OFF)
-def test_what_turns_out_to_be_malformed_breaks_off(driver: EngineDriver, name: str) -> None:
-    for ask, error in ((ask_by_http2, PROTOCOL_ERROR), (ask_by_http3, MESSAGE_ERROR)):
-        assert ask(driver, BROKEN_OFF[name]) == error
+def test_late_malformation_aborts_the_response(driver: EngineDriver, name: str) -> None:
+    for send_request, error in (
+        (send_over_http2, PROTOCOL_ERROR),
+        (send_over_http3, MESSAGE_ERROR),
+    ):
+        assert send_request(driver, BROKEN_OFF[name]) == error
         driver.next_event(RequestEvent)
         while not isinstance(event := driver.next_any(), ClosedEvent):
             pass
@@ -247,14 +250,14 @@ TOO_MANY_ITEMS: dict[str, tuple[Request, int]] = {
 @pytest.mark.parametrize("name", TOO_MANY_ITEMS)
 def test_too_many_items_are_rejected_by_every_protocol(driver: EngineDriver, name: str) -> None:
     request, status = TOO_MANY_ITEMS[name]
-    for ask in (ask_by_http1, ask_by_http2, ask_by_http3):
-        assert ask(driver, request) == status
+    for send_request in (send_over_http1, send_over_http2, send_over_http3):
+        assert send_request(driver, request) == status
     driver.assert_no_event()
 
 
 @pytest.mark.parametrize("name", ["connection", "te"])
 def test_long_hop_by_hop_lists_are_rejected(driver: EngineDriver, name: str) -> None:
-    assert ask_by_http1(driver, line(name, "a," * 129)) == 431
+    assert send_over_http1(driver, line(name, "a," * 129)) == 431
 
 
 def test_the_longest_lists_of_real_clients_are_accepted(driver: EngineDriver) -> None:
@@ -264,7 +267,9 @@ def test_the_longest_lists_of_real_clients_are_accepted(driver: EngineDriver) ->
         ("if-none-match", ", ".join(f'"{number}"' for number in range(100))),
         ("x-state", "[" + "1," * 500 + "1]"),
     )
-    for ask in (ask_by_http1, ask_by_http2, ask_by_http3):
-        assert ask(driver, Request((("cookie", "; ".join(cookies)), *others))) == 200
-    for ask in (ask_by_http2, ask_by_http3):
-        assert ask(driver, Request((*(("cookie", each) for each in cookies), *others))) == 200
+    for send_request in (send_over_http1, send_over_http2, send_over_http3):
+        assert send_request(driver, Request((("cookie", "; ".join(cookies)), *others))) == 200
+    for send_request in (send_over_http2, send_over_http3):
+        assert (
+            send_request(driver, Request((*(("cookie", each) for each in cookies), *others))) == 200
+        )

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from neuro.engine.settings import Certificate
 from neuro.errors import InvalidArgument
-from neuro.tls.pem import make_served
+from neuro.tls.pem import make_server_certificate
 from tests.certificate_files import Issued, Key, issue
 from tests.engine.engine_driver import EngineDriver
 from tests.engine.protocols.test_tls import SecureClient
@@ -22,10 +22,12 @@ RSA_KEY = rsa.generate_private_key(65_537, 2_048)
 
 def make(name: str, key: Key | None = None, *issuers: Issued) -> Certificate:
     one = issue(name, (*issuers, ROOT)[0], names=(name,), key=key)
-    return make_served([each.certificate for each in (one, *issuers)], one.key, name).served
+    return make_server_certificate(
+        [each.certificate for each in (one, *issuers)], one.key, name
+    ).served
 
 
-def ask(driver: EngineDriver, name: str, cipher: str = "ECDHE+AESGCM") -> bytes:
+def get_certificate(driver: EngineDriver, name: str, cipher: str = "ECDHE+AESGCM") -> bytes:
     """Return the certificate that the server presents for `name`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=ROOT.pem.decode())
@@ -35,21 +37,21 @@ def ask(driver: EngineDriver, name: str, cipher: str = "ECDHE+AESGCM") -> bytes:
         return ssl.DER_cert_to_PEM_cert(secure.getpeercert(binary_form=True) or b"").encode()
 
 
-def test_of_one_kind_only_the_first_is_read_before_a_client_asks() -> None:
+def test_only_the_first_certificate_of_a_kind_is_loaded_eagerly() -> None:
     first, unread, last = (make(f"{name}.test") for name in "abc")
     unread = replace(unread, key_pem=b"no key")
     with EngineDriver() as driver:
         driver.engine.set_certificates([first, unread, last])
         with pytest.raises(ssl.SSLError, match="(?i)internal.error"):
-            ask(driver, "b.test")
+            get_certificate(driver, "b.test")
         with pytest.raises(InvalidArgument):
             driver.engine.set_certificates([unread, first])
-        assert ask(driver, "c.test") == last.chain_pem
+        assert get_certificate(driver, "c.test") == last.chain_pem
 
 
-def test_a_key_that_does_not_fit_is_refused_behind_good_ones_of_its_kind() -> None:
+def test_a_key_that_does_not_fit_is_rejected_behind_good_ones_of_its_kind() -> None:
     one, other = (issue("b", ROOT, names=("b.test",)) for _ in "12")
-    unfit = make_served([one.certificate], other.key, "b").served
+    unfit = make_server_certificate([one.certificate], other.key, "b").served
     with EngineDriver() as driver, pytest.raises(InvalidArgument):
         driver.engine.set_certificates([make("a.test"), unfit])
 
@@ -63,7 +65,10 @@ def test_what_may_be_too_weak_is_of_another_kind() -> None:
         make("a.test", ec.generate_private_key(ec.SECP384R1())),
         make("a.test", RSA_KEY),
         *(make("a.test", None, middle) for middle in middles),
-        *(make_served([each.certificate], each.key, "a").served for each in (of_rsa, alone)),
+        *(
+            make_server_certificate([each.certificate], each.key, "a").served
+            for each in (of_rsa, alone)
+        ),
     ]
     assert len({each.kind for each in others} - {b""}) == len(others)
 
@@ -73,15 +78,15 @@ def test_clients_that_come_at_once_get_their_own_while_tables_change() -> None:
     with EngineDriver(thread_count=3) as driver, ThreadPoolExecutor(12) as clients:
         for _ in range(2):
             driver.engine.set_certificates(served)
-            asked = [each for each in served for _ in range(3)]
-            shown = clients.map(lambda each: ask(driver, each.names[0]), asked)
-            for each, pem in zip(asked, shown, strict=True):
+            names = [each for each in served for _ in range(3)]
+            shown = clients.map(lambda each: get_certificate(driver, each.names[0]), names)
+            for each, pem in zip(names, shown, strict=True):
                 assert pem == each.chain_pem
                 driver.engine.set_challenges({})
             served[::2] = [make(each.names[0]) for each in served[::2]]
 
 
-def test_hellos_for_which_a_turn_has_no_time_are_answered_by_later_ones() -> None:
+def test_deferred_hellos_are_handled_in_later_iterations() -> None:
     hello = ssl.MemoryBIO()
     with pytest.raises(ssl.SSLWantReadError):
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(
@@ -95,10 +100,16 @@ def test_hellos_for_which_a_turn_has_no_time_are_answered_by_later_ones() -> Non
         assert {client.read_exactly(1) for client in clients} == {b"\x16"}
 
 
-def test_both_kinds_of_key_are_offered_for_a_name_that_nobody_has_asked_for() -> None:
+def test_both_key_types_are_offered_for_an_unloaded_name() -> None:
     served = [make(name, key) for name in ("a.test", "b.test") for key in (None, RSA_KEY)]
     with EngineDriver() as driver:
         for _ in range(2):
             driver.engine.set_certificates(served)
-            assert ask(driver, "b.test", "ECDHE-RSA-AES128-GCM-SHA256") == served[3].chain_pem
-            assert ask(driver, "b.test", "ECDHE-ECDSA-AES128-GCM-SHA256") == served[2].chain_pem
+            assert (
+                get_certificate(driver, "b.test", "ECDHE-RSA-AES128-GCM-SHA256")
+                == served[3].chain_pem
+            )
+            assert (
+                get_certificate(driver, "b.test", "ECDHE-ECDSA-AES128-GCM-SHA256")
+                == served[2].chain_pem
+            )

@@ -38,19 +38,19 @@ def test_a_get_that_ends_in_a_frame_of_its_own_has_no_body(driver: EngineDriver)
     driver.put("/a", b"hello")
     client = connect(driver)
     for method, body in (("GET", b"hello"), ("HEAD", b"")):
-        stream = client.ask("/a", method=method, is_end=False)
+        stream = client.send_request("/a", method=method, is_end=False)
         client.send(frame(DATA, END_STREAM, stream))
-        assert client.read_answer(stream).body == body
+        assert client.read_stream(stream).body == body
     driver.assert_no_event()
-    stream = client.ask("/miss", is_end=False)
+    stream = client.send_request("/miss", is_end=False)
     client.send(frame(DATA, END_STREAM, stream))
     request = driver.next_request()
     assert request.content_length == 0
-    driver.answer_all(request.request, b"new")
-    assert client.read_answer(stream).body == b"new"
+    driver.respond_in_full(request.request, b"new")
+    assert client.read_stream(stream).body == b"new"
 
 
-def test_the_same_over_http3(driver: EngineDriver) -> None:
+def test_http3_get_with_a_separate_end_has_no_body(driver: EngineDriver) -> None:
     driver.engine.set_certificates([make_certificate(HOST)])
     driver.put(key=f"https://{HOST}/a".encode(), body=b"hello")
     client = QuicClient(driver.engine.port)
@@ -64,7 +64,7 @@ def test_the_same_over_http3(driver: EngineDriver) -> None:
 def test_a_get_with_a_body_is_passed_on_with_it(driver: EngineDriver) -> None:
     driver.put("/a", b"hello")
     client = connect(driver)
-    stream = client.ask("/a", is_end=False)
+    stream = client.send_request("/a", is_end=False)
     client.send(frame(DATA, 0, stream, b"que") + frame(DATA, END_STREAM, stream, b"ry"))
     request = driver.next_request()
     driver.engine.read(request.request, 100)
@@ -72,28 +72,28 @@ def test_a_get_with_a_body_is_passed_on_with_it(driver: EngineDriver) -> None:
     while not (piece := driver.next_event(BodyEvent)).is_last:
         received += piece.data
     assert received + piece.data == b"query"
-    driver.answer_all(request.request, b"found")
-    assert client.read_answer(stream).body == b"found"
+    driver.respond_in_full(request.request, b"found")
+    assert client.read_stream(stream).body == b"found"
 
 
-def test_a_get_whose_end_never_comes_is_refused_or_cancelled() -> None:
+def test_a_get_whose_end_never_comes_is_rejected_or_cancelled() -> None:
     with EngineDriver(header_timeout_ms=300) as driver:
         client = connect(driver)
-        cancelled = client.ask("/a", is_end=False)
+        cancelled = client.send_request("/a", is_end=False)
         client.send(frame(RST_STREAM, 0, cancelled, (8).to_bytes(4, "big")))
-        answer = client.read_answer(client.ask("/a", is_end=False))
-        assert answer.body == b"Request Timeout\n"
+        response = client.read_stream(client.send_request("/a", is_end=False))
+        assert response.body == b"Request Timeout\n"
         driver.assert_no_event()
 
 
-def test_an_end_that_comes_behind_the_refusal_is_not_answered_again() -> None:
+def test_end_of_stream_after_rejection_gets_no_second_response() -> None:
     """A second response would have no stream and could reach the next client."""
     with EngineDriver(header_timeout_ms=300) as driver:
         # The window is closed, so the stream outlives the headers of its error response.
         client = Http2Client(driver.engine.port, settings={INITIAL_WINDOW_SIZE: 0})
         driver.clients.append(client)
-        stream = client.ask("/a", is_end=False)
-        while not client.answers[stream].heads:
+        stream = client.send_request("/a", is_end=False)
+        while not client.responses[stream].heads:
             client.read_frame()
         window = frame(WINDOW_UPDATE, 0, stream, (100).to_bytes(4, "big"))
         client.send(frame(DATA, END_STREAM, stream) + window)

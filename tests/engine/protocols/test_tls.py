@@ -20,7 +20,7 @@ from tests.certificate_files import issue
 from tests.certificates import Certificate, make_certificate
 from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
 from tests.engine.test_limits import trust
-from tests.engine.test_tunnels import ASKS, FIELDS, tcp_pair
+from tests.engine.test_tunnels import FIELDS, UPGRADE_HEADERS, tcp_pair
 
 LARGE = os.urandom(3 << 20)
 OWN = make_certificate(HOST, f"*.{HOST}")
@@ -108,7 +108,7 @@ def test_a_miss_with_an_upload_passes_both_ways(driver: EngineDriver) -> None:
             received += event.data  # type: ignore[union-attr]
     assert received == LARGE
     client.socket.settimeout(WAIT_S)
-    driver.answer_all(request.request, LARGE)
+    driver.respond_in_full(request.request, LARGE)
     assert client.read_response().body == LARGE
     while not isinstance(driver.next_any(), ClosedEvent):
         pass
@@ -133,7 +133,7 @@ def test_the_certificate_follows_the_name(
     connect(driver, certificate=certificate, name=name)
 
 
-def test_who_names_no_host_gets_the_first_certificate(driver: EngineDriver) -> None:
+def test_client_without_sni_gets_the_first_certificate(driver: EngineDriver) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -169,7 +169,7 @@ def test_a_new_certificate_serves_new_connections_only(driver: EngineDriver) -> 
         connect(driver)
 
 
-def test_bad_certificates_are_refused_and_the_old_ones_stay(driver: EngineDriver) -> None:
+def test_bad_certificates_are_rejected_and_the_old_ones_stay(driver: EngineDriver) -> None:
     other_key = Path(__file__).read_bytes()
     for bad in (
         Certificate((HOST,), b"", OWN.key_pem),
@@ -206,10 +206,10 @@ def test_sessions_resume_with_every_key_that_is_known(driver: EngineDriver) -> N
     assert not visit(first).socket.session_reused
 
 
-def test_the_answer_to_an_acme_challenge_is_a_certificate(driver: EngineDriver) -> None:
-    answer = make_certificate("new.test")
-    driver.engine.set_challenges({"new.test": answer})
-    client = connect(driver, certificate=answer, name="new.test", alpn=("acme-tls/1",))
+def test_acme_alpn_challenge_gets_its_certificate(driver: EngineDriver) -> None:
+    response = make_certificate("new.test")
+    driver.engine.set_challenges({"new.test": response})
+    client = connect(driver, certificate=response, name="new.test", alpn=("acme-tls/1",))
     assert client.socket.selected_alpn_protocol() == "acme-tls/1"
     client.get("/a")
     client.assert_cut()
@@ -217,14 +217,14 @@ def test_the_answer_to_an_acme_challenge_is_a_certificate(driver: EngineDriver) 
         connect(driver, alpn=("acme-tls/1",))
 
 
-def test_protocols_that_nobody_speaks_here_are_refused(driver: EngineDriver) -> None:
+def test_unknown_alpn_protocols_are_rejected(driver: EngineDriver) -> None:
     with pytest.raises(ssl.SSLError, match="(?i)no application protocol|alert"):
         connect(driver, alpn=("imap",))
 
 
 def test_a_websocket_tunnel_carries_bytes_both_ways(driver: EngineDriver) -> None:
     client = connect(driver)
-    client.get("/chat", *ASKS)
+    client.get("/chat", *UPGRADE_HEADERS)
     request = driver.next_event(RequestEvent)
     near, far = tcp_pair()
     driver.clients.append(far)
@@ -301,14 +301,14 @@ def test_curl_takes_both_from_one_port(driver: EngineDriver, tmp_path: Path) -> 
 
 @pytest.mark.needs("openssl")
 @pytest.mark.parametrize("version", ["-tls1_2", "-tls1_3"])
-def test_who_asks_is_shown_what_the_authority_says(driver: EngineDriver, version: str) -> None:
+def test_ocsp_response_is_stapled_on_request(driver: EngineDriver, version: str) -> None:
     unauthorized = b"0\x03\x0a\x01\x06"  # The shortest OCSP response.
     driver.engine.set_certificates([replace(OWN, staple=unauthorized), OTHER])
     for name, shown in ((HOST, "Status: unauthorized"), ("other.test", "no response sent")):
         address = f"127.0.0.1:{driver.engine.port}"
-        words = ["-connect", address, "-servername", name, "-status", version]
+        args = ["-connect", address, "-servername", name, "-status", version]
         done = subprocess.run(
-            ["openssl", "s_client", *words], input=b"Q", capture_output=True, check=False
+            ["openssl", "s_client", *args], input=b"Q", capture_output=True, check=False
         )
         assert shown in done.stdout.decode("latin-1")
 
@@ -322,7 +322,7 @@ def test_of_rsa_and_ecdsa_a_client_gets_what_it_can_check(driver: EngineDriver, 
     second = Certificate(OWN.names, old.pem + middle.pem, old.key_pem(), b"0\x03\x0a\x01\x06")
     driver.engine.set_certificates([*[OWN, second][::order], OTHER])
     only_rsa = ("-tls1_2", "-cipher", "ECDHE-RSA-AES128-GCM-SHA256")
-    for name, words, subject in (
+    for name, args, subject in (
         (HOST, (), HOST),
         (HOST, only_rsa, "rsa"),
         (f"www.{HOST}", ("-sigalgs", "RSA-PSS+SHA256"), "rsa"),
@@ -332,14 +332,14 @@ def test_of_rsa_and_ecdsa_a_client_gets_what_it_can_check(driver: EngineDriver, 
     ):
         place = ("-connect", f"127.0.0.1:{driver.engine.port}", "-servername", name, "-status")
         told = subprocess.run(
-            ["openssl", "s_client", *place, *words], input=b"Q", capture_output=True, check=False
+            ["openssl", "s_client", *place, *args], input=b"Q", capture_output=True, check=False
         ).stdout.decode("latin-1")
         chain = re.findall(r"\d s:CN ?= ?(\S+)", told)
         assert chain == {"rsa": ["rsa", "middle"], HOST: [HOST], None: []}[subject]
         assert ("Status: unauthorized" in told) == (subject == "rsa")
 
 
-def test_a_load_balancer_speaks_before_the_handshake() -> None:
+def test_proxy_protocol_header_precedes_the_handshake() -> None:
     with EngineDriver(proxy_protocol=1) as driver:
         trust(driver, "127.0.0.0/8")
         driver.engine.set_certificates([OWN])
@@ -349,11 +349,11 @@ def test_a_load_balancer_speaks_before_the_handshake() -> None:
         assert (request.peer_address, request.scheme) == ("192.0.2.7", b"https")
 
 
-def test_the_end_of_a_closing_answer_is_told(driver: EngineDriver) -> None:
+def test_closing_response_ends_with_close_notify(driver: EngineDriver) -> None:
     client = connect(driver)
     client.get("/a", version="1.0")
     request = driver.next_request()
-    driver.engine.answer(request.request, 200, b"", length=None, outcome=1)
+    driver.engine.respond(request.request, 200, b"", length=None, outcome=1)
     driver.engine.write(request.request, b"until the end")
     driver.engine.finish(request.request)
     # This raises without a close_notify, because the truncation could be an attack.

@@ -79,7 +79,7 @@ def test_escapes_of_nginx_and_apache_are_undone() -> None:
 
 
 @pytest.mark.parametrize(
-    "fields",
+    "headers",
     [
         {  # nginx with a custom log_format.
             "remote_addr": "127.0.0.1",
@@ -114,11 +114,11 @@ def test_escapes_of_nginx_and_apache_are_undone() -> None:
         },
     ],
 )
-def test_json_logs(fields: dict[str, object]) -> None:
-    assert read_one(json.dumps(fields).encode()) == FRANK
+def test_json_logs(headers: dict[str, object]) -> None:
+    assert read_one(json.dumps(headers).encode()) == FRANK
 
 
-def test_an_answer_larger_than_any_is_a_damaged_line() -> None:
+def test_impossible_response_size_is_a_corrupt_line() -> None:
     line = {"ts": 1, "method": "GET", "url": "/", "status": 200, "bytes": 10**30}
     reader = AccessLogReader(io.BytesIO(json.dumps(line).encode()))
     assert (list(reader), reader.bad_lines) == ([], 1)
@@ -137,7 +137,7 @@ def test_our_own_logs_read_back_in_both_formats() -> None:
         status=304,
         body_bytes=0,
         duration_us=17,
-        word="HIT",
+        cache_status="HIT",
         reason="fresh",
     )
     expected = AccessRecord(
@@ -148,7 +148,7 @@ def test_our_own_logs_read_back_in_both_formats() -> None:
     assert read_one(format_combined(line._replace(host="")).encode()).host == ""
 
 
-def test_what_is_no_request_is_counted_and_passed_over() -> None:
+def test_invalid_lines_are_counted_and_skipped() -> None:
     scans = [
         rb'203.0.113.9 - - [10/Oct/2000:13:55:36 +0000] "\x16\x03\x01\x00" 400 157 "-" "-"',
         b'203.0.113.9 - - [10/Oct/2000:13:55:36 +0000] "-" 408 0 "-" "-"',
@@ -164,7 +164,7 @@ def test_what_is_no_request_is_counted_and_passed_over() -> None:
 
 
 @pytest.mark.parametrize("length", [LINE_BYTES_MAX + 1, 10 * LINE_BYTES_MAX])
-def test_an_endless_line_counts_once_and_takes_no_memory(length: int) -> None:
+def test_endless_line_is_counted_once_and_uses_no_memory(length: int) -> None:
     records, reader = read(COMBINED + b"\n" + b"x" * length + b"\n" + COMBINED)
     assert records == [FRANK, FRANK]
     assert (reader.lines, reader.bad_lines) == (3, 1)

@@ -18,8 +18,8 @@ from neuro.prefetch.predictors.model_card import (
     read_card,
     write_card,
 )
-from neuro.prefetch.predictors.model_predictor import ModelInUse, TrainedExpert
-from neuro.prefetch.predictors.model_store import FILES_MAX, ModelFolder
+from neuro.prefetch.predictors.model_predictor import ActiveModel, ModelPredictor
+from neuro.prefetch.predictors.model_store import FILES_MAX, ModelStore
 from neuro.train.gpt.onnx_export import Message
 
 
@@ -35,7 +35,7 @@ def make_model(url: str) -> bytes:
 
 
 def test_a_model_is_put_in_use_and_old_files_go(tmp_path: Path) -> None:
-    folder = ModelFolder(tmp_path / "models")
+    folder = ModelStore(tmp_path / "models")
     assert folder.find_active() == ""
     first = folder.add(make_model("/first"))
     folder.activate(first)
@@ -49,31 +49,31 @@ def test_a_model_is_put_in_use_and_old_files_go(tmp_path: Path) -> None:
     assert folder.find_active() == ""
 
 
-def test_a_directory_that_cannot_be_read_is_a_fault_and_no_failure(tmp_path: Path) -> None:
+def test_unreadable_directory_is_reported_without_raising(tmp_path: Path) -> None:
     """For example, one created by root. Prediction continues without a model."""
     directory = tmp_path / "models"
     directory.write_bytes(b"")
-    used = ModelInUse(ModelFolder(directory))
-    used.follow()
+    used = ActiveModel(ModelStore(directory))
+    used.reload()
     assert "models" in used.describe()["error"]
     directory.unlink()
-    used.follow()
+    used.reload()
     assert used.describe() == {"name": "", "error": ""}
 
 
-def test_a_damaged_model_is_not_used_until_it_is_whole_again(tmp_path: Path) -> None:
-    folder, model = ModelFolder(tmp_path), make_model("/a")
+def test_a_corrupt_model_is_not_used_until_it_is_whole_again(tmp_path: Path) -> None:
+    folder, model = ModelStore(tmp_path), make_model("/a")
     name = folder.add(model)
     folder.activate(name)
     file = tmp_path / f"{name}.onnx"
     file.write_bytes(model.replace(b"/a", b"/b"))
-    used = ModelInUse(folder)
-    used.follow()
+    used = ActiveModel(folder)
+    used.reload()
     assert "corrupt" in used.describe()["error"]
     with pytest.raises(ModelInvalid, match="corrupt"):
         folder.activate(name)
     folder.add(model)
-    used.follow()
+    used.reload()
     assert "corrupt" not in used.describe()["error"]
 
 
@@ -102,13 +102,13 @@ class PathsOnly:
 
     card = ModelCard(("/",), 32, {})
 
-    def find_token(self, _: str) -> int:
+    def tokenize(self, _: str) -> int:
         return 2
 
 
 def test_invented_hosts_take_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(model_predictor, "SIZES_MAX", 10)
-    expert = TrainedExpert(cast("Any", PathsOnly()))
+    expert = ModelPredictor(cast("Any", PathsOnly()))
     for number in range(100):
         expert.observe(1, f"http://{number}.test/", number, 1)
     assert list(expert._sizes) == [f"http://{number}.test/" for number in range(90, 100)]

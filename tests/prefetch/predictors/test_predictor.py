@@ -19,17 +19,17 @@ def visit(predictor: Predictor, client: int, urls: list[str], at_s: float) -> No
         predictor.observe(client, url, at_s + step, 1_000, is_page=url.endswith(".html"))
 
 
-def test_next_page_of_earlier_visitors_comes_first() -> None:
+def test_next_page_of_earlier_clients_comes_first() -> None:
     predictor = Predictor()
     for client in range(1, 21):
         visit(predictor, client, ["/a.html", "/b.html", "/c.html"], client * 10.0)
         visit(predictor, 100 + client, ["/x.html", f"/{client}.html"], client * 10.0)
     visit(predictor, 999, ["/a.html"], 300.0)
     assert predictor.candidates(999, 301.0, p_min=0)[0].url == "/b.html"
-    assert predictor.followers("/a.html")[0][:2] == ("/b.html", 20)
+    assert predictor.successors("/a.html")[0][:2] == ("/b.html", 20)
 
 
-def test_page_brings_its_parts() -> None:
+def test_page_predicts_its_subresources() -> None:
     predictor = Predictor()
     parts = ["/site.css", "/logo.png", "/app.js"]
     for client in range(1, 11):
@@ -43,11 +43,11 @@ def test_session_ends_after_half_an_hour_of_silence() -> None:
     predictor = Predictor()
     visit(predictor, 1, ["/a.html", "/b.html"], 0)
     visit(predictor, 1, ["/c.html"], HOUR_S)
-    assert predictor.followers("/b.html") == []
+    assert predictor.successors("/b.html") == []
     assert predictor.candidates(1, 2 * HOUR_S) == []
 
 
-def test_client_that_repeats_a_sequence_has_one_voice() -> None:
+def test_repeating_client_counts_once() -> None:
     """100,000 requests from one client have no more effect than its first three."""
     predictor = Predictor()
     for client in range(1, 6):
@@ -55,22 +55,22 @@ def test_client_that_repeats_a_sequence_has_one_voice() -> None:
     for step in range(100_000):
         url = ("/a.html", "/evil.html", "/worse.html")[step % 3]
         predictor.observe(666, url, 100 + step / 5, 1_000, is_page=True)
-    after_a = {each.url: each.sessions for each in predictor.followers("/a.html")}
+    after_a = {each.url: each.sessions for each in predictor.successors("/a.html")}
     assert after_a == {"/b.html": 5, "/evil.html": 1}
     visit(predictor, 999, ["/a.html"], 30_000.0)
     assert predictor.candidates(999, 30_001.0, p_min=0)[0].url == "/b.html"
 
 
-def test_habit_of_one_client_is_foreseen_for_it_alone() -> None:
+def test_pattern_of_one_client_is_predicted_only_for_it() -> None:
     """The client alternates between two pages, while other clients each go elsewhere once."""
     predictor = Predictor()
     for client in range(1, 30):
         visit(predictor, client, ["/a.html", f"/{client % 7}.html"], client * 5.0)
     visit(predictor, 500, ["/a.html", "/own.html"] * 40 + ["/a.html"], 200.0)
-    predictor.foresee(500, 282.0)
-    assert "/own.html" in predictor.next_chances(500, 282.0)
+    predictor.predict(500, 282.0)
+    assert "/own.html" in predictor.next_probabilities(500, 282.0)
     visit(predictor, 501, ["/a.html"], 283.0)
-    chances = predictor.next_chances(501, 284.0)
+    chances = predictor.next_probabilities(501, 284.0)
     assert chances["/own.html"] < max(chances.values())
 
 
@@ -89,19 +89,19 @@ def test_client_that_works_through_a_list_is_followed_by_name() -> None:
     assert not set(names[9:14]) & found
 
 
-def test_robot_teaches_nothing() -> None:
+def test_bots_are_not_learned_from() -> None:
     """This applies from the 600th request in a minute. The bot's URLs are still recorded."""
     predictor = Predictor()
     urls = [f"/{number}.html" for number in range(2_000)]
     for step, url in enumerate(urls):
         predictor.observe(1, url, step / 100, 1_000, is_page=True)
-    assert predictor.followers(urls[1_000]) == []
+    assert predictor.successors(urls[1_000]) == []
 
 
 def test_unknown_client_has_no_session() -> None:
     predictor = Predictor()
     visit(predictor, 0, ["/a.html", "/b.html"], 0)
-    assert predictor.followers("/a.html") == []
+    assert predictor.successors("/a.html") == []
     assert predictor.candidates(0, 3.0) == []
 
 
@@ -134,7 +134,7 @@ def test_forgotten_url_is_named_no_more() -> None:
     assert predictor.forget_urls("/secret/") == 2
     visit(predictor, 2, ["/a.html"], 10)
     assert [each.url for each in predictor.candidates(2, 11, p_min=0)] == ["/a.html"]
-    assert predictor.followers("/a.html") == []
+    assert predictor.successors("/a.html") == []
 
 
 def test_gradient_agrees_with_finite_differences() -> None:

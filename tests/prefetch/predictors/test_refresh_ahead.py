@@ -6,15 +6,15 @@ import random
 
 import pytest
 
-from neuro.prefetch.predictors.prefetch_budget import Budgets, Outcomes, Price
+from neuro.prefetch.predictors.prefetch_budget import Budgets, Outcomes, PrefetchBudget
 from neuro.prefetch.predictors.refresh_ahead import (
     OBJECTS_MAX,
     SEEN_MAX,
-    Due,
-    Life,
-    Lifetimes,
+    DueRefresh,
+    ObjectState,
+    RefreshAhead,
     RefreshTable,
-    place_of,
+    cell_of,
 )
 
 TTL_S = 60.0
@@ -24,9 +24,9 @@ class Site:
     """Simplified model of a node: a cache with TTLs, and its clients."""
 
     def __init__(self, budgets: Budgets | None = None, *, grace_s: float = 0) -> None:
-        self.price = Price(budgets)
-        self.lifetimes = Lifetimes(self, self.price)
-        self.stored: dict[int, Life] = {}
+        self.price = PrefetchBudget(budgets)
+        self.lifetimes = RefreshAhead(self, self.price)
+        self.stored: dict[int, ObjectState] = {}
         self.handles: dict[bytes, int] = {}
         self.counts: dict[int, int] = {}
         self.seen: set[int] = set()
@@ -34,19 +34,19 @@ class Site:
         self.now_s = 0.0
         self.hits = self.misses = self.own = 0
 
-    def look(self, handle: int) -> Life | None:
+    def inspect(self, handle: int) -> ObjectState | None:
         return self.stored.get(handle)
 
-    def take_hits(self, handle: int) -> int:
+    def pop_hits(self, handle: int) -> int:
         return self.counts.pop(handle, 0)
 
-    def follow(self, handle: int) -> bool:
+    def track(self, handle: int) -> bool:
         return True
 
     def forget(self, handle: int) -> None:
         self.seen.discard(handle)
 
-    def ask(self, key: bytes) -> bool:
+    def request(self, key: bytes) -> bool:
         """Simulate a client request and return whether it was a hit."""
         handle = self.handles.get(key, 0)
         life = self.stored.get(handle)
@@ -54,14 +54,14 @@ class Site:
         if not is_hit:
             self.stored.pop(handle, None)
             handle = self.handles[key] = len(self.handles) + 1_000_000 + self.misses
-            self.stored[handle] = Life(key, self.now_s + TTL_S, 100, self.grace_s)
+            self.stored[handle] = ObjectState(key, self.now_s + TTL_S, 100, self.grace_s)
         self.hits += is_hit
         self.misses += not is_hit
         self.counts[handle] = self.counts.get(handle, 0) + 1
-        self.price.note_requests(1, 100, not is_hit)
+        self.price.record_requests(1, 100, not is_hit)
         if handle not in self.seen:
             self.seen.add(handle)
-            self.lifetimes.meet(handle, self.now_s)
+            self.lifetimes.track(handle, self.now_s)
         return is_hit
 
     def run(self, until_s: float, rates: dict[bytes, float], seed: int = 1) -> None:
@@ -71,18 +71,18 @@ class Site:
             self.now_s += 0.5
             for key, rate in rates.items():
                 if luck.random() < rate / 2:
-                    self.ask(key)
-            for due in self.lifetimes.take_due(self.now_s):
+                    self.request(key)
+            for due in self.lifetimes.pop_due(self.now_s):
                 self.renew(due)
 
-    def renew(self, due: Due) -> None:
+    def renew(self, due: DueRefresh) -> None:
         self.own += 1
         life = self.stored[due.handle]
         self.stored[due.handle] = life._replace(expires_s=self.now_s + TTL_S)
-        self.lifetimes.renewed(due, self.now_s)
+        self.lifetimes.record_refreshed(due, self.now_s)
 
 
-def test_who_asks_for_a_popular_object_never_waits_again() -> None:
+def test_popular_object_never_misses_again() -> None:
     site = Site()
     site.run(1_200, {b"popular": 1.0})
     assert site.misses == 1
@@ -90,23 +90,23 @@ def test_who_asks_for_a_popular_object_never_waits_again() -> None:
     assert site.lifetimes.outcomes.used == pytest.approx(site.own, abs=1)
 
 
-def test_what_was_asked_for_once_expires() -> None:
+def test_object_requested_once_expires() -> None:
     site = Site(Budgets(extra_requests=1, origin_growth=1, wasted_bytes=1))
-    site.price.note_requests(100_000, 10_000_000, 100_000)  # nothing is too expensive now
+    site.price.record_requests(100_000, 10_000_000, 100_000)  # nothing is too expensive now
     site.now_s = 1.0
-    site.ask(b"once")
-    site.ask(b"twice")
-    site.ask(b"twice")
-    assert [due.key for due in site.lifetimes.take_due(TTL_S)] == [b"twice"]
+    site.request(b"once")
+    site.request(b"twice")
+    site.request(b"twice")
+    assert [due.key for due in site.lifetimes.pop_due(TTL_S)] == [b"twice"]
 
 
-def test_what_nobody_wants_any_more_is_renewed_once_at_most() -> None:
+def test_abandoned_object_is_refreshed_at_most_once() -> None:
     site = Site()
     site.run(300, {b"popular": 1.0})
     before = site.own
     site.run(1_200, {b"other": 0.2})
     assert site.own - before <= 1 + (1_200 - 300) / TTL_S + 1
-    assert b"popular" not in site.lifetimes._followed
+    assert b"popular" not in site.lifetimes._tracked
     assert site.lifetimes.outcomes.wasted <= 2
 
 
@@ -122,87 +122,87 @@ def test_rare_objects_cost_no_more_than_the_budget() -> None:
     assert ahead.hits > plain.hits
 
 
-def test_within_the_grace_of_a_stale_answer_nobody_waits_so_nothing_is_renewed() -> None:
+def test_no_refresh_within_the_stale_while_revalidate_window() -> None:
     site = Site(grace_s=TTL_S)
     site.run(600, {b"popular": 1.0})
     assert site.own == 0
 
 
-def test_an_origin_that_names_the_moment_is_asked_once_in_vain() -> None:
+def test_fixed_expiry_causes_only_one_wasted_refresh() -> None:
     site = Site()
     site.now_s = 1.0
     for _ in range(30):
-        site.ask(b"fixed")
+        site.request(b"fixed")
     site.now_s = TTL_S
-    (due,) = site.lifetimes.take_due(site.now_s)
-    site.lifetimes.renewed(due, site.now_s)  # nothing has changed
+    (due,) = site.lifetimes.pop_due(site.now_s)
+    site.lifetimes.record_refreshed(due, site.now_s)  # nothing has changed
     assert site.lifetimes.outcomes.failed == 1
-    assert due.followed.is_fixed
+    assert due.tracked.is_fixed
 
 
 def test_objects_are_bounded_and_the_popular_stay() -> None:
     site = Site()
     for index in range(OBJECTS_MAX + 50):
-        site.ask(b"popular")
-        site.ask(b"%d" % index)
+        site.request(b"popular")
+        site.request(b"%d" % index)
     assert len(site.lifetimes) <= OBJECTS_MAX
-    assert b"popular" in site.lifetimes._followed
+    assert b"popular" in site.lifetimes._tracked
 
 
-def test_how_often_an_object_is_asked_for_is_known_when_its_lifetime_ends() -> None:
+def test_request_rate_is_known_at_expiry() -> None:
     site = Site(Budgets(extra_requests=0))
-    site.ask(b"a")
-    assert site.lifetimes.find_rate(b"a", 30) == 0
+    site.request(b"a")
+    assert site.lifetimes.get_request_rate(b"a", 30) == 0
     for _ in range(11):
-        site.ask(b"a")
-    site.lifetimes.take_due(TTL_S)
-    assert site.lifetimes.find_rate(b"a", TTL_S) == 12 / TTL_S
-    assert site.lifetimes.find_rate(b"unknown", TTL_S) == 0
+        site.request(b"a")
+    site.lifetimes.pop_due(TTL_S)
+    assert site.lifetimes.get_request_rate(b"a", TTL_S) == 12 / TTL_S
+    assert site.lifetimes.get_request_rate(b"unknown", TTL_S) == 0
 
 
 # -- The table of observed rates behind refresh-ahead.
 
 
-def test_more_hits_never_lead_to_a_lower_place() -> None:
-    rows = [place_of(hits, 0) for hits in range(1, 200)]
+def test_more_hits_never_give_a_lower_bucket() -> None:
+    rows = [cell_of(hits, 0) for hits in range(1, 200)]
     assert rows == sorted(rows)
-    assert place_of(10**9, 10**9) == place_of(10**6, 10**6)  # bounded
+    assert cell_of(10**9, 10**9) == cell_of(10**6, 10**6)  # bounded
 
 
-def test_before_anything_was_seen_popular_objects_have_the_better_chance() -> None:
+def test_prior_favors_popular_objects() -> None:
     table = RefreshTable()
-    assert table.chance(place_of(1, 0)) < table.chance(place_of(8, 0)) < 1
+    assert table.probability(cell_of(1, 0)) < table.probability(cell_of(8, 0)) < 1
 
 
-def test_the_chance_is_the_rate_that_was_observed() -> None:
+def test_probability_is_the_observed_rate() -> None:
     table, luck = RefreshTable(), random.Random(4)
-    seldom, often = place_of(1, 0), place_of(20, 20)
+    seldom, often = cell_of(1, 0), cell_of(20, 20)
     for _ in range(2_000):
-        table.settle(seldom, was_asked=luck.random() < 0.1)
-        table.settle(often, was_asked=luck.random() < 0.95)
-    assert abs(table.chance(seldom) - 0.1) < 0.03
-    assert abs(table.chance(often) - 0.95) < 0.03
+        table.settle(seldom, was_requested=luck.random() < 0.1)
+        table.settle(often, was_requested=luck.random() < 0.95)
+    assert abs(table.probability(seldom) - 0.1) < 0.03
+    assert abs(table.probability(often) - 0.95) < 0.03
 
 
 def test_the_table_follows_a_site_that_changes() -> None:
-    table, place = RefreshTable(), place_of(5, 5)
+    table, place = RefreshTable(), cell_of(5, 5)
     for _ in range(2 * SEEN_MAX):
-        table.settle(place, was_asked=True)
+        table.settle(place, was_requested=True)
     for _ in range(2 * SEEN_MAX):
-        table.settle(place, was_asked=False)
-    assert table.chance(place) < 0.3
+        table.settle(place, was_requested=False)
+    assert table.probability(place) < 0.3
 
 
 def test_what_lives_for_a_week_is_settled_soon_after_its_first_client() -> None:
     site, outcomes = Site(), Outcomes()
-    site.price.note_requests(1_000, 1_000, 1_000)
-    site.stored[7] = Life(b"segment", site.now_s + 7 * 86_400, 1)
-    copy = site.price.buy(0.9, 1, 0, "prefetch")
+    site.price.record_requests(1_000, 1_000, 1_000)
+    site.stored[7] = ObjectState(b"segment", site.now_s + 7 * 86_400, 1)
+    copy = site.price.try_admit(0.9, 1, 0, "prefetch")
     assert copy is not None
     assert site.lifetimes.adopt(7, copy, outcomes, site.now_s)
-    assert not site.lifetimes.take_due(site.now_s + 6)
+    assert not site.lifetimes.pop_due(site.now_s + 6)
     assert outcomes.used == outcomes.wasted == 0
     site.counts[7] = 3
-    assert not site.lifetimes.take_due(site.now_s + 13)
+    assert not site.lifetimes.pop_due(site.now_s + 13)
     assert (outcomes.used, outcomes.saved) == (1, 1)
     assert site.lifetimes.next_due_s > site.now_s + 80_000

@@ -12,7 +12,7 @@ from neuro.prefetch.predictors.sequential_prefetch import (
     HORIZON_S,
     QUALITIES_MAX,
     SEGMENTS_MAX,
-    Sequences,
+    SequencePredictor,
     read_manifest,
 )
 from neuro.prefetch.predictors.subresources import find_next
@@ -47,23 +47,23 @@ DASH = b"""<?xml version="1.0"?><!-- made by hand -->
         (["/v/3/seg-1.ts", "/v/4/seg-2.ts"], ""),
     ],
 )
-def test_after_seven_comes_eight_for_who_has_come_from_six(
-    paths: list[str], successor: str
-) -> None:
-    sequences = Sequences()
-    found = [sequences.follow(1, SITE + path, 0) for path in paths]
+def test_sequential_client_gets_the_next_number_predicted(paths: list[str], successor: str) -> None:
+    sequences = SequencePredictor()
+    found = [sequences.predict_next(1, SITE + path, 0) for path in paths]
     assert found[-1].removeprefix(SITE) == successor
-    assert not sequences.follow(2, SITE + paths[-1], 0), "another client has come from nowhere"
+    assert not sequences.predict_next(2, SITE + paths[-1], 0), (
+        "another client has come from nowhere"
+    )
 
 
-def test_chances_follow_what_came_of_missing_successors_of_the_same_kind() -> None:
-    sequences, chances = Sequences(), list[float]()
+def test_probabilities_follow_the_outcomes_of_similar_successors() -> None:
+    sequences, chances = SequencePredictor(), list[float]()
     for number in range(30):
         now_s = number * 2 * HORIZON_S
         image, segment = f"{SITE}/{number}.png", f"{SITE}/{number}.ts"
         chances = [sequences.expect(url, now_s, is_document=False) for url in (image, segment)]
         assert not sequences.expect(image, now_s, is_document=False)
-        sequences.follow(1, segment, now_s + 1)
+        sequences.predict_next(1, segment, now_s + 1)
     assert chances[0] < 0.15 < 0.95 < chances[1]
 
 
@@ -108,7 +108,7 @@ def test_a_hostile_manifest_costs_little() -> None:
 
 
 @given(st.integers(0, len(DASH)), st.integers(0, 9), st.binary(max_size=9))
-def test_a_damaged_manifest_names_nothing_of_other_hosts(at: int, cut: int, put: bytes) -> None:
+def test_a_corrupt_manifest_names_nothing_of_other_hosts(at: int, cut: int, put: bytes) -> None:
     whole = DASH % b"1"
     chains = read_manifest(f"{SITE}/clip.mpd", whole[:at] + put + whole[at + cut :])
     assert all(url.startswith(f"{SITE}/") for chain in chains for url in chain)

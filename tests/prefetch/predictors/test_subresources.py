@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.prefetch.predictors.subresources import HTML_BYTES_MAX, PARTS_MAX, find_parts
+from neuro.prefetch.predictors.subresources import (
+    HTML_BYTES_MAX,
+    SUBRESOURCES_MAX,
+    find_subresources,
+)
 
 PAGE = "http://example.org/shop/index.html"
 
@@ -26,9 +30,9 @@ PAGE = "http://example.org/shop/index.html"
         ("<script>var a = 1</script>", ""),
     ],
 )
-def test_parts_of_the_same_host_are_found(html: str, part: str) -> None:
+def test_same_host_subresources_are_found(html: str, part: str) -> None:
     expected = [f"http://example.org{part}"] if part else []
-    assert find_parts(PAGE, [], html.encode()) == expected
+    assert find_subresources(PAGE, [], html.encode()) == expected
 
 
 @pytest.mark.parametrize(
@@ -48,16 +52,16 @@ def test_parts_of_the_same_host_are_found(html: str, part: str) -> None:
         '<p title = "%s">',
     ],
 )
-def test_what_browsers_read_as_text_has_no_parts(text: str) -> None:
+def test_raw_text_elements_have_no_subresources(text: str) -> None:
     """For example, a user's comment that the page shows verbatim."""
     html = text % "<img src=/intern/report.txt>" + "<img src=/a.png>"
-    assert find_parts(PAGE, [], html.encode()) == ["http://example.org/a.png"]
+    assert find_subresources(PAGE, [], html.encode()) == ["http://example.org/a.png"]
 
 
 @pytest.mark.parametrize("start", ["<!-- ", "<textarea>", "<p title='", '<p title="'])
-def test_a_text_may_go_on_where_the_page_was_cut_off(start: str) -> None:
+def test_a_text_may_continue_where_the_page_was_cut_off(start: str) -> None:
     html = start + "<img src=/a.png>" + " " * HTML_BYTES_MAX
-    assert find_parts(PAGE, [], html.encode()) == []
+    assert find_subresources(PAGE, [], html.encode()) == []
 
 
 @pytest.mark.parametrize(
@@ -68,14 +72,14 @@ def test_a_text_may_go_on_where_the_page_was_cut_off(start: str) -> None:
         ("<base href=//cdn.example.net/>", ""),
     ],
 )
-def test_parts_are_where_the_page_says_that_it_stands(base: str, part: str) -> None:
-    found = find_parts(PAGE, [], base.encode() + b"<script src=a.js></script>")
+def test_subresources_resolve_against_the_base_url(base: str, part: str) -> None:
+    found = find_subresources(PAGE, [], base.encode() + b"<script src=a.js></script>")
     assert found == ([part] if part else [])
 
 
-def test_link_fields_come_first() -> None:
-    fields = ['</a.css>; rel=preload; as=style, </next>; rel="next"', "<b.js>;rel=modulepreload"]
-    found = find_parts(PAGE, fields, b'<script src="/c.js">')
+def test_link_headers_come_first() -> None:
+    headers = ['</a.css>; rel=preload; as=style, </next>; rel="next"', "<b.js>;rel=modulepreload"]
+    found = find_subresources(PAGE, headers, b'<script src="/c.js">')
     assert [url.removeprefix("http://example.org") for url in found] == [
         *("/a.css", "/shop/b.js", "/c.js"),
     ]
@@ -83,14 +87,14 @@ def test_link_fields_come_first() -> None:
 
 def test_a_page_of_many_tags_is_read_only_so_far() -> None:
     html = b"<img src=/1.png " * 100_000 + b"<img src='/2.png'>" * 100_000
-    assert len(find_parts(PAGE, ["<" * 50_000], html)) <= PARTS_MAX
+    assert len(find_subresources(PAGE, ["<" * 50_000], html)) <= SUBRESOURCES_MAX
     late = b" " * HTML_BYTES_MAX + b"<img src='/2.png'>"
-    assert find_parts(PAGE, [], late) == []
+    assert find_subresources(PAGE, [], late) == []
 
 
 def test_a_tag_without_its_end_hides_no_other() -> None:
     html = b"<img loading=lazy <script src=/a.js></script>"
-    assert find_parts(PAGE, [], html) == ["http://example.org/a.js"]
+    assert find_subresources(PAGE, [], html) == ["http://example.org/a.js"]
 
 
 @pytest.mark.parametrize(
@@ -110,6 +114,6 @@ def test_a_tag_without_its_end_hides_no_other() -> None:
         *(b"<script></scrip", b"<textarea>-", b"<title><!-", b'<p a="" b="', b"<p a='' b='<"),
     ],
 )
-def test_a_page_made_to_be_slow_is_not(piece: bytes) -> None:
+def test_pathological_pages_parse_quickly(piece: bytes) -> None:
     """Each case used to block all clients for seconds. Check with `--durations`."""
-    assert find_parts(PAGE, [], piece * (HTML_BYTES_MAX // len(piece))) == []
+    assert find_subresources(PAGE, [], piece * (HTML_BYTES_MAX // len(piece))) == []

@@ -30,7 +30,7 @@ OBJECT = 6 * SLICE
 BODY = random.Random(7).randbytes(SIZE)
 TEXT = b"".join(b"%d bottles of beer\n" % at for at in range(40_000))
 
-ASKS: tuple[tuple[bytes, ...], ...] = (
+REQUEST_HEADERS: tuple[tuple[bytes, ...], ...] = (
     (),
     (b"Accept-Encoding: gzip",),
     (b"Range: bytes=-700",),
@@ -65,29 +65,33 @@ async def edge(request: Any, tmp_path: Path, start_edge: Callable[..., Any]) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "body"), [(b"clip.bin", BODY), (b"clip.txt", TEXT)])
-async def test_every_order_of_questions_is_answered_to_the_byte(
-    edge: Any, name: bytes, body: bytes
-) -> None:
-    for number, order in enumerate(itertools.permutations(ASKS, 3)):
+async def test_every_request_order_gets_exact_bytes(edge: Any, name: bytes, body: bytes) -> None:
+    for number, order in enumerate(itertools.permutations(REQUEST_HEADERS, 3)):
         target = b"/fresh/%b?%d" % (name, number)
-        for asked in order:
-            reply = await edge.get(target, *asked)
-            assert reply.is_whole, (order, asked)
+        for request_headers in order:
+            reply = await edge.get(target, *request_headers)
+            assert reply.is_whole, (order, request_headers)
             got = reply.body
             if reply.get(b"content-encoding") == b"gzip":
-                assert b"Accept-Encoding: gzip" in asked
+                assert b"Accept-Encoding: gzip" in request_headers
                 # A range of compressed bytes can only be decoded if it starts at offset 0.
                 got = gzip.decompress(got)
-            assert got == find_right(body, asked, reply.status), (order, asked, reply.lines)
-        head = await edge.ask(b"HEAD", target)
+            assert got == expected_body(body, request_headers, reply.status), (
+                order,
+                request_headers,
+                reply.lines,
+            )
+        head = await edge.request(b"HEAD", target)
         assert (head.status, head.get(b"content-length")) == (200, b"%d" % len(body)), order
 
 
-def find_right(body: bytes, asked: tuple[bytes, ...], status: int) -> bytes:
+def expected_body(body: bytes, request_headers: tuple[bytes, ...], status: int) -> bytes:
     """Return the expected body for this status."""
-    value = next((line for line in asked if line.startswith(b"Range")), b"")
-    is_bound = any(line.startswith(b"If-Range") for line in asked)
-    is_free = b"Accept-Encoding: gzip" in asked  # Ranges are not possible without a length.
+    value = next((line for line in request_headers if line.startswith(b"Range")), b"")
+    is_bound = any(line.startswith(b"If-Range") for line in request_headers)
+    is_free = (
+        b"Accept-Encoding: gzip" in request_headers
+    )  # Ranges are not possible without a length.
     assert status == (206 if value and not is_bound else 200) or (status == 200 and is_free)
     if status == 200 or value.endswith(b"=0-"):
         return body

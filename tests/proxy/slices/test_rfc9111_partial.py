@@ -12,7 +12,7 @@ from neuro.cache import (
     OriginResponse,
     PassThrough,
     Refetch,
-    Refuse,
+    Reject,
     Revalidate,
     Serve,
     SharedCachePolicy,
@@ -24,10 +24,10 @@ from neuro.cache import (
     plan_response,
 )
 from neuro.cache.slices.partial_content import plan_join
-from neuro.cache.slices.planner import ask_instead
+from neuro.cache.slices.planner import plan_refetch
 from neuro.http.content.ranges import Span
 from neuro.http.dates import format_date
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 NOW_S = 1_700_000_000
 KEY = b"http://h/x"
@@ -36,13 +36,13 @@ FRESH = ("Cache-Control", "max-age=60")
 ETAG = ("ETag", '"a"')
 
 
-def make(*lines: tuple[str, str]) -> Fields:
-    return Fields((name.encode(), value.encode()) for name, value in lines)
+def make(*lines: tuple[str, str]) -> Headers:
+    return Headers((name.encode(), value.encode()) for name, value in lines)
 
 
 def get(*lines: tuple[str, str], method: bytes = b"GET") -> CacheRequest:
-    fields = make(*lines)
-    return CacheRequest(method, KEY, fields, has_own_cookie=b"cookie" in fields)
+    headers = make(*lines)
+    return CacheRequest(method, KEY, headers, has_own_cookie=b"cookie" in headers)
 
 
 def ranged(value: str, *lines: tuple[str, str]) -> CacheRequest:
@@ -54,7 +54,7 @@ def part(first: int, last: int, *lines: tuple[str, str], total: int | str = 10) 
     return OriginResponse(206, make(field, *lines), last - first + 1)
 
 
-def answer(
+def plan_for(
     request: CacheRequest,
     response: OriginResponse,
     stored: StoredResponse | None = None,
@@ -66,7 +66,7 @@ def answer(
 
 
 def store(first: int, last: int, *lines: tuple[str, str]) -> StoredResponse:
-    plan = answer(ranged(f"{first}-{last}"), part(first, last, *lines))
+    plan = plan_for(ranged(f"{first}-{last}"), part(first, last, *lines))
     assert isinstance(plan, StorePlan)
     return plan.as_stored()
 
@@ -84,11 +84,11 @@ def store(first: int, last: int, *lines: tuple[str, str]) -> StoredResponse:
     ],
 )
 def test_3_3_a_part_that_is_not_understood_must_not_be_stored(response: OriginResponse) -> None:
-    assert isinstance(answer(ranged("0-3"), response), StreamOnly)
+    assert isinstance(plan_for(ranged("0-3"), response), StreamOnly)
 
 
 @pytest.mark.parametrize(("value", "body"), [("2-5", (0, 4)), ("3-4", (1, 2)), ("-5", None)])
-def test_3_3_only_a_request_wholly_within_the_part_is_answered(
+def test_3_3_only_a_request_wholly_within_the_part_is_served(
     value: str, body: tuple[int, int] | None
 ) -> None:
     plan = plan_request(ranged(value), store(2, 5, FRESH, ETAG), NOW_S, POLICY)
@@ -100,7 +100,7 @@ def test_3_3_only_a_request_wholly_within_the_part_is_answered(
         assert (plan.reply.offset, plan.reply.length) == body
 
 
-def test_3_3_a_partial_answer_is_marked_206_and_says_which_part() -> None:
+def test_3_3_a_partial_response_is_marked_206_and_says_which_part() -> None:
     plan = plan_request(ranged("3-4"), store(2, 5, FRESH, ETAG), NOW_S, POLICY)
     assert isinstance(plan, Serve)
     assert plan.reply.status == 206
@@ -115,7 +115,7 @@ def test_14_4_a_range_beyond_the_representation_is_416_from_a_part_too() -> None
 
 
 @pytest.mark.parametrize("method", [b"GET", b"HEAD"])
-def test_3_3_a_request_for_the_whole_is_never_answered_from_a_part(method: bytes) -> None:
+def test_3_3_a_request_for_the_whole_is_never_served_from_a_part(method: bytes) -> None:
     plan = plan_request(get(method=method), store(0, 4, FRESH, ETAG), NOW_S, POLICY)
     assert isinstance(plan, Fetch)
 
@@ -141,7 +141,7 @@ def test_3_3_a_part_at_one_end_is_completed_by_a_range_request(
         (FRESH, ("Last-Modified", format_date(NOW_S).decode())),
     ],
 )
-def test_15_3_7_3_without_a_strong_validator_the_whole_is_asked_for(
+def test_15_3_7_3_without_a_strong_validator_the_whole_is_requested(
     lines: tuple[tuple[str, str], ...],
 ) -> None:
     plan = plan_request(get(), store(0, 4, *lines), NOW_S, POLICY)
@@ -157,7 +157,7 @@ def test_8_8_2_2_a_date_older_than_the_response_is_a_strong_validator() -> None:
 
 
 @pytest.mark.parametrize("span", [(0, 4), (5, 9)])
-def test_3_3_the_rest_of_what_is_too_large_to_be_stored_is_not_asked_for(
+def test_3_3_the_rest_of_what_is_too_large_to_be_stored_is_not_requested(
     span: tuple[int, int],
 ) -> None:
     small = replace(POLICY, object_bytes_max=9)
@@ -168,14 +168,14 @@ def test_3_3_the_rest_of_what_is_too_large_to_be_stored_is_not_asked_for(
 
 def test_3_4_parts_that_are_too_large_together_are_not_combined() -> None:
     small = replace(POLICY, object_bytes_max=6)
-    plan = answer(ranged("3-6"), part(3, 6, FRESH, ETAG), store(0, 2, FRESH, ETAG), small)
+    plan = plan_for(ranged("3-6"), part(3, 6, FRESH, ETAG), store(0, 2, FRESH, ETAG), small)
     assert isinstance(plan, StorePlan)
     assert (plan.meta.part_offset, plan.body_length) == (3, 4)
 
 
 def test_3_4_the_rest_and_the_part_make_the_whole() -> None:
     stored = store(0, 4, FRESH, ETAG, ("A", "1"), ("B", "1"))
-    plan = answer(get(), part(5, 9, FRESH, ETAG, ("A", "2")), stored)
+    plan = plan_for(get(), part(5, 9, FRESH, ETAG, ("A", "2")), stored)
     assert isinstance(plan, StorePlan)
     assert (plan.status, plan.body_length) == (200, 10)
     assert plan.join is not None
@@ -188,7 +188,7 @@ def test_3_4_the_rest_and_the_part_make_the_whole() -> None:
 
 def test_3_4_parts_that_touch_become_a_longer_part() -> None:
     stored = store(0, 2, FRESH, ETAG)
-    plan = answer(ranged("3-6"), part(3, 6, FRESH, ETAG), stored)
+    plan = plan_for(ranged("3-6"), part(3, 6, FRESH, ETAG), stored)
     assert isinstance(plan, StorePlan)
     assert (plan.status, plan.meta.part_offset, plan.body_length) == (206, 0, 7)
 
@@ -196,13 +196,13 @@ def test_3_4_parts_that_touch_become_a_longer_part() -> None:
 @pytest.mark.parametrize("etag", ['"b"', 'W/"a"'])
 def test_3_4_parts_of_different_representations_are_not_combined(etag: str) -> None:
     stored = store(0, 2, FRESH, ETAG)
-    plan = answer(ranged("3-6"), part(3, 6, FRESH, ("ETag", etag)), stored)
+    plan = plan_for(ranged("3-6"), part(3, 6, FRESH, ("ETag", etag)), stored)
     assert isinstance(plan, StorePlan)
     assert (plan.meta.part_offset, plan.body_length) == (3, 4)
 
 
 def test_3_4_parts_of_different_lengths_are_not_combined() -> None:
-    plan = answer(ranged("3-6"), part(3, 6, FRESH, ETAG, total=99), store(0, 2, FRESH, ETAG))
+    plan = plan_for(ranged("3-6"), part(3, 6, FRESH, ETAG, total=99), store(0, 2, FRESH, ETAG))
     assert isinstance(plan, StorePlan)
     assert (plan.meta.part_offset, plan.meta.complete_length) == (3, 99)
 
@@ -211,28 +211,28 @@ def test_3_4_parts_of_different_lengths_are_not_combined() -> None:
     "response",
     [part(5, 9, FRESH, ("ETag", '"b"')), part(5, 8, FRESH, ETAG), part(7, 9, FRESH, ETAG)],
 )
-def test_a_rest_that_does_not_complete_the_part_makes_us_ask_for_the_whole(
+def test_incomplete_remainder_causes_a_full_fetch(
     response: OriginResponse,
 ) -> None:
-    result = answer(get(), response, store(0, 4, FRESH, ETAG))
+    result = plan_for(get(), response, store(0, 4, FRESH, ETAG))
     assert isinstance(result, Refetch)
     assert b"range" not in result.plan.fields
     assert result.delete == (KEY,)
 
 
-def test_13_1_5_a_200_to_the_question_for_the_rest_replaces_the_part() -> None:
+def test_13_1_5_a_200_to_the_request_for_the_rest_replaces_the_part() -> None:
     whole = OriginResponse(200, make(FRESH, ("ETag", '"b"')), 7)
-    plan = answer(get(), whole, store(0, 4, FRESH, ETAG))
+    plan = plan_for(get(), whole, store(0, 4, FRESH, ETAG))
     assert isinstance(plan, StorePlan)
     assert (plan.status, plan.body_length, plan.join) == (200, 7, None)
 
 
-def test_a_206_that_nobody_asked_for_is_not_stored() -> None:
-    assert answer(get(), part(0, 4, FRESH, ETAG)) == StreamOnly("range-unrequested")
+def test_unsolicited_206_is_not_stored() -> None:
+    assert plan_for(get(), part(0, 4, FRESH, ETAG)) == StreamOnly("range-unrequested")
 
 
 def test_3_a_part_needs_the_same_permission_as_the_whole() -> None:
-    result = answer(ranged("0-4"), part(0, 4, ("Cache-Control", "no-store"), ETAG))
+    result = plan_for(ranged("0-4"), part(0, 4, ("Cache-Control", "no-store"), ETAG))
     assert isinstance(result, StreamOnly)
     assert result.reason == "no-store"
 
@@ -250,7 +250,7 @@ def test_4_2_4_a_stale_part_stands_in_only_for_what_it_covers() -> None:
     covered = on_origin_failure(ranged("0-3"), stored, NOW_S + 61, POLICY)
     assert isinstance(covered, Serve)
     assert covered.reply.status == 206
-    assert isinstance(on_origin_failure(get(), stored, NOW_S + 61, POLICY), Refuse)
+    assert isinstance(on_origin_failure(get(), stored, NOW_S + 61, POLICY), Reject)
 
 
 @pytest.mark.parametrize(
@@ -264,7 +264,7 @@ def test_4_2_4_a_stale_part_stands_in_only_for_what_it_covers() -> None:
         ((0, 1), (5, 9), (5, 5)),
     ],
 )
-def test_plan_join_places_every_byte_once(
+def test_plan_join_uses_every_byte_once(
     held: tuple[int, int], came: tuple[int, int], result: tuple[int, int]
 ) -> None:
     stored = store(*held, FRESH, ETAG)
@@ -279,7 +279,7 @@ def test_plan_join_places_every_byte_once(
 
 
 @pytest.mark.parametrize(
-    ("asked", "own", "response", "is_answer"),
+    ("requested", "own", "response", "is_response"),
     [
         (None, None, OriginResponse(200, make(), 10), True),
         ("5-", None, OriginResponse(200, make(), 10), True),
@@ -296,14 +296,14 @@ def test_plan_join_places_every_byte_once(
         ("5-", None, OriginResponse(404, make(), 4), True),
     ],
 )
-def test_15_3_7_who_did_not_ask_for_a_part_gets_none_that_we_have_asked_for(
-    asked: str | None, own: str | None, response: OriginResponse, is_answer: bool
+def test_15_3_7_client_without_a_range_never_gets_our_partial_response(
+    requested: str | None, own: str | None, response: OriginResponse, is_response: bool
 ) -> None:
     request = get() if own is None else ranged(own)
-    ours = get() if asked is None else ranged(asked)
+    ours = get() if requested is None else ranged(requested)
     plan = Fetch(b"GET", ours.fields, b"partial", "partial", True)
-    instead = ask_instead(request, response, plan)
-    assert (instead is None) is is_answer
+    instead = plan_refetch(request, response, plan)
+    assert (instead is None) is is_response
     assert instead is None or instead.plan.fields == request.fields
 
 
@@ -320,7 +320,7 @@ def post(*lines: tuple[str, str], status: int = 200) -> object:
 
 
 @pytest.mark.parametrize("location", ["http://h/x", "/x", "x", ""])
-def test_9110_9_3_3_a_post_answer_that_names_the_target_may_be_stored(location: str) -> None:
+def test_9110_9_3_3_a_post_response_that_names_the_target_may_be_stored(location: str) -> None:
     result = post(FRESH, ("Content-Location", location))
     if location == "":  # no reference at all
         assert isinstance(result, StreamOnly)
@@ -342,7 +342,7 @@ def test_9110_9_3_3_a_post_answer_that_names_the_target_may_be_stored(location: 
         (("Content-Location", "/x"), FRESH, ("Set-Cookie", "a=b")),
     ],
 )
-def test_9110_9_3_3_other_answers_to_post_are_not_stored(
+def test_9110_9_3_3_other_responses_to_post_are_not_stored(
     lines: tuple[tuple[str, str], ...],
 ) -> None:
     result = post(*lines)
@@ -358,14 +358,14 @@ def test_9110_9_3_3_errors_are_not_stored_for_get() -> None:
 
 
 def lifetime_s(*lines: tuple[str, str], request: CacheRequest) -> int:
-    plan = answer(request, OriginResponse(200, make(*lines), 4))
+    plan = plan_for(request, OriginResponse(200, make(*lines), 4))
     return plan.expires_s - NOW_S if isinstance(plan, StorePlan) else 0
 
 
 MODIFIED = ("Last-Modified", format_date(NOW_S - 1000).decode())
 
 
-def test_4_2_2_a_request_with_a_cookie_never_leads_to_a_guess() -> None:
+def test_4_2_2_request_with_a_cookie_gets_no_heuristic_freshness() -> None:
     assert lifetime_s(MODIFIED, request=get()) == 100
     assert lifetime_s(MODIFIED, request=get(("Cookie", "session=1"))) == 0
 
@@ -376,6 +376,6 @@ def test_5_4_pragma_no_cache_in_a_response_forbids_guessing_and_nothing_else() -
     assert lifetime_s(FRESH, pragma, request=get()) == 60
 
 
-def test_4_2_2_a_guess_is_bounded_by_an_hour() -> None:
+def test_4_2_2_heuristic_freshness_is_at_most_an_hour() -> None:
     old = ("Last-Modified", format_date(NOW_S - 10**8).decode())
     assert lifetime_s(old, request=get()) == 3600

@@ -26,19 +26,19 @@ def make_body(version: int, length: int) -> bytes:
     return random.Random(seed).randbytes(length)
 
 
-class Film:
+class Video:
     """An origin path that serves ranges of a large body and counts what it sends."""
 
     def __init__(self, origin: Any, length: int, path: bytes = b"/clip") -> None:
         self.version = 1
         self.length = length
-        self.answers_ranges = True
+        self.supports_ranges = True
         self.cache_control = b"max-age=600"
-        self.asked: list[bytes | None] = []
+        self.ranges: list[bytes | None] = []
         self.sent_bytes = 0
         self.gate = asyncio.Event()
         self.gate.set()
-        origin.on(path)(self.answer)
+        origin.on(path)(self.respond)
 
     @property
     def body(self) -> bytes:
@@ -48,9 +48,9 @@ class Film:
     def etag(self) -> bytes:
         return b'"v%d"' % self.version
 
-    async def answer(self, request: Any) -> None:
+    async def respond(self, request: Any) -> None:
         value = request.get(b"range")
-        self.asked.append(value)
+        self.ranges.append(value)
         await self.gate.wait()
         lines = [b"Cache-Control: " + self.cache_control, b"ETag: " + self.etag]
         lines.append(b"Accept-Ranges: bytes")
@@ -60,19 +60,19 @@ class Film:
             return
         condition = request.get(b"if-range")
         span = None
-        if value is not None and self.answers_ranges and condition in (None, self.etag):
+        if value is not None and self.supports_ranges and condition in (None, self.etag):
             span = parse_range(value, self.length)
         if isinstance(span, Span):
             part = self.body[span.offset : span.end]
             lines.append(b"Content-Range: " + span.content_range(self.length))
             self.sent_bytes += len(part)
-            await request.answer(part, *lines, status=b"206 Partial Content")
+            await request.respond(part, *lines, status=b"206 Partial Content")
         elif span is not None:
             lines.append(b"Content-Range: bytes */%d" % self.length)
-            await request.answer(b"", *lines, status=b"416 Range Not Satisfiable")
+            await request.respond(b"", *lines, status=b"416 Range Not Satisfiable")
         else:
             self.sent_bytes += self.length
-            await request.answer(self.body, *lines)
+            await request.respond(self.body, *lines)
 
 
 @pytest_asyncio.fixture
@@ -82,16 +82,16 @@ async def edge(origin: Any, start_edge: Callable[..., Any]) -> AsyncIterator[Any
 
 
 async def test_a_range_pulls_its_slices_and_no_more(origin: Any, edge: Any) -> None:
-    film = Film(origin, 40 * SLICE)
+    video = Video(origin, 40 * SLICE)
     reply = await edge.get(b"/clip", b"Range: bytes=1000000-1065535")
-    assert (reply.status, reply.body) == (206, film.body[1_000_000:1_065_536])
-    assert reply.get(b"content-range") == b"bytes 1000000-1065535/%d" % film.length
+    assert (reply.status, reply.body) == (206, video.body[1_000_000:1_065_536])
+    assert reply.get(b"content-range") == b"bytes 1000000-1065535/%d" % video.length
     assert b"fwd=uri-miss" in reply.cache_status
-    assert film.sent_bytes <= 2 * SLICE
+    assert video.sent_bytes <= 2 * SLICE
     again = await edge.get(b"/clip", b"Range: bytes=1000000-1065535")
-    assert (again.body, again.get(b"etag")) == (reply.body, film.etag)
+    assert (again.body, again.get(b"etag")) == (reply.body, video.etag)
     assert b"hit" in again.cache_status
-    assert len(film.asked) == 2
+    assert len(video.ranges) == 2
 
 
 @pytest.mark.parametrize(
@@ -107,205 +107,203 @@ async def test_a_range_pulls_its_slices_and_no_more(origin: Any, edge: Any) -> N
 async def test_ranges_of_every_form_are_right_cold_and_warm(
     origin: Any, edge: Any, value: bytes, start: int, end: int
 ) -> None:
-    film = Film(origin, 40 * SLICE)
+    video = Video(origin, 40 * SLICE)
     for _ in range(2):
         reply = await edge.get(b"/clip", b"Range: " + value)
         assert (reply.status, reply.is_whole) == (206, True)
-        assert reply.body == film.body[start:end]
+        assert reply.body == video.body[start:end]
     # A large response is stored only up to the object size limit.
-    assert film.sent_bytes <= 2 * (end - start) + 2 * SLICE
+    assert video.sent_bytes <= 2 * (end - start) + 2 * SLICE
 
 
 async def test_what_lies_outside_is_not_satisfiable(origin: Any, edge: Any) -> None:
-    film = Film(origin, 20 * SLICE)
+    video = Video(origin, 20 * SLICE)
     for _ in range(2):
         reply = await edge.get(b"/clip", b"Range: bytes=9999999-")
         assert reply.status == 416
-        assert reply.get(b"content-range") == b"bytes */%d" % film.length
+        assert reply.get(b"content-range") == b"bytes */%d" % video.length
         await edge.get(b"/clip", b"Range: bytes=0-1")
 
 
 @pytest.mark.parametrize("tail", [b"bytes=-700", b"bytes=-1500000", b"bytes=1300000-"])
 async def test_the_whole_comes_after_its_last_bytes(origin: Any, edge: Any, tail: bytes) -> None:
-    film = Film(origin, 20 * SLICE)  # Larger than the object size limit.
+    video = Video(origin, 20 * SLICE)  # Larger than the object size limit.
     for _ in range(2):
         last = await edge.get(b"/clip", b"Range: " + tail)
         assert last.status == 206
-        assert film.body.endswith(last.body)
+        assert video.body.endswith(last.body)
         for _ in range(2):
             whole = await edge.get(b"/clip")
-            assert (whole.status, whole.body) == (200, film.body)
-        head = await edge.ask(b"HEAD", b"/clip")
-        assert (head.status, head.get(b"content-length")) == (200, b"%d" % film.length)
+            assert (whole.status, whole.body) == (200, video.body)
+        head = await edge.request(b"HEAD", b"/clip")
+        assert (head.status, head.get(b"content-length")) == (200, b"%d" % video.length)
 
 
-async def test_a_whole_body_is_put_together_and_kept(origin: Any, edge: Any) -> None:
-    film = Film(origin, 20 * SLICE + 77)
+async def test_a_complete_body_is_put_together_and_kept(origin: Any, edge: Any) -> None:
+    video = Video(origin, 20 * SLICE + 77)
     for _ in range(2):
         reply = await edge.get(b"/clip")
-        assert (reply.status, reply.body) == (200, film.body)
+        assert (reply.status, reply.body) == (200, video.body)
         assert reply.get(b"content-range") is None
-    head = await edge.ask(b"HEAD", b"/clip")
-    assert (head.status, head.get(b"content-length")) == (200, b"%d" % film.length)
-    assert (await edge.get(b"/clip", b"If-None-Match: " + film.etag)).status == 304
+    head = await edge.request(b"HEAD", b"/clip")
+    assert (head.status, head.get(b"content-length")) == (200, b"%d" % video.length)
+    assert (await edge.get(b"/clip", b"If-None-Match: " + video.etag)).status == 304
     # The first response was the full body, which was then split into slices.
-    assert film.asked[0] is None
-    assert all(value is not None for value in film.asked[1:])
+    assert video.ranges[0] is None
+    assert all(value is not None for value in video.ranges[1:])
 
 
 @pytest.mark.parametrize("lines", [(), (b"Range: bytes=1000000-",)])
 async def test_a_download_costs_a_few_requests_however_many_slices_it_has(
     origin: Any, start_edge: Callable[..., Any], lines: tuple[bytes, ...]
 ) -> None:
-    film = Film(origin, 200 * SLICE)  # Each request would cost a round trip to a distant origin.
+    video = Video(origin, 200 * SLICE)  # Each request would cost a round trip to a distant origin.
     async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=4 * MIB) as edge:
         reply = await edge.get(b"/clip", *lines)
-        assert reply.body == film.body[1_000_000 if lines else 0 :]
-        assert len(film.asked) <= 3
-        count = len(film.asked)
+        assert reply.body == video.body[1_000_000 if lines else 0 :]
+        assert len(video.ranges) <= 3
+        count = len(video.ranges)
         assert (await edge.get(b"/clip", b"Range: bytes=1000000-2000000")).is_whole
-        assert len(film.asked) == count  # The first part was stored.
+        assert len(video.ranges) == count  # The first part was stored.
 
 
 async def test_many_clients_of_one_slice_make_one_request(origin: Any, edge: Any) -> None:
-    film = Film(origin, 40 * SLICE)
+    video = Video(origin, 40 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-1")
-    film.gate.clear()
+    video.gate.clear()
     offset = 10 * SLICE
     lines = (b"Range: bytes=%d-%d" % (offset, offset + 99),)
-    asking = [asyncio.create_task(edge.get(b"/clip", *lines)) for _ in range(50)]
+    pending = [asyncio.create_task(edge.get(b"/clip", *lines)) for _ in range(50)]
     await asyncio.sleep(0.1)
-    film.gate.set()
-    for reply in await asyncio.gather(*asking):
-        assert reply.body == film.body[offset : offset + 100]
-    assert len(film.asked) == 2
+    video.gate.set()
+    for reply in await asyncio.gather(*pending):
+        assert reply.body == video.body[offset : offset + 100]
+    assert len(video.ranges) == 2
 
 
 async def test_cold_clients_collapse_too(origin: Any, edge: Any) -> None:
-    film = Film(origin, 40 * SLICE)
-    film.gate.clear()
-    asking = [
+    video = Video(origin, 40 * SLICE)
+    video.gate.clear()
+    pending = [
         asyncio.create_task(edge.get(b"/clip", b"Range: bytes=%d-%d" % (n, n + 9)))
         for n in range(30)
     ]
     await asyncio.sleep(0.1)
-    film.gate.set()
-    for number, reply in enumerate(await asyncio.gather(*asking)):
-        assert reply.body == film.body[number : number + 10]
-    assert len(film.asked) == 1
+    video.gate.set()
+    for number, reply in enumerate(await asyncio.gather(*pending)):
+        assert reply.body == video.body[number : number + 10]
+    assert len(video.ranges) == 1
 
 
 async def test_a_changed_representation_is_never_mixed_with_the_old(origin: Any, edge: Any) -> None:
-    film = Film(origin, 40 * SLICE)
+    video = Video(origin, 40 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-1")
-    film.version, film.length = 2, 30 * SLICE
+    video.version, video.length = 2, 30 * SLICE
     # Nothing is stored for this range, so the origin returns its current version.
     reply = await edge.get(b"/clip", b"Range: bytes=700000-800000")
-    assert (reply.get(b"etag"), reply.body) == (b'"v2"', film.body[700_000:800_001])
-    assert (await edge.get(b"/clip", b"Range: bytes=0-9")).body == film.body[:10]
+    assert (reply.get(b"etag"), reply.body) == (b'"v2"', video.body[700_000:800_001])
+    assert (await edge.get(b"/clip", b"Range: bytes=0-9")).body == video.body[:10]
 
 
 async def test_a_change_on_the_way_concerns_the_next_client(origin: Any, edge: Any) -> None:
-    film = Film(origin, 200 * SLICE)
-    first = film.body
+    video = Video(origin, 200 * SLICE)
+    first = video.body
     client = await edge.connect(limit=4_096)
     client.send(b"GET", b"/clip")
     reply = await client.read_head()
     assert reply.status == 200
-    film.version = 2
+    video.version = 2
     await client.read_body(reply)
     client.close()
     assert (reply.is_whole, reply.body) == (True, first)
-    assert len(film.asked) == 1
+    assert len(video.ranges) == 1
     again = await edge.get(b"/clip")
-    assert (again.get(b"etag"), again.body) == (b'"v2"', film.body)
+    assert (again.get(b"etag"), again.body) == (b'"v2"', video.body)
 
 
-async def test_an_origin_without_ranges_is_asked_for_the_whole_from_then_on(
+async def test_origin_without_ranges_gets_only_full_requests_afterwards(
     origin: Any, edge: Any
 ) -> None:
-    film = Film(origin, 10 * SLICE)
-    film.answers_ranges = False
+    video = Video(origin, 10 * SLICE)
+    video.supports_ranges = False
     reply = await edge.get(b"/clip", b"Range: bytes=100-199")
-    assert (reply.status, reply.body) == (206, film.body[100:200])
-    assert (await edge.get(b"/clip", b"Range: bytes=300-399")).body == film.body[300:400]
-    assert len(film.asked) == 1
-    large = Film(origin, 30 * SLICE, b"/large")
-    large.answers_ranges = False
+    assert (reply.status, reply.body) == (206, video.body[100:200])
+    assert (await edge.get(b"/clip", b"Range: bytes=300-399")).body == video.body[300:400]
+    assert len(video.ranges) == 1
+    large = Video(origin, 30 * SLICE, b"/large")
+    large.supports_ranges = False
     for _ in range(2):
         await edge.get(b"/large", b"Range: bytes=100-199")
-    assert large.asked[0] != large.asked[1] == b"bytes=100-199"
+    assert large.ranges[0] != large.ranges[1] == b"bytes=100-199"
 
 
-async def test_an_origin_that_stops_answering_ranges_gets_the_plain_question(
+async def test_origin_that_drops_range_support_gets_the_plain_request(
     origin: Any, edge: Any
 ) -> None:
-    film = Film(origin, 40 * SLICE)
+    video = Video(origin, 40 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-1")
-    film.answers_ranges = False
+    video.supports_ranges = False
     reply = await edge.get(b"/clip", b"Range: bytes=700000-800000")
     assert reply.is_whole
     assert reply.status in (200, 206)
-    assert reply.body in (film.body, film.body[700_000:800_001])
+    assert reply.body in (video.body, video.body[700_000:800_001])
 
 
-async def test_a_small_body_asked_for_in_a_range_is_stored_whole(origin: Any, edge: Any) -> None:
-    film = Film(origin, 1_000)
+async def test_a_small_body_requested_in_a_range_is_stored_whole(origin: Any, edge: Any) -> None:
+    video = Video(origin, 1_000)
     reply = await edge.get(b"/clip", b"Range: bytes=100-199")
-    assert (reply.status, reply.body) == (206, film.body[100:200])
+    assert (reply.status, reply.body) == (206, video.body[100:200])
     assert reply.get(b"content-range") == b"bytes 100-199/1000"
     whole = await edge.get(b"/clip")
-    assert (whole.status, whole.body) == (200, film.body)
+    assert (whole.status, whole.body) == (200, video.body)
     assert b"hit" in whole.cache_status
-    assert len(film.asked) == 1
+    assert len(video.ranges) == 1
 
 
-async def test_without_a_strong_validator_the_own_range_is_asked_for(
-    origin: Any, edge: Any
-) -> None:
-    asked: list[bytes] = []
+async def test_weak_validator_forwards_the_clients_range(origin: Any, edge: Any) -> None:
+    ranges: list[bytes] = []
 
     @origin.on(b"/weak")
-    async def answer(request: Any) -> None:
+    async def respond(request: Any) -> None:
         value = request.get(b"range")
-        asked.append(value)
+        ranges.append(value)
         span = parse_range(value, 10 * SLICE)
         assert isinstance(span, Span)
         lines = (b"Cache-Control: max-age=60", b'ETag: W/"a"')
         line = b"Content-Range: " + span.content_range(10 * SLICE)
-        await request.answer(b"x" * span.length, line, *lines, status=b"206 Partial Content")
+        await request.respond(b"x" * span.length, line, *lines, status=b"206 Partial Content")
 
     for _ in range(2):
         reply = await edge.get(b"/weak", b"Range: bytes=5-9")
         assert (reply.status, reply.body) == (206, b"xxxxx")
-    assert asked[:2] == [b"bytes=0-65535", b"bytes=5-9"]
+    assert ranges[:2] == [b"bytes=0-65535", b"bytes=5-9"]
 
 
 async def test_validation_concerns_the_whole_and_costs_no_body(origin: Any, edge: Any) -> None:
-    film = Film(origin, 40 * SLICE)
-    film.cache_control = b"max-age=0"
+    video = Video(origin, 40 * SLICE)
+    video.cache_control = b"max-age=0"
     await edge.get(b"/clip", b"Range: bytes=0-9")
-    sent = film.sent_bytes
+    sent = video.sent_bytes
     reply = await edge.get(b"/clip", b"Range: bytes=10-19")
-    assert (reply.status, reply.body) == (206, film.body[10:20])
+    assert (reply.status, reply.body) == (206, video.body[10:20])
     assert b"fwd-status=304" in reply.cache_status
-    assert film.sent_bytes == sent
-    film.version = 2
+    assert video.sent_bytes == sent
+    video.version = 2
     changed = await edge.get(b"/clip", b"Range: bytes=700000-700009")
-    assert (changed.get(b"etag"), changed.body) == (b'"v2"', film.body[700_000:700_010])
-    assert film.sent_bytes <= sent + SLICE
+    assert (changed.get(b"etag"), changed.body) == (b'"v2"', video.body[700_000:700_010])
+    assert video.sent_bytes <= sent + SLICE
 
 
-async def test_a_failing_origin_is_told_before_the_head_and_cut_after_it(
+async def test_origin_failure_gives_an_error_before_headers_and_an_abort_after(
     origin: Any, edge: Any
 ) -> None:
-    film = Film(origin, 40 * SLICE)
+    video = Video(origin, 40 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-9")
 
     @origin.on(b"/clip")
     async def fail(request: Any) -> None:
         await may_fail.wait()
-        await request.answer(b"no", status=b"500 Oh")
+        await request.respond(b"no", status=b"500 Oh")
 
     may_fail = asyncio.Event()
     may_fail.set()
@@ -319,27 +317,27 @@ async def test_a_failing_origin_is_told_before_the_head_and_cut_after_it(
     await client.read_body(cut)
     client.close()
     assert (cut.status, cut.is_whole) == (206, False)
-    assert (await edge.get(b"/clip", b"Range: bytes=5-9")).body == film.body[5:10]
+    assert (await edge.get(b"/clip", b"Range: bytes=5-9")).body == video.body[5:10]
 
 
 async def test_invalidation_reaches_slices_through_their_manifest(origin: Any, edge: Any) -> None:
-    film = Film(origin, 40 * SLICE)
+    video = Video(origin, 40 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-9")
     origin.gives(b"/clip", b"done")
-    await edge.ask(b"POST", b"/clip", body=b"x")
-    film = Film(origin, 40 * SLICE)
-    film.version = 2
+    await edge.request(b"POST", b"/clip", body=b"x")
+    video = Video(origin, 40 * SLICE)
+    video.version = 2
     reply = await edge.get(b"/clip", b"Range: bytes=0-9")
-    assert reply.body == film.body[:10]
+    assert reply.body == video.body[:10]
 
 
-async def test_one_answer_does_not_store_more_than_one_object_may(
+async def test_one_response_does_not_store_more_than_one_object_may(
     origin: Any, start_edge: Callable[..., Any]
 ) -> None:
-    film = Film(origin, 100 * SLICE)
+    video = Video(origin, 100 * SLICE)
     async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=8 * SLICE) as edge:
         reply = await edge.get(b"/clip")
-        assert reply.body == film.body
+        assert reply.body == video.body
         # The rest arrived as one response that bypassed the slab.
-        assert len(film.asked) < 15
+        assert len(video.ranges) < 15
         assert edge.slab.stats()["objects_live"] < 15

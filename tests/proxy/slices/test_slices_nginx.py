@@ -30,8 +30,8 @@ MARK = bytes(range(256)) * 4_096  # 1 MiB
 
 @pytest_asyncio.fixture
 async def edge(nginx: Nginx, start_edge: Callable[..., Any]) -> AsyncIterator[Any]:
-    film = nginx.folder / "www" / "fresh" / "clip.bin"
-    with film.open("wb") as file:
+    video = nginx.folder / "www" / "fresh" / "clip.bin"
+    with video.open("wb") as file:
         file.truncate(SIZE)
         file.seek(MIDDLE)
         file.write(MARK)
@@ -46,12 +46,12 @@ def sent_bytes(nginx: Nginx) -> int:
     return sum(int(line.split('"')[2].split()[1]) for line in lines)
 
 
-async def curl(edge: Any, directory: Path, *words: str) -> bytes:
+async def curl(edge: Any, directory: Path, *args: str) -> bytes:
     """Run curl and return the body."""
     target = directory / "got"
     url = f"http://127.0.0.1:{edge.service.port}/fresh/clip.bin"
     process = await asyncio.create_subprocess_exec(
-        "curl", "-sS", "-m", "60", "-H", "Host: site.test", "-o", str(target), *words, url
+        "curl", "-sS", "-m", "60", "-H", "Host: site.test", "-o", str(target), *args, url
     )
     assert await process.wait() == 0
     return target.read_bytes()
@@ -70,7 +70,7 @@ async def test_a_megabyte_in_the_middle_costs_the_origin_two_slices(
     assert sent_bytes(nginx) <= 3 * MIB
 
 
-async def test_a_film_is_found_as_one_object_that_is_as_fresh_as_its_origin_said(
+async def test_a_video_is_found_as_one_object_that_is_as_fresh_as_its_origin_said(
     edge: Any, tmp_path: Path
 ) -> None:
     await curl(edge, tmp_path, "-r", f"{MIDDLE}-{MIDDLE + MIB - 1}")
@@ -89,7 +89,7 @@ async def test_clients_of_one_slice_share_one_fetch(nginx: Nginx, edge: Any) -> 
     assert sent_bytes(nginx) == MIB
 
 
-async def test_a_reader_who_leaves_has_pulled_what_he_read_and_a_little_ahead(
+async def test_aborted_download_fetches_only_a_little_read_ahead(
     nginx: Nginx, edge: Any, until: Callable[..., Any]
 ) -> None:
     client = await edge.connect(limit=65_536)
@@ -105,11 +105,11 @@ async def test_a_reader_who_leaves_has_pulled_what_he_read_and_a_little_ahead(
 
 async def test_a_touched_file_is_another_version(nginx: Nginx, edge: Any, tmp_path: Path) -> None:
     assert await curl(edge, tmp_path, "-r", "0-9") == bytes(10)
-    film = nginx.folder / "www" / "fresh" / "clip.bin"
-    with film.open("r+b") as file:
+    video = nginx.folder / "www" / "fresh" / "clip.bin"
+    with video.open("r+b") as file:
         file.seek(MIDDLE)
         file.write(MARK[::-1])
-    os.utime(film, (1_700_000_000, 1_700_000_000))
+    os.utime(video, (1_700_000_000, 1_700_000_000))
     got = await curl(edge, tmp_path, "-r", f"{MIDDLE}-{MIDDLE + MIB - 1}")
     assert got == MARK[::-1]
 

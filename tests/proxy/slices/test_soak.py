@@ -13,7 +13,7 @@ VISIT_COUNT = 1_500
 
 
 @pytest.mark.slow
-def test_every_answer_is_what_was_asked_for(capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_response_matches_its_request(capsys: pytest.CaptureFixture[str]) -> None:
     status = ranges.main(["--seed", "1", "--count", str(VISIT_COUNT)])
     assert status == 0, capsys.readouterr().out
 
@@ -25,7 +25,7 @@ def test_a_wrong_byte_is_found(
     monkeypatch.setattr(
         ranges,
         "find_body_fault",
-        lambda file, ask, reply, body: right(file, ask, reply, body[:-1] + b"!"),
+        lambda file, request, reply, body: right(file, request, reply, body[:-1] + b"!"),
     )
     assert ranges.main(["--seed", "1", "--count", "50"]) == 1
     told = capsys.readouterr().out

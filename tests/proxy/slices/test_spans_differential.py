@@ -19,10 +19,10 @@ from neuro.cache import (
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import primary_of
 from neuro.cache.slices.manifest import (
-    SliceRefusals,
-    SliceVerdict,
+    SliceCheck,
+    UnsliceableKeys,
+    check_slice,
     first_number,
-    judge_slice,
     pieces_of,
     read_first_slices,
     slice_fields,
@@ -32,7 +32,7 @@ from neuro.cache.slices.manifest import (
     wanted_number,
 )
 from neuro.http.content.ranges import Span, Unsatisfiable, make_frame, parse_ranges
-from neuro.http.headers import Fields
+from neuro.http.headers import Headers
 
 NOW_S = 1_800_000_000
 SIZES = st.integers(1, 50)
@@ -50,13 +50,13 @@ def manifest(
     meta = EntryMeta(
         complete_length=total, slice_bytes=slice_bytes, slice_nonce=nonce, tags=(b"t",)
     )
-    fields = Fields(((b"ETag", etag),))
-    return StoredResponse(key, 200, fields, 0, NOW_S, NOW_S + 60, 0, 0, 1, meta)
+    headers = Headers(((b"ETag", etag),))
+    return StoredResponse(key, 200, headers, 0, NOW_S, NOW_S + 60, 0, 0, 1, meta)
 
 
 def request(value: bytes | None = None) -> CacheRequest:
     lines = () if value is None else ((b"Range", value),)
-    return CacheRequest(b"GET", b"http://a/x", Fields(lines))
+    return CacheRequest(b"GET", b"http://a/x", Headers(lines))
 
 
 @given(SIZES, st.integers(0, 400), st.integers(0, 400))
@@ -107,19 +107,19 @@ def test_a_slice_is_stored_as_long_as_it_is(size: int, total: int, number: int) 
 
 
 @given(SIZES, TOTALS, st.integers(0, 400), st.integers(0, 400))
-def test_the_slice_asked_for_first_holds_the_first_byte_wanted(
+def test_first_requested_slice_holds_the_first_wanted_byte(
     size: int, total: int, one: int, other: int
 ) -> None:
     first, last = sorted((one, other))
-    asking = request(b"bytes=%d-%d" % (first, last))
-    assert first_number(asking, size) == first // size
+    client_request = request(b"bytes=%d-%d" % (first, last))
+    assert first_number(client_request, size) == first // size
     assert first_number(request(b"bytes=-%d" % first), size) is None
     if first < total:
-        assert wanted_number(asking, manifest(total, size), NOW_S) == first // size
+        assert wanted_number(client_request, manifest(total, size), NOW_S) == first // size
 
 
 @pytest.mark.parametrize(
-    ("asked", "wanted"),
+    ("requested", "wanted"),
     [
         (b"bytes=250-", b"bytes=200-"),
         (b"bytes=0-9223372036854775807", b"bytes=0-"),
@@ -128,8 +128,8 @@ def test_the_slice_asked_for_first_holds_the_first_byte_wanted(
         (b"bytes=-5", b"bytes=-5"),
     ],
 )
-def test_a_range_without_an_end_is_asked_for_without_an_end(asked: bytes, wanted: bytes) -> None:
-    plan = plan_request(request(asked), None, NOW_S, SharedCachePolicy(slice_bytes=100))
+def test_open_ended_range_stays_open_ended(requested: bytes, wanted: bytes) -> None:
+    plan = plan_request(request(requested), None, NOW_S, SharedCachePolicy(slice_bytes=100))
     assert isinstance(plan, Fetch)
     assert plan.fields.get_all(b"range") == [wanted]
 
@@ -138,8 +138,8 @@ def test_a_range_without_an_end_is_asked_for_without_an_end(asked: bytes, wanted
 def test_only_whole_slices_begin_a_file(size: int, number: int, length: int, total: int) -> None:
     span = Span(number * size, length)
     lines = [(b"Content-Range", span.content_range(total)), (b"ETag", b'"a"')]
-    answer = OriginResponse(206, Fields(lines), length)
-    came = read_first_slices(answer, number, NOW_S, SharedCachePolicy(slice_bytes=size))
+    response = OriginResponse(206, Headers(lines), length)
+    came = read_first_slices(response, number, NOW_S, SharedCachePolicy(slice_bytes=size))
     ends_well = span.end == total or (span.end < total and span.end % size == 0)
     assert (came is not None) is ends_well
     if came is not None:
@@ -168,34 +168,34 @@ def test_only_the_same_bytes_of_the_same_version_are_a_slice(
     told = Span(offset, max(1, length))
     lines = [(b"Content-Range", told.content_range(told_total))]
     lines += [] if etag is None else [(b"ETag", etag)]
-    answer = OriginResponse(status, Fields(lines), told.length)
-    verdict = judge_slice(manifest(total, size), wanted, answer, NOW_S)
+    response = OriginResponse(status, Headers(lines), told.length)
+    result = check_slice(manifest(total, size), wanted, response, NOW_S)
     is_right = (status, etag, told, told_total) == (206, b'"a"', wanted, total)
-    assert (verdict is SliceVerdict.IS_SLICE) is is_right
+    assert (result is SliceCheck.IS_SLICE) is is_right
     if status == 500:
-        assert verdict is SliceVerdict.FAILED
+        assert result is SliceCheck.FAILED
 
 
-def test_a_question_for_a_slice_binds_the_origin_to_the_version() -> None:
-    client = Fields(((b"Range", b"bytes=1-2"), (b"If-None-Match", b'"z"'), (b"Accept", b"*/*")))
-    asked = slice_fields(client, manifest(1_000, 100), Span(100, 100), NOW_S)
-    assert asked.get_all(b"range") == [b"bytes=100-199"]
-    assert asked.get_all(b"if-range") == [b'"a"']
-    assert b"if-none-match" not in asked
-    assert asked.get(b"accept") == b"*/*"
+def test_slice_request_pins_the_version() -> None:
+    client = Headers(((b"Range", b"bytes=1-2"), (b"If-None-Match", b'"z"'), (b"Accept", b"*/*")))
+    requested = slice_fields(client, manifest(1_000, 100), Span(100, 100), NOW_S)
+    assert requested.get_all(b"range") == [b"bytes=100-199"]
+    assert requested.get_all(b"if-range") == [b'"a"']
+    assert b"if-none-match" not in requested
+    assert requested.get(b"accept") == b"*/*"
 
 
 @given(
     st.lists(st.tuples(st.integers(0, 900), st.integers(0, 900)), min_size=1, max_size=20),
     st.integers(1, 800),
 )
-def test_joined_ranges_hold_what_was_asked_for_once(
+def test_joined_ranges_hold_what_was_requested_once(
     pairs: list[tuple[int, int]], total: int
 ) -> None:
-    asked = [tuple(sorted(pair)) for pair in pairs]
-    value = b"bytes=" + b",".join(b"%d-%d" % (first, last) for first, last in asked)
+    requested = [tuple(sorted(pair)) for pair in pairs]
+    value = b"bytes=" + b",".join(b"%d-%d" % (first, last) for first, last in requested)
     spans = parse_ranges(value, total)
-    wanted = {at for first, last in asked for at in range(first, min(last + 1, total))}
+    wanted = {at for first, last in requested for at in range(first, min(last + 1, total))}
     if not wanted:
         assert isinstance(spans, Unsatisfiable)
         return
@@ -218,10 +218,10 @@ def test_a_frame_is_as_long_as_it_says(parts: list[tuple[bytes, int]]) -> None:
     assert frame.tail.endswith(b"\r\n--boundary--\r\n")
 
 
-def test_refusals_are_bounded_and_end() -> None:
-    refusals = SliceRefusals(keys_max=2, ttl_ms=10)
+def test_slice_rejections_are_bounded_and_expire() -> None:
+    rejections = UnsliceableKeys(keys_max=2, ttl_ms=10)
     for number in range(3):
-        refusals.add(b"%d" % number, number)
-    assert [refusals.holds(b"%d" % number, 5) for number in range(3)] == [False, True, True]
-    assert not refusals.holds(b"1", 11)
-    assert refusals.holds(b"2", 11)
+        rejections.add(b"%d" % number, number)
+    assert [rejections.holds(b"%d" % number, 5) for number in range(3)] == [False, True, True]
+    assert not rejections.holds(b"1", 11)
+    assert rejections.holds(b"2", 11)

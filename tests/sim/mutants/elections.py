@@ -37,8 +37,8 @@ ELECTIONS = (
         3,
         "vote is erased on every step-down",
         "election",
-        "        core.term = term\n        core.vote = NOBODY\n    if core.role",
-        "        core.term = term\n    core.vote = NOBODY\n    if core.role",
+        "        core.term = term\n        core.vote = NO_NODE\n    if core.role",
+        "        core.term = term\n    core.vote = NO_NODE\n    if core.role",
     ),
     plant_core(
         4,
@@ -65,7 +65,7 @@ ELECTIONS = (
         7,
         "match index goes back",
         "progress",
-        "        if is_news:\n            self.match_index = match",
+        "        if has_advanced:\n            self.match_index = match",
         "        self.match_index = match",
     ),
     plant_core(
@@ -200,13 +200,13 @@ ELECTIONS = (
         (
             Edit(
                 "neuro.raft.election",
-                "    core.role = Role.PRE_CANDIDATE\n    core.leader = NOBODY\n",
+                "    core.role = Role.PRE_CANDIDATE\n    core.leader = NO_NODE\n",
                 "    core.role = Role.PRE_CANDIDATE\n",
             ),
             Edit(
                 "neuro.raft.core",
                 "return self.now - self.leader_heard_ms < self.options.election_timeout_ms_min",
-                "return self.leader != NOBODY",
+                "return self.leader != NO_NODE",
             ),
         ),
     ),
@@ -243,7 +243,7 @@ ELECTIONS = (
         30,
         "lost appends are never noticed",
         "replication",
-        "        progress.must_poke = True",
-        "        progress.must_poke = False",
+        "        progress.needs_empty_append = True",
+        "        progress.needs_empty_append = False",
     ),
 )

@@ -32,20 +32,20 @@ FILES = (
         62,
         "an old snapshot is removed before the new one has its name",
         "log.snapshots",
-        "            self._disk.rename(draft, name)\n            self._disk.sync_directory()\n",
+        "            self._disk.rename(temporary, name)\n            self._disk.sync_directory()\n",
         "            for older in self._names():\n"
         "                self._disk.remove(older)\n"
         "            self._disk.sync_directory()\n"
-        "            self._disk.rename(draft, name)\n"
+        "            self._disk.rename(temporary, name)\n"
         "            self._disk.sync_directory()\n",
     ),
     plant_store(
         63,
         "a new segment's name is not made durable",
         "log.wal",
-        "        self._disk.rename(DRAFT_NAME, segment_name(sequence))\n"
+        "        self._disk.rename(TEMPORARY_NAME, segment_name(sequence))\n"
         "        self._disk.sync_directory()\n",
-        "        self._disk.rename(DRAFT_NAME, segment_name(sequence))\n",
+        "        self._disk.rename(TEMPORARY_NAME, segment_name(sequence))\n",
     ),
     plant_store(
         64,
@@ -81,13 +81,13 @@ FILES = (
         (
             Edit(
                 "neuro.cluster.log.snapshot_format",
-                "            if self._crc != crc:\n                raise self._fault()\n            try:",
+                "            if self._crc != crc:\n                raise self._make_error()\n            try:",
                 "            try:",
             ),
             Edit(
                 "neuro.cluster.log.snapshot_format",
-                "        is_whole = crc32c(end, self._crc) == crc and",
-                "        is_whole = crc >= 0 and",
+                "        is_complete = crc32c(end, self._crc) == crc and",
+                "        is_complete = crc >= 0 and",
             ),
         ),
     ),
@@ -95,20 +95,20 @@ FILES = (
         67,
         "a failed sync is tried again",
         "log.wal",
-        "        self._file.sync()\n        self._note_sync(",
+        "        self._file.sync()\n        self._record_sync(",
         "        try:\n"
         "            self._file.sync()\n"
         "        except OSError:\n"
         "            self._file.sync()\n"
-        "        self._note_sync(",
+        "        self._record_sync(",
     ),
     plant_store(
         68,
         "a full disk leaves half a segment behind",
         "log.wal",
-        "        file = self._take_file(size_bytes)\n        if self._file is not None:",
+        "        file = self._allocate_file(size_bytes)\n        if self._file is not None:",
         "        self._previous_crc += 1\n"
-        "        file = self._take_file(size_bytes)\n"
+        "        file = self._allocate_file(size_bytes)\n"
         "        self._previous_crc -= 1\n"
         "        if self._file is not None:",
     ),

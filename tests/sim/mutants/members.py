@@ -16,15 +16,15 @@ MEMBERS = (
         32,
         "a failed transfer blocks proposals for ever",
         "leadership_transfer",
-        "        core.transfer_target = NOBODY\n\n\ndef resign_if",
+        "        core.transfer_target = NO_NODE\n\n\ndef resign_if",
         "        pass\n\n\ndef resign_if",
     ),
     plant_core(
         0,
         "asking again prolongs a transfer",
         "leadership_transfer",
-        "    if core.transfer_target == NOBODY:\n        # Asking",
-        "    if core.transfer_target in (NOBODY, target):\n        # Asking",
+        "    if core.transfer_target == NO_NODE:\n        # Asking",
+        "    if core.transfer_target in (NO_NODE, target):\n        # Asking",
     ),
     Mutant(
         33,
@@ -55,7 +55,7 @@ MEMBERS = (
         "a leader answers reads by itself",
         "read_index",
         "    core.reads_pending.append(read)\n    core.is_round_due = True",
-        "    _answer(core, read, Code.OK)",
+        "    _respond(core, read, Code.OK)",
     ),
     plant_core(
         37,
@@ -75,7 +75,7 @@ MEMBERS = (
         38,
         "a lease is judged by the time of the last event",
         "node",
-        "        self._at(now)\n        return reading.request_read(self._core)",
+        "        self._set_time(now)\n        return reading.request_read(self._core)",
         "        self._is_dirty = True\n        return reading.request_read(self._core)",
     ),
     Mutant(
@@ -89,7 +89,7 @@ MEMBERS = (
             ),
             Edit(
                 "neuro.raft.read_index",
-                "if not core.may_use_lease or core.transfer_target != NOBODY:",
+                "if not core.may_use_lease or core.transfer_target != NO_NODE:",
                 "if not core.may_use_lease:",
             ),
         ),
@@ -141,7 +141,7 @@ MEMBERS = (
         44,
         "configuration is not read back at restart",
         "log",
-        "            self._note_kinds(held)",
+        "            self._track_special_entries(held)",
         "            pass",
     ),
     plant_core(
@@ -156,8 +156,8 @@ MEMBERS = (
         46,
         "compaction forgets the configuration",
         "log",
-        "        in_force = self.configuration_at(index)",
-        "        in_force = self._configurations[0][1]",
+        "        active = self.configuration_at(index)",
+        "        active = self._configurations[0][1]",
     ),
     plant_core(
         47,

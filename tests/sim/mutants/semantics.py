@@ -9,14 +9,14 @@ SEMANTICS = (
         72,
         "a retry is executed again",
         "kv.sessions",
-        "        known = found.results.get(sequence)",
-        "        known = found.results.get(-sequence)",
+        "        stored = found.results.get(sequence)",
+        "        stored = found.results.get(-sequence)",
     ),
     plant_store(
         73,
         "sessions are not in the snapshot",
         "kv.snapshot_codec",
-        '        (["session", *row] for row in state.sessions.freeze()),\n',
+        '        (["session", *row] for row in state.sessions.encode_snapshot()),\n',
         "",
     ),
     plant_store(
@@ -37,8 +37,8 @@ SEMANTICS = (
         77,
         "a transaction does both of its branches",
         "kv.apply",
-        "    chosen = both[0] if succeeded else both[1]",
-        "    chosen = both[0]",
+        "    chosen = branches[0] if succeeded else branches[1]",
+        "    chosen = branches[0]",
     ),
     plant_store(
         78,
@@ -52,8 +52,8 @@ SEMANTICS = (
         79,
         "a watch on a member that lags starts over",
         "kv.watch",
-        "        last = self._machine.revision\n",
-        "        last = self._machine.revision\n"
+        "        last = self._state_machine.revision\n",
+        "        last = self._state_machine.revision\n"
         "        self.next_revision = min(self.next_revision, last + 1)\n",
     ),
     plant_store(
@@ -62,23 +62,23 @@ SEMANTICS = (
         "kv.watch",
         "        stop = min(last, self.next_revision + SCAN_COUNT_MAX - 1)\n",
         "        stop = min(last, self.next_revision + SCAN_COUNT_MAX - 1)\n"
-        "        if self.next_revision == last + 1 and last > self._machine.compacted_revision:\n"
+        "        if self.next_revision == last + 1 and last > self._state_machine.compacted_revision:\n"
         "            self.next_revision = last\n",
     ),
     plant_store(
         80,
         "a watch does not tell of deletes",
         "kv.watch",
-        "for change in group if self.matches(change.key)",
-        "for change in group if self.matches(change.key) and change.record",
+        "for change in revision_changes if self.matches(change.key)",
+        "for change in revision_changes if self.matches(change.key) and change.record",
     ),
     plant_store(
         80,
         "progress is told ahead of the changes",
         "kv.watch",
-        "        return Batch(tuple(changes), self.next_revision - 1, self.next_revision <= last)",
+        "        return WatchBatch(tuple(changes), self.next_revision - 1, self.next_revision <= last)",
         "        self.next_revision = stop + 1\n"
-        "        return Batch(tuple(changes), self.next_revision - 1, self.next_revision <= last)",
+        "        return WatchBatch(tuple(changes), self.next_revision - 1, self.next_revision <= last)",
     ),
     plant_store(
         80,
@@ -106,7 +106,7 @@ SEMANTICS = (
         "a keepalive does not renew",
         "kv.leases",
         "        found.deadline_ms = None\n"
-        "        self._waiting[int(lease)] = None  # type: ignore[call-overload]\n",
+        "        self._pending[int(lease)] = None  # type: ignore[call-overload]\n",
         "",
     ),
     plant_store(
@@ -120,7 +120,7 @@ SEMANTICS = (
         82,
         "deadlines are not in the snapshot",
         "kv.leases",
-        "        if deadline_ms is None:\n            self._waiting[lease] = None",
-        "        if deadline_ms is not None:\n            self._waiting[lease] = None",
+        "        if deadline_ms is None:\n            self._pending[lease] = None",
+        "        if deadline_ms is not None:\n            self._pending[lease] = None",
     ),
 )

@@ -45,7 +45,7 @@ STORAGE = (
             ),
             Edit(
                 "neuro.cluster.log.storage",
-                "    if _term_at(found, latest.meta.index) == latest.meta.term:",
+                "    if _term_at(recovered, latest.meta.index) == latest.meta.term:",
                 "    if latest.meta.index >= 0:",
             ),
         ),
@@ -85,8 +85,8 @@ STORAGE = (
         61,
         "a snapshot names the wrong index",
         "shell",
-        "self.node.note_snapshot(self.machine.applied_index)",
-        "self.node.note_snapshot(self.machine.applied_index - 1)",
+        "self.node.make_snapshot_meta(self.machine.applied_index)",
+        "self.node.make_snapshot_meta(self.machine.applied_index - 1)",
     ),
     plant_core(
         70,
@@ -102,7 +102,7 @@ STORAGE = (
         "proposals",
         "        code = Code.NOT_LEADER\n    else:",
         "        code = Code.NOT_LEADER\n"
-        "        if core.leader not in (NOBODY, message.sender):\n"
+        "        if core.leader not in (NO_NODE, message.sender):\n"
         "            core.send(Propose(core.id, core.leader, core.term, message.request,\n"
         "                              message.payloads))\n            return\n    else:",
     ),

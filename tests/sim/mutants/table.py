@@ -33,9 +33,9 @@ def read_catches() -> dict[str, Catch]:
     return {name: (0 if seed == "-" else int(seed), by) for _, name, seed, by in rows}
 
 
-def write_catches(news: dict[str, Catch]) -> None:
+def write_catches(updates: dict[str, Catch]) -> None:
     """Merge these results into the table."""
-    catches = read_catches() | news
+    catches = read_catches() | updates
     known = [mutant for mutant in MUTANTS if mutant.name in catches]
     known.sort(key=lambda mutant: (mutant.line, mutant.name))
     seeds = [catches[mutant.name][0] for mutant in known if catches[mutant.name][0]]
