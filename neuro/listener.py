@@ -37,7 +37,7 @@ PAUSE_S: Final = 0.05
 
 
 def bind_listener(host: str, port: int) -> socket.socket:
-    """Create a bound TCP socket for a `Subscriber`, without listening yet. Port 0 picks a free
+    """Create a bound TCP socket for a `Listener`, without listening yet. Port 0 picks a free
     port.
 
     If `host` resolves to several addresses, an IPv4 address is preferred.

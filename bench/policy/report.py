@@ -66,8 +66,8 @@ traffic.
 _HARM = """## Worst case for the prefetch policy
 
 Cost per request if the learned policy or the predictor is deliberately wrong
-(`python -m bench.policy.misprediction_cost --traces DIR --write`). A client wait costs 1, and an origin
-request costs 0.25. The TTL is 5 minutes, and the cache holds 10% of the total bytes.
+(`python -m bench.policy.misprediction_cost --traces DIR --write`). A client wait costs 1, and an
+origin request costs 0.25. The TTL is 5 minutes, and the cache holds 10% of the total bytes.
 
 - **bad policy**: a learned policy that never allows a prefetch. Like any learned policy, it is
   first tested after 50 windows.
