@@ -242,7 +242,7 @@ cdef class Headers:
         """Create a header list, validating every name and value.
 
         Raises:
-            InvalidFieldError: A header violates RFC 9110 section 5.
+            InvalidHeaderError: A header violates RFC 9110 section 5.
         """
         cdef Headers headers = Headers(lines)
         cdef tuple line
@@ -255,7 +255,7 @@ cdef class Headers:
         """Parse "Name: value CRLF" lines strictly: no folding, bare LF or space before the colon.
 
         Raises:
-            InvalidFieldError: The block is malformed.
+            InvalidHeaderError: The block is malformed.
         """
         cdef list lines = read_lines(block)
         if lines is None:

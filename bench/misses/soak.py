@@ -59,7 +59,7 @@ class SentRequest:
         """A word for the answer.
 
         Raises:
-            WrongAnswerError: it is wrong.
+            WrongResponseError: it is wrong.
         """
         label = Label.from_body(body)
         if label is None:

@@ -154,7 +154,7 @@ class StoredResponse:
 
         Raises:
             EntryMalformed: the object's meta is not ours or of another version.
-            InvalidFieldError: the field lines are damaged.
+            InvalidHeaderError: the field lines are damaged.
         """
         fields, meta = Headers.from_bytes(view.headers), EntryMeta.from_bytes(view.meta)
         born_s = view.born

@@ -122,7 +122,7 @@ def request_json(
     If a node on this host requires a token and the user can read its token file, retry with that.
 
     Raises:
-        AdminRefused: The node rejected the request.
+        AdminRejected: The node rejected the request.
         AdminError: See also `fetch`.
     """
 
@@ -155,7 +155,7 @@ def follow(
     """Yield the lines of a streaming response, until a monotonic deadline if one is given.
 
     Raises:
-        AdminRefused: The node rejected the request.
+        AdminRejected: The node rejected the request.
         AdminError: See also `fetch`.
     """
     with _request(address, "GET", path, b"", token, timeout_ms) as (sock, response):

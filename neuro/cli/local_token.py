@@ -18,7 +18,7 @@ def read_token(file: str | None) -> str | None:
     """The token in a file; None where none is named.
 
     Raises:
-        AdminRefused: it cannot be read, or is not a single line.
+        AdminRejected: it cannot be read, or is not a single line.
     """
     if file is None:
         return None
@@ -41,7 +41,7 @@ def read_own_token(address: Address) -> str | None:
     on a free port and receive a file of the caller.
 
     Raises:
-        AdminRefused: The caller may not read the file; the hint names the user who may.
+        AdminRejected: The caller may not read the file; the hint names the user who may.
     """
     if (node := find_local_node(address)) is None:
         return None

@@ -39,7 +39,7 @@ class ObjectCluster(Protocol):
         """Purge a key on every node of the cluster.
 
         Raises:
-            PurgeRefused, PurgeUncertain, PurgeInvalid: The purge could not be replicated.
+            PurgeRejected, PurgeUncertain, PurgeInvalid: The purge could not be replicated.
             OSError: The local disk write failed.
         """
         ...

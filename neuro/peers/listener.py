@@ -98,7 +98,7 @@ def identify_node(trust: TrustStore | None, transport: asyncio.Transport) -> int
     """Return the node ID in a peer's TLS certificate, or 0 for a plaintext connection.
 
     Raises:
-        QuestionError: The certificate is untrusted, or belongs to a client or witness.
+        PeerRequestError: The certificate is untrusted, or belongs to a client or witness.
     """
     if trust is None:
         return 0

@@ -74,7 +74,7 @@ def parse_peer_request(
         address: as whom an origin is asked, if the question names no client.
 
     Raises:
-        QuestionError: it is none, or another node's.
+        PeerRequestError: it is none, or another node's.
     """
     operation = parse_operation(fields.get_single(OPERATION_HEADER.lower()))
     requester = fields.get_single(REQUESTER_HEADER.lower()) or b""

@@ -5,7 +5,7 @@ apply, although each would suffice for most sites:
 
 - The engine marks the request as anonymous (zig/src/proxy/access_flags.zig), and the response is
   cached.
-- The URL shows no sign of secrets or personal data (`private_urls`) and is not excluded.
+- The URL shows no sign of secrets or personal data (`sensitive_urls`) and is not excluded.
 - Several different clients requested the URL that day, which rules out personal links.
 - The client ID is a keyed hash of a keyed hash of its network, and the key changes daily.
 - Clients that behave like bots are excluded.

@@ -185,7 +185,7 @@ class CacheStorage:
 
         Raises:
             SlabFull, ObjectTooLarge: there is none.
-            InvalidFieldError: a field may not go to the wire.
+            InvalidHeaderError: a field may not go to the wire.
         """
         size = plan.body_length or 0
         if size > EARLY_BYTES and self.transfers.is_behind:

@@ -100,7 +100,7 @@ class ClusterPurges:
             Its sequence number, and its local job if that is still known.
 
         Raises:
-            PurgeRefused, PurgeUncertain: There is no quorum.
+            PurgeRejected, PurgeUncertain: There is no quorum.
             OSError: The local disk write failed. Other nodes still apply the purge.
         """
         sequence = await self._shared.append(purge)

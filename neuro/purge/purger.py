@@ -185,7 +185,7 @@ class Purger:
         Raises:
             PurgeInvalid: There are no selectors, or too many.
             PurgeBusy: The purge queue is full.
-            PurgeRefused, PurgeUncertain: The cluster has no quorum.
+            PurgeRejected, PurgeUncertain: The cluster has no quorum.
             OSError: The disk write failed, and the purge must be repeated.
         """
         self._check(selectors)

@@ -139,7 +139,7 @@ def evaluate_edit(evaluated: Headers, told: Headers, now_s: int) -> Headers:
     origin means for one user, or forbids to store, stays so.
 
     Args:
-        judged: after edits and rules.
+        evaluated: after edits and rules.
         told: as the origin said it.
     """
     if FOR_ALL in (evaluated.get(RULE_FIELD) or b""):

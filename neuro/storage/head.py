@@ -54,7 +54,7 @@ class ObjectHead:
         """Validate the head and serialize its headers for the slab.
 
         Raises:
-            InvalidFieldError: A name is not a token, or a value contains control characters.
+            InvalidHeaderError: A name is not a token, or a value contains control characters.
             InvalidArgument: A header must not be stored, or a number is out of range.
 
         Source: RFC 9110 sections 5.5 and 15.4.5.

@@ -56,7 +56,7 @@ class StoredObject:
         """The stored response headers, parsed on first use.
 
         Raises:
-            InvalidFieldError: They are corrupt or were not written by `ObjectHead`.
+            InvalidHeaderError: They are corrupt or were not written by `ObjectHead`.
         """
         if self._headers is None:
             self._headers = Headers.from_bytes(self.pinned.headers)
@@ -174,7 +174,7 @@ class ObjectStore:
         `body_length` is None if unknown. On the event loop, use `begin_async`.
 
         Raises:
-            InvalidFieldError, InvalidArgument: The head is invalid (see `ObjectHead.render`).
+            InvalidHeaderError, InvalidArgument: The head is invalid (see `ObjectHead.render`).
             ObjectTooLarge: The body, headers or metadata exceed their limits.
             SlabFull: Nothing could be evicted.
         """

@@ -129,7 +129,7 @@ class TuningService:
         """Return the policy weights to fine-tune from: the last trained ones, or the built-in.
 
         Raises:
-            AdviserConfigured: The weights are set by `policy.weights_file`.
+            WeightsConfigured: The weights are set by `policy.weights_file`.
         """
         self._check_free()
         for file in (self._trained_file, path_of(SHIPPED[0])):
@@ -146,8 +146,8 @@ class TuningService:
         """Store new policy weights, make them the candidate policy, and return the tuning state.
 
         Raises:
-            AdviserInvalid: `data` is not a valid weights file. Nothing was changed.
-            AdviserConfigured: The weights are set by `policy.weights_file`. Nothing was changed.
+            WeightsInvalid: `data` is not a valid weights file. Nothing was changed.
+            WeightsConfigured: The weights are set by `policy.weights_file`. Nothing was changed.
             OSError: The file cannot be written.
         """
         self._check_free()

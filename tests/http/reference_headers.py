@@ -90,7 +90,7 @@ class PureHeaders:
         """Build from lines, validating that each name is a token and each value is legal.
 
         Raises:
-            InvalidFieldError: A line violates RFC 9110 section 5.
+            InvalidHeaderError: A line violates RFC 9110 section 5.
         """
         headers = cls(lines)
         for name, value in headers._lines:
@@ -107,7 +107,7 @@ class PureHeaders:
         """Parses "Name: value CRLF" lines, strictly: no folding, no bare LF, no blank before ":".
 
         Raises:
-            InvalidFieldError: the block is not made of such lines.
+            InvalidHeaderError: the block is not made of such lines.
         """
         if _BLOCK.fullmatch(block) is not None:
             return cls(_LINE.findall(block))

@@ -181,7 +181,7 @@ def _has_leader(status: Status) -> bool:
     """Whether the node knows a leader.
 
     Raises:
-        EnrolmentError: The node was removed from the cluster.
+        JoinError: The node was removed from the cluster.
     """
     if "store_removed" in status["store"]["reasons"]:
         hint = (

@@ -149,7 +149,7 @@ class SecretTable:
             expected: The revision that the secret must have: 0 for absent, or `ANY_REVISION`.
 
         Raises:
-            Refusal: The revision does not match, or the table is full.
+            CommandRejected: The revision does not match, or the table is full.
         """
         revision, old = self._values.get(name, (0, b""))
         if expected not in (ANY_REVISION, revision):

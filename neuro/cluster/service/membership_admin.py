@@ -36,7 +36,7 @@ class MembershipAdmin:
         """Transfer Raft leadership to `node`, logging `by` as the requester.
 
         Raises:
-            GroupRefused: The transfer failed, or its outcome is unknown.
+            ClusterChangeRejected: The transfer failed, or its outcome is unknown.
         """
         return await self._call(by, "transfer", target=node)
 
@@ -44,7 +44,7 @@ class MembershipAdmin:
         """Remove a member permanently, logging `by` as the requester. Its ID is never reused.
 
         Raises:
-            GroupRefused: The removal failed, or its outcome is unknown.
+            ClusterChangeRejected: The removal failed, or its outcome is unknown.
         """
         return await self._call(by, "member_change", changes=[{"kind": "remove", "node": node}])
 

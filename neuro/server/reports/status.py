@@ -152,7 +152,7 @@ class NodeStatus:
 
         Raises:
             PurgeInvalid: The request is malformed, or too many purges are pending.
-            PurgeRefused, PurgeUncertain: The cluster has no quorum.
+            PurgeRejected, PurgeUncertain: The cluster has no quorum.
             OSError: The purge log cannot be written.
         """
         request = parse_document(document)

@@ -39,7 +39,7 @@ def read_network(learned: LearnedPolicy) -> ActorCritic:
     none.
 
     Raises:
-        AdviserInvalid: it has no hidden layers, so PPO has not made it.
+        WeightsInvalid: it has no hidden layers, so PPO has not made it.
     """
     if len(learned.layers) == 1:
         raise WeightsInvalid(

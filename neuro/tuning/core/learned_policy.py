@@ -128,7 +128,7 @@ def read_weights(data: bytes) -> LearnedPolicy:
     """Checks a file and makes its adviser.
 
     Raises:
-        AdviserInvalid: with what is wrong.
+        WeightsInvalid: with what is wrong.
     """
     if len(data) > FILE_BYTES_MAX:
         raise WeightsInvalid(
