@@ -1,6 +1,10 @@
-"""What `neurocache test` works with: local clusters of real processes, faults, load, judgement.
+"""Local test clusters, fault injection and load generation for `neurocache test`.
 
-Owns clusters on this machine: directories and state, processes, relays and faults, load, checks,
-and the history of what clients saw. Never prints: that is `neuro.cli`. A node under test is a plain
-`neurocache serve`; nothing in it knows of this package.
+Start with `cluster`, which starts and stops real node processes on this host, and `state`, which
+persists a cluster between commands. `origin` is the demo origin and `fault_proxy` injects network
+partitions. `checks` verifies a running cluster, `bench` and `load` measure it, `replay` replays an
+access log, and `monitoring` records its health.
+
+This package prints nothing; `neuro.cli` does that. A node under test is a plain `neurocache serve`
+process with no knowledge of this package.
 """

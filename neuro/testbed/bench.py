@@ -1,7 +1,4 @@
-"""A measurement of a local cluster: what is asked, of whom, and what must be there before.
-
-Owns choosing targets, warming up, and what a result must reach. Never prints.
-"""
+"""Benchmark of a local cluster: target selection, cache warm-up and pass/fail thresholds."""
 
 from __future__ import annotations
 
@@ -37,15 +34,15 @@ _MS: Final = {"us": 0.001, "ms": 1.0, "s": 1_000.0}
 
 
 class Bench:
-    """One workload on one cluster."""
+    """A benchmark that runs one workload against one local cluster."""
 
     def __init__(
         self, cluster: LocalCluster, name: str, file: Path | None = None, *, seed: int = 1
     ) -> None:
-        """Prepares the requests.
+        """Build the requests of the workload `name`, or of the trace `file` if one is given.
 
         Raises:
-            LocalClusterError: the trace can not be read, or the cluster has not what is needed.
+            LocalClusterError: The trace is unreadable, or the cluster cannot run this workload.
         """
         has_demo_origin = cluster.state.origin_port > 0
         self._cluster = cluster
@@ -66,10 +63,19 @@ class Bench:
         has_ceiling: bool = True,
         on_progress: Progress = lambda *_: None,
     ) -> LoadReport:
-        """Warms up, finds the generator's own ceiling, and measures.
+        """Warm the caches, measure the load generator's maximum rate, and run the benchmark.
+
+        Args:
+            duration_s: Length of the measurement.
+            warm_s: Initial period that is excluded from the results. Ignored for traces.
+            rate_per_s: Request rate over all workers; 0 sends as fast as possible.
+            connections: Total number of connections; 0 uses `CONNECTIONS_PER_NODE` per node.
+            workers: Number of load generator processes.
+            has_ceiling: Whether to measure the generator's maximum rate first.
+            on_progress: Called with the numbers of responses and failures so far.
 
         Raises:
-            LocalClusterError: nobody can be asked.
+            LocalClusterError: No node is able to serve the workload.
         """
         workload = self.workload
         targets = self._select_targets()
@@ -87,7 +93,7 @@ class Bench:
             connections=connections,
             workers=workers,
             rate_per_s=rate_per_s,
-            # A trace is played once: what is left out of the figures would be missing from it.
+            # A trace is replayed only once, so a warm-up would drop requests from the results.
             warm_s=warm_s if workload.is_looping else 0.0,
             on_progress=on_progress,
         )
@@ -95,7 +101,7 @@ class Bench:
         return report
 
     def _select_targets(self) -> list[tuple[int, int]]:
-        """Nodes and their ports: all edges, or the leader's client port."""
+        """Return (node ID, port) of every running edge, or of the leader for a KV workload."""
         nodes = self._cluster.state.nodes
         if not self.workload.is_kv:
             return [(node.id, node.edge) for node in nodes if node.process.is_running()]
@@ -112,7 +118,7 @@ class Bench:
         return [(leader, self._cluster.state.find_node(leader).client)]
 
     def _warm(self, targets: list[tuple[int, int]]) -> bytes:
-        """Has every node store what it is to have; an answer as the generator will see them."""
+        """Load the workload's hot objects into every node, and return a sample raw response."""
         if self.workload.is_kv:
             return FrameEncoder().encode({"id": 1, "ok": True, "value": bytes(256)})
         response = b"HTTP/1.1 200 OK\r\nContent-Length: 1024\r\n\r\n" + bytes(1_024)
@@ -131,12 +137,12 @@ class Bench:
         return response
 
 
-# -- What a measurement must reach: `p99<5ms`, `rate>10000`, `errors=0`, `hit_ratio>=0.9`.
+# -- Pass/fail thresholds, such as `p99<5ms`, `rate>10000`, `errors=0` and `hit_ratio>=0.9`.
 
 
 @dataclass(frozen=True)
 class TargetResult:
-    """A rule, what was found, and whether that is enough."""
+    """The result of checking one threshold: its text, the measured value and whether it passed."""
 
     rule: str
     found: str
@@ -145,7 +151,7 @@ class TargetResult:
 
 @dataclass(frozen=True)
 class Target:
-    """One rule."""
+    """A pass/fail threshold on one benchmark metric. Latencies are in milliseconds."""
 
     text: str
     name: str
@@ -153,7 +159,7 @@ class Target:
     wanted: float
 
     def evaluate(self, total: dict[str, Any]) -> TargetResult:
-        """Compares with the figures of all nodes together."""
+        """Check this threshold against `total`, the aggregate results of all nodes."""
         is_latency = self.name in _LATENCIES
         value = total["latency_ms"][self.name] if is_latency else total[self.name]
         if value is None or (is_latency and not total["requests"]):
@@ -165,10 +171,10 @@ class Target:
 
 
 def parse_target(text: str) -> Target:
-    """Reads a rule.
+    """Parse a threshold expression such as `p99<5ms`.
 
     Raises:
-        UnitError: it is none.
+        UnitError: The expression is malformed or has the wrong unit.
     """
     match = _RULE.fullmatch(text.strip())
     names = ", ".join((*_LATENCIES, *_OTHERS))

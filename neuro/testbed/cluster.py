@@ -1,8 +1,8 @@
-"""A local cluster of real `neurocache serve` processes: started, waited for, broken, mended, ended.
+"""A local cluster of real `neurocache serve` processes: startup, fault injection and shutdown.
 
-Owns the commands that nodes are started with and the order in which parts start and end. Every
-step is written down before the next, so whatever happens to the command that does it, `stop` finds
-all of it again. Never judges the cluster.
+This module builds each node's command line and decides the order in which processes start and stop.
+The state is saved after every step, so `stop` can find all processes even if the command that
+started them was interrupted.
 """
 
 from __future__ import annotations
@@ -40,16 +40,16 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 NODES_MAX: Final = 9
-"""More voters help nobody, and more processes only measure the machine."""
+"""Maximum cluster size. More voters add no benefit, and more processes only overload the host."""
 READY_DEADLINE_S: Final = 60.0
 _POLL_S: Final = 0.05
 _LOG_TAIL_LINES: Final = 8
 ROLE_SUBCOMMAND: Final = "role"
-"""`neurocache test role ...`: how this program starts its own helpers."""
+"""The subcommand in `neurocache test role ...`, which starts the testbed's helper processes."""
 
 
 class LocalCluster:
-    """One cluster of this machine; every method that changes something saves the state."""
+    """A cluster of node processes on this host. Methods that change its state also save it."""
 
     def __init__(self, location: ClusterLocation, state: ClusterState) -> None:
         self.location = location
@@ -57,14 +57,14 @@ class LocalCluster:
 
     @classmethod
     def open(cls, location: ClusterLocation) -> LocalCluster:
-        """One that was started.
+        """Load a previously started cluster from its directory.
 
         Raises:
-            NoSuchCluster: there is none.
+            NoSuchCluster: The directory contains no cluster.
         """
         return cls(location, location.load())
 
-    # -- start and end
+    # -- Startup and shutdown
 
     @classmethod
     def plan(
@@ -81,13 +81,21 @@ class LocalCluster:
         program: Sequence[str] = (),
         count_max: int = NODES_MAX,
     ) -> LocalCluster:
-        """Decides ports and commands; starts nothing, but makes what commands name.
+        """Assign ports and command lines for a new cluster, without starting any process.
 
-        `program` are the words that start another build's program; none: this one.
+        Also writes the purge token and, for QUIC, the certificates that the commands refer to.
+
+        Args:
+            count: Number of nodes.
+            has_auto_ports: Whether to pick free ports instead of the default ones.
+            origin_url: Origin to proxy; empty to run the demo origin.
+            has_faults: Whether to enable network partitions and disk delays.
+            extra: Additional arguments for `neurocache serve`.
+            program: Command that starts a different build; empty for this one.
 
         Raises:
-            PortsTaken: others have the default ports.
-            LocalClusterError: so many nodes are not possible.
+            PortsTaken: The default ports are in use.
+            LocalClusterError: `count` is out of range.
         """
         if not 1 <= count <= count_max:
             raise LocalClusterError(f"invalid node count {count}: expected 1 to {count_max}")
@@ -116,10 +124,11 @@ class LocalCluster:
         return cluster
 
     def start(self, report: Callable[[str], None] = lambda _: None) -> None:
-        """Starts everything; returns when every node is ready and knows of the others.
+        """Start all processes, and wait until every node is ready and has discovered its peers.
 
         Raises:
-            NotReady: a node ended, or took too long; the end of its log is in the message.
+            NotReady: A node timed out, or exited; in that case the message includes the end of its
+                log.
         """
         self.save()
         if self.state.origin_port:
@@ -138,7 +147,11 @@ class LocalCluster:
             set_partition(self.location, self.state, ())
 
     def stop(self) -> list[str]:
-        """Ends everything and deletes it; names what had to be killed."""
+        """Stop all processes and delete the cluster's directory.
+
+        Returns:
+            Descriptions of the processes that had to be killed with SIGKILL.
+        """
         processes = self.state.processes()
         for process in processes:
             if process.signal(signal.SIGTERM):
@@ -151,10 +164,10 @@ class LocalCluster:
         self.location.remove()
         return killed
 
-    # -- nodes
+    # -- Node control
 
     def spawn_node(self, node_id: int, command: Sequence[str] | None = None) -> None:
-        """Starts a node, or starts it again; with another command from now on."""
+        """Start or restart a node's process. `command`, if given, replaces its saved arguments."""
         node = self.state.find_node(node_id)
         if command is not None:
             node.command = list(command)
@@ -171,10 +184,10 @@ class LocalCluster:
         self.save()
 
     def wait_until_ready(self, node_id: int) -> None:
-        """Returns when `/readyz` says so.
+        """Block until the node's `/readyz` endpoint reports that it is ready.
 
         Raises:
-            NotReady: it ended, or took too long.
+            NotReady: The node exited, or was not ready within `READY_DEADLINE_S`.
         """
         node = self.state.find_node(node_id)
         until_s = time.monotonic() + READY_DEADLINE_S
@@ -197,7 +210,9 @@ class LocalCluster:
         )
 
     def _wait_for_discovery(self) -> None:
-        """A node that is ready serves; until it knows of the others it does so by itself."""
+        """Wait until every node has discovered all peers. Until then a ready node serves
+        standalone.
+        """
         until_s = time.monotonic() + READY_DEADLINE_S
         for node in self.state.nodes:
             while not has_discovered_all(self.status(node.id), len(self.state.nodes)):
@@ -207,45 +222,47 @@ class LocalCluster:
                 time.sleep(_POLL_S)
 
     def is_running(self, node_id: int) -> bool:
-        """Whether its process lives, paused or not."""
+        """Whether the node's process exists, even if it is paused."""
         return self.state.find_node(node_id).process.is_running()
 
     def kill(self, node_id: int) -> None:
-        """kill -9."""
+        """Kill a node with SIGKILL and wait for it to exit."""
         self.state.find_node(node_id).process.kill()
         self.save()
 
     def stop_node(self, node_id: int) -> bool:
-        """SIGTERM; whether it ended by itself."""
+        """Stop a node with SIGTERM, and return whether it exited without needing SIGKILL."""
         return self.state.find_node(node_id).process.stop()
 
     def pause(self, node_id: int) -> None:
-        """SIGSTOP: connections stay, nothing is answered."""
+        """Pause a node with SIGSTOP. Its connections stay open, but it stops responding."""
         node = self.state.find_node(node_id)
         node.is_paused = node.process.signal(signal.SIGSTOP)
         self.save()
 
     def resume(self, node_id: int) -> None:
-        """SIGCONT."""
+        """Resume a paused node with SIGCONT."""
         node = self.state.find_node(node_id)
         node.process.signal(signal.SIGCONT)
         node.is_paused = False
         self.save()
 
     def partition(self, node_id: int) -> None:
-        """Parts a node from all others, both ways; clients still reach everybody.
+        """Block Raft traffic between a node and all others, in both directions.
+
+        Clients can still reach every node.
 
         Raises:
-            LocalClusterError: the cluster has no relays.
+            LocalClusterError: The cluster was started without fault injection.
         """
         pairs = read_partition(self.location)[1] | isolate(self.state, node_id)
         set_partition(self.location, self.state, pairs)
 
     def slow_disk(self, node_id: int, delay_us: int) -> None:
-        """Makes each sync of a node's log take longer.
+        """Delay every fsync of a node's write-ahead log by `delay_us` microseconds.
 
         Raises:
-            LocalClusterError: its nodes were not started for that.
+            LocalClusterError: The cluster was started without fault injection.
         """
         self.state.find_node(node_id)
         if not self.state.has_faults:
@@ -257,7 +274,11 @@ class LocalCluster:
         self._delay_file(node_id).write_text(str(delay_us), encoding="ascii")
 
     def heal(self) -> list[str]:
-        """Ends every fault and starts what is dead; says what there was to do."""
+        """Remove all injected faults, restart dead nodes, and wait until every node is ready.
+
+        Returns:
+            A description of each action taken.
+        """
         done = []
         if self.state.has_faults:
             if read_partition(self.location)[1]:
@@ -279,7 +300,7 @@ class LocalCluster:
         return done
 
     def list_faults(self, node_id: int) -> list[str]:
-        """What is done to a node now, in words for a table."""
+        """Return labels for the faults that currently affect a node, such as `paused`."""
         node, found = self.state.find_node(node_id), []
         if not node.process.is_running():
             return ["dead"]
@@ -291,15 +312,15 @@ class LocalCluster:
             found.append(f"slow disk ({delay_us // 1_000} ms)")
         return found
 
-    # -- what nodes say
+    # -- Node queries
 
     def status(self, node_id: int, *, timeout_s: float = 2.0) -> dict[str, Any] | None:
-        """A node's status document; None while it does not answer."""
+        """Fetch a node's status from its admin API, or return None if it does not respond."""
         node = self.state.find_node(node_id)
         return fetch_json(node.admin, "/api/v1/status", timeout_s=timeout_s)
 
     def find_leader(self) -> int:
-        """Who says that it leads, in the latest term; 0 when nobody does."""
+        """Return the ID of the node that claims leadership in the highest term, or else 0."""
         leaders = []
         for node in self.state.nodes:
             if node.is_paused:
@@ -311,7 +332,7 @@ class LocalCluster:
         return max(leaders)[1] if leaders else 0
 
     def client(self, *nodes: int, timeout_ms: int = 5_000) -> Client:
-        """A client of the store, through these nodes or through all."""
+        """Create a KV store client for the given node IDs, or for all nodes if none are given."""
         chosen = [node for node in self.state.nodes if not nodes or node.id in nodes]
         context = None
         if self.state.transport == "quic":
@@ -319,17 +340,17 @@ class LocalCluster:
         return Client([node.endpoint for node in chosen], timeout_ms=timeout_ms, tls=context)
 
     def purge_token(self) -> str:
-        """What purges need."""
+        """Return the bearer token that authorizes purge requests on this cluster."""
         return (self.location.directory / "purge.token").read_text(encoding="ascii").strip()
 
     def save(self) -> None:
-        """Writes the state down."""
+        """Write the cluster's state to its directory."""
         self.location.save(self.state)
 
-    # -- parts
+    # -- Commands, files and helper processes
 
     def _make_command(self, node: NodeState) -> list[str]:
-        """The words after `neurocache`: what a person would type for this node."""
+        """Build the `neurocache` arguments for one node, as an operator would type them."""
         host, has_relays = "127.0.0.1", self.state.has_faults
         peers = ",".join(
             f"{each.id}={host}:{each.relay if has_relays else each.raft}/{each.client}"
@@ -386,7 +407,7 @@ class LocalCluster:
         return 0
 
     def spawn_role(self, role: str, *args: str) -> ProcessId:
-        """Starts a helper process of this program; the caller writes down which it is."""
+        """Start a helper process (see `subprocess_roles`). The caller must save the returned ID."""
         return spawn(
             [*program_command(), "test", ROLE_SUBCOMMAND, role, *args],
             directory=self.location.directory,
@@ -404,21 +425,23 @@ class LocalCluster:
 
 
 def format_command(node: NodeState) -> str:
-    """The command as it can be typed."""
+    """Return a node's command line, quoted for a shell."""
     return shlex.join(["neurocache", *node.command])
 
 
-# -- A local cluster for the length of a block: for benches and tests.
+# -- Temporary clusters for benchmarks and tests.
 
 
 @contextlib.contextmanager
 def running_cluster(
     directory: Path, name: str = "temporary", **options: Any
 ) -> Iterator[LocalCluster]:
-    """A cluster below a directory, on free ports; `wanted` as `LocalCluster.plan` takes it.
+    """Run a temporary cluster on free ports for the duration of a `with` block.
+
+    Its files are kept under `directory`. `options` are passed to `LocalCluster.plan`.
 
     Raises:
-        LocalClusterError: it can not be started.
+        LocalClusterError: The cluster failed to start.
     """
     location = ClusterLocation(name, directory)
     with location.locked():

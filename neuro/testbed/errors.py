@@ -1,6 +1,6 @@
-"""What can go wrong with a local cluster, each with the way out.
+"""Exceptions for local test clusters. Each has an error code and can carry a hint for the fix.
 
-LocalClusterError               local_cluster           hint
+LocalClusterError               local_cluster
 ├── PortsTaken                  ports_taken
 ├── NoSuchCluster               no_such_cluster
 ├── NotReady                    cluster_not_ready
@@ -13,31 +13,31 @@ from neuro.errors import NeuroCacheError
 
 
 class LocalClusterError(NeuroCacheError):
-    """A local cluster can not be started, found or used; `hint` says what to do."""
+    """A local cluster cannot be started, found or used. `hint` suggests a fix."""
 
     code = "local_cluster"
     hint: str = ""
 
 
 class PortsTaken(LocalClusterError):
-    """Other programs listen on ports that the cluster needs."""
+    """Ports that the cluster needs are in use by other processes."""
 
     code = "ports_taken"
 
 
 class NoSuchCluster(LocalClusterError):
-    """There is no cluster of that name."""
+    """No local cluster with the requested name exists."""
 
     code = "no_such_cluster"
 
 
 class NotReady(LocalClusterError):
-    """A node did not become ready, or not again."""
+    """A node did not become ready after a start or restart."""
 
     code = "cluster_not_ready"
 
 
 class Unsupported(LocalClusterError):
-    """This cluster, or this machine, can not do what was asked for."""
+    """The requested operation is not supported by this cluster or host."""
 
     code = "not_possible_here"

@@ -1,8 +1,8 @@
-"""The process with the relays of a cluster, and the file that tells it what to hold up.
+"""TCP and UDP relays that inject network partitions into a local cluster.
 
-Owns the meaning of `partition.json`: for each member whose traffic no longer reaches another. The
-process looks at it twenty times a second and says in `partition.done` which order it has carried
-out, so a command can wait until a partition is in force.
+One helper process runs a relay in front of each member's Raft port. It polls `partition.json`,
+which lists the blocked (sender, receiver) pairs, every 50 ms. It then writes the sequence number
+that it has applied to `partition.done`, so that a command can wait until a partition is in effect.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ _DONE_DEADLINE_S: Final = 10.0
 _TABLES: Final = {False: ("tcp",), True: ("udp", "udp6")}
 
 Pair = tuple[int, int]
-"""A sender, and the member that does not hear it any more."""
+"""The node IDs (sender, receiver) of one blocked direction."""
 _READ_BYTES: Final = 1 << 16
 _HOST: Final = "127.0.0.1"
 UNKNOWN_SENDER: Final = 0
 
 
 async def run_relays(location: ClusterLocation) -> None:
-    """Relays in front of every member, until it is cancelled.
+    """Run a relay for every member and apply partition changes, until cancelled.
 
     Raises:
-        OSError: a port is taken.
+        OSError: A relay port is in use.
     """
     state = location.load()
     is_udp = state.transport == "quic"
@@ -76,7 +76,7 @@ def _apply_partition(relays: dict[int, Relay], pairs: set[Pair]) -> None:
 
 
 def read_partition(location: ClusterLocation) -> tuple[int, set[Pair]]:
-    """Number and content of the order in force."""
+    """Return the sequence number and blocked pairs in `partition.json`; (0, empty) on error."""
     try:
         document = json.loads((location.directory / _PARTITION_NAME).read_text(encoding="utf-8"))
         return int(document["sequence"]), {(int(a), int(b)) for a, b in document["blocked"]}
@@ -85,11 +85,11 @@ def read_partition(location: ClusterLocation) -> tuple[int, set[Pair]]:
 
 
 def set_partition(location: ClusterLocation, state: ClusterState, pairs: Iterable[Pair]) -> None:
-    """Holds up what these pairs say, and nothing else; returns when that is in force.
+    """Block exactly the given (sender, receiver) pairs, and wait until the relays have applied it.
 
     Raises:
-        LocalClusterError: there are no relays.
-        NotReady: they do not react.
+        LocalClusterError: The cluster was started without fault injection.
+        NotReady: The relays did not confirm the change in time.
     """
     if not state.has_faults:
         raise LocalClusterError(
@@ -111,20 +111,20 @@ def set_partition(location: ClusterLocation, state: ClusterState, pairs: Iterabl
 
 
 def isolate(state: ClusterState, node: int) -> set[Pair]:
-    """Nobody hears the node, and it hears nobody."""
+    """Return the pairs to block in order to isolate `node` in both directions."""
     others = [each.id for each in state.nodes if each.id != node]
     return {(node, other) for other in others} | {(other, node) for other in others}
 
 
 class _Senders:
-    """Which node owns a local port, as /proc shows it to their own user."""
+    """Maps a local source port to the node whose process owns it, using /proc."""
 
     def __init__(self, location: ClusterLocation, *, is_udp: bool) -> None:
         self._location = location
         self._tables = _TABLES[is_udp]
 
     def find(self, port: int) -> int:
-        """The node, or UNKNOWN_SENDER."""
+        """Return the ID of the node that owns local `port`, or `UNKNOWN_SENDER`."""
         inodes = {f"socket:[{inode}]" for inode in self._find_inodes(port)}
         if not inodes:
             return UNKNOWN_SENDER
@@ -163,10 +163,10 @@ def _holds_one_of(pid: int, sockets: set[str]) -> bool:
     return False
 
 
-# -- A relay in front of a member's Raft port: what passes can be cut, as a network does it.
-# Connections stay while nothing passes; `mend` lets everything pass again. Who sends is asked of
-# `find_sender`, so that single pairs of members can be parted although all of them come to the same
-# address. It needs no privilege, unlike packet filters.
+# -- A relay in front of a member's Raft port that can block traffic like a network partition.
+# Connections stay open while traffic is blocked, and `heal` unblocks it. `find_sender` identifies
+# the sending node, so that individual pairs can be partitioned although all peers connect to the
+# same address. Unlike a packet filter, this needs no privileges.
 
 
 def _unknown_sender(_port: int) -> int:
@@ -175,14 +175,14 @@ def _unknown_sender(_port: int) -> int:
 
 @dataclass
 class _Source:
-    """Where something comes from: a port of this machine, and the node that has it."""
+    """The source of relayed traffic: a local port and the ID of the node that owns it."""
 
     port: int
     node: int
 
 
 class Relay:
-    """Forwards one TCP or UDP address; `cut` holds up what comes, `mend` lets it pass again."""
+    """A TCP or UDP proxy to one address that can block all traffic or selected senders."""
 
     def __init__(
         self,
@@ -192,13 +192,13 @@ class Relay:
         port: int = 0,
         find_sender: Callable[[int], int] = _unknown_sender,
     ) -> None:
-        """Binds nothing yet.
+        """Configure the relay. No socket is bound until `start`.
 
         Args:
-            target: where everything goes.
-            is_udp: datagrams rather than streams.
-            port: to listen on; 0 lets the kernel choose.
-            find_sender: the node that sends from a local port, or UNKNOWN_SENDER.
+            target: Host and port to forward to.
+            is_udp: Whether to relay UDP instead of TCP.
+            port: Port to listen on; 0 lets the kernel choose.
+            find_sender: Maps a local source port to a node ID, or to `UNKNOWN_SENDER`.
         """
         self._target = target
         self._is_udp = is_udp
@@ -216,11 +216,11 @@ class Relay:
 
     @property
     def is_cut(self) -> bool:
-        """Whether nothing passes at all."""
+        """Whether all traffic through this relay is blocked."""
         return self._is_cut
 
     async def start(self) -> str:
-        """Listens; the address."""
+        """Start listening on loopback, and return the address as `host:port`."""
         loop = asyncio.get_running_loop()
         if self._is_udp:
             self._server, _ = await loop.create_datagram_endpoint(
@@ -234,36 +234,37 @@ class Relay:
         return self.address
 
     def cut(self) -> None:
-        """Nothing passes."""
+        """Block all traffic through this relay until `heal` is called."""
         self._is_cut = True
 
     def block(self, senders: Iterable[int]) -> None:
-        """Nothing of these senders passes, nor answers to them; whoever is not named passes."""
+        """Block traffic from these node IDs and the replies to them, replacing the previous set."""
         self._blocked = frozenset(senders)
         self._wake()
 
     def heal(self) -> None:
-        """Everything passes."""
+        """Unblock all traffic through this relay."""
         self._is_cut = False
         self._blocked = frozenset()
         self._wake()
 
     def is_blocked(self, source: _Source) -> bool:
-        """Whether what comes from there does not pass now."""
+        """Whether traffic from `source` is currently blocked."""
         if not self._blocked or self._is_cut:
             return self._is_cut
         if source.node == UNKNOWN_SENDER:
-            # A member that was just started may not have been known by then.
+            # Retry the lookup: a member that had just started may not have been in the saved state
+            # yet.
             source.node = self.find_sender(source.port)
         return source.node in self._blocked
 
     def break_connections(self) -> None:
-        """Ends every TCP connection, as a crash of one side does."""
+        """Abort every relayed TCP connection, as if one side had crashed."""
         for writer in tuple(self._writers):
             writer.transport.abort()
 
     async def close(self) -> None:
-        """Ends everything."""
+        """Stop listening, abort all connections and wait for the relay's tasks to finish."""
         self._server.close()
         self.break_connections()
         for task in (*self._tasks, *self._wakers):
@@ -316,7 +317,7 @@ class Relay:
 
 
 class _UdpFront(asyncio.DatagramProtocol):
-    """One socket towards the target for each address that sends here."""
+    """The listening side of a UDP relay. It opens one upstream socket per source address."""
 
     def __init__(self, relay: Relay, target: tuple[str, int]) -> None:
         self._relay = relay
@@ -343,7 +344,7 @@ class _UdpFront(asyncio.DatagramProtocol):
             back.send(data)
 
     def send_reply(self, data: bytes, addr: Any, source: _Source) -> None:
-        """A datagram of the target goes back, unless it is held up."""
+        """Forward a datagram from the target back to `addr`, unless `source` is blocked."""
         if not self._relay.is_blocked(source):
             self._transport.sendto(data, addr)
 

@@ -1,12 +1,13 @@
-"""Ports for servers that have to be told one before they start: reserved until this process ends.
+"""Race-free port reservation for servers that need their port number before they start.
 
-Owns the choice. Never listens on them: whoever is told the port does. A port that the kernel
-chose (`bind` to 0) and that was closed again is free for anybody: the next outgoing connection or
-`bind` to 0 of any process may be given it before the server starts, and a member of a group that
-can not listen ends, after which a new group waits for it for ever. So ports come from below the
-range that the kernel gives away, and a name in the abstract namespace of Unix sockets, which the
-kernel keeps in the same network namespace as ports and forgets when the process ends, sees to it
-that two processes that choose at the same time never choose the same.
+Binding to port 0 and closing the socket is not safe: the kernel may give that port to any outgoing
+connection or other `bind` before the server starts. A member that cannot listen exits, and a new
+cluster then waits for it forever.
+
+Ports are therefore chosen outside the kernel's ephemeral range. Each is locked by binding an
+abstract Unix socket named after it, so concurrent processes never choose the same one. Such names
+share the network namespace with ports and are released when the process exits. This module does not
+keep the port itself open.
 """
 
 from __future__ import annotations
@@ -20,20 +21,23 @@ from typing import Final
 from neuro.testbed.errors import LocalClusterError
 
 PORT_MIN: Final = 10_000
-"""Below lie the ports that people and packages use: 3000, 5432, 8080, 9090."""
+"""Lowest port to reserve. Lower ones include commonly used ports such as 3000, 5432, 8080 and 9090.
+"""
 PORT_MAX: Final = 65_535
 PORT_COUNT_MIN: Final = 2_000
-"""A narrower gap beside the kernel's range could run dry in a long run of tests."""
+"""Smallest usable range outside the ephemeral ports. A long test run could exhaust a smaller one.
+"""
 ATTEMPT_COUNT_MAX: Final = 1_000
-"""Even with nine ports in ten taken, this many chances all fail once in 10^45."""
+"""Random ports to try. Even if 90% are in use, all attempts fail only once in 10^45 runs."""
 _RANGE_FILE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
-_held: dict[int, int] = {}  # port: descriptor, which only the end of the process closes
+_held: dict[int, int] = {}  # Port to lock descriptor, held until the process exits.
 
 
 def choose_port_range(first: int, last: int) -> range:
-    """The widest run of ports outside `first`..`last`, which the kernel gives away itself.
+    """Return the largest port range outside the kernel's ephemeral range `first`..`last`.
 
-    Where there is none worth the name, all of them: the reservation still holds among tests.
+    If that has fewer than `PORT_COUNT_MIN` ports, return all ports from `PORT_MIN` up. Reservations
+    then still prevent conflicts between tests.
     """
     below, above = range(PORT_MIN, first), range(max(last + 1, PORT_MIN), PORT_MAX + 1)
     widest = max(below, above, key=len)
@@ -41,20 +45,20 @@ def choose_port_range(first: int, last: int) -> range:
 
 
 def reserve_port(following: int = 0) -> int:
-    """A port that nobody uses on loopback, TCP nor UDP, and that no other test process gets.
+    """Reserve a loopback port that is free for both TCP and UDP, until this process exits.
 
     Args:
-        following: so many behind it are reserved with it.
+        following: Number of consecutive ports after the returned one to reserve as well.
 
     Raises:
-        LocalClusterError: none is free.
+        LocalClusterError: No free port was found.
     """
     try:
         first, last = map(int, _RANGE_FILE.read_text(encoding="ascii").split())
     except OSError:
         first, last = 32_768, 60_999
     ports = choose_port_range(first, last)
-    # Not `random`: a test that seeds it would make two processes walk the same way.
+    # Avoid the global generator: if a test seeds it, two processes would try the same ports.
     rng = random.SystemRandom()
     for _ in range(ATTEMPT_COUNT_MAX):
         port = rng.choice(ports)
@@ -65,7 +69,7 @@ def reserve_port(following: int = 0) -> int:
 
 
 def reserve_ports(count: int) -> list[int]:
-    """So many, all different."""
+    """Reserve `count` distinct free loopback ports until this process exits."""
     return [reserve_port() for _ in range(count)]
 
 
@@ -74,7 +78,8 @@ def _try_reserve(port: int) -> bool:
     try:
         mark.bind(f"\0neurocache-port-{port}")
         with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
-            # A server's old connections in TIME_WAIT do not keep it from listening again.
+            # Connections in TIME_WAIT do not prevent a server from listening, so ignore them here
+            # too.
             tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             for probe in (tcp, udp):
                 probe.bind(("127.0.0.1", port))
@@ -87,7 +92,7 @@ def _try_reserve(port: int) -> bool:
 
 
 def _forget_after_fork() -> None:
-    """A child does not own its parent's ports: it must not hold them longer than the parent."""
+    """Close inherited locks in a forked child, so that reservations do not outlive the parent."""
     for descriptor in _held.values():
         os.close(descriptor)
     _held.clear()

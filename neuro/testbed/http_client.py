@@ -1,6 +1,6 @@
-"""Plain HTTP requests to nodes on loopback, for checks and figures; one connection each.
+"""Minimal blocking HTTP client for nodes on loopback.
 
-Owns asking. Never decides what an answer means, and never retries.
+Each request uses a new connection, and failed requests are not retried.
 """
 
 from __future__ import annotations
@@ -18,12 +18,13 @@ if TYPE_CHECKING:
 HOST: Final = "127.0.0.1"
 TIMEOUT_S: Final = 10.0
 HIT_TRIES: Final = 3
-"""One more than the requests after which a copy is kept (neuro.peers.selection)."""
+"""Requests needed to see a hit: one more than a node needs to cache a copy (neuro.peers.selection).
+"""
 
 
 @dataclass(frozen=True)
 class Response:
-    """One response; names of fields are in lower case."""
+    """A complete HTTP response. Header names are lowercase."""
 
     status: int
     fields: dict[str, str]
@@ -31,14 +32,14 @@ class Response:
 
     @property
     def is_hit(self) -> bool:
-        """Whether the cache says that it had it."""
+        """Whether the Cache-Status header reports a cache hit."""
         return "; hit" in self.fields.get("cache-status", "")
 
     def json(self) -> Any:
-        """The body as a document.
+        """Parse the response body as JSON.
 
         Raises:
-            ValueError: it is none.
+            ValueError: The body is not valid JSON.
         """
         return json.loads(self.body)
 
@@ -52,10 +53,10 @@ def fetch(
     headers: Mapping[str, str] | None = None,
     timeout_s: float = TIMEOUT_S,
 ) -> Response:
-    """One request.
+    """Send one HTTP request to a loopback port and read the complete response.
 
     Raises:
-        OSError, http.client.HTTPException: no connection, or no whole answer.
+        OSError, http.client.HTTPException: The connection failed or the response was incomplete.
     """
     connection = http.client.HTTPConnection(HOST, port, timeout=timeout_s)
     try:
@@ -68,12 +69,13 @@ def fetch(
 
 
 def fetch_until_hit(port: int, path: str, *, headers: Mapping[str, str] | None = None) -> Response:
-    """The first answer that the node has itself, or the last one that it has not.
+    """Request `path` up to `HIT_TRIES` times, and return the first hit or else the last response.
 
-    Where nodes share, a key's owner keeps what it gets, the others do from a second request on.
+    With cache sharing, the key's owner caches an object on the first request and other nodes on the
+    second.
 
     Raises:
-        OSError, http.client.HTTPException: no connection, or no whole answer.
+        OSError, http.client.HTTPException: The connection failed or the response was incomplete.
     """
     response = fetch(port, path, headers=headers)
     for _ in range(HIT_TRIES - 1):
@@ -84,17 +86,17 @@ def fetch_until_hit(port: int, path: str, *, headers: Mapping[str, str] | None =
 
 
 def fetch_origin_stats(port: int) -> dict[str, int]:
-    """What the demo origin has counted: `requests` and `body_bytes`.
+    """Fetch the demo origin's counters, `requests` and `body_bytes`.
 
     Raises:
-        OSError, http.client.HTTPException: it does not answer.
+        OSError, http.client.HTTPException: The origin did not respond.
     """
     stats: dict[str, int] = fetch(port, STATS_PATH).json()
     return stats
 
 
 def fetch_json(port: int, path: str, *, timeout_s: float = 2.0) -> dict[str, Any] | None:
-    """A JSON object of the admin port, whatever its status; None when there is no such answer."""
+    """Fetch a JSON object, ignoring the HTTP status. Return None on failure or any other body."""
     try:
         document = fetch(port, path, timeout_s=timeout_s).json()
     except (OSError, http.client.HTTPException, ValueError):
@@ -103,7 +105,7 @@ def fetch_json(port: int, path: str, *, timeout_s: float = 2.0) -> dict[str, Any
 
 
 def has_discovered_all(status: dict[str, Any] | None, count: int) -> bool:
-    """Whether the node with this status document shares with all `count` of its cluster."""
+    """Whether the node that reported `status` has discovered all `count` nodes for sharing."""
     if status is None:
         return False
     shared = status["shared"]

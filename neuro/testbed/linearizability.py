@@ -1,10 +1,9 @@
-"""Is a client history linearizable? Decided key by key, by search with memory.
+"""Linearizability checker for client histories, using a memoized search for each key.
 
-Owns the search. Never repairs a history. An operation whose outcome is unknown may take
-effect at any time after its invocation, or never.
+An operation whose outcome is unknown may take effect at any time after its invocation, or never.
 
-Source: Wing and Gong, "Testing and verifying concurrent objects" (1993), with the memory
-of visited (set of operations, state) pairs of Lowe, "Testing for linearizability" (2017).
+Source: Wing and Gong, "Testing and verifying concurrent objects" (1993), with the memoization of
+visited (set of operations, state) pairs from Lowe, "Testing for linearizability" (2017).
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ UNKNOWN_END: Final = 1 << 62
 
 @dataclass
 class Operation:
-    """One client call on one register; `end` is UNKNOWN_END while the outcome is unknown."""
+    """One client operation on one key. `end` is `UNKNOWN_END` if the outcome is unknown."""
 
     key: str
     kind: str
@@ -29,7 +28,10 @@ class Operation:
     result: str = ""
 
     def apply(self, state: str) -> str | None:
-        """The state afterwards; None when the result does not fit that state."""
+        """Apply this operation to a key whose value is `state`, and return the new value.
+
+        Return None if the recorded result is impossible in that state.
+        """
         if self.kind == "read":
             return state if self.result == state else None
         if self.kind == "put":
@@ -41,7 +43,7 @@ class Operation:
 
 
 def find_violation(history: Iterable[Operation]) -> str | None:
-    """The first key whose history no order explains, else None."""
+    """Return the first key, in sorted order, whose history is not linearizable, or None."""
     by_key: dict[str, list[Operation]] = {}
     for operation in history:
         by_key.setdefault(operation.key, []).append(operation)
@@ -52,7 +54,7 @@ def find_violation(history: Iterable[Operation]) -> str | None:
 
 
 def is_linearizable(history: list[Operation]) -> bool:
-    """True when some order, within the calls' intervals, explains every result."""
+    """Whether a sequential order that respects real time explains all results for one key."""
     operations = sorted(
         (op for op in history if op.kind != "read" or op.end != UNKNOWN_END),
         key=lambda op: op.start,

@@ -1,17 +1,16 @@
-"""An origin for tries and measurements: any path has a body, and it can be told what to do.
+"""Demo origin for tests and benchmarks: an HTTP server that generates a body for any path.
 
-Owns one asyncio server in a process of its own. Never caches. Bodies are made from the path, so
-every answer can be checked byte by byte without the origin; the query says what is special:
+Bodies are derived from the path, so a response can be verified byte for byte without contacting the
+origin. Query parameters control the response:
 
-    bytes=N     size of the body (otherwise 256 bytes to 32 KiB, by the path)
-    ttl=N       seconds in Cache-Control (otherwise an hour); 0 is `no-store`
-    tag=T       Surrogate-Key, beside the path's first directory
-    delay=MS    before the answer
-    gzip=1      in that coding for whoever accepts it, and hardly of another length
+    bytes=N     Body size (default: 256 bytes to 32 KiB, derived from the path).
+    ttl=N       Cache-Control max-age in seconds (default: 1 hour); 0 sends `no-store`.
+    tag=T       Surrogate-Key, in addition to the first path segment.
+    delay=MS    Delay before the response.
+    gzip=1      Use gzip if the client accepts it. The length stays almost the same.
 
-What a client has already is confirmed with 304, where it names the entity-tag.
-
-`/_figures` tells how many requests came and how many bytes of bodies left, itself left out.
+A request with a matching If-None-Match gets a 304. `/_figures` returns the number of requests
+received and body bytes sent, excluding its own.
 """
 
 from __future__ import annotations
@@ -39,20 +38,20 @@ _CACHED_RESPONSES: Final = 4_096
 
 
 def make_body(path: str, size_bytes: int) -> bytes:
-    """The body of a path: the same whoever makes it, and another for another path."""
+    """Generate the deterministic body that the demo origin serves for `path`."""
     seed = hashlib.sha256(path.encode()).digest()
     return (seed * (size_bytes // len(seed) + 1))[:size_bytes]
 
 
 def default_body_size(path: str) -> int:
-    """The size of a body when the query does not say: 256 bytes to 32 KiB, rather small."""
+    """Return the default body size for `path`: 256 bytes to 32 KiB, biased toward small sizes."""
     number = zlib.crc32(path.encode())
     return _SIZE_STEP << (number % 8) if number % 3 else _SIZE_STEP << (number % 4)
 
 
 @lru_cache(maxsize=_CACHED_RESPONSES)
 def make_response(target: str, accepts_gzip: bool = False) -> tuple[bytes, bytes, int]:
-    """Head, body and delay in milliseconds of a target."""
+    """Build the response for a request target, as (message head, body, delay in milliseconds)."""
     parts = urlsplit(target)
     query = {name: values[-1] for name, values in parse_qs(parts.query).items()}
     size = min(_read_number(query.get("bytes"), default_body_size(parts.path)), _BYTES_MAX)
@@ -79,7 +78,7 @@ def make_response(target: str, accepts_gzip: bool = False) -> tuple[bytes, bytes
 
 
 def _make_not_modified(head: bytes) -> bytes:
-    """The head of a 304: that of the 200 without what describes a body."""
+    """Turn the message head of a 200 response into a 304 by dropping the `Content-*` headers."""
     _, *lines = head.split(b"\r\n")
     kept = [line for line in lines if not line.startswith(b"Content-")]
     return b"\r\n".join((b"HTTP/1.1 304 Not Modified", *kept))
@@ -90,7 +89,7 @@ def _read_number(text: str | None, default: int) -> int:
 
 
 class _Connection(asyncio.Protocol):
-    """One connection; requests without a body, one after another."""
+    """One client connection. It handles requests without bodies sequentially."""
 
     def __init__(self, origin: Origin) -> None:
         self._origin = origin
@@ -99,7 +98,7 @@ class _Connection(asyncio.Protocol):
         self._is_waiting = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # Not isinstance: uvloop's transports have another base.
+        # Use `cast`, not `isinstance`: uvloop's transports have a different base class.
         self._transport = cast("asyncio.Transport", transport)
 
     def connection_lost(self, _: Exception | None) -> None:
@@ -160,21 +159,21 @@ class _Connection(asyncio.Protocol):
 
 
 class Origin:
-    """The server; counts what a cache is there to reduce."""
+    """The demo origin server. It counts the requests and body bytes that reach it."""
 
     def __init__(self) -> None:
         self.request_count = 0
         self.body_bytes = 0
 
     def stats(self) -> dict[str, int]:
-        """What came and what left since the start."""
+        """Return the numbers of requests received and body bytes sent since startup."""
         return {"requests": self.request_count, "body_bytes": self.body_bytes}
 
     async def serve(self, port: int) -> None:
-        """Serves on loopback until it is cancelled.
+        """Serve HTTP on the loopback `port` until cancelled.
 
         Raises:
-            OSError: the port is taken.
+            OSError: The port is in use.
         """
         loop = asyncio.get_running_loop()
         server = await loop.create_server(lambda: _Connection(self), "127.0.0.1", port)

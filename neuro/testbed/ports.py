@@ -1,7 +1,4 @@
-"""Which ports a local cluster uses, and who has them when they are taken.
-
-Owns the plan: the product's own default ports, or free ones from the kernel.
-"""
+"""Port assignment for a local cluster: the default ports or free ones, and conflict reporting."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ ORIGIN_PORT: Final = 9000
 
 
 def plan_default(count: int) -> list[NodeState]:
-    """The ports that nodes 1, 2, ... have without any option."""
+    """Return the states of nodes 1 to `count`, with NeuroCache's default ports."""
     return [
         NodeState(
             id=node,
@@ -39,7 +36,7 @@ def plan_default(count: int) -> list[NodeState]:
 
 
 def plan_free(count: int) -> list[NodeState]:
-    """Ports that nobody listens on now, and that the kernel gives to nobody by itself."""
+    """Return the states of nodes 1 to `count`, with newly reserved free ports."""
     ports = iter(reserve_ports(6 * count))
     return [
         NodeState(
@@ -50,10 +47,10 @@ def plan_free(count: int) -> list[NodeState]:
 
 
 def check_free(nodes: list[NodeState], *, origin_port: int, has_relays: bool) -> None:
-    """Refuses ports that are taken.
+    """Verify that all ports the cluster needs are free.
 
     Raises:
-        PortsTaken: with each of them, what it is for and who has it.
+        PortsTaken: The message lists each port in use, its purpose and the process that owns it.
     """
     wanted = [(origin_port, "the demo origin")] if origin_port else []
     for node in nodes:

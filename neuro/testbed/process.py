@@ -1,7 +1,7 @@
-"""Processes that outlive the command that started them, and are told from strangers later.
+"""Detached child processes that later commands can find and control safely.
 
-Owns starting in a process group of its own, and identity: a number is used again after a while, so
-a process is its number and the tick at which it started. Never waits for anything it did not start.
+Each process starts in its own session and process group. Because PIDs are reused, a process is
+identified by its PID together with its start time.
 """
 
 from __future__ import annotations
@@ -24,27 +24,27 @@ if TYPE_CHECKING:
 _POLL_S: Final = 0.02
 _STAT_STATE: Final = 0
 _STAT_STARTED: Final = 19
-"""Places after the name in /proc/PID/stat: state, and start in ticks since boot (fields 3, 22)."""
+"""Indexes, after the command name, of the state and start time in /proc/PID/stat (fields 3, 22)."""
 STOP_DEADLINE_S: Final = 15.0
-"""A node finishes requests in flight for 10 s at most, as it is configured here."""
+"""Time between SIGTERM and SIGKILL. Test nodes drain in-flight requests for at most 10 s."""
 
 _children: list[subprocess.Popen[bytes]] = []
-"""Those of this very command, to be reaped; whoever comes later is not their parent."""
+"""Children of the current command, which it must reap. Later commands are not their parent."""
 
 
 @dataclass(frozen=True)
 class ProcessId:
-    """A process as it can be found again; `pid` 0 is none."""
+    """A process identity that survives PID reuse: PID and start time. `pid` 0 means no process."""
 
     pid: int = 0
     started_ticks: int = 0
 
     def is_running(self) -> bool:
-        """Whether this very process lives, paused or not."""
+        """Whether the process still exists, even if it is paused."""
         return self.pid > 0 and _find_started_ticks(self.pid) == self.started_ticks
 
     def signal(self, number: signal.Signals) -> bool:
-        """Sends a signal to it alone; False when it is gone."""
+        """Send a signal to this process only, not its group. Return False if it has exited."""
         if not self.is_running():
             return False
         with contextlib.suppress(ProcessLookupError):
@@ -53,14 +53,14 @@ class ProcessId:
         return False
 
     def kill(self) -> None:
-        """kill -9 of its whole group, and waits for its end."""
+        """Send SIGKILL to the process group, and wait for the process to exit."""
         if self.is_running():
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self.pid, signal.SIGKILL)
             self.wait(STOP_DEADLINE_S)
 
     def stop(self) -> bool:
-        """SIGTERM and patience, then force; whether patience was enough."""
+        """Send SIGTERM, then SIGKILL after `STOP_DEADLINE_S`. Return whether SIGTERM sufficed."""
         if not self.signal(signal.SIGTERM):
             return True
         self.signal(signal.SIGCONT)
@@ -70,7 +70,7 @@ class ProcessId:
         return False
 
     def wait(self, deadline_s: float) -> bool:
-        """Whether it ended in time."""
+        """Wait up to `deadline_s` seconds for the process to exit, and return whether it did."""
         until_s = time.monotonic() + deadline_s
         while self.is_running():
             if time.monotonic() > until_s:
@@ -85,10 +85,10 @@ NO_PROCESS: Final = ProcessId()
 def spawn(
     args: Sequence[str], *, directory: Path, log: Path, environment: Mapping[str, str]
 ) -> ProcessId:
-    """Starts a process in a session of its own, with its output added to a log.
+    """Start a process in a new session, and append its stdout and stderr to `log`.
 
     Raises:
-        LocalClusterError: it can not be started.
+        LocalClusterError: The process could not be started.
     """
     with log.open("ab") as output:
         try:
@@ -108,23 +108,25 @@ def spawn(
 
 
 def program_command() -> list[str]:
-    """The words that start this very program again, frozen or not."""
+    """Return the command that starts another instance of this program, frozen or from source."""
     if getattr(sys, "frozen", False):
-        # The one file, where that was started: it knows that its unpacked parts are in use.
+        # Prefer the single binary's launcher, which tracks that its unpacked files are in use.
         return [os.environ.get("NEUROCACHE_PROGRAM", sys.executable)]
     return [sys.executable, "-m", "neuro.cli.main"]
 
 
 def program_environment() -> dict[str, str]:
-    """The environment for it: without settings of a node, and without the frozen parent's paths."""
-    preserved = ("NEUROCACHE_CACHE_DIR",)  # where the one file is unpacked, no setting of a node
+    """Return the environment for a child process, without node settings or PyInstaller's paths."""
+    preserved = (
+        "NEUROCACHE_CACHE_DIR",
+    )  # The single binary's unpack directory is not a node setting.
     found = {
         name: text
         for name, text in os.environ.items()
         if name in preserved or not name.startswith("NEUROCACHE_")
     }
     if getattr(sys, "frozen", False):
-        # A frozen program finds its parts by these; a process of its own must find its own.
+        # PyInstaller locates its libraries through these variables; a child must set up its own.
         original = found.pop("LD_LIBRARY_PATH_ORIG", None)
         found.pop("LD_LIBRARY_PATH", None)
         if original is not None:
@@ -134,9 +136,10 @@ def program_environment() -> dict[str, str]:
 
 
 def find_orphans(directory: Path, mark: str) -> Iterator[ProcessId]:
-    """Our processes that work in a directory, whoever started them; `mark` is one of their words.
+    """Yield processes whose working directory is under `directory` and that have the argument
+    `mark`.
 
-    This is how a process is found that was started just before its parent died.
+    This finds processes whose parent died before it could save their IDs.
     """
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
@@ -153,7 +156,7 @@ def find_orphans(directory: Path, mark: str) -> Iterator[ProcessId]:
 
 
 def _find_started_ticks(pid: int) -> int | None:
-    """When the process started; None when it is gone, or dead and not reaped."""
+    """Return the start time in clock ticks since boot, or None for a dead or zombie process."""
     for child in tuple(_children):
         if child.poll() is not None:
             _children.remove(child)

@@ -1,9 +1,9 @@
-"""A site's own access log through two real nodes, one that predicts and one that does not.
+"""Replays an access log through two real nodes, to compare prediction on and off.
 
-Owns the schedule, the clients (each with an address of its own, one of several browsers, and mostly
-with cookies of analytics) and the comparison. Time is compressed, lifetimes with it. Bodies come
-from the test origin, in gzip and as long as the log says; it confirms what has not changed. The
-first part of a log only teaches: figures are about the rest.
+Each logged client gets its own loopback address, one of several browser profiles and usually
+analytics cookies. Time is compressed, and TTLs are scaled to match. The demo origin serves gzip
+bodies of the logged sizes and supports revalidation. The first part of the log is warm-up, and only
+the rest is measured.
 """
 
 from __future__ import annotations
@@ -29,10 +29,14 @@ if TYPE_CHECKING:
     from neuro.testbed.cluster import LocalCluster
 
 TTL_S_MIN: Final = 30
-"""Of the compressed lifetimes. A node counts them in whole seconds, and renews an object a second
-or two before its end: at twice the speed a public log had 5 points fewer hits than in life."""
+"""Shortest TTL after time compression, at the default speed.
+
+A node counts TTLs in whole seconds and refreshes an object 1 to 2 s before it expires. At twice
+this speed, the hit ratio on a public log was 5 percentage points lower than in real time.
+"""
 LATE_S_MAX: Final = 1.0
-"""Beyond, requests came so late that lifetimes mean something else: the machine is too busy."""
+"""Maximum p99 scheduling delay. Above it, the host is too busy for TTLs to be simulated accurately.
+"""
 CLIENTS_MAX: Final = 250 * 250 * 250
 REQUESTS_MAX: Final = 1_000_000
 _SUCCESS_STATUSES: Final = frozenset((200, 206, 304))
@@ -48,25 +52,25 @@ _ONE_WITHOUT_COOKIES_IN: Final = 5
 
 @dataclass(frozen=True)
 class ReplayOptions:
-    """What is told of the site; seconds are those of the log."""
+    """Settings for a log replay. `ttl_s` is in log time, before compression."""
 
     ttl_s: float = 300.0
     latency_ms: int = 100
     speed: float = 0.0
-    """How much faster than the log; 0: as fast as lifetimes allow."""
+    """Speedup relative to the log; 0 selects the fastest that `TTL_S_MIN` allows."""
     warm_percent: int = 70
     limit: int = REQUESTS_MAX
     memory: str = "64MiB"
 
     @property
     def pace(self) -> float:
-        """The speed in force, a whole number."""
+        """The effective replay speedup, rounded to an integer of at least 1."""
         return float(max(1, round(self.speed or self.ttl_s / TTL_S_MIN)))
 
 
 @dataclass(frozen=True, slots=True)
 class ScheduledRequest:
-    """One request of the log."""
+    """One scheduled request. `at_s` is its offset from the start of the replay."""
 
     at_s: float
     client: str
@@ -76,7 +80,7 @@ class ScheduledRequest:
 
 @dataclass
 class ReplayResult:
-    """What the clients of one node saw, and what its origin and itself say."""
+    """Client, origin and prefetch statistics for one of the two nodes in a replay."""
 
     prediction: str
     requests: int = 0
@@ -89,7 +93,9 @@ class ReplayResult:
     outcomes: dict[str, int] = field(default_factory=dict)
 
     def to_document(self) -> dict[str, Any]:
-        """The figures, ratios among them."""
+        """Return hit ratios, latency percentiles and prefetch precision as a JSON-serializable
+        dict.
+        """
         ordered = sorted(self.latencies_ms) or [0.0]
         fetched, wasted = self.outcomes.get("fetched", 0), self.outcomes.get("wasted", 0)
         used = self.outcomes.get("used", 0)
@@ -112,10 +118,10 @@ class ReplayResult:
 
 
 def plan_replay(file: Path, options: ReplayOptions) -> list[ScheduledRequest]:
-    """The requests of a log in order of time, the first at 0.
+    """Read an access log, and return its requests in time order, scheduled from time 0.
 
     Raises:
-        LocalClusterError: it cannot be read, or holds no request that a cache could answer.
+        LocalClusterError: The log is unreadable or has no successful GET requests.
     """
     try:
         with file.open("rb") as stream:
@@ -145,7 +151,7 @@ def plan_replay(file: Path, options: ReplayOptions) -> list[ScheduledRequest]:
     planned = []
     for record in found:
         client = clients.setdefault(record.client, _address(len(clients)))
-        # Logs know whole seconds; what one second has is spread over it.
+        # Logs have 1 s resolution, so spread each second's requests evenly over that second.
         position = begun.get(record.time_s, 0)
         begun[record.time_s] = position + 1
         at_s = record.time_s - found[0].time_s + position / seconds[record.time_s]
@@ -162,13 +168,14 @@ def replay(
     directory: Path,
     on_progress: Callable[[int, int], None] = lambda *_: None,
 ) -> tuple[list[ReplayResult], float]:
-    """Plays the log to both nodes at once: without prediction, and with it.
+    """Replay the requests against two nodes at once, one without prediction and one with it.
 
-    Gives also by how many seconds requests came late, 99 of 100 by less: where that is more than
-    LATE_S_MAX, the machine is too busy for figures that mean something.
+    Returns:
+        The results of both nodes in that order, and the p99 scheduling delay in seconds. A delay
+        above `LATE_S_MAX` means that the host was too busy for reliable results.
 
     Raises:
-        LocalClusterError: a node or an origin cannot be started.
+        LocalClusterError: A node or an origin failed to start.
     """
     speed_args = ["--prediction-time-scale", f"{options.pace:.0f}"]
     cluster_options = {"count": 1, "memory": options.memory}
@@ -184,7 +191,7 @@ def replay(
 
 
 def make_client_headers(client: str) -> str:
-    """The field lines of a client's browser, the same each time."""
+    """Return the browser request headers for a simulated client, derived from its address."""
     number = zlib.crc32(client.encode("ascii"))
     agent, codings = _BROWSERS[number % len(_BROWSERS)]
     lines = f"User-Agent: Mozilla/5.0 {agent}\r\nAccept-Encoding: {codings}\r\n"
@@ -193,13 +200,13 @@ def make_client_headers(client: str) -> str:
 
 
 def _address(number: int) -> str:
-    """A loopback address for each client: a node knows clients by their address."""
+    """Return a distinct loopback address for a client, since nodes identify clients by address."""
     number %= CLIENTS_MAX
     return f"127.{1 + number // 62_500}.{number // 250 % 250}.{1 + number % 250}"
 
 
 class _Run:
-    """One node, its origin and what was seen of both."""
+    """Sends replayed requests to one node, and collects the node's and its origin's statistics."""
 
     def __init__(self, cluster: LocalCluster, result: ReplayResult) -> None:
         self.result = result
@@ -208,11 +215,11 @@ class _Run:
         self._before: tuple[dict[str, int], dict[str, int]] = ({}, {})
 
     def begin(self) -> None:
-        """From now on it counts."""
+        """Snapshot the counters at the start of the measured period."""
         self._before = self._read()
 
     def finish(self) -> None:
-        """What came since."""
+        """Store the change in the counters since `begin`."""
         (origin, outcomes), (old_origin, old_outcomes) = self._read(), self._before
         self.result.origin = {name: origin[name] - old_origin.get(name, 0) for name in origin}
         self.result.outcomes = {
@@ -227,7 +234,7 @@ class _Run:
         return origin, {name: sum(kind[name] for kind in kinds) for name in names}
 
     async def send(self, request: ScheduledRequest, *, is_measured: bool) -> None:
-        """One client, one connection, one request."""
+        """Send one request on a new connection, and record the result if `is_measured`."""
         result, writer = self.result, None
         begun_s = time.perf_counter()
         try:
@@ -294,7 +301,7 @@ async def _send_all(
 def to_document(
     results: list[ReplayResult], options: ReplayOptions, late_s: float
 ) -> dict[str, Any]:
-    """Everything, for machines."""
+    """Return the replay's options and both nodes' results as a JSON-serializable dict."""
     off, on = results
     extra = on.origin.get("requests", 0) - off.origin.get("requests", 0)
     return {

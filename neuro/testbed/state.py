@@ -1,7 +1,7 @@
-"""What is known of a local cluster between two commands: one directory and one file each.
+"""Persistent state of local clusters, shared between `neurocache test` commands.
 
-Owns where clusters lie (`$XDG_STATE_HOME/neurocache/clusters/NAME`, mode 0700), the form of
-`cluster.json`, and the lock that one command holds while it changes a cluster. Starts nothing.
+Each cluster has a directory, `$XDG_STATE_HOME/neurocache/clusters/NAME` with mode 0700. It contains
+`cluster.json` and a lock file that a command holds while it changes the cluster.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]{0,31}")
 
 @dataclass
 class NodeState:
-    """One node: its ports, the command that runs it, and its process."""
+    """The saved state of one local node: its ports, command line and process."""
 
     id: int
     edge: int
@@ -42,19 +42,19 @@ class NodeState:
     content: int = 0
     command: list[str] = field(default_factory=list)
     program: list[str] = field(default_factory=list)
-    """The words that start its program; none: this one."""
+    """Command that starts the node's executable; empty for the current program."""
     process: ProcessId = NO_PROCESS
     is_paused: bool = False
 
     @property
     def endpoint(self) -> str:
-        """Where clients of the store connect."""
+        """The `host:port` address that KV store clients connect to."""
         return f"127.0.0.1:{self.client}"
 
 
 @dataclass
 class ClusterState:
-    """One cluster."""
+    """The saved state of a local cluster: its settings, nodes and helper processes."""
 
     name: str
     transport: str = "tcp"
@@ -69,10 +69,10 @@ class ClusterState:
     monitor: ProcessId = NO_PROCESS
 
     def find_node(self, node: int) -> NodeState:
-        """A node by its id.
+        """Return the state of the node with ID `node`.
 
         Raises:
-            LocalClusterError: there is none.
+            LocalClusterError: The cluster has no such node.
         """
         for each in self.nodes:
             if each.id == node:
@@ -83,25 +83,25 @@ class ClusterState:
         )
 
     def processes(self) -> list[ProcessId]:
-        """All that have been started, the last one first."""
+        """Return all processes in shutdown order: monitor, nodes, relays, origin."""
         nodes = (node.process for node in self.nodes)
         return [self.monitor, *nodes, self.relays, self.origin]
 
     @property
     def is_running(self) -> bool:
-        """Whether any of its processes lives."""
+        """Whether any process of the cluster is running."""
         return any(process.is_running() for process in self.processes())
 
     def to_json(self) -> str:
-        """The file's text."""
+        """Serialize the state as the contents of `cluster.json`."""
         return json.dumps({"schema_version": SCHEMA_VERSION, **asdict(self)}, indent=1) + "\n"
 
     @classmethod
     def from_json(cls, text: str) -> ClusterState:
-        """Reads what `to_json` wrote.
+        """Parse the contents of `cluster.json`.
 
         Raises:
-            LocalClusterError: it is of another version, or not such a file.
+            LocalClusterError: The text is malformed or has a different schema version.
         """
         try:
             document: dict[str, Any] = json.loads(text)
@@ -124,19 +124,19 @@ class ClusterState:
 
 
 def clusters_root() -> Path:
-    """Where this user's clusters lie."""
+    """Return the directory that contains the current user's local clusters."""
     base = os.environ.get("XDG_STATE_HOME") or str(Path.home() / ".local" / "state")
     return Path(base).absolute() / "neurocache" / "clusters"
 
 
 class ClusterLocation:
-    """The directory of one cluster."""
+    """The directory of one local cluster, which holds its state file, lock and logs."""
 
     def __init__(self, name: str, root: Path | None = None) -> None:
-        """Makes nothing yet.
+        """Validate the cluster name and compute its directory, without creating it.
 
         Raises:
-            LocalClusterError: that is no name.
+            LocalClusterError: The name is invalid.
         """
         if not _NAME.fullmatch(name):
             raise LocalClusterError(
@@ -147,15 +147,15 @@ class ClusterLocation:
         self.directory = (root or clusters_root()) / name
 
     def exists(self) -> bool:
-        """Whether a cluster has been started here and not been stopped."""
+        """Whether this directory holds a cluster that was started and has not been stopped."""
         return (self.directory / _FILE_NAME).exists()
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
-        """Holds the cluster against other commands; makes its directory.
+        """Create the directory and hold an exclusive lock on it for the duration of the context.
 
         Raises:
-            LocalClusterError: another command has it, or the directory can not be made.
+            LocalClusterError: Another command holds the lock, or the directory cannot be created.
         """
         try:
             self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -180,10 +180,10 @@ class ClusterLocation:
             os.close(lock)
 
     def load(self) -> ClusterState:
-        """What was saved.
+        """Read the cluster's saved state.
 
         Raises:
-            NoSuchCluster: nothing was.
+            NoSuchCluster: There is no state file.
         """
         try:
             text = (self.directory / _FILE_NAME).read_text(encoding="utf-8")
@@ -194,22 +194,22 @@ class ClusterLocation:
         return ClusterState.from_json(text)
 
     def save(self, state: ClusterState) -> None:
-        """Writes it, whole or not at all."""
+        """Write the cluster's state file atomically."""
         temporary = self.directory / f"{_FILE_NAME}.new"
         temporary.write_text(state.to_json(), encoding="utf-8")
         temporary.replace(self.directory / _FILE_NAME)
 
     def remove(self) -> None:
-        """Deletes everything that belongs to the cluster."""
+        """Delete the cluster's directory and all its contents."""
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def log_path(self, component: str) -> Path:
-        """The file into which a part writes: `node-1`, `origin`, `relays`."""
+        """Return the log file path of a component, such as `node-1`, `origin` or `relays`."""
         return self.directory / f"{component}.log"
 
 
 def list_clusters(root: Path | None = None) -> list[ClusterLocation]:
-    """All clusters of this user, by name."""
+    """Return the locations of all of this user's local clusters, sorted by name."""
     base = root or clusters_root()
     if not base.is_dir():
         return []
@@ -218,10 +218,10 @@ def list_clusters(root: Path | None = None) -> list[ClusterLocation]:
 
 
 def select_cluster(name: str | None) -> ClusterLocation:
-    """The cluster that is meant: the named one, `default`, or the only one there is.
+    """Select the cluster called `name`; without a name, `default` or else the only cluster.
 
     Raises:
-        NoSuchCluster: there is none, or it is not clear which.
+        NoSuchCluster: No name was given, and there are several clusters but no `default`.
     """
     if name is not None:
         return ClusterLocation(name)

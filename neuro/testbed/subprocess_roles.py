@@ -1,6 +1,6 @@
-"""The helper processes of clusters and loads: what `neurocache test role NAME` runs.
+"""Entry points of the testbed's helper processes, run as `neurocache test role NAME`.
 
-Owns the list. They are this program again, so that a frozen one needs nothing beside it.
+Helpers are instances of this same program, so the single binary needs no other executables.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
 
 def run_role(args: Sequence[str]) -> int:
-    """Runs one until it is told to stop; the exit code.
+    """Run the helper named by `args[0]` until it finishes or is signaled, and return the exit code.
 
     Raises:
-        OSError: a port is taken.
+        OSError: A port is in use.
     """
     name, *rest = args
     if name == "origin":

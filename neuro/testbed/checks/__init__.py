@@ -1,1 +1,5 @@
-"""What a cluster promises, tried on a running one."""
+"""End-to-end checks of a running local cluster.
+
+`runner` executes the checks and collects their results. The checks themselves are in `edge` (HTTP
+caching), `kv_store` (the replicated KV store) and `faults` (behavior under injected faults).
+"""

@@ -1,6 +1,7 @@
-"""Checks of the edges: misses, hits, collapsing, objects and purges, on every node.
+"""HTTP cache checks on every node: misses, hits, request collapsing, the object API and purges.
 
-Owns those checks. Every body is compared with what its origin gives, byte by byte.
+Response bodies are compared byte for byte with what the demo origin generates. Each check returns a
+one-line summary, or raises `CheckFailed`.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 HOST: Final = {"Host": "check.example"}
-"""One name for all nodes: what they may share is the same URL then."""
+"""The same Host header for all nodes, so that a path has the same cache key on each of them."""
 CONCURRENT_CLIENTS: Final = 20
 BODY_BYTES: Final = 3_000
 _HTTP_OK: Final = 200
@@ -30,15 +31,15 @@ _POLL_S: Final = 0.02
 
 
 async def get(run: Run, node: int, path: str) -> Response:
-    """One GET through a node."""
+    """Send a GET request for `path` to the edge port of `node`."""
     return await asyncio.to_thread(fetch, run.edge(node), path, headers=HOST)
 
 
 async def get_hit(run: Run, node: int, path: str) -> Response:
-    """The first answer that the node has itself.
+    """Request `path` from `node` until it is a cache hit, and return that response.
 
     Raises:
-        CheckFailed: it does not keep the page.
+        CheckFailed: The node did not cache the response.
     """
     response = await asyncio.to_thread(fetch_until_hit, run.edge(node), path, headers=HOST)
     cache_status = response.fields.get("cache-status")
@@ -47,7 +48,7 @@ async def get_hit(run: Run, node: int, path: str) -> Response:
 
 
 async def count_origin_requests(run: Run) -> int:
-    """How many requests the origin has seen."""
+    """Return the number of requests that the demo origin has received."""
     return (await asyncio.to_thread(fetch_origin_stats, run.cluster.state.origin_port))["requests"]
 
 
@@ -63,7 +64,7 @@ def _check_body(response: Response, path: str, description: str) -> None:
 
 
 async def miss_then_hit(run: Run) -> str:
-    """The first answer comes from elsewhere, the second from the node, both with the same bytes."""
+    """Check that each node serves a new URL as a miss and then as a hit, with the correct body."""
     run.require_demo_origin()
     for node in run.node_ids:
         path = f"/{run.tag}/first/{node}?bytes={BODY_BYTES}"
@@ -75,7 +76,7 @@ async def miss_then_hit(run: Run) -> str:
 
 
 async def collapse(run: Run) -> str:
-    """Many that want the same cold page are one request at the origin, for each node at most."""
+    """Check that concurrent misses for one URL on one node cause at most one origin request."""
     run.require_demo_origin()
     before, origin_requests = await count_origin_requests(run), 0
     for node in run.node_ids:
@@ -98,7 +99,7 @@ async def collapse(run: Run) -> str:
 
 
 async def share(run: Run) -> str:
-    """What one node has, the others get from it and not from the origin."""
+    """Check that nodes fetch an object from the peer that has it cached, not from the origin."""
     run.require_demo_origin()
     if not await shares_content(run):
         raise Unsupported("this version does not share cached objects between nodes")
@@ -117,7 +118,7 @@ async def share(run: Run) -> str:
 
 
 async def shares_content(run: Run) -> bool:
-    """Whether the nodes say that they share."""
+    """Whether the cluster has several nodes and cache sharing is enabled in its configuration."""
     if len(run.node_ids) < 2:
         return False
     port = run.cluster.state.find_node(run.node_ids[0]).admin
@@ -126,7 +127,7 @@ async def shares_content(run: Run) -> bool:
 
 
 async def objects(run: Run) -> str:
-    """The object API of every node takes, gives and deletes."""
+    """Check PUT, GET and DELETE of the object API on every node."""
     for node in run.node_ids:
         port, path = run.edge(node), f"/cache/{run.tag}-{node}"
         body = make_body(path, BODY_BYTES)
@@ -144,11 +145,14 @@ async def objects(run: Run) -> str:
 
 
 async def purge(run: Run) -> str:
-    """A purge by tag holds on the node that took it; the others follow where purges are shared."""
+    """Check that a purge by tag removes only the tagged objects, on every node.
+
+    If the cluster does not replicate purges, each node is purged separately.
+    """
     run.require_demo_origin()
     tag = f"{run.tag}-tag"
     unpurged_path = f"/{run.tag}/kept?bytes={BODY_BYTES}"
-    # A page for each node: once one of them has asked for it again, any may have a new copy.
+    # Use a separate URL per node: after one node refetches a URL, its peers may get the new copy.
     paths = {n: f"/{run.tag}/purged/{n}?bytes={BODY_BYTES}&tag={tag}" for n in run.node_ids}
     for node in run.node_ids:
         await get_hit(run, node, unpurged_path)
@@ -175,13 +179,16 @@ async def purge(run: Run) -> str:
 
 
 async def purges_are_shared(run: Run) -> bool:
-    """Whether a purge of one node goes to all: its answer then names the nodes."""
+    """Whether purges are replicated to all nodes, in which case the response lists them."""
     response = await send_purge(run, run.node_ids[0], {"urls": ["http://nowhere.example/"]})
     return len(run.node_ids) > 1 and response.get("nodes") is not None
 
 
 async def _wait_for_miss(run: Run, node: int, path: str, started_s: float) -> float:
-    """Milliseconds until the page is no hit; a fetch for it may make it one again after that."""
+    """Poll until `path` is a miss, and return the milliseconds since `started_s`.
+
+    The request that misses may cache the object again.
+    """
     until_s = time.monotonic() + _PROPAGATION_DEADLINE_S
     while (await get(run, node, path)).is_hit:
         require(time.monotonic() < until_s, f"a purged URL is still a hit on node {node}")
@@ -190,7 +197,7 @@ async def _wait_for_miss(run: Run, node: int, path: str, started_s: float) -> fl
 
 
 async def send_purge(run: Run, node: int, document: Mapping[str, Any]) -> dict[str, Any]:
-    """Tells a node to purge; its answer."""
+    """Send a purge request to the admin API of `node`, and return the JSON response."""
     state = run.cluster.state.find_node(node)
     headers = {"Authorization": f"Bearer {run.cluster.purge_token()}"}
     headers["X-NeuroCache-Action"] = "1"

@@ -1,9 +1,9 @@
-"""Checks under faults: clients work while something breaks, and what they saw is judged.
+"""Fault injection checks: run client traffic during a fault, then verify what the clients observed.
 
-Owns those checks. During each, five clients read and write a few keys, one writes numbers and
-remembers which were acknowledged, and one asks every living edge for pages that it has. Afterwards
-everything is healed, the members must have the same state, the history must have an order that
-explains it, nothing acknowledged may be missing, and no edge may have failed a request.
+During each check, five clients read and write a few keys, one client writes sequence numbers and
+records which were acknowledged, and one requests cached objects from every live edge. After the
+fault is healed, all members must have the same state, the history must be linearizable, no
+acknowledged write may be missing, and no HTTP request may have failed.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ _POLL_S: Final = 0.05
 _HTTP_OK: Final = 200
 KEYS = ("a", "b", "c")
 OPERATIONS_PER_KEY_MAX = 400
-"""The search's cost grows with what overlaps; this is judged within a second or two."""
+"""Limit that keeps the linearizability search within 1 to 2 s. Its cost grows with concurrency."""
 
 
 @dataclass
 class Traffic:
-    """What clients did and saw while something was broken."""
+    """The operations and results that clients recorded during one fault."""
 
     history: History
     acknowledged: list[int] = field(default_factory=list)
@@ -52,16 +52,19 @@ class Traffic:
     edge_count: int = 0
     edge_failures: list[str] = field(default_factory=list)
     dead: set[int] = field(default_factory=set)
-    """Nodes that can not answer now, and are not asked."""
+    """IDs of the nodes that are currently down. They receive no HTTP requests."""
 
 
 async def under_traffic(
     run: Run, name: str, inject_fault: Callable[[Traffic], Awaitable[str]]
 ) -> tuple[Traffic, str]:
-    """Breaks something under traffic, heals, and judges; what was seen.
+    """Inject a fault while clients are running, heal it, and verify the clients' results.
+
+    Returns:
+        The recorded traffic, and the description of the fault that `inject_fault` returned.
 
     Raises:
-        CheckFailed, HistoryImpossible: the cluster broke a promise.
+        CheckFailed, HistoryImpossible: The cluster violated one of its guarantees.
     """
     prefix = f"{run.tag}/{name}/"
     traffic = Traffic(History(run.seed, prefix=prefix, pause_s_max=PAUSE_S_MAX))
@@ -103,7 +106,7 @@ async def _verify(run: Run, prefix: str, traffic: Traffic) -> None:
 
 
 def format_summary(traffic: Traffic, description: str) -> str:
-    """The line of a check that has passed."""
+    """Format the one-line summary of a fault check that passed."""
     done = sum(op.end != UNKNOWN_END for op in traffic.history.operations)
     gaps = [b - a for a, b in itertools.pairwise(traffic.ack_times_s)]
     return (
@@ -115,10 +118,10 @@ def format_summary(traffic: Traffic, description: str) -> str:
 
 
 async def wait_until_caught_up(run: Run) -> None:
-    """All members have applied the same, and their states are equal.
+    """Wait until all members have the same applied index, and compare their state hashes.
 
     Raises:
-        CheckFailed: they are not, or not in time.
+        CheckFailed: The hashes differ, or the members did not catch up within `SETTLE_S`.
     """
     until_s, rows = time.monotonic() + SETTLE_S, []
     while time.monotonic() < until_s:
@@ -138,7 +141,7 @@ async def wait_until_caught_up(run: Run) -> None:
 
 
 async def _write_sequence(run: Run, prefix: str, traffic: Traffic, stop: asyncio.Event) -> None:
-    """Writes number after number, and remembers those that were acknowledged."""
+    """Write keys with increasing numbers until stopped, and record the acknowledged ones."""
     async with run.cluster.client(timeout_ms=4_000) as client:
         for number in itertools.count():
             if stop.is_set():
@@ -151,7 +154,7 @@ async def _write_sequence(run: Run, prefix: str, traffic: Traffic, stop: asyncio
 
 
 async def _cache_objects(run: Run) -> dict[str, bytes]:
-    """Pages that every edge has from now on."""
+    """Cache a few objects on every node, and return their expected bodies by path."""
     if not run.cluster.state.origin_port:
         return {}
     bodies = {}
@@ -167,7 +170,7 @@ async def _cache_objects(run: Run) -> dict[str, bytes]:
 async def _browse(
     run: Run, bodies: dict[str, bytes], traffic: Traffic, stop: asyncio.Event
 ) -> None:
-    """Asks each living edge in turn; edges answer whatever happens to the store."""
+    """Request cached objects from live nodes in turn. KV store faults must not affect them."""
     for (path, body), node in itertools.cycle(itertools.product(bodies.items(), run.node_ids)):
         if stop.is_set():
             return
@@ -180,7 +183,7 @@ async def _browse(
             except (OSError, http.client.HTTPException) as error:
                 failure = f"node {node}: {type(error).__name__}"
             if node in traffic.dead:
-                continue  # it was taken down while it was asked
+                continue  # The node was taken down during the request.
             traffic.edge_count += 1
             if failure:
                 traffic.edge_failures.append(failure)
@@ -188,7 +191,7 @@ async def _browse(
 
 
 async def wait_for_leader(run: Run, *, other_than: int = 0) -> tuple[int, float]:
-    """The leader, another one if that is wanted, and the seconds it took."""
+    """Wait for a leader other than node `other_than`, and return its ID and the seconds waited."""
     started_s = time.monotonic()
     while time.monotonic() - started_s < SETTLE_S:
         leader = await asyncio.to_thread(run.cluster.find_leader)
@@ -200,7 +203,7 @@ async def wait_for_leader(run: Run, *, other_than: int = 0) -> tuple[int, float]
 
 
 async def _take_down(run: Run, traffic: Traffic, how: str) -> str:
-    """Does something to the leader, waits for another, and lets that one work a little."""
+    """Apply the fault `how` to the leader, wait for a new leader, and let it run briefly."""
     leader, _ = await wait_for_leader(run)
     if how != "partition":
         traffic.dead.add(leader)
@@ -211,19 +214,22 @@ async def _take_down(run: Run, traffic: Traffic, how: str) -> str:
 
 
 async def kill_leader(run: Run) -> str:
-    """kill -9 of the leader."""
+    """Check that the cluster keeps its guarantees when the leader is killed with SIGKILL."""
     run.require_fault_tolerance()
     return format_summary(*await under_traffic(run, "kill", lambda t: _take_down(run, t, "kill")))
 
 
 async def pause_leader(run: Run) -> str:
-    """SIGSTOP of the leader: it wakes up and still believes that it leads."""
+    """Check that the cluster keeps its guarantees when the leader is paused with SIGSTOP.
+
+    The paused node still considers itself the leader when it resumes.
+    """
     run.require_fault_tolerance()
     return format_summary(*await under_traffic(run, "pause", lambda t: _take_down(run, t, "pause")))
 
 
 async def partition_leader(run: Run) -> str:
-    """The leader is parted from the others; its edge must not notice."""
+    """Check that partitioning the leader from its peers loses no data and fails no HTTP request."""
     run.require_fault_tolerance()
     run.require_faults()
     return format_summary(
@@ -232,7 +238,7 @@ async def partition_leader(run: Run) -> str:
 
 
 async def slow_disk(run: Run) -> str:
-    """The leader's disk becomes slow: writes wait, nothing breaks."""
+    """Check that slow fsync on the leader delays writes but causes no errors."""
     run.require_faults()
 
     async def inject_fault(_traffic: Traffic) -> str:
@@ -245,7 +251,7 @@ async def slow_disk(run: Run) -> str:
 
 
 async def restart_each(run: Run) -> str:
-    """Every member stops and comes back, one after another."""
+    """Check that the cluster keeps its guarantees during a rolling restart."""
     run.require_fault_tolerance()
 
     async def inject_fault(traffic: Traffic) -> str:
@@ -269,18 +275,18 @@ CHECKS: Final = (
 )
 
 
-# -- Clients that read and write a few keys while members fail, and remember what they saw.
+# -- Clients that read and write a few keys during faults and record a history of operations.
 
 
 class HistoryImpossible(NeuroCacheError):
-    """Clients saw what no order of their calls explains; `key` is where."""
+    """The client history of `key` is not linearizable."""
 
     code = "history_impossible"
     key: str = ""
 
 
 class History:
-    """What all clients did, in nanoseconds of this process."""
+    """The KV operations of all test clients, timed with this process's monotonic clock in ns."""
 
     def __init__(self, seed: int, *, prefix: str = "", pause_s_max: float = 0.02) -> None:
         self.prefix = prefix
@@ -293,11 +299,15 @@ class History:
         self._stop = asyncio.Event()
 
     def stop(self) -> None:
-        """Lets the workers end after the call they are in."""
+        """Make the client loops exit after their current operation."""
         self._stop.set()
 
     async def run_client(self, client: Client, number: int) -> None:
-        """One client: puts, reads and compare-and-sets, one after another."""
+        """Run random puts, reads and compare-and-sets through `client`, and record them.
+
+        Runs until `stop` is called or a key reaches `OPERATIONS_PER_KEY_MAX`. `number` identifies
+        the client and seeds its random generator.
+        """
         rng = random.Random(f"{self._seed}-{number}")
         last = dict.fromkeys(KEYS, "")
         while not self._stop.is_set():
@@ -340,7 +350,7 @@ class History:
         operation.end = time.monotonic_ns()
 
     def record_final_values(self, values: Mapping[str, str]) -> None:
-        """What each key has when all is over, as one more read of each."""
+        """Record the final value of each key as one additional read operation."""
         now = time.monotonic_ns()
         for key in KEYS:
             name = self.prefix + key
@@ -348,10 +358,11 @@ class History:
             self.operations.append(Operation(name, "read", now, now, result=found))
 
     def check(self) -> None:
-        """Judges the history.
+        """Verify that the recorded history is linearizable.
 
         Raises:
-            HistoryImpossible: no order of the calls explains what clients saw of a key.
+            HistoryImpossible: No sequential order of the operations on some key explains their
+                results.
         """
         key = find_violation(self.operations)
         if key is not None:

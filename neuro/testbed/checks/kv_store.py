@@ -1,6 +1,7 @@
-"""Checks of the replicated store: what its commands promise, through every node.
+"""Checks of the replicated KV store's operations, through every node.
 
-Owns those checks. Keys are below a prefix of the run's own and are deleted at the end.
+All keys use a prefix that is unique to the run, and are deleted at the end. Each check returns a
+one-line summary, or raises `CheckFailed`.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _POLL_S: Final = 0.05
 
 
 async def one_leader(run: Run) -> str:
-    """All members agree on who leads."""
+    """Check that all members respond and agree on the leader."""
     documents = {node: run.cluster.status(node) for node in run.node_ids}
     unresponsive = [node for node, document in documents.items() if document is None]
     require(not unresponsive, f"no response from {unresponsive}")
@@ -34,7 +35,7 @@ async def one_leader(run: Run) -> str:
 
 
 async def put_and_get(run: Run) -> str:
-    """What one node takes, every node gives."""
+    """Check that a write through any node is readable through every node, and that deletes work."""
     count = 0
     for writer in run.node_ids:
         key, value = f"{run.tag}/put/{writer}", f"from {writer}".encode()
@@ -60,7 +61,7 @@ async def put_and_get(run: Run) -> str:
 
 
 async def compare_and_set(run: Run) -> str:
-    """Of many that want the same, one gets it."""
+    """Check that exactly one of several concurrent compare-and-sets on a key succeeds."""
     key, count = f"{run.tag}/lock", 4 * len(run.node_ids)
 
     async def grab(number: int) -> bool:
@@ -82,7 +83,7 @@ async def compare_and_set(run: Run) -> str:
 
 
 async def transaction(run: Run) -> str:
-    """All of a transaction, or its other branch."""
+    """Check that a transaction runs its success or failure branch according to its comparison."""
     left, right = f"{run.tag}/txn/left", f"{run.tag}/txn/right"
     async with run.cluster.client() as client:
         await client.put(left, b"7")
@@ -99,7 +100,7 @@ async def transaction(run: Run) -> str:
 
 
 async def watch(run: Run) -> str:
-    """Every change once, in order, from every node."""
+    """Check that a watcher on each node receives every change exactly once and in order."""
     prefix = f"{run.tag}/watch/"
     async with run.cluster.client() as client:
         first = int((await client.put(f"{prefix}0", b"0"))["revision"])
@@ -124,7 +125,7 @@ async def watch(run: Run) -> str:
 
 
 async def lease(run: Run) -> str:
-    """A key ends with its lease, and not before."""
+    """Check that a leased key is readable at first and is deleted when its lease expires."""
     key = f"{run.tag}/leased"
     async with run.cluster.client() as client:
         granted = await client.write("lease_grant", ttl_ms=LEASE_MS)
@@ -141,7 +142,7 @@ async def lease(run: Run) -> str:
 
 
 async def clean(run: Run) -> str:
-    """Removes what the checks have written."""
+    """Delete all keys that this run's checks have written."""
     async with run.cluster.client() as client:
         with contextlib.suppress(KeyNotFound):
             await client.delete(f"{run.tag}/", prefix=True)

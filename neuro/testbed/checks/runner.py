@@ -1,7 +1,7 @@
-"""The checks of `neurocache test test`: how they are run, and what their verdicts are.
+"""Runner for the cluster checks of `neurocache test test`.
 
-Owns the run. A check says in one line what it saw, or fails with what it saw instead; one that this
-cluster can not do is skipped with the reason, never silently.
+A check returns a one-line summary or fails with a description of what it observed. A check that the
+cluster cannot support is reported as skipped, with the reason.
 """
 
 from __future__ import annotations
@@ -20,24 +20,24 @@ if TYPE_CHECKING:
 
     from neuro.testbed.cluster import LocalCluster
 
-PASS: Final = "PASS"  # noqa: S105 (a verdict)
+PASS: Final = "PASS"  # noqa: S105 (a check result)
 FAIL: Final = "FAIL"
 SKIP: Final = "SKIP"
 CHECK_DEADLINE_S: Final = 180.0
-"""For one check on a loaded machine; the long ones wait for elections."""
+"""Timeout for one check. It allows for a busy host and for checks that wait for elections."""
 
 
 class CheckFailed(NeuroCacheError):
-    """The cluster does not do what it promises; the message says what it did."""
+    """A cluster check failed. The message describes the observed behavior."""
 
     code = "check_failed"
 
 
 def require(is_true: object, message: str) -> None:
-    """Goes on only if it is so.
+    """Fail the current check with `message` unless the condition is true.
 
     Raises:
-        CheckFailed: with what was seen.
+        CheckFailed: `is_true` is false.
     """
     if not is_true:
         raise CheckFailed(message)
@@ -45,8 +45,13 @@ def require(is_true: object, message: str) -> None:
 
 @dataclass(frozen=True)
 class Check:
-    """`run` returns what it saw. `is_fault`: it breaks something, and takes its time.
-    `is_prerequisite`: without it the others would only wait for what can not come.
+    """A named end-to-end check of a cluster.
+
+    Attributes:
+        run: Performs the check and returns a one-line summary.
+        is_fault: Whether the check injects a fault. Such checks are slow.
+        is_prerequisite: Whether all later checks are skipped if this one fails, because they would
+            only time out.
     """
 
     name: str
@@ -57,7 +62,7 @@ class Check:
 
 @dataclass(frozen=True)
 class Outcome:
-    """What came of one check."""
+    """The result of one check: PASS, FAIL or SKIP, with a message and the duration."""
 
     name: str
     verdict: str
@@ -65,13 +70,15 @@ class Outcome:
     took_s: float
 
     def to_document(self) -> dict[str, Any]:
-        """For JSON."""
+        """Return the result as a JSON-serializable dict."""
         return {**vars(self), "took_s": round(self.took_s, 3)}
 
 
 @dataclass
 class Run:
-    """What all checks of a run share: the cluster, and names that no other run has used."""
+    """Context shared by the checks of one run: the cluster, a seed and a unique name prefix
+    (`tag`).
+    """
 
     cluster: LocalCluster
     seed: int
@@ -79,25 +86,29 @@ class Run:
 
     @property
     def node_ids(self) -> tuple[int, ...]:
-        """All nodes."""
+        """The IDs of all nodes in the cluster."""
         return tuple(node.id for node in self.cluster.state.nodes)
 
     def edge(self, node: int) -> int:
-        """The port of a node's edge."""
+        """Return the HTTP edge port of `node`."""
         return self.cluster.state.find_node(node).edge
 
     def require_demo_origin(self) -> None:
-        """Raises Unsupported where the bodies are not known."""
+        """Raise `Unsupported` unless the cluster uses the demo origin, whose bodies are
+        predictable.
+        """
         if not self.cluster.state.origin_port:
             raise Unsupported("requires the demo origin, whose response bodies are known")
 
     def require_faults(self) -> None:
-        """Raises Unsupported where members are not joined by relays."""
+        """Raise `Unsupported` unless the cluster was started with fault injection."""
         if not self.cluster.state.has_faults:
             raise Unsupported("requires a cluster started with `--faults`")
 
     def require_fault_tolerance(self) -> None:
-        """Raises Unsupported where the loss of one node is the loss of the majority."""
+        """Raise `Unsupported` unless the cluster keeps quorum when one node fails (3 or more
+        nodes).
+        """
         if len(self.node_ids) < 3:
             raise Unsupported(
                 "requires 3 nodes: a smaller cluster loses quorum when one node fails"
@@ -107,8 +118,11 @@ class Run:
 def run_checks(
     run: Run, checks: Sequence[Check], on_outcome: Callable[[Outcome], None]
 ) -> list[Outcome]:
-    """Runs all, one after another; after one that breaks things everything is healed. What rests on
-    a check that failed is left out, and says so."""
+    """Run `checks` in order, and pass each result to `on_outcome` as soon as it is known.
+
+    The cluster is healed after each fault check. If a prerequisite fails, the remaining checks are
+    reported as skipped.
+    """
     outcomes: list[Outcome] = []
     missing = ""
     for check in checks:

@@ -1,1 +1,5 @@
-"""Load on a cluster: what is asked for, by whom, and how long the answers took."""
+"""Load generation for local clusters.
+
+`workload` builds the requests and `traces` reads them from access logs. `generator` starts the
+`worker` processes that send them, and aggregates throughput and latency.
+"""

@@ -1,7 +1,8 @@
-"""A load on nodes: worker processes, their figures put together, and how fast they could be at all.
+"""Load generator: runs worker processes against nodes and aggregates their statistics.
 
-Owns the workers and what a figure means. Never prints. Latency counts from when a request was due
-if there is a rate, so that a server that stalls can not hide it; without a rate from its sending.
+With a fixed request rate, latency is measured from each request's scheduled time, so a stalled
+server cannot hide its delay (coordinated omission). Without a rate, it is measured from the time
+the request is sent.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from neuro.testbed.load.workload import Workload
 
     Progress = Callable[[int, int], None]
-    """Told answers and failures so far."""
+    """Callback that receives the numbers of responses and failures so far."""
 
 TIMEOUT_MS: Final = 10_000
 MAX_RATE_DURATION_S: Final = 1.0
@@ -36,12 +37,12 @@ _GRACE_S: Final = 30.0
 _STEP_S: Final = 0.2
 SUB_BITS: Final = 7
 BUCKET_COUNT: Final = 38 << SUB_BITS
-"""Up to 2^44 ns, some five hours; what is longer counts in the last bucket."""
+"""Covers latencies up to 2^44 ns (about 5 hours). Larger values go into the last bucket."""
 _NS_PER_MS: Final = 1e6
 
 
 def bucket_index(ns: int) -> int:
-    """The bucket that a value falls into."""
+    """Return the index of the log-linear histogram bucket for a latency in nanoseconds."""
     ns = max(0, ns)
     shift = ns.bit_length() - (SUB_BITS + 1)
     if shift <= 0:
@@ -50,7 +51,7 @@ def bucket_index(ns: int) -> int:
 
 
 def bucket_upper_bound_ns(bucket: int) -> int:
-    """The highest value of a bucket."""
+    """Return the largest latency, in nanoseconds, that falls into `bucket`."""
     if bucket < 2 << SUB_BITS:
         return bucket
     shift = (bucket >> SUB_BITS) - 1
@@ -58,7 +59,7 @@ def bucket_upper_bound_ns(bucket: int) -> int:
 
 
 class Histogram:
-    """Counts of values by bucket; sum and maximum are exact."""
+    """A log-linear latency histogram in nanoseconds. The sum and the maximum are exact."""
 
     def __init__(self) -> None:
         self.counts: dict[int, int] = {}
@@ -67,7 +68,7 @@ class Histogram:
         self.longest_ns = 0
 
     def record(self, ns: int) -> None:
-        """One value more."""
+        """Add one latency sample, in nanoseconds."""
         bucket = bucket_index(ns)
         self.counts[bucket] = self.counts.get(bucket, 0) + 1
         self.count += 1
@@ -75,7 +76,7 @@ class Histogram:
         self.longest_ns = max(self.longest_ns, ns)
 
     def add(self, counts: Mapping[int, int], *, sum_ns: int, longest_ns: int) -> None:
-        """What another histogram of this form has counted."""
+        """Add the per-bucket counts, sum and maximum of a histogram with the same bucket layout."""
         for bucket, count in counts.items():
             self.counts[bucket] = self.counts.get(bucket, 0) + count
             self.count += count
@@ -83,11 +84,11 @@ class Histogram:
         self.longest_ns = max(self.longest_ns, longest_ns)
 
     def merge(self, other: Histogram) -> None:
-        """Adds another to this one."""
+        """Add all samples of `other` to this histogram, in place."""
         self.add(other.counts, sum_ns=other.sum_ns, longest_ns=other.longest_ns)
 
     def percentile_ns(self, percent: float) -> int:
-        """The least value that so many percent of all values do not exceed; 0 without values."""
+        """Return the latency at percentile `percent` (0 to 100), or 0 if there are no samples."""
         wanted = max(1, -(-self.count * percent // 100))
         seen = 0
         for bucket in sorted(self.counts):
@@ -98,11 +99,11 @@ class Histogram:
 
     @property
     def mean_ns(self) -> float:
-        """The arithmetic mean; 0 without values."""
+        """The mean latency in nanoseconds, or 0 if there are no samples."""
         return self.sum_ns / self.count if self.count else 0.0
 
     def describe_ms(self) -> dict[str, float]:
-        """Percentiles in milliseconds, under the names that targets use."""
+        """Return latency statistics in milliseconds, keyed `p50` to `p99.99`, `max` and `mean`."""
         names = {"p50": 50.0, "p90": 90.0, "p99": 99.0, "p99.9": 99.9, "p99.99": 99.99}
         values = {name: self.percentile_ns(percent) / _NS_PER_MS for name, percent in names.items()}
         values["max"] = self.longest_ns / _NS_PER_MS
@@ -112,7 +113,7 @@ class Histogram:
 
 @dataclass
 class NodeStats:
-    """What one node answered."""
+    """Response, hit, byte and error counts and the latency histogram of one node under load."""
 
     node: int
     answered: int = 0
@@ -123,7 +124,7 @@ class NodeStats:
     latency: Histogram = field(default_factory=Histogram)
 
     def add(self, values: dict[str, Any]) -> None:
-        """One worker's figures of this node."""
+        """Add the statistics that one worker process reported for this node."""
         self.answered += values["answered"]
         self.hits += values["hits"]
         self.bytes += values["bytes"]
@@ -135,13 +136,13 @@ class NodeStats:
 
     @property
     def errors(self) -> int:
-        """Requests that got no right answer."""
+        """The total number of failed requests."""
         return sum(self.failed.values())
 
 
 @dataclass
 class LoadReport:
-    """A whole run."""
+    """The parameters and per-node results of one load run."""
 
     workload: str
     description: str
@@ -154,7 +155,7 @@ class LoadReport:
     nodes: list[NodeStats] = field(default_factory=list)
 
     def total(self) -> NodeStats:
-        """All nodes as one; its `node` is 0."""
+        """Return the statistics summed over all nodes, with node ID 0."""
         combined = NodeStats(0)
         for each in self.nodes:
             combined.answered += each.answered
@@ -169,7 +170,7 @@ class LoadReport:
         return combined
 
     def to_document(self) -> dict[str, Any]:
-        """For JSON; seconds, milliseconds and ratios by name."""
+        """Return the report as a JSON-serializable dict."""
         return {
             "schema_version": 1,
             "workload": self.workload,
@@ -185,7 +186,7 @@ class LoadReport:
         }
 
     def describe(self, stats: NodeStats) -> dict[str, Any]:
-        """One row."""
+        """Return throughput, hit ratio, errors and latency of one node or the total, for JSON."""
         responses, elapsed_s = stats.answered, self.elapsed_s or 1.0
         return {
             "node": stats.node or None,
@@ -212,17 +213,23 @@ def run_load(
     timeout_ms: int = TIMEOUT_MS,
     on_progress: Progress = lambda *_: None,
 ) -> LoadReport:
-    """Loads nodes (id and port of each); returns when all is answered or given up.
+    """Run `workload` against nodes, and return once every request has completed or timed out.
+
+    Args:
+        targets: (node ID, port) of each node.
+        connections: Total number of connections over all workers.
+        rate_per_s: Total request rate; 0 sends as fast as possible.
+        warm_s: Initial period that is excluded from the results.
 
     Raises:
-        LocalClusterError: a worker failed.
+        LocalClusterError: A worker process failed.
     """
     workers = min(workers, connections)
     report = LoadReport(workload.name, workload.description, connections, workers, rate_per_s)
     report.nodes = [NodeStats(node) for node, _ in targets]
     jobs = []
     for number in range(workers):
-        # Every worker begins with another node, so that the nodes share the connections evenly.
+        # Each worker starts at a different node, which spreads connections evenly over the nodes.
         offset = number % len(targets)
         ports = [port for _, port in (*targets[offset:], *targets[:offset])]
         jobs.append(
@@ -253,7 +260,7 @@ def run_load(
 def measure_max_rate(
     workload: Workload, response: bytes, *, connections: int, workers: int = 1
 ) -> float:
-    """Requests a second of the same workers beside a server that only writes `answer`."""
+    """Measure the generator's maximum requests/s against a stub that always sends `response`."""
     with _running_stub_server(response) as port:
         report = run_load(
             workload,
@@ -285,7 +292,7 @@ def _running_stub_server(response: bytes) -> Iterator[int]:
 def _run_workers(
     jobs: Sequence[dict[str, Any]], limit_s: float, on_progress: Progress
 ) -> list[dict[str, Any]]:
-    """Runs one process for each; their figures, in the same order."""
+    """Run one worker process per job, and return their statistics in the same order."""
     lines: queue.Queue[tuple[int, dict[str, Any] | None]] = queue.Queue()
     args = [*program_command(), "test", "role", "load"]
     processes = [
@@ -315,7 +322,7 @@ def _feed(
     job: dict[str, Any],
     lines: queue.Queue[tuple[int, dict[str, Any] | None]],
 ) -> None:
-    """Gives a worker its orders, passes on what it says, and that it said its last."""
+    """Send a worker its job and queue each JSON line that it prints, followed by None at EOF."""
     with contextlib.suppress(OSError, ValueError):
         if process.stdin is not None and process.stdout is not None:
             with process.stdin as pipe:

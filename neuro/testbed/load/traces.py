@@ -1,9 +1,9 @@
-"""Logs as lists of what was asked for: to be replayed against a cluster.
+"""Readers for request traces to replay against a cluster.
 
-Owns recognising a file's form by its first line, and what counts as a request: GETs that were
-answered with 200, 206 or 304. Never plays anything. Forms: Common and Combined Log Format (also
-with other times in brackets), JSON lines, tables with a header that names a `url`, lists of keys,
-and xz files of 32-bit or 64-bit keys, as cache research publishes them; each may be gzipped.
+The format is detected from the start of the file. Supported formats are Common and Combined Log
+Format (with any bracketed timestamp), JSON lines, CSV or TSV with a `url` column, lists of keys,
+and the xz files of 32-bit or 64-bit keys used in cache research. Each may be gzipped. Only GET
+requests with status 200, 206 or 304 are used.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 FILE_BYTES_MAX: Final = 1 << 30
-"""Unpacked; a trace is held in memory while it is played."""
+"""Maximum uncompressed trace size. The trace is held in memory during the replay."""
 PATH_BYTES_MAX: Final = 1_024
 _GZIP: Final = b"\x1f\x8b"
 _XZ: Final = b"\xfd7zXZ"
@@ -40,17 +40,17 @@ _KEY_SAMPLE_BYTES: Final = 8_192
 
 @dataclass(frozen=True)
 class TraceRequest:
-    """One request: a path, and the size of its answer's body as the log has it (0: unknown)."""
+    """One request in a trace: its path and the logged response body size (0 if unknown)."""
 
     path: str
     size_bytes: int
 
 
 def read_trace(file: Path, *, limit: int = 0) -> list[TraceRequest]:
-    """The requests of a log, in order; the first `limit` of them, or all.
+    """Read the requests of a trace file in order, up to `limit` (0 for all).
 
     Raises:
-        LocalClusterError: it can not be read, has no form known here, or holds no request.
+        LocalClusterError: The file is unreadable, has an unknown format or contains no requests.
     """
     try:
         data = _unpack(file.read_bytes())
@@ -86,7 +86,7 @@ def _unpack(data: bytes) -> bytes:
 
 
 def _is_binary(data: bytes) -> bool:
-    # Control characters, save those that divide text.
+    # Look for control characters other than whitespace.
     return any(byte < 9 or 13 < byte < 32 for byte in data[:_KEY_SAMPLE_BYTES])
 
 
@@ -101,10 +101,11 @@ def _read_keys(data: bytes, name: str) -> Iterator[TraceRequest]:
 
 
 def _has_wide_keys(data: bytes) -> bool:
-    """Whether keys have 64 bits: small ones begin with zeros, and halves of others repeat together.
+    """Whether a binary trace appears to contain 64-bit keys rather than 32-bit keys.
 
-    Of n different 64-bit keys the halves are about 2 n different words; pairs of 32-bit keys are
-    almost all different from each other, and many more than half of the keys.
+    Small 64-bit keys start with four zero bytes. Otherwise, n distinct 64-bit keys yield about 2n
+    distinct 32-bit words, whereas adjacent 32-bit keys form pairs that are almost all distinct and
+    far outnumber half of the distinct words.
     """
     if len(data) % 8:
         return False
@@ -147,7 +148,7 @@ def _read_json(lines: io.StringIO) -> Iterator[TraceRequest]:
         if not isinstance(row, dict):
             continue
         path = next((row[name] for name in _JSON_PATHS if isinstance(row.get(name), str)), "")
-        tokens = path.split(" ")  # "GET /x HTTP/1.1" is how some name the whole line
+        tokens = path.split(" ")  # Some formats log the entire request line, "GET /x HTTP/1.1".
         method = str(row.get("method", tokens[0] if len(tokens) > 1 else "GET"))
         status = str(row.get("status", "200"))
         if path and method == "GET" and status in _SUCCESS_STATUSES:
@@ -166,7 +167,7 @@ def _read_table(lines: io.StringIO, separator: str) -> Iterator[TraceRequest]:
 
 
 def _read_lists(lines: io.StringIO) -> Iterator[TraceRequest]:
-    """Sessions of keys; `session key`; or the campus log, whose fifth column is the key."""
+    """Parse lines of keys, `session key` lines, or the campus YouTube trace (key in column 5)."""
     for line in lines:
         tokens = line.split()
         if len(tokens) >= _YOUTUBE_COLUMNS and "." in tokens[0]:

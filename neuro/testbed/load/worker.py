@@ -1,7 +1,7 @@
-"""One process of a load: takes its orders on standard input, tells progress and figures on output.
+"""Load generator worker: reads a msgpack job from stdin and writes JSON lines to stdout.
 
-Owns the form of both: msgpack in, JSON lines out. A process of its own, so that neither the
-interpreter of whoever watches nor its garbage collector stands in the way of the measurement.
+It runs in its own process, so that the parent's interpreter and garbage collector do not disturb
+the measurement.
 """
 
 from __future__ import annotations
@@ -28,14 +28,15 @@ _BACKLOG: Final = 4_096
 
 
 def encode_job(job: dict[str, Any]) -> bytes:
-    """What a worker reads."""
+    """Serialize a job description as msgpack, for a worker's standard input."""
     packed: bytes = msgpack.packb(job)
     return packed
 
 
 def run_load(source: BinaryIO, target: TextIO) -> int:
-    """Asks as it was ordered; 0."""
-    signal.signal(signal.SIGINT, signal.SIG_DFL)  # the native loop sees no other
+    """Run the load job read from `source`, write progress and results to `target`, and return 0."""
+    # The native loop does not run Python signal handlers.
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
     job = msgpack.unpackb(source.read())
     order = array("I")
     order.frombytes(job["order"])
@@ -57,7 +58,7 @@ def run_load(source: BinaryIO, target: TextIO) -> int:
         rate_per_s=job["rate_per_s"],
         warm_ns=int(job["warm_s"] * _NS_PER_S),
     )
-    # Until the last answer: with a rate, what was due late in the run may come after its end.
+    # Measure until the last response: at a fixed rate, it may arrive after the nominal end.
     took_s = (time.monotonic_ns() - started_ns) / _NS_PER_S - job["warm_s"]
     finished.set()
     reporter.join()
@@ -73,7 +74,11 @@ def _report_progress(load: LoadGenerator, target: TextIO, finished: threading.Ev
 
 
 def run_stub_server(source: BinaryIO, target: TextIO) -> int:
-    """Answers everything with what comes on standard input, until that closes; 0."""
+    """Run a stub server that sends one fixed response to every request, and return 0.
+
+    The response is read from `source` with a 4-byte length prefix, and the listening port is
+    written to `target` as JSON. The server stops when `source` is closed.
+    """
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     size = int.from_bytes(source.read(4), "big")
     response = source.read(size)

@@ -1,7 +1,6 @@
-"""What a load asks for: `hits`, `mixed`, `kv`, `zipf` or a trace, as bytes for the generator.
+"""Benchmark workloads (`hits`, `mixed`, `kv`, `zipf` and traces) as pre-encoded requests.
 
-Owns the requests and their order. Never sends them. All nodes are asked for the same host, so what
-they share counts as shared.
+Every request uses the same Host header, so that nodes can share cached objects.
 """
 
 from __future__ import annotations
@@ -26,22 +25,22 @@ HOT_COUNT: Final = 64
 HOT_BYTES: Final = 1_024
 TAIL_COUNT: Final = 50_000
 ZIPF_SKEW: Final = 0.9
-"""Near what is measured on real sites (0.7 to 1.0)."""
+"""Zipf exponent, within the range measured on real sites (0.7 to 1.0)."""
 ORDER_COUNT: Final = 200_000
 MIXED_SHARES: Final = (80, 15, 5)
-"""Percent of hot objects, of a long tail, and of what may not be stored."""
+"""Percentages of requests for hot, long-tail and uncacheable objects."""
 KV_KEYS: Final = 1_000
 KV_VALUE: Final = b"v" * 256
 KV_READ_PERCENT: Final = 75
 TRACE_BYTES_MAX: Final = 4 << 20
-"""Of one body of a replayed trace: a node here has little memory."""
+"""Maximum body size when replaying a trace, because local test nodes have little memory."""
 KV_MARKER: Final = b"\xa2ok\xc3"
-"""`ok: true` in msgpack: in every answer that is no refusal."""
+"""`ok: true` in msgpack, which appears in every successful KV response."""
 
 
 @dataclass
 class Workload:
-    """Requests, the order in which they go out, and what was decided about them."""
+    """A set of encoded requests, and the sequence of indexes (`order`) in which to send them."""
 
     name: str
     description: str
@@ -53,12 +52,12 @@ class Workload:
 
 
 def make_get(path: str, host: str = HOST_HEADER) -> bytes:
-    """One request."""
+    """Encode an HTTP/1.1 GET request for `path`."""
     return f"GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode("ascii", errors="replace")
 
 
 def make_hits() -> Workload:
-    """A few small objects, all of them in every node before it begins."""
+    """Build the `hits` workload: a few small objects that are cached on every node beforehand."""
     paths = [f"/hot/{number}?bytes={HOT_BYTES}" for number in range(HOT_COUNT)]
     return Workload(
         "hits",
@@ -70,7 +69,7 @@ def make_hits() -> Workload:
 
 
 def make_zipf(seed: int) -> Workload:
-    """Many objects whose popularity falls with their rank; nothing is stored before."""
+    """Build the `zipf` workload: many objects with Zipf popularity, starting with a cold cache."""
     requests = [make_get(f"/tail/{number}") for number in range(TAIL_COUNT)]
     return Workload(
         "zipf",
@@ -81,7 +80,7 @@ def make_zipf(seed: int) -> Workload:
 
 
 def make_mixed(seed: int) -> Workload:
-    """What a site's front sees: mostly hits, a long tail, and some that may not be stored."""
+    """Build the `mixed` workload: mostly hot objects, a long tail and some uncacheable requests."""
     hot, rng = make_hits(), random.Random(seed)
     tail = [make_get(f"/tail/{number}") for number in range(TAIL_COUNT)]
     requests = [*hot.requests, *tail, make_get("/personal?ttl=0&bytes=2048")]
@@ -100,14 +99,14 @@ def make_mixed(seed: int) -> Workload:
 
 
 def make_kv(seed: int) -> Workload:
-    """Reads and durable writes of the store, asked of its leader."""
+    """Build the `kv` workload: linearizable reads and durable writes for the KV store's leader."""
     encoder, rng = FrameEncoder(), random.Random(seed)
     puts, gets = [], []
     for number in range(KV_KEYS):
         key = f"bench/{number:08d}"
         puts.append(encoder.encode({"id": 1, "op": "put", "key": key, "value": KV_VALUE}))
         gets.append(encoder.encode({"id": 1, "op": "get", "key": key}))
-    order = array("I", range(KV_KEYS))  # every key is there before it is read
+    order = array("I", range(KV_KEYS))  # Write every key before it is read.
     for _ in range(ORDER_COUNT):
         is_read = rng.randrange(100) < KV_READ_PERCENT
         order.append(rng.randrange(KV_KEYS) + (KV_KEYS if is_read else 0))
@@ -122,7 +121,10 @@ def make_kv(seed: int) -> Workload:
 
 
 def make_trace(trace: Sequence[TraceRequest], name: str, *, has_demo_origin: bool) -> Workload:
-    """A log, once, in its order. The demo origin answers with bodies of the sizes in the log."""
+    """Build a workload that replays `trace` once, in order.
+
+    With the demo origin, URLs are rewritten so that bodies have the sizes recorded in the trace.
+    """
     numbers: dict[str, int] = {}
     sizes: dict[str, int] = {}
     for each in trace:
@@ -151,10 +153,10 @@ def make_trace(trace: Sequence[TraceRequest], name: str, *, has_demo_origin: boo
 
 
 def make_workload(name: str, *, seed: int, has_demo_origin: bool) -> Workload:
-    """One of those that need no file.
+    """Build the synthetic workload called `name`: `hits`, `zipf`, `mixed` or `kv`.
 
     Raises:
-        Unsupported: it asks for paths that only the demo origin has.
+        Unsupported: The workload requires the demo origin, and the cluster uses another one.
     """
     if name == "kv":
         return make_kv(seed)

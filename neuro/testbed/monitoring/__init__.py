@@ -1,2 +1,5 @@
-"""What watches a cluster while nobody does: its own record, one door to the dashboard, and
-Prometheus and Grafana where they are installed."""
+"""Background monitoring of a local cluster.
+
+`monitor` samples node health and proxies one port to the dashboard. `prometheus_grafana` runs
+Prometheus and Grafana if they are installed.
+"""

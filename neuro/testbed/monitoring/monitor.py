@@ -1,7 +1,8 @@
-"""Looks at a cluster again and again, in a process of its own, and remembers the worst it saw.
+"""Background process that periodically samples the health of a local cluster.
 
-Owns `monitor.jsonl`, a line for each look (the last SAMPLES_BYTES_MAX or twice as many), and
-`monitor.json`, the summary up to now. Never changes anything, and ends with the cluster.
+It appends one line per sample to `monitor.jsonl`, which is rotated at `SAMPLES_BYTES_MAX` with one
+old file retained, and keeps a running summary in `monitor.json`. It does not modify the cluster,
+and exits when the cluster is removed.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _SAMPLES_NAME: Final = "monitor.jsonl"
 _SUMMARY_NAME: Final = "monitor.json"
 _RESIDENT: Final = re.compile(r"^VmRSS:\s+(\d+) kB$", re.MULTILINE)
 DASHBOARD_PORT: Final = 3_000
-"""Beside the clients' ports of the nodes, which are 3000 + id."""
+"""Preferred port of the dashboard proxy, next to the nodes' client ports (3000 + node ID)."""
 _HOST: Final = "127.0.0.1"
 _BLOCK_BYTES: Final = 1 << 16
 COLUMNS: Final = (
@@ -45,7 +46,7 @@ COLUMNS: Final = (
 
 
 class Summary:
-    """What all looks together say."""
+    """Summary of health samples: leader changes, and availability, lag and memory per node."""
 
     def __init__(self, interval_s: float) -> None:
         self._interval_s = interval_s
@@ -57,7 +58,7 @@ class Summary:
         self.nodes: dict[int, dict[str, Any]] = {}
 
     def add(self, rows: Sequence[dict[str, Any]]) -> None:
-        """One look: rows as `describe_nodes` gives them, with `rss_bytes`."""
+        """Add one sample: the rows from `describe_nodes`, each extended with `rss_bytes`."""
         self.samples += 1
         leaders = [(row["term"], row["id"]) for row in rows if row["role"] == "leader"]
         leader = max(leaders)[1] if leaders else 0
@@ -77,7 +78,7 @@ class Summary:
             known["objects"], known["hit_ratio"] = row["objects"], row["hit_ratio"]
 
     def to_document(self) -> dict[str, Any]:
-        """For JSON."""
+        """Return the summary as a JSON-serializable dict."""
         return {
             "schema_version": 1,
             "since": self._since.isoformat(timespec="seconds"),
@@ -92,7 +93,9 @@ class Summary:
 async def run_monitor(
     location: ClusterLocation, interval_s: float, port: int, tool_ports: ToolPorts
 ) -> None:
-    """Looks until it is cancelled, or the cluster is gone; the dashboard is at `port` meanwhile."""
+    """Sample the cluster until cancelled or the cluster is removed, and proxy the dashboard on
+    `port`.
+    """
     nodes = [node.admin for node in LocalCluster.open(location).state.nodes]
     async with (
         await start_dashboard_proxy(port, lambda: _find_admin_ports(location)),
@@ -102,7 +105,7 @@ async def run_monitor(
 
 
 def _find_admin_ports(location: ClusterLocation) -> list[int]:
-    """Of the nodes that run now."""
+    """Return the admin ports of the nodes that are running and not paused."""
     nodes = LocalCluster.open(location).state.nodes
     return [node.admin for node in nodes if node.process.is_running() and not node.is_paused]
 
@@ -119,7 +122,7 @@ async def _sample_forever(location: ClusterLocation, interval_s: float) -> None:
             summary.add(rows)
             _write(location, rows, summary)
         except (LocalClusterError, FileNotFoundError):
-            return  # it was stopped, and its directory deleted
+            return  # The cluster was stopped and its directory deleted.
         await asyncio.sleep(max(0.0, interval_s - (time.monotonic() - started_s)))
 
 
@@ -137,7 +140,7 @@ def _write(location: ClusterLocation, rows: Sequence[dict[str, Any]], summary: S
 
 
 def _read_resident(pid: int | None) -> int:
-    """Bytes in memory of a process; 0 when it is gone."""
+    """Return the resident set size of a process in bytes, or 0 if it has exited."""
     try:
         found = _RESIDENT.search(Path(f"/proc/{pid}/status").read_text(encoding="utf-8"))
     except OSError:
@@ -146,10 +149,11 @@ def _read_resident(pid: int | None) -> int:
 
 
 def start_monitor(cluster: LocalCluster, interval_s: float) -> tuple[int, ToolPorts]:
-    """Starts the process; the ports of the dashboard, and of Prometheus and Grafana.
+    """Start the monitor process, and return the dashboard port and the Prometheus and Grafana
+    ports.
 
     Raises:
-        LocalClusterError: it runs already.
+        LocalClusterError: The monitor is already running.
     """
     if cluster.state.monitor.is_running():
         raise LocalClusterError(
@@ -166,10 +170,10 @@ def start_monitor(cluster: LocalCluster, interval_s: float) -> tuple[int, ToolPo
 
 
 def stop_monitor(cluster: LocalCluster) -> dict[str, Any]:
-    """Ends the process; its summary.
+    """Stop the monitor process and return its summary.
 
     Raises:
-        LocalClusterError: there is none.
+        LocalClusterError: The monitor is not running.
     """
     if not cluster.state.monitor.is_running():
         raise LocalClusterError(
@@ -186,15 +190,15 @@ def stop_monitor(cluster: LocalCluster) -> dict[str, Any]:
 
 
 def samples_path(location: ClusterLocation) -> Path:
-    """The file with a line for each look."""
+    """Return the path of the JSON lines file that holds the monitor's samples."""
     return location.directory / _SAMPLES_NAME
 
 
-# -- One address for the dashboard of a whole cluster: whichever node runs answers there.
+# -- Dashboard proxy: one address that forwards to any running node.
 
 
 def choose_port() -> int:
-    """DOOR_PORT, or another one where that is taken."""
+    """Return `DASHBOARD_PORT` if it is free, and otherwise a newly reserved port."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -207,10 +211,10 @@ def choose_port() -> int:
 async def start_dashboard_proxy(
     port: int, find_ports: Callable[[], Sequence[int]]
 ) -> asyncio.Server:
-    """Forwards what comes to `port` to the first of the ports that answers.
+    """Start a TCP proxy on `port` that forwards to the first reachable port from `find_ports`.
 
     Raises:
-        OSError: it was taken meanwhile.
+        OSError: `port` is in use.
     """
 
     async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -223,7 +227,7 @@ async def start_dashboard_proxy(
                 asyncio.create_task(_copy_stream(reader, node[1])),
                 asyncio.create_task(_copy_stream(node[0], writer)),
             }
-            # When one side has ended, so has the conversation: both close.
+            # Close both connections as soon as either side closes.
             await asyncio.wait(directions, return_when=asyncio.FIRST_COMPLETED)
             for direction in directions:
                 direction.cancel()
@@ -241,16 +245,16 @@ async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWrite
             await writer.drain()
 
 
-# -- One row for each node of a local cluster: what `neurocache test status` shows.
+# -- Per-node rows for `neurocache test status`.
 
 
 def describe_nodes(cluster: LocalCluster) -> list[dict[str, Any]]:
-    """All nodes; figures are None where a node does not answer."""
+    """Return one status row per node. Metrics are None for a node that does not respond."""
     documents = {
         node.id: None if node.is_paused else cluster.status(node.id) for node in cluster.state.nodes
     }
     stores = [document["store"] for document in documents.values() if document]
-    # How far the group is: the newest commit index that anybody knows of.
+    # Lag is measured against the highest commit index that any node reports.
     newest = max((store["commit_index"] for store in stores if store), default=0)
     return [_describe(cluster, node, documents[node], newest) for node in documents]
 

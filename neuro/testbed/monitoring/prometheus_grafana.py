@@ -1,7 +1,7 @@
-"""Prometheus and Grafana beside a monitored cluster, each only where it is installed.
+"""Runs Prometheus and Grafana for a monitored local cluster, if they are installed.
 
-Owns their configuration, in the cluster's directory, and their life: they end with the monitor.
-Never installs anything. The rules and the dashboard are those that operators import.
+Their configuration is written to the cluster's directory, and they exit with the monitor. The alert
+rules and the dashboard are the same ones that operators import.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ providers:
 
 @dataclass(frozen=True, slots=True)
 class ToolPorts:
-    """Where each is; 0: it is not installed."""
+    """The ports of Prometheus and Grafana; 0 means that the tool is not run."""
 
     prometheus: int = 0
     grafana: int = 0
 
 
 def choose_tool_ports() -> ToolPorts:
-    """Free ports for what is installed; without Prometheus Grafana has nothing to show."""
+    """Reserve ports for the installed monitoring tools. Grafana is used only with Prometheus."""
     if shutil.which("prometheus") is None:
         return ToolPorts()
     return ToolPorts(reserve_port(), reserve_port() if _find_grafana() else 0)
@@ -55,7 +55,7 @@ def choose_tool_ports() -> ToolPorts:
 async def run_tools(
     directory: Path, ports: ToolPorts, admin_ports: Sequence[int]
 ) -> AsyncIterator[None]:
-    """Both run within; what they write goes into the monitor's log."""
+    """Run Prometheus and Grafana for the duration of the context. They log to the monitor's log."""
     async with contextlib.AsyncExitStack() as stack:
         if ports.prometheus:
             args = write_prometheus(directory / "prometheus", ports.prometheus, admin_ports)
@@ -69,11 +69,11 @@ async def run_tools(
 
 
 def write_prometheus(directory: Path, port: int, admin_ports: Sequence[int]) -> list[str]:
-    """Its configuration; the command that starts it."""
+    """Write the Prometheus configuration to `directory`, and return the command that starts it."""
     directory.mkdir(exist_ok=True)
     rules = resources.files("neuro.testbed") / "data/prometheus-rules.yml"
     (directory / "rules.yml").write_text(rules.read_text(encoding="utf-8"), encoding="utf-8")
-    document = {  # JSON is YAML
+    document = {  # JSON is valid YAML.
         "global": {"scrape_interval": f"{SCRAPE_S}s", "evaluation_interval": f"{SCRAPE_S}s"},
         "rule_files": ["rules.yml"],
         "scrape_configs": [
@@ -95,7 +95,7 @@ def write_prometheus(directory: Path, port: int, admin_ports: Sequence[int]) -> 
 
 
 def write_grafana(directory: Path, ports: ToolPorts) -> dict[str, str]:
-    """Data source, dashboard and settings; the environment that points to them."""
+    """Write Grafana's data source and dashboard, and return its environment variables."""
     dashboards = directory / "dashboards"
     for subdirectory in (
         "provisioning/datasources",
@@ -123,7 +123,7 @@ def write_grafana(directory: Path, ports: ToolPorts) -> dict[str, str]:
 
 
 def _find_grafana() -> tuple[str, str] | None:
-    """Its program and the directory with its pages; None where one is missing."""
+    """Return Grafana's executable and home directory, or None if either is missing."""
     program = shutil.which("grafana")
     home = next((path for path in _GRAFANA_HOMES if Path(path, "public").is_dir()), None)
     return (program, home) if program is not None and home is not None else None
