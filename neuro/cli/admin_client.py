@@ -44,7 +44,7 @@ class Document(dict[str, Any]):
 
 @dataclass(frozen=True, slots=True)
 class AdminClient:
-    """The admin API of one node. Its methods raise the errors of `ask`."""
+    """A client for one node's admin API. Its methods raise the same errors as `request_json`."""
 
     address: Address
     timeout_ms: int

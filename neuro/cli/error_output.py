@@ -1,6 +1,6 @@
-"""How failures look on a terminal: one sentence, then the way out on a line of its own.
+"""Error and warning output: a one-sentence message, followed by a suggested fix on its own line.
 
-Owns that shape. Goes to stderr always; stdout is for data.
+All of it goes to stderr, because stdout is reserved for data.
 """
 
 from __future__ import annotations
@@ -56,18 +56,18 @@ def _sanitize(text: object) -> str:
 
 
 def print_error(message: str, hint: str = "") -> None:
-    """Writes `error: ...`, and `  try: ...` where there is something to try."""
+    """Print `error: MESSAGE` on stderr, followed by `  try: HINT` if there is a hint."""
     print(f"error: {_sanitize(message)}", file=sys.stderr)
     if hint:
         print(f"  try: {_sanitize(hint)}", file=sys.stderr)
 
 
 def print_detail(text: str) -> None:
-    """Writes one of several facts below an error."""
+    """Print one detail line on stderr, below an error message."""
     print(f"  {_sanitize(text)}", file=sys.stderr)
 
 
 def print_warnings(warnings: Iterable[str]) -> None:
-    """Writes a line for each thing that does no harm and should be known."""
+    """Print each non-fatal warning on its own line on stderr."""
     for text in warnings:
         print(f"warning: {text}", file=sys.stderr)

@@ -15,10 +15,10 @@ TOKEN_BYTES_MAX: Final = 4_096
 
 
 def read_token(file: str | None) -> str | None:
-    """The token in a file; None where none is named.
+    """Read an admin API token from `file`, or return None if no file is given.
 
     Raises:
-        AdminRejected: it cannot be read, or is not a single line.
+        AdminRefused: The file is unreadable or does not contain a single line.
     """
     if file is None:
         return None
@@ -66,7 +66,7 @@ def _open_without_blocking(path: str, flags: int) -> int:
 
 
 def _name_user(uid: int) -> str:
-    import pwd  # noqa: PLC0415  (only for this answer)
+    import pwd  # noqa: PLC0415  (needed only for this message)
 
     try:
         user = f"sudo -u {pwd.getpwuid(uid).pw_name}"

@@ -1,7 +1,7 @@
-"""Rows on stdout, in the four formats of `ctl`.
+"""Prints rows on stdout in the four output formats of `ctl`.
 
-Owns the shapes. `plain` has one row a line with tabs between the cells and no head, for `cut` and
-`awk`; bytes that would break a line or a terminal are escaped as in Python.
+`plain` prints one tab-separated row per line without a header, for `cut` and `awk`. Bytes that
+would break a line or control a terminal are escaped as in Python.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ FORMATS: Final = ("plain", "table", "json", "jsonl")
 
 
 def print_rows(output: str, columns: Sequence[str], rows: Iterable[Row]) -> None:
-    """Prints rows; the JSON formats show all of a row, the others its `columns`."""
+    """Print rows in the format `output`. JSON formats include all keys, others only `columns`."""
     if output == "jsonl":
         for row in rows:
             print(json.dumps(row), flush=True)
@@ -35,7 +35,7 @@ def print_rows(output: str, columns: Sequence[str], rows: Iterable[Row]) -> None
 
 
 def print_one(output: str, columns: Sequence[str], row: Row) -> None:
-    """Prints one row; as a JSON object rather than a list of one."""
+    """Print a single row. In JSON it is an object rather than a one-element list."""
     if output == "json":
         print(json.dumps(row, indent=2))
     else:
@@ -48,7 +48,7 @@ def print_json(output: str, document: object) -> None:
 
 
 def format_cell(row: Row, name: str) -> str:
-    """One cell as text that stays on its line."""
+    """Format the value `name` of a row as single-line text."""
     if name not in row and f"{name}_b64" in row:
         return escape(parse_bytes(row, name) or b"")
     value = row.get(name, "")
@@ -62,7 +62,7 @@ def format_cell(row: Row, name: str) -> str:
 
 
 def escape(data: bytes) -> str:
-    r"""UTF-8 as it is; control characters, backslashes and other bytes as `\n`, `\\`, `\xff`."""
+    r"""Decode UTF-8, escaping controls, backslashes and invalid bytes as `\n`, `\\` and `\xff`."""
     text = data.decode("utf-8", errors="surrogateescape")
     return "".join(
         letter

@@ -1,1 +1,1 @@
-"""`neurocache ctl`: a module for each group of verbs; command.py has them all."""
+"""`neurocache ctl`: one module per group of subcommands, all registered in command.py."""

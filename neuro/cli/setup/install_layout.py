@@ -303,7 +303,7 @@ def reporting_errors() -> Iterator[None]:
 
 
 def _normalize(option: Option, text: str) -> str:
-    """Normalize a value for the file. Paths become absolute, so the node can start wildcard."""
+    """Normalize a value for the file. Paths become absolute, so the node can start anywhere."""
     try:
         value = option.kind.parse(text)
     except UnitError as error:

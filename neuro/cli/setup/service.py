@@ -74,7 +74,7 @@ class Service:
         self.log_hint = f"journalctl -u {UNIT}" if has_systemd(file) else f"tail {self._log}"
 
     def start(self) -> None:
-        """Start the node unless it is running, and print options it was started.
+        """Start the node unless it is running, and print how it was started.
 
         Raises:
             StartError: A `systemctl` command failed.
