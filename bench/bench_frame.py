@@ -1,8 +1,8 @@
-"""The frame codec beside msgpack-python: alone, and as an echo server on a real socket pair.
+"""Benchmarks of the frame codec against msgpack-python: encoding, decoding and socket echo.
 
-Owns figures for encode, decode and round trips; never asserts a speed, because machines differ:
-read the ratios within one run. Run `pytest bench/bench_frame.py`; the test suite runs it with
-`--benchmark-disable`, once each, so that it never rots.
+No speed is asserted, because hosts differ; compare ratios within one run. Run
+`pytest bench/bench_frame.py`. The test suite runs each case once with `--benchmark-disable`, to
+keep it working.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ MESSAGES: dict[str, dict[str, Any]] = {
     },
     "value-64k": {"type": "put", "key": "asset", "value": b"x" * 65536},
 }
-PIPELINED = 32  # messages in flight in a round of the echo
-EXCHANGE_TIMEOUT_S = 30.0  # a broken server fails the bench instead of hanging it
+PIPELINED = 32  # Messages in flight in each echo round.
+EXCHANGE_TIMEOUT_S = 30.0  # A broken server fails the benchmark instead of hanging it.
 by_message = pytest.mark.parametrize("name", MESSAGES)
 
 
 class MsgpackEncoder:
-    """A length prefix by hand around msgpack-python, as most programs do it."""
+    """Baseline encoder: msgpack-python with a hand-written length prefix."""
 
     def __init__(self) -> None:
         self._pack = msgpack.Packer().pack
@@ -47,7 +47,7 @@ class MsgpackEncoder:
 
 
 class MsgpackDecoder:
-    """Frames cut out of a bytearray, each read by msgpack-python."""
+    """Baseline decoder: splits frames from a bytearray and decodes them with msgpack-python."""
 
     def __init__(self) -> None:
         self._pending = bytearray()
@@ -97,13 +97,13 @@ def test_decode_of_a_chunk_with_eight_frames(benchmark: Any, codec: str, name: s
 
 
 class EchoProtocol(asyncio.Protocol):
-    """A server on our codec: whole frames are read where the event loop put them."""
+    """Echo server that uses our codec, decoding complete frames in the event loop's buffer."""
 
     def __init__(self) -> None:
         self._encoder, self._decoder = FrameEncoder(), FrameDecoder()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's is no subclass
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's is not a subclass.
 
     def data_received(self, data: bytes) -> None:
         self._decoder.feed(data)
@@ -113,7 +113,7 @@ class EchoProtocol(asyncio.Protocol):
 
 
 async def echo_streams(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """A server on msgpack-python over asyncio streams."""
+    """Echo frames using msgpack-python and asyncio streams, as the baseline."""
     encoder = MsgpackEncoder()
     while True:
         try:
@@ -128,7 +128,7 @@ async def echo_streams(reader: asyncio.StreamReader, writer: asyncio.StreamWrite
 async def open_echo(
     kind: str,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Callable[[], None]]:
-    """An echo server at one end of a socket pair; gives the other end and how to close both."""
+    """Start an echo server on a socket pair, and return the client end and a cleanup function."""
     near, far = socket.socketpair()
     loop = asyncio.get_running_loop()
     reader, writer = await asyncio.open_connection(sock=near, limit=1 << 22)
@@ -155,7 +155,7 @@ async def open_echo(
 @by_message
 @pytest.mark.benchmark(group="echo")
 def test_echo_of_pipelined_messages(benchmark: Any, kind: str, name: str, loop_name: str) -> None:
-    """The client is the same on both sides: it writes ready frames and counts answered bytes."""
+    """Benchmark pipelined echo, with a client that writes pre-encoded frames and counts bytes."""
     loop: asyncio.AbstractEventLoop
     loop = uvloop.new_event_loop() if loop_name == "uvloop" else asyncio.new_event_loop()
     frame = FrameEncoder().encode(MESSAGES[name])

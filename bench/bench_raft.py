@@ -1,7 +1,7 @@
-"""The Raft core and its log.
+"""Microbenchmarks of the Raft core and its in-memory log.
 
-Owns the cases. Figures are ratios between cases of one run; nothing here touches a disk or a
-network, so they say what consensus costs in the interpreter, not what a cluster does.
+They use no disk or network, so they show the interpreter cost of consensus, not cluster
+performance. Compare cases within one run.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Members' messages side by side on TCP, TLS and QUIC: round trips, appends, a snapshot.
+"""Benchmarks of the Raft transports (TCP, TLS, QUIC): round trips, appends and snapshots.
 
-Owns figures for the transports alone, both ends on one event loop and one core: what a message
-costs in CPU time, not what a network adds. `encode` and `decode` are the share of the codec. Never
-asserts a speed. Run `pytest bench/bench_transport.py --benchmark-enable`; the test suite runs it
-once.
+Both ends share one event loop and one core, so the results show CPU cost per message, not network
+latency. The `encode` and `decode` cases show the codec's part of it. No speed is asserted. Run
+`pytest bench/bench_transport.py --benchmark-enable`; the test suite runs each case once.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from neuro.raft import messages as kinds
 from neuro.units import Address
 from tests.cluster.transport.transport_contract import MemorySource, RecordingDriver
 
-ENTRY_BYTES = 256 + 8 + 16  # the value, the key and the command around them
+ENTRY_BYTES = 256 + 8 + 16  # Value, key and command overhead.
 ENTRY_COUNT = 64
 ROUND_TRIPS = 50
 APPENDS = 64
@@ -39,7 +38,7 @@ SNAPSHOT_BYTES = 2 << 20
 
 
 def make_append(number: int) -> Message:
-    """A full batch of small commands."""
+    """Build an append message with a full batch of small commands."""
     first = number * ENTRY_COUNT + 1
     entries = tuple(
         Entry(first + offset, 2, EntryKind.COMMAND, bytes(ENTRY_BYTES))
@@ -49,7 +48,7 @@ def make_append(number: int) -> Message:
 
 
 class Echo(RecordingDriver):
-    """Answers every heartbeat, and tells when so many messages have come."""
+    """Test driver that responds to every heartbeat and signals after a given message count."""
 
     transport: MemberTransport
     wanted = 0
@@ -76,7 +75,7 @@ class Echo(RecordingDriver):
 
 
 class Pair:
-    """Two members on one loop."""
+    """Two connected Raft transports on one event loop."""
 
     def __init__(self, kind: str, directory: Path) -> None:
         self.loop = uvloop.new_event_loop()
@@ -96,7 +95,7 @@ class Pair:
         )
 
     def run(self, work: Callable[[], Any]) -> Any:
-        """Runs a coroutine on the pair's loop."""
+        """Run `work` to completion on this pair's event loop."""
         return self.loop.run_until_complete(work())
 
     async def start(self) -> None:
@@ -109,7 +108,7 @@ class Pair:
         await self.round_trips(1)
 
     async def round_trips(self, count: int) -> None:
-        """One heartbeat after another, each answered."""
+        """Send `count` heartbeats sequentially, waiting for each response."""
         driver = self.drivers[0]
         driver.wanted = 1
         for number in range(count):
@@ -118,7 +117,7 @@ class Pair:
             await driver.came.wait()
 
     async def appends(self, messages: list[Message]) -> None:
-        """As fast as they go, one way."""
+        """Send append messages in one direction as fast as possible."""
         driver = self.drivers[1]
         driver.wanted = len(messages)
         driver.came.clear()
@@ -127,7 +126,7 @@ class Pair:
         await driver.came.wait()
 
     async def snapshot(self) -> None:
-        """A transfer from start to end."""
+        """Transfer one complete snapshot between the two members."""
         driver = self.drivers[0]
         driver.came.clear()
         self.members[0].send_snapshot(MemorySource(1, 2, bytes(SNAPSHOT_BYTES)))
@@ -142,7 +141,7 @@ class Pair:
 
 @pytest.fixture(params=["plain", "tcp", "quic"])
 def pair(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Pair]:
-    """Two members that are connected."""
+    """Provide two connected members for each transport."""
     pair = Pair(request.param, tmp_path)
     pair.run(pair.start)
     yield pair
@@ -151,18 +150,18 @@ def pair(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Pair]:
 
 
 def test_round_trips(benchmark: Any, pair: Pair) -> None:
-    """Figures are for ROUND_TRIPS of them."""
+    """Time `ROUND_TRIPS` heartbeat round trips."""
     benchmark(lambda: pair.run(lambda: pair.round_trips(ROUND_TRIPS)))
 
 
 def test_appends(benchmark: Any, pair: Pair) -> None:
-    """Figures are for APPENDS batches of ENTRY_COUNT entries, about 1.2 MB."""
+    """Time `APPENDS` batches of `ENTRY_COUNT` entries, about 1.2 MB."""
     messages = [make_append(number) for number in range(APPENDS)]
     benchmark(lambda: pair.run(lambda: pair.appends(messages)))
 
 
 def test_snapshot(benchmark: Any, pair: Pair) -> None:
-    """Figures are for SNAPSHOT_BYTES."""
+    """Time the transfer of a snapshot of `SNAPSHOT_BYTES`."""
     benchmark(lambda: pair.run(pair.snapshot))
 
 

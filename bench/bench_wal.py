@@ -1,10 +1,9 @@
-"""Durable proposals a second: the log alone, and whole members with 1, 64 and 512 clients.
+"""Benchmarks of durable writes: the WAL alone, and Raft members with 1, 64 and 512 clients.
 
-Owns figures for the write path, with a real disk and a sync before every acknowledgement;
-`sync` is the same disk's bare write and fdatasync, to hold the others against. Members share
-one process and one interpreter, so three of them show the price of replication in CPU, not
-the gain of three machines. Never asserts a speed. Run
-`pytest bench/bench_wal.py --benchmark-enable`; the test suite runs it once, tiny.
+They use a real disk and sync before every acknowledgment. The `sync` case is a bare write and
+fdatasync on the same disk, as a baseline. Members share one interpreter, so three members show the
+CPU cost of replication, not the throughput of three hosts. No speed is asserted. Run
+`pytest bench/bench_wal.py --benchmark-enable`; the test suite runs a tiny version once.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from neuro.cluster.replica import ReplicaError
 from neuro.raft import Configuration, Entry, EntryKind, HardState, Options, bootstrap_snapshot
 from tests.cluster.member.in_memory_cluster import InMemoryCluster, Member
 
-VALUE_BYTES = 256 + 8 + 16  # the value, the key and the command around them
+VALUE_BYTES = 256 + 8 + 16  # Value, key and command overhead.
 BASE = bootstrap_snapshot(Configuration(voters=(1,)))
 QUIET = Options(election_timeout_ms_min=300, election_timeout_ms_max=600, heartbeat_ms=50)
 
@@ -76,7 +75,7 @@ def test_commit_batch(benchmark: Any, tmp_path: Path, count: int) -> None:
 
 
 class RunningCluster:
-    """Members on a loop of their own, kept over the rounds of a bench."""
+    """An in-process Raft cluster with its own event loop, reused across benchmark rounds."""
 
     def __init__(self, directory: Path, count: int) -> None:
         self.loop = uvloop.new_event_loop()
@@ -103,7 +102,7 @@ class RunningCluster:
         await asyncio.gather(*(client() for _ in range(client_count)))
 
     async def _propose(self, payload: bytes) -> None:
-        """A busy machine may hold the leader up for longer than an election."""
+        """Propose one entry, tolerating the leader changes that a busy host can cause."""
         while True:
             try:
                 await self.leader.propose(payload)

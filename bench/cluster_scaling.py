@@ -1,9 +1,9 @@
-"""What a miss costs the other nodes of a group: twelve real ones, and a hundred by simulation.
+"""CPU cost of a miss for the other cluster nodes: measured on 12 nodes, simulated for 100.
 
-Owns the runs: `python -m bench.cluster_scaling [--write] [--check] [--program OTHER]`. One client
-asks node 1 for new URLs at a steady pace; the CPU time of each process is read before and after,
-less what it takes idle. The simulation has the real rules of listing and the real machine of the
-metadata at full size; what a node pays for being woken by a command it takes from the real group.
+Run `python -m bench.cluster_scaling [--write] [--check] [--program OTHER]`. One client requests new
+URLs from node 1 at a fixed rate. Each process's CPU time is read before and after, and its idle
+usage is subtracted. The simulation uses the real announcement rules and the real metadata state
+machine at full size. It takes the per-command wake-up cost from the measured cluster.
 """
 
 from __future__ import annotations
@@ -50,30 +50,29 @@ if TYPE_CHECKING:
 PAGE: Final = PAGES / "cluster-scaling.md"
 HOST: Final = "growth.example"
 MISSES_PER_S: Final = 200
-"""Of one node, measured and simulated."""
 COMMANDS_PER_S: Final = 20
 SITES: Final = ("nasa-http-1995", "epa-http-1995")
 ZIPF_EXPONENT: Final = 0.8
 NEVER: Final = 2**32 - 1
 CpuUsage = tuple[list[int], float]
-"""Microseconds of each node, within so many seconds."""
+"""CPU microseconds used by each node, and the elapsed seconds."""
 
 
 @dataclass(frozen=True)
 class Measured:
-    """Microseconds of CPU time for one miss: of the node, the key's owner, and all the rest."""
+    """CPU microseconds per miss on the requested node, the key's owner and all other nodes."""
 
     nodes: int
     own_key_us: tuple[float, float]
     other_key_us: tuple[float, float, float]
     command_us: float
-    """What one command in the log costs one node, the leader's share included."""
+    """CPU cost of one Raft log command per node, including the leader's share."""
     entries: int
 
 
 @dataclass(frozen=True)
 class Simulated:
-    """Of a group whose caches and lists are full."""
+    """Simulation results for a cluster whose caches and object directory are full."""
 
     nodes: int
     objects: int
@@ -82,11 +81,11 @@ class Simulated:
     commands_per_s: float
     log_bytes_per_s: float
     others_us: float
-    """Of all that are neither asked nor the owner, for one miss."""
+    """CPU cost per miss on all nodes other than the requested one and the key's owner."""
 
 
 def measure_cpu(cluster: LocalCluster, work: Callable[[], object]) -> CpuUsage:
-    """During some work."""
+    """Run `work`, and return the CPU time that each node used meanwhile."""
     pids = [node.process.pid for node in cluster.state.nodes]
     before, began_s = [cpu_time_us(pid) for pid in pids], time.monotonic()
     work()
@@ -95,13 +94,13 @@ def measure_cpu(cluster: LocalCluster, work: Callable[[], object]) -> CpuUsage:
 
 
 def cpu_us_per_operation(busy: CpuUsage, idle: CpuUsage, count: int) -> list[float]:
-    """For each node, what one of so many things has cost it."""
+    """Return each node's CPU microseconds per operation, after subtracting idle usage."""
     pairs = zip(busy[0], idle[0], strict=True)
     return [(spent - anyway * busy[1] / idle[1]) / count for spent, anyway in pairs]
 
 
 def generate_targets(nodes: int, owner: int) -> Iterator[str]:
-    """New URLs of one owner."""
+    """Yield new URLs whose cache keys belong to node `owner`."""
     for number in itertools.count():
         target = f"/{owner}/{number}?bytes=1024"
         if rank_nodes(f"http://{HOST}{target}".encode(), range(1, nodes + 1))[0] == owner:
@@ -109,7 +108,7 @@ def generate_targets(nodes: int, owner: int) -> Iterator[str]:
 
 
 def miss(cluster: LocalCluster, targets: Sequence[str], per_s: float = MISSES_PER_S) -> None:
-    """Asks node 1 for each."""
+    """Request each target from node 1, at `per_s` requests per second."""
     link = http.client.HTTPConnection("127.0.0.1", cluster.state.nodes[0].edge, timeout=30)
     began_s = time.monotonic()
     for number, target in enumerate(targets):
@@ -122,14 +121,14 @@ def miss(cluster: LocalCluster, targets: Sequence[str], per_s: float = MISSES_PE
 
 
 async def write(cluster: LocalCluster, count: int) -> None:
-    """So many commands, each by itself."""
+    """Commit `count` commands one at a time, without batching."""
     async with cluster.client(timeout_ms=30_000) as client:
         for _ in range(count):
             await asyncio.gather(client.put("growth", b"v"), asyncio.sleep(1 / COMMANDS_PER_S))
 
 
 def measure(nodes: int, seconds: float, program: Sequence[str] = ()) -> Measured:
-    """On a new group, once it has stopped asking former owners."""
+    """Measure the cost of a miss on a new cluster, after previous-owner fallback has ended."""
     count, command_count = int(seconds * MISSES_PER_S), int(seconds * COMMANDS_PER_S)
     with (
         tempfile.TemporaryDirectory(prefix="growth-") as directory,
@@ -163,24 +162,24 @@ def measure(nodes: int, seconds: float, program: Sequence[str] = ()) -> Measured
 
 
 def large_object_share() -> float:
-    """Of the objects of two web sites."""
+    """Return the fraction of large objects in the size distributions of two websites."""
     mixes = json.loads(SIZES.read_text())
     counts = [(int(size), count) for site in SITES for size, count in mixes[site].items()]
     return float(sum(n for size, n in counts if size >= LARGE_BYTES) / sum(n for _, n in counts))
 
 
 class SimulatedCluster:
-    """One replica, and what all nodes say to it."""
+    """A simulated cluster: one metadata replica that applies the announcements of all nodes."""
 
     def __init__(self, nodes: int) -> None:
         self.machine = MetadataStateMachine()
         self.commands = self.log_bytes = 0
         self.apply_s = 0.0
-        for node in range(1, nodes + 1):  # its epoch is its id
+        for node in range(1, nodes + 1):  # Each node's epoch equals its ID.
             self.apply(Op.JOIN, node, commands.JOIN_HEAD.pack(600_000, 0, 0))
 
     def apply(self, op: Op, node: int, body: bytes) -> None:
-        """One command."""
+        """Apply one metadata command from `node`."""
         payload = make_command(op, node, node, body)
         self.commands += 1
         self.log_bytes += len(payload)
@@ -190,13 +189,13 @@ class SimulatedCluster:
         assert outcome.code == OK, outcome
 
     def change(self, node: int, held: Iterable[bytes], gone: Iterable[bytes] = ()) -> None:
-        """One batch."""
+        """Apply one batch of added and removed objects from `node`."""
         records = [commands.DIRECTORY_ENTRY.pack(key, key * 2, 1, NEVER) for key in held]
         self.apply(Op.CHANGES, node, commands.pack_changes(records, list(gone)))
 
 
 def simulate(nodes: int, objects: int, command_us: float, popular: int = POPULAR_MAX) -> Simulated:
-    """The time of one batch, in which each node has as many hits as it ever looks at."""
+    """Simulate one announcement interval in which each node has the most hits that it samples."""
     chance, share, settings = random.Random(1), large_object_share(), ControlPlaneSettings()
     batch_s, fleet = compute_batch_interval_s(nodes), SimulatedCluster(nodes)
 
@@ -237,7 +236,7 @@ def simulate(nodes: int, objects: int, command_us: float, popular: int = POPULAR
 
 
 def render(real: Measured, large: Simulated) -> str:
-    """The page."""
+    """Render the results as a Markdown page."""
     own, other = real.own_key_us, real.other_key_us
     return f"""\
 # Cluster scaling
@@ -271,14 +270,13 @@ depend on misses.
 
 
 def main() -> int:
-    """Runs, prints, writes if asked to; exit code 1 with `--check` when the bar is missed."""
+    """Run the benchmark and print the results. With `--check`, return 1 if the target is missed."""
     parser = argparse.ArgumentParser(prog="python -m bench.cluster_scaling", description=__doc__)
     parser.add_argument(
         "--write", action="store_true", help="write the results to docs/benchmarks/"
     )
     parser.add_argument(
         "--check",
-        dest="judge",
         action="store_true",
         help="exit with status 1 if a target is missed",
     )
@@ -293,7 +291,7 @@ def main() -> int:
     if options.write:
         PAGE.write_text(render(real, large))
     (own, rest), (requested, _, others) = real.own_key_us, real.other_key_us
-    return int(options.judge and (rest >= own or max(others, large.others_us) >= requested))
+    return int(options.check and (rest >= own or max(others, large.others_us) >= requested))
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
-"""Caches that are larger than their memory: python -m bench.disk [--tiny] [--write], as root.
+"""Benchmark of caches larger than memory: `python -m bench.disk [--tiny] [--write]`, as root.
 
-Owns the load of random hits that come from the disk, what a small hit waits beside them, and the
-disk's own pace. The servers are those of bench.hits, one at a time, each in a control group of its
-own and on any core. The origin counts its requests, so a server that misses does not pass.
+It measures random hits served from disk, the latency of small hits during that load, and the raw
+disk throughput. The servers from `bench.hits` run one at a time, each in its own cgroup and on any
+core. The origin counts requests, so a server that misses fails the run.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ LARGE_BYTES, PICTURE_BYTES, SMALL_BYTES = MIB, 100 << 10, 1 << 10
 CONNECTIONS: Final = 16
 FILLERS: Final = 8
 PAUSE_S: Final = 0.002
-"""Between two small hits: they watch the server and are no load."""
+"""Pause between small hits, which probe latency without adding load."""
 RESPONSE_S_MAX: Final = 60.0
-"""A server whose memory is full of pages to be written may stand still for long."""
+"""Response timeout. A server whose memory is full of dirty pages can stall for a long time."""
 CACHE_BYTES_MIN: Final = 256 * MIB
-"""Traffic Server takes no smaller one."""
+"""The smallest size that Traffic Server accepts."""
 HIT_SHARE_MIN: Final = 0.99
 NGINX_RATIO_MAX: Final = 1.3
 _TABLE_HEAD: Final = (
@@ -55,7 +55,7 @@ _TABLE_HEAD: Final = (
 
 @dataclass(frozen=True)
 class Workload:
-    """Files of one size, all asked for alike."""
+    """A set of equally sized files that are requested uniformly at random."""
 
     body_bytes: int
     count: int
@@ -66,7 +66,7 @@ class Workload:
 
 @dataclass(frozen=True)
 class ProbeLatency:
-    """Of small hits."""
+    """Latency statistics of the small probe hits."""
 
     median_ms: float
     p99_ms: float
@@ -77,30 +77,30 @@ class ProbeLatency:
 
 @dataclass(frozen=True)
 class DiskRun:
-    """One server under one workload."""
+    """The results of one server under one workload."""
 
     server: str
     mib_per_s: float
-    read_mib_per_s: float  # from the disk, by the whole machine
+    read_mib_per_s: float  # Disk reads of the entire host.
     alone: ProbeLatency
     beside: ProbeLatency
     hit_share: float
     errors: int
-    major_faults: int | None  # of the threads that serve; known of ours only
+    major_faults: int | None  # In the serving threads; only known for NeuroCache.
 
     @property
     def is_valid(self) -> bool:
-        """Whether it measured whole hits."""
+        """Whether the run is valid: it measured only complete cache hits."""
         return self.errors == 0 and self.hit_share >= HIT_SHARE_MIN
 
 
 class FileOrigin(Nginx):
-    """`/SIZE/NUMBER` is the one file of that size."""
+    """An nginx origin that serves the same file of SIZE bytes for every `/SIZE/NUMBER`."""
 
     name = "file-origin"
 
     def sites(self) -> str:
-        """Writes the files; it counts its requests at `/count`."""
+        """Write the files and return the site configuration, with a request counter at `/count`."""
         for size in self.sizes:
             (self.folder / str(size)).write_bytes(os.urandom(size))
         return f"""
@@ -113,10 +113,10 @@ class FileOrigin(Nginx):
 
 
 def fill(port: int, workload: Workload) -> None:
-    """Asks for each file once.
+    """Fill the cache by requesting each file once.
 
     Raises:
-        RuntimeError: one did not come whole.
+        RuntimeError: A response was incomplete.
     """
 
     def request(size: int, number: int) -> None:
@@ -130,10 +130,10 @@ def fill(port: int, workload: Workload) -> None:
 
 
 def time_small_hits(port: int, seconds: float) -> ProbeLatency:
-    """One after the other, on one connection.
+    """Measure the latency of sequential small hits on one connection.
 
     Raises:
-        RuntimeError: an answer was not the small file.
+        RuntimeError: A response was not the expected small file.
     """
     request = f"GET /{SMALL_BYTES}/0 HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n\r\n".encode()
     waits_ms: list[float] = []
@@ -152,14 +152,14 @@ def time_small_hits(port: int, seconds: float) -> ProbeLatency:
 
 
 def count_read_bytes() -> int:
-    """That this machine has read from its disks."""
+    """Return the total bytes that this host has read from its disks."""
     found = re.search(r"pgpgin (\d+)", Path("/proc/vmstat").read_text())
     assert found is not None, "pgpgin not found in /proc/vmstat"
     return int(found[1]) << 10
 
 
 def measure(server: Server, origin_port: int, workload: Workload, seconds: float) -> DiskRun:
-    """Fills a running server and loads it."""
+    """Fill a running server's cache, then measure it under load."""
 
     def count_faults() -> int:
         return count_major_faults(server.pid, "nc-edge") if server.name == OURS else 0
@@ -194,7 +194,7 @@ def measure(server: Server, origin_port: int, workload: Workload, seconds: float
 def run_server(
     kind: type[Server], origin_port: int, workload: Workload, options: argparse.Namespace
 ) -> DiskRun:
-    """With an empty cache that has room for twice the files; nothing of it is left."""
+    """Measure one server with an empty cache twice the size of the files, then remove its data."""
     with (
         limit_memory(options.memory_mib * MIB) as group,
         tempfile.TemporaryDirectory(prefix="neurocache-bench-", dir=options.folder) as folder,
@@ -209,7 +209,7 @@ def run_server(
 
 
 def measure_disk(folder: Path, workloads: list[Workload], seconds: float) -> list[float]:
-    """MiB/s of each workload with nothing but reads, which go past the kernel's cache."""
+    """Return the raw disk read throughput of each workload in MiB/s, bypassing the page cache."""
 
     def read(workload: Workload) -> int:
         size, done, ends_s = workload.body_bytes, 0, time.monotonic() + seconds
@@ -238,7 +238,7 @@ def measure_disk(folder: Path, workloads: list[Workload], seconds: float) -> lis
 
 
 def check_targets(runs: list[DiskRun]) -> list[TargetResult]:
-    """The bar, which takes a run of ours and one of nginx that count."""
+    """Check the runs against the targets, which need valid runs of NeuroCache and nginx."""
     at = {run.server: run for run in runs if run.is_valid}
     if OURS not in at or Nginx.name not in at:
         return [TargetResult(passed=False, text=f"the targets need results for {OURS} and nginx")]
@@ -258,7 +258,7 @@ def check_targets(runs: list[DiskRun]) -> list[TargetResult]:
 
 
 def to_row(run: DiskRun) -> str:
-    """One line of a table."""
+    """Format a run as a Markdown table row."""
     note = "" if run.is_valid else f" (invalid run; {run.errors} errors)"
     return (
         f"| {run.server}{note} | {run.mib_per_s:,.0f} | {run.read_mib_per_s:,.0f} | {run.alone} "
@@ -270,7 +270,7 @@ def to_row(run: DiskRun) -> str:
 def compare(
     kinds: list[type[Server]], port: int, workload: Workload, options: argparse.Namespace
 ) -> tuple[list[DiskRun], list[str]]:
-    """The runs and their rows; a server that breaks down has only a row."""
+    """Run all servers, and return the runs and table rows. A failed server gets only a row."""
     runs, rows = [], []
     for kind in kinds:
         begun_s = time.monotonic()
@@ -285,7 +285,7 @@ def compare(
 
 
 def write(markdown: str, options: argparse.Namespace) -> None:
-    """Stores the tables."""
+    """Write the result tables to the benchmark page."""
     machine = f"{platform.system()} {platform.release()} {platform.machine()}"
     (PAGES / "disk.md").write_text(f"""\
 # Disk cache larger than memory
@@ -306,7 +306,7 @@ cores, {datetime.now(UTC).date().isoformat()}.
 
 
 def parse(arguments: list[str] | None) -> argparse.Namespace:
-    """Command line; `--tiny` is what the test suite runs."""
+    """Parse the command line. The test suite runs `--tiny`."""
     parser = argparse.ArgumentParser(prog="python -m bench.disk", description=__doc__)
     names = [name for name in SERVERS if name != CEILING]
     parser.add_argument("--only", dest="servers", nargs="+", choices=names, default=names)
@@ -328,7 +328,6 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     )
     parser.add_argument(
         "--check",
-        dest="judge",
         action="store_true",
         help="exit with status 1 if a target is missed",
     )
@@ -339,7 +338,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Runs and prints; 1 when a run does not count, or the bar is judged and missed."""
+    """Run the benchmark. Return 1 if a run is invalid or, with `--check`, a target is missed."""
     options = parse(arguments)
     if why := cgroup_skip_reason():
         raise SystemExit(why)
@@ -370,7 +369,7 @@ def main(arguments: list[str] | None = None) -> int:
     sys.stdout.write(markdown)
     if options.write:
         write(markdown, options)
-    return int(is_wrong or (options.judge and not all(one.passed for one in checks)))
+    return int(is_wrong or (options.check and not all(one.passed for one in checks)))
 
 
 if __name__ == "__main__":

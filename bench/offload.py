@@ -1,9 +1,8 @@
-"""How much sharing keeps from the origin: three nodes that share beside three that do not.
+"""Origin offload of a three-node cluster with and without cache sharing.
 
-Owns the runs: `python -m bench.offload --traces DIR [--only NAME] [--write]`. The same requests
-in the same order go to three real nodes in front of a real origin process, once with sharing and
-once without; what the origin counted is compared. Never judges speed: other work on the machine
-changes how long it takes, and next to nothing of what the origin sees.
+Run `python -m bench.offload --traces DIR [--only NAME] [--write]`. The same request sequence goes
+to three real nodes twice, and the origin's counters are compared. Speed is not evaluated: other
+load on the host changes the duration but hardly affects the origin's counts.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ Every response is cacheable for 1 hour, which is longer than a run.
 
 @dataclass(frozen=True)
 class Trace:
-    """A log, and how much of it is played: what ends within a minute or two for each run."""
+    """A trace file and a request limit, chosen so that each run takes 1 to 2 minutes."""
 
     name: str
     file: str
@@ -76,7 +75,7 @@ TRACES: Final = (
 
 @dataclass(frozen=True)
 class RunResult:
-    """One run."""
+    """The results of replaying one trace through one cluster."""
 
     requests: int
     failed: int
@@ -89,7 +88,7 @@ class RunResult:
 
 @dataclass(frozen=True)
 class Comparison:
-    """One trace: `distinct` URLs and their bytes are what any cache asks for at least once."""
+    """Both runs of one trace. The `distinct` URLs and bytes are the minimum origin traffic."""
 
     name: str
     requests: int
@@ -100,7 +99,7 @@ class Comparison:
 
 
 def measure(workload: Workload, *, is_sharing: bool) -> RunResult:
-    """Plays the requests once through three new nodes."""
+    """Replay the workload once through a new three-node cluster."""
     extra = ["--sharing" if is_sharing else "--no-sharing"]
     started_s = time.monotonic()
     with (
@@ -127,7 +126,7 @@ def measure(workload: Workload, *, is_sharing: bool) -> RunResult:
 
 
 def compare(trace: Trace, directory: Path, *, limit: int = 0) -> Comparison:
-    """Both runs of one trace."""
+    """Replay one trace with and without cache sharing."""
     requests = read_trace(directory / trace.file, limit=limit or trace.limit)
     workload = make_trace(requests, trace.name, has_demo_origin=True)
     sharing = measure(workload, is_sharing=True)
@@ -143,7 +142,7 @@ def compare(trace: Trace, directory: Path, *, limit: int = 0) -> Comparison:
 
 
 def render(rows: list[Comparison]) -> str:
-    """The page."""
+    """Render the results as a Markdown page."""
     lines = [_HEAD]
     for row in rows:
         one, three = row.sharing, row.alone
@@ -171,7 +170,7 @@ def _saved(with_sharing: int, without: int) -> str:
 
 
 def main() -> None:
-    """Runs, prints, writes if asked to."""
+    """Run the benchmark, print the results, and write the page with `--write`."""
     parser = argparse.ArgumentParser(prog="python -m bench.offload", description=__doc__)
     parser.add_argument("--traces", type=Path, required=True, help="the directory of the logs")
     parser.add_argument("--only", action="append", default=[], help="names of traces")

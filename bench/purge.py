@@ -1,7 +1,8 @@
-"""Purges beside hits: how long until each kind is in force and carried out.
+"""Measures how long each kind of purge takes to become effective and to complete, under hit load.
 
-Owns: a full slab behind a real engine and a real purge log, a client that keeps asking for what
-stays, and the table. `--write` puts it into docs/benchmarks. Never: an origin; nothing here misses.
+It uses a full slab, the real engine and purge log, and a client that keeps requesting an object
+that is not purged. There is no origin, because no request misses. `--write` saves the table in
+docs/benchmarks.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ _MEANING: Final = """\
 
 
 def fill(slab: Slab, count: int) -> None:
-    """Objects on some hosts, each with a tag that a thousand share."""
+    """Store `count` objects across several hosts, with 1,000 objects per tag."""
     for number in range(count):
         tag = b"t%d" % (number % max(1, count // OBJECTS_PER_TAG))
         store(slab, b"http://h%d.example/%d" % (number % HOSTS, number), tag)
@@ -53,7 +54,7 @@ def fill(slab: Slab, count: int) -> None:
 
 
 def store(slab: Slab, key: bytes, tag: bytes) -> None:
-    """One object of 100 bytes."""
+    """Store one 100-byte object with the given key and tag."""
     writing = slab.begin_fill(
         key,
         status=200,
@@ -70,7 +71,7 @@ def store(slab: Slab, key: bytes, tag: bytes) -> None:
 
 
 def generate_hits(port: int, stop: threading.Event, counts: list[int]) -> None:
-    """One connection that asks for the object that stays, 16 requests at a time."""
+    """Request the unpurged object on one connection, 16 requests at a time, until stopped."""
     request = b"GET /x HTTP/1.1\r\nHost: kept.example\r\n\r\n" * 16
     with socket.create_connection(("127.0.0.1", port)) as connection:
         while not stop.is_set():
@@ -82,7 +83,7 @@ def generate_hits(port: int, stop: threading.Event, counts: list[int]) -> None:
 
 
 def cases(count: int) -> list[tuple[str, list[Selector], bool]]:
-    """Name, what is purged, whether softly; the last takes everything that is left."""
+    """Return the cases as (name, selectors, is soft). The last one purges all remaining objects."""
     tags = max(1, count // OBJECTS_PER_TAG)
     batch = [parse_selector("url", f"http://h1.example/{n * 10 + 1}") for n in range(100)]
     return [
@@ -97,7 +98,7 @@ def cases(count: int) -> list[tuple[str, list[Selector], bool]]:
 
 
 async def measure(count: int) -> list[tuple[str, float, float, float, int]]:
-    """Rows: what, milliseconds until in force, answered and swept, objects."""
+    """Return rows of case name, ms until effective, acknowledged and swept, and objects."""
     rows = []
     with tempfile.TemporaryDirectory() as directory:
         slab = Slab(max(64 << 20, count * _ARENA_BYTES_PER_OBJECT))
@@ -133,7 +134,8 @@ async def _time(
         raise RuntimeError("the node has no purge log")
     start = time.perf_counter()
     purge = asyncio.create_task(purger.purge(selectors, is_soft=is_soft, actor="bench"))
-    while not (purger.is_sweeping or purge.done()):  # from then on the slab finds nothing of it
+    # From then on, lookups miss the purged objects.
+    while not (purger.is_sweeping or purge.done()):
         await asyncio.sleep(0.0002)
     effective = time.perf_counter() - start
     report = await purge
@@ -145,7 +147,7 @@ async def _time(
 
 
 def render(count: int, runs: list[list[tuple[str, float, float, float, int]]]) -> str:
-    """The page: medians of the runs."""
+    """Render the medians of the runs as a Markdown page."""
     lines = [
         "# Purge latency",
         "",
@@ -165,7 +167,7 @@ def render(count: int, runs: list[list[tuple[str, float, float, float, int]]]) -
 
 
 def main() -> None:
-    """Prints the page, or writes it."""
+    """Run the benchmark, and print the page or write it with `--write`."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--objects", type=int, default=1_000_000)
     parser.add_argument("--runs", type=int, default=ROUNDS)

@@ -1,6 +1,6 @@
-"""Raw figures of the last run on this machine, for benches that measure one part anew.
+"""Stores each benchmark's latest raw results in build/out/benchmarks.
 
-Owns build/out/benchmarks. What people read is in docs/benchmarks, and the command that made it.
+This lets a benchmark rerun only some cases and still render its complete page in docs/benchmarks.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ RESULTS_DIRECTORY: Final = ROOT / "build" / "out" / "benchmarks"
 
 
 def save_results(name: str, results: Any, folder: Path = RESULTS_DIRECTORY) -> None:
-    """Stores what the page of this name was made from."""
+    """Save the raw results of the benchmark `name` as JSON."""
     folder.mkdir(parents=True, exist_ok=True)
     (folder / f"{name}.json").write_text(json.dumps(results, indent=1) + "\n", encoding="utf-8")
 
 
 def load_results(name: str, folder: Path = RESULTS_DIRECTORY) -> Any:
-    """What was stored; None: nothing yet on this machine."""
+    """Load the saved results of the benchmark `name`, or return None if this host has none."""
     file = folder / f"{name}.json"
     return json.loads(file.read_text(encoding="utf-8")) if file.exists() else None

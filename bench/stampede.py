@@ -1,8 +1,7 @@
-"""Thousands of clients at once on one cold URL: how often the origin is asked, and what it costs.
+"""Cache stampede test: thousands of concurrent clients request one uncached URL.
 
-Owns a real node, an origin that counts, and the crowd. Never: figures of speed; the answers are
-checked byte by byte and the origin's count is the result. Repeat it with
-`.venv/bin/python -m bench.stampede`.
+Responses are verified byte for byte, and the result is the number of origin requests, not speed.
+Run `.venv/bin/python -m bench.stampede`.
 """
 
 from __future__ import annotations
@@ -20,13 +19,13 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 HEAD = b"GET /%s HTTP/1.1\r\nHost: stampede.test\r\nConnection: close\r\n\r\n"
-CONNECTING_MAX = 500  # at once, so that no SYN queue overflows
+CONNECTING_MAX = 500  # Concurrent connects, limited to avoid SYN queue overflow.
 DEADLINE_S = 300.0
 
 
 @dataclass
 class Result:
-    """What one crowd saw; times in seconds, memory in bytes."""
+    """The results of one stampede, with times in seconds and memory in bytes."""
 
     clients: int
     whole: int
@@ -36,7 +35,7 @@ class Result:
 
 
 class CountingOrigin:
-    """Answers every GET with one body after a pause, and counts how often it was asked."""
+    """An origin that counts requests and responds to each with the same body after a delay."""
 
     def __init__(self, body: bytes, control: bytes, pause_s: float) -> None:
         self.count = 0
@@ -47,7 +46,7 @@ class CountingOrigin:
         self._pause_s = pause_s
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One connection."""
+        """Serve the requests of one connection."""
         try:
             while True:
                 await reader.readuntil(b"\r\n\r\n")
@@ -60,7 +59,7 @@ class CountingOrigin:
 
 
 async def run_stampede(clients: int, body_bytes: int, control: bytes, pause_s: float) -> Result:
-    """A node and an origin of their own, and so many clients on one URL."""
+    """Start a node and an origin, and have `clients` clients request one URL at once."""
     body = bytes(range(251)) * (body_bytes // 251 + 1)
     body = body[:body_bytes]
     origin = CountingOrigin(body, control, pause_s)
@@ -76,7 +75,7 @@ async def run_stampede(clients: int, body_bytes: int, control: bytes, pause_s: f
         with log.open("wb") as stream:
             node = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-m", "neuro.cli.main", *words),
-                stdout=asyncio.subprocess.DEVNULL,  # the banner would run into lines of the log
+                stdout=asyncio.subprocess.DEVNULL,  # The banner would interleave with log lines.
                 stderr=stream,
             )
         try:
@@ -103,7 +102,7 @@ async def _wait_for_port(log: Path) -> int:
 
 
 async def _run_clients(port: int, count: int, digest: bytes) -> int:
-    """How many of them got the whole body. All connect first, then all ask."""
+    """Connect all clients, send all requests, and return how many received the complete body."""
     gate = asyncio.Semaphore(CONNECTING_MAX)
 
     async def connect() -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -132,7 +131,7 @@ def _resident_bytes(pid: int) -> int:
 
 
 def main() -> None:
-    """Both crowds; exit status 1 where a promise is broken."""
+    """Run both stampedes, and exit with status 1 if a guarantee is violated."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clients", type=int, default=10_000)
     parser.add_argument("--bytes", type=int, default=1 << 20)
@@ -146,7 +145,7 @@ def main() -> None:
     private = asyncio.run(run_stampede(crowd, 1_024, b"no-store", 0.1))
     print(json.dumps({"uncacheable": asdict(private)}))
     is_good = cached.whole == cached.clients and cached.origin_requests == 1
-    # One after the other they would take pause times crowd: 0.1 s each.
+    # If served sequentially, each client would add the origin's 0.1 s delay.
     sys.exit(not (is_good and private.whole == crowd and private.elapsed_s < crowd * 0.1 / 4))
 
 

@@ -1,9 +1,8 @@
-"""Who waits, with a budget of outdated answers and without: on logs that nothing has learned from.
+"""Benchmark of the staleness budget: client waits with and without it, on held-out logs.
 
-Run: `python -m bench.freshness --traces DIR [--check] [--write]`. Owns what is compared and on
-which scenarios; they are the same in each run. Never: training (`python -m neuro.train.policy`), or
-the words of the page (report.py). Without `--traces` it plays a day of the made-up blog, which
-proves that it runs.
+Run `python -m bench.freshness --traces DIR [--check] [--write]`. The scenarios are the same in
+every run. Without `--traces`, it simulates one day of a synthetic blog as a smoke test. Training is
+in `neuro.train.policy`, and `report` renders the page.
 """
 
 from __future__ import annotations
@@ -41,7 +40,10 @@ PPO: Final = read_weights(path_of("ppo").read_bytes())
 def measure_site(
     name: str, traffic: Traffic, changed: traces.Changed, policies: Sequence[ActionPolicy]
 ) -> dict[str, Any]:
-    """A whole log with its own changes; shares of the requests of its last third, in per cent."""
+    """Simulate a full log with its real content changes.
+
+    Results are percentages of the requests in the last third of the log.
+    """
     changes = [tuple(changed.get(thing.url.partition("#")[0], ())) for thing in traffic.objects]
     lifetimes_s = [LIFETIME_S] * len(changes)
     unset, budget = (
@@ -85,7 +87,7 @@ def measure_site(
 def measure_scenario(
     scenario: Scenario, policies: Sequence[ActionPolicy], random: Random
 ) -> dict[str, Any]:
-    """Cost and hits of each way, and whether the budget was kept."""
+    """Return each policy's cost and hits in one scenario, and whether it met the budget."""
     one_in = scenario.conditions[0].one_in
     plays = {
         "off": scenario.simulate(OFF),
@@ -112,7 +114,7 @@ def measure_scenario(
 def measure_scenarios(
     traffic: Mapping[str, Mapping[int, Traffic]], count: int, policies: Sequence[ActionPolicy]
 ) -> list[dict[str, Any]]:
-    """As many of each kind."""
+    """Measure the same number of scenarios of each kind."""
     random, rows = Random(2), []
     for number in range(count):
         kind = KINDS[number % len(KINDS)]
@@ -125,13 +127,12 @@ def measure_scenarios(
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Entry point."""
+    """Run the benchmark from the command line and return the exit code."""
     parser = argparse.ArgumentParser(prog="bench.freshness", description=__doc__)
     parser.add_argument("--traces", type=Path, help="directory with the public traces")
     parser.add_argument("--count", type=int, default=COUNT, help="number of random scenarios")
     parser.add_argument(
         "--check",
-        dest="judge",
         action="store_true",
         help="exit with status 1 if a target is missed",
     )
@@ -164,7 +165,7 @@ def main(arguments: list[str] | None = None) -> int:
     if options.write:
         save_results("freshness", results)
         (PAGES / "freshness.md").write_text(text)
-    return int(options.judge and report.MISSED in text)
+    return int(options.check and report.MISSED in text)
 
 
 if __name__ == "__main__":

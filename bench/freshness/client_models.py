@@ -1,9 +1,9 @@
-"""The clients of a log as visitors are: in several browsers, most with cookies of analytics.
+"""Models a log's clients as users with different browsers, most of them with analytics cookies.
 
-Owns what a real node makes of each kind of them: which copy of a page it gets, and whether its
-requests are learned from. The simulated cache knows no fields, so it is told that, and a node that
-keeps browsers apart or does not learn beside cookies shows in the figures. Never: who has which
-browser, that is neuro.testbed.replay.
+The simulated cache has no headers. This module therefore probes a real node to learn which variant
+each kind of client gets and whether its requests are used for prediction, and applies that to the
+trace. If a node splits its cache by browser or ignores clients with cookies, the results show it.
+`neuro.testbed.replay` assigns the browsers.
 """
 
 from __future__ import annotations
@@ -27,29 +27,29 @@ if TYPE_CHECKING:
     from neuro.train.policy.annotated_trace import Access
 
 SAMPLE = 200
-"""Clients among whom every kind is found."""
+"""Sample clients, enough to include every kind."""
 PERSONS_ONE_IN = 25
-"""Clients who have signed in: they share what the origin calls fresh, and get nothing stale."""
+"""One in this many clients is logged in, and gets shared fresh responses but no stale ones."""
 DEADLINE_S = 60.0
 
 
 class Kind(NamedTuple):
-    """What visitors differ in."""
+    """The request properties that distinguish kinds of clients."""
 
     codings: str
     has_cookies: bool
 
 
 class Treatment(NamedTuple):
-    """What a node does with a kind of visitors."""
+    """How a real node handles one kind of client."""
 
     copy: int
-    """Those with the same number share what is stored."""
+    """Clients with the same number share a cached variant."""
     is_learned: bool
 
 
 def probe_treatments() -> dict[Kind, Treatment]:
-    """Starts a node, and lets one visitor of each kind ask it."""
+    """Start a node and probe how it handles each kind of client."""
     clients = {_find_kind(str(number)): str(number) for number in range(SAMPLE)}
     with (
         tempfile.TemporaryDirectory() as directory,
@@ -64,7 +64,7 @@ def probe_treatments() -> dict[Kind, Treatment]:
 
 
 def treat(visits: Iterable[Access], treatments: Mapping[Kind, Treatment]) -> list[Access]:
-    """The requests as the node sees them: each copy of a page is an object."""
+    """Rewrite requests as a node sees them, with each variant of a URL as a separate object."""
     treated = []
     for visit in visits:
         copy, is_learned = treatments[_find_kind(visit.client)]
@@ -75,13 +75,13 @@ def treat(visits: Iterable[Access], treatments: Mapping[Kind, Treatment]) -> lis
 
 
 class _Probe:
-    """Asks for pages that nobody has asked for."""
+    """Probes a node's caching and learning behavior with previously unused URLs."""
 
     def __init__(self, node: NodeState) -> None:
         self._node = node
         self._paths = (f"/page/{number}?gzip=1" for number in itertools.count())
         self._owners = list[str]()
-        """Of each copy, the first who got it."""
+        """The first client that received each variant."""
 
     def is_learned(self, client: str) -> bool:
         before = self._count()

@@ -1,8 +1,9 @@
-"""Is the budget of outdated answers kept by a real node? `python -m bench.freshness.live`.
+"""Checks that a real node keeps to its staleness budget: `python -m bench.freshness.live`.
 
-Owns an hour of a site whose pages change at known times, with a deploy and an editor who purges,
-played `--pace` times as fast to two nodes: one with a budget and one without. What is outdated is
-told by the clients, from the bodies that they get, and not by the nodes.
+It simulates one hour of a site whose pages change at known times, including a deploy and an
+editor's purges. The traffic is sped up by `--pace` and sent to two nodes, one with a budget and one
+without. Clients detect outdated responses from the bodies, independently of the nodes' own
+counters.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ _AGENT: Final = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Firefox/
 
 
 class Site:
-    """The origin; times are those of the site, from its start. Odd pages have no validator."""
+    """The simulated origin. Times are simulated seconds. Odd-numbered pages have no validator."""
 
     def __init__(self, speed: int) -> None:
         self.origin = Origin()
@@ -75,7 +76,7 @@ class Site:
 
 
 class Clients:
-    """The clients of one node."""
+    """The simulated clients of one node."""
 
     def __init__(self, node: ServedNode, site: Site) -> None:
         self.node = node
@@ -115,7 +116,7 @@ class Clients:
 
 
 async def simulate(site: Site, client_sets: list[Clients]) -> None:
-    """The same requests to all nodes."""
+    """Send the same sequence of requests to every node."""
     random = Random(2)
     shares = list(accumulate(rank**-0.9 for rank in range(1, PAGES + 1)))
     site.began_s, edit_s = time.monotonic(), EDIT_EVERY_S
@@ -131,7 +132,7 @@ async def simulate(site: Site, client_sets: list[Clients]) -> None:
 
 
 async def measure(speed: int) -> bool:
-    """Prints what came of it; whether the promises were kept."""
+    """Run the simulation, print the results, and return whether the guarantees held."""
     site = Site(speed)
     await site.origin.start()
     words = ("--origin", site.origin.url, "--purge-from", "127.0.0.1", "--policy-outdated-max")
@@ -146,7 +147,7 @@ async def measure(speed: int) -> bool:
         for allowed, each in client_sets.items():
             print(f"{allowed}: the clients count {dict(each.counts)}")
             print(f"  the node: {each.node.get_json('/api/v1/policy')[1]['stale']['budgets']}")
-    await asyncio.sleep(10 * LATENCY_S)  # what it was still answering
+    await asyncio.sleep(10 * LATENCY_S)  # Let in-flight responses finish.
     await site.origin.stop()
     counts = client_sets[f"1/{ONE_IN}"].counts
     is_kept = counts["outdated"] <= TOLERANCE * counts["requests"] / ONE_IN
@@ -154,7 +155,7 @@ async def measure(speed: int) -> bool:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Entry point; exit code 1 where a promise was broken."""
+    """Run the check from the command line. Return 1 if a guarantee was violated."""
     parser = argparse.ArgumentParser(prog="bench.freshness.live", description=__doc__)
     parser.add_argument("--pace", type=int, default=30, help="replay speed; 1 takes an hour")
     return int(not asyncio.run(measure(parser.parse_args(arguments).pace)))

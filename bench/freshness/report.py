@@ -1,7 +1,4 @@
-"""What the budget of outdated answers and its adviser are worth, as a page.
-
-Owns the tables, what was asked of them, their intervals and the words around them. Never measures.
-"""
+"""Renders the staleness budget benchmark as Markdown: tables, targets and confidence intervals."""
 
 from __future__ import annotations
 
@@ -72,7 +69,7 @@ both features off, with 95% confidence intervals.
 
 
 def render(results: dict[str, Any], treatments: Collection[Treatment]) -> str:
-    """The whole page."""
+    """Render the benchmark results as a Markdown page."""
     learned, copies = sum(each.is_learned for each in treatments), {t.copy for t in treatments}
     lines = [_INTRODUCTION.format(learned=learned, kinds=len(treatments), copies=len(copies))]
     lines += _render_sites(results["sites"])
@@ -81,7 +78,7 @@ def render(results: dict[str, Any], treatments: Collection[Treatment]) -> str:
     lines += ["", "## Targets", "", "| metric | target | measured | result |", "|---|---|---|---|"]
     for name, target, value, is_met in _check_targets(results):
         lines.append(f"| {name} | {target} | {value} | {'met' if is_met else MISSED} |")
-    hits = {  # what practice gains is luck
+    hits = {  # Gains from exploration are random.
         site["name"]: min(site["ways"][way]["hits"] for way in ("both", "practice"))
         for site in results["sites"]
     }

@@ -1,8 +1,8 @@
-"""Public logs as the traffic of scenarios: none of them has taught an adviser.
+"""Traces for the staleness benchmark. None of them was used to train a policy.
 
-Owns which logs, how much of each, when their objects changed, a made-up blog, and a clock for logs
-that have none (invented: six times as many visitors by day as by night, pauses of about 20
-seconds). Never: how a log is read, that is bench.prediction.traces.
+This module selects public logs, infers when their objects changed, and generates a synthetic blog.
+Logs without timestamps get synthetic ones, with 6 times as many clients by day as by night and
+pauses of about 20 s. `bench.prediction.traces` parses the logs.
 """
 
 from __future__ import annotations
@@ -25,20 +25,21 @@ COUNTS = {
     "bms": 20_000,
     "youtube": 10_000,
 }
-"""Requests of each log, from its beginning: those it has, or what takes seconds to foresee."""
+"""Requests to use from the start of each log: all of them, or as many as take seconds to predict.
+"""
 _DAYS = {"worldcup98": 1, "bms": 2}
 _DAY_S = 86_400
 _POSTS = 500
 
 Changed = dict[str, list[float]]
-"""When each URL did."""
+"""The times at which each URL changed."""
 
 
 def load(name: str, folder: Path) -> list[Access]:
-    """One of `COUNTS` from the folder of traces.
+    """Load the trace `name`, a key of `COUNTS`, from the trace directory.
 
     Raises:
-        OSError: the file is not there.
+        OSError: The file is missing.
     """
     count = COUNTS[name]
     visits = [Access(*request) for request in traces.load(name, folder).requests[:count]]
@@ -46,8 +47,12 @@ def load(name: str, folder: Path) -> list[Access]:
 
 
 def infer_changes(name: str, folder: Path) -> Changed:
-    """By sizes: one that is seen twice in a row is another version, and one alone a download that
-    broke off. It came halfway between the last request that showed the old one and its first."""
+    """Infer from logged response sizes when each URL changed.
+
+    A new size seen twice in a row is a new version; a single occurrence is an aborted download. The
+    change is placed halfway between the last request with the old size and the first with the new
+    one.
+    """
     seen: dict[str, list[tuple[int, int]]] = defaultdict(list)
     for request in traces.SOURCES[name].read(folder):
         if request.size_bytes:
@@ -65,8 +70,11 @@ def infer_changes(name: str, folder: Path) -> Changed:
 
 
 def make_blog(days: int = 7, visits_a_day: int = 3_000) -> tuple[list[Access], Changed]:
-    """500 posts that lead to each other. The front page changes twice a day, a post once a month,
-    and on the last day but one a deploy changes all of them."""
+    """Generate traffic and change times for a synthetic blog of 500 interlinked posts.
+
+    The front page changes twice a day and each post once a month. A deploy on the second-to-last
+    day changes everything.
+    """
     random = Random(1)
     shares = list(accumulate(rank**-0.9 for rank in range(1, _POSTS + 1)))
 
@@ -101,7 +109,7 @@ def make_blog(days: int = 7, visits_a_day: int = 3_000) -> tuple[list[Access], C
 
 
 def _spread(visits: list[Access]) -> list[Access]:
-    """A log has whole seconds: what came in one of them is spread over it."""
+    """Spread the requests of each logged second evenly over that second."""
     seconds = (list(group) for _, group in groupby(visits, key=lambda visit: visit.at_s))
     return [
         visit._replace(at_s=visit.at_s + place / len(second))

@@ -1,8 +1,9 @@
-/* The physical ceiling of an HTTP/1.1 hit on this machine: epoll, one send, nothing else.
+/*
+ * The epoll baseline: the minimum cost of an HTTP/1.1 hit on this host, with one send per response.
  *
- * Owns canned answers for the body sizes named on the command line; `GET /<size>...` chooses one.
- * Never parses more than that, never checks anything: no real server can cost less, so the cost of
- * a real one is told as a ratio to this one.
+ * It serves canned responses for the body sizes on the command line, selected by `GET /<size>...`.
+ * It parses and validates nothing else, so no real server can be cheaper. Real servers are reported
+ * as a ratio to this one.
  *
  * usage: ceiling PORT THREADS SIZE...
  */
@@ -21,40 +22,40 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-enum { ANSWERS_MAX = 16, FD_MAX = 65536, INPUT_MAX = 16384, PIPELINE_MAX = 64, EVENTS_MAX = 512 };
+enum { RESPONSES_MAX = 16, FD_MAX = 65536, INPUT_MAX = 16384, PIPELINE_MAX = 64, EVENTS_MAX = 512 };
 
-struct answer { size_t body_size, size; char *bytes; };
-struct connection { size_t input_size; size_t unsent; const struct answer *current; char input[INPUT_MAX]; };
+struct response { size_t body_size, size; char *bytes; };
+struct connection { size_t input_size; size_t unsent; const struct response *current; char input[INPUT_MAX]; };
 
-static struct answer answers[ANSWERS_MAX];
-static int answer_count;
+static struct response responses[RESPONSES_MAX];
+static int response_count;
 static int port;
-static struct connection *connections[FD_MAX]; /* a descriptor belongs to one thread at a time */
+static struct connection *connections[FD_MAX]; /* Only one thread uses a descriptor at a time. */
 
 static void die(const char *what) { perror(what); exit(1); }
 
 static void prepare(size_t body_size) {
-    struct answer *answer = &answers[answer_count++];
-    answer->bytes = malloc(body_size + 256);
-    if (answer->bytes == NULL) die("malloc");
-    int head = snprintf(answer->bytes, 256,
+    struct response *response = &responses[response_count++];
+    response->bytes = malloc(body_size + 256);
+    if (response->bytes == NULL) die("malloc");
+    int head = snprintf(response->bytes, 256,
                         "HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\n"
                         "Content-Length: %zu\r\nCache-Control: max-age=3600\r\nAge: 1\r\n\r\n", body_size);
-    memset(answer->bytes + head, 'x', body_size);
-    answer->body_size = body_size;
-    answer->size = (size_t)head + body_size;
+    memset(response->bytes + head, 'x', body_size);
+    response->body_size = body_size;
+    response->size = (size_t)head + body_size;
 }
 
-static const struct answer *choose(const char *request) {
-    size_t wanted = strtoul(request + 5, NULL, 10); /* after "GET /" */
-    for (int i = 0; i < answer_count; i++)
-        if (answers[i].body_size == wanted) return &answers[i];
-    return &answers[0];
+static const struct response *choose(const char *request) {
+    size_t wanted = strtoul(request + 5, NULL, 10); /* Skip "GET /". */
+    for (int i = 0; i < response_count; i++)
+        if (responses[i].body_size == wanted) return &responses[i];
+    return &responses[0];
 }
 
 static void forget(int fd) { free(connections[fd]); connections[fd] = NULL; close(fd); }
 
-/* Sends what is left of one big answer; 1 when all is sent, 0 when the socket is full, -1 on error. */
+/* Send the rest of a large response. Return 1 when done, 0 if the socket is full, -1 on error. */
 static int flush_current(int epoll, int fd, struct connection *c) {
     while (c->unsent > 0) {
         ssize_t n = send(fd, c->current->bytes + c->current->size - c->unsent, c->unsent, MSG_NOSIGNAL);
@@ -69,10 +70,10 @@ static int flush_current(int epoll, int fd, struct connection *c) {
     return 1;
 }
 
-static int answer_all(int epoll, int fd, struct connection *c) {
+static int respond_all(int epoll, int fd, struct connection *c) {
     for (;;) {
         struct iovec parts[PIPELINE_MAX];
-        const struct answer *chosen[PIPELINE_MAX];
+        const struct response *chosen[PIPELINE_MAX];
         size_t used = 0, total = 0;
         int count = 0;
         char *end;
@@ -83,7 +84,7 @@ static int answer_all(int epoll, int fd, struct connection *c) {
             total += chosen[count]->size;
             count++;
             used = (size_t)(end + 4 - c->input);
-            if (total > 65536) break; /* a partial write then concerns the last answer only */
+            if (total > 65536) break; /* A partial write then affects only the last response. */
         }
         if (count == 0) return 1;
         memmove(c->input, c->input + used, c->input_size - used);
@@ -100,7 +101,7 @@ static int answer_all(int epoll, int fd, struct connection *c) {
                 if (done != 1) return done;
                 break;
             }
-            if (n < 0 && errno == EAGAIN) continue; /* small answers in a full socket: rare, spin */
+            if (n < 0 && errno == EAGAIN) continue; /* Rare for small responses, so just spin. */
             if (n < 0) return -1;
             sent += (size_t)n;
             for (size_t left = (size_t)n; left > 0;) {
@@ -124,12 +125,12 @@ static int on_ready(int epoll, int fd, unsigned events) {
         if (done != 1) return done;
         struct epoll_event event = {.events = EPOLLIN, .data.fd = fd};
         epoll_ctl(epoll, EPOLL_CTL_MOD, fd, &event);
-        return answer_all(epoll, fd, c);
+        return respond_all(epoll, fd, c);
     }
     ssize_t n = recv(fd, c->input + c->input_size, INPUT_MAX - c->input_size, 0);
     if (n == 0 || (n < 0 && errno != EAGAIN)) return -1;
     if (n > 0) c->input_size += (size_t)n;
-    return answer_all(epoll, fd, c);
+    return respond_all(epoll, fd, c);
 }
 
 static void accept_all(int epoll, int listener) {
@@ -168,7 +169,7 @@ static void *serve(void *unused) {
 }
 
 int main(int argc, char **argv) {
-    if (argc < 4 || argc - 3 > ANSWERS_MAX) { fprintf(stderr, "usage: ceiling PORT THREADS SIZE...\n"); return 2; }
+    if (argc < 4 || argc - 3 > RESPONSES_MAX) { fprintf(stderr, "usage: ceiling PORT THREADS SIZE...\n"); return 2; }
     port = atoi(argv[1]);
     for (int i = 3; i < argc; i++) prepare(strtoul(argv[i], NULL, 10));
     struct rlimit limit;

@@ -1,10 +1,11 @@
-/* http3_load.c: requests over HTTP/3 as fast as a server answers them.
+/*
+ * HTTP/3 load generator: sends requests as fast as the server responds.
  *
- *   http3_load PORT PATH REQUESTS CONNECTIONS STREAMS     (of one connection at a time)
+ *   http3_load PORT PATH REQUESTS CONNECTIONS STREAMS     (concurrent streams per connection)
  *
- * Owns: one thread with a UDP socket for each connection, and a line "OK RESPONSES BYTES" for those that came with
- * status 200 and whole. Never: checks of the certificate. It exists because h2load speaks HTTP/3 in no package, and
- * it needs nothing but the libraries that the engine is linked with.
+ * It uses one thread and one UDP socket per connection, and prints "OK RESPONSES BYTES" for the
+ * complete responses with status 200. It does not verify certificates. It exists because no
+ * packaged h2load supports HTTP/3, and it needs only the libraries that the engine links.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -21,10 +22,10 @@
 #include <time.h>
 #include <unistd.h>
 
-/* Ciphers in the order in which browsers name them. */
+/* Ciphers in the order that browsers offer them. */
 #define PRIORITIES "NORMAL:-VERS-ALL:+VERS-TLS1.3:%DISABLE_TLS13_COMPAT_MODE:-CIPHER-ALL:+AES-128-GCM:+AES-256-GCM"
 
-/* Of GnuTLS, whose headers the build does without. */
+/* GnuTLS declarations, because the build does not have its headers. */
 typedef struct { const char *bytes; unsigned length; } datum;
 enum { TLS_CLIENT = 1 << 1, CREDENTIALS_CERTIFICATE = 1, NAME_DNS = 1, CONNECTIONS_MAX = 256, DATAGRAM_BYTES = 1452 };
 int gnutls_init(void **session, unsigned flags);
@@ -64,8 +65,8 @@ static nghttp3_nv field(const char *name, const char *value) {
     return (nghttp3_nv){(uint8_t *)name, (uint8_t *)value, strlen(name), strlen(value), NGHTTP3_NV_FLAG_NONE};
 }
 
-/* As many requests as may be under way. */
-static void ask(client *self) {
+/* Submit requests up to the concurrency limit. */
+static void send_requests(client *self) {
     const nghttp3_nv fields[] = {field(":method", "GET"), field(":scheme", "https"), field(":authority", "localhost"),
                                  field(":path", path_text), field("user-agent", "http3_load")};
     while (self->http && self->active < streams_max && left > 0) {
@@ -101,7 +102,7 @@ static int take_body(nghttp3_conn *http, int64_t stream, const uint8_t *data, si
     return 0;
 }
 
-/* As with browsers, the next request need not wait until the server has acknowledged this one. */
+/* Like a browser, send the next request without waiting for this one to be acknowledged. */
 static int take_end(nghttp3_conn *http, int64_t stream, void *user, void *own) {
     (void)http, (void)stream, (void)own;
     ((client *)user)->active--;
@@ -191,8 +192,8 @@ static void begin(client *self, int port, void *credentials) {
     remote.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     socklen_t length = sizeof local;
     self->fd = socket(AF_INET, SOCK_DGRAM | SOCK_NONBLOCK, 0);
-    int room = 4 << 20, on = 1;
-    setsockopt(self->fd, SOL_SOCKET, SO_RCVBUF, &room, sizeof room);
+    int buffer_bytes = 4 << 20, on = 1;
+    setsockopt(self->fd, SOL_SOCKET, SO_RCVBUF, &buffer_bytes, sizeof buffer_bytes);
     setsockopt(self->fd, IPPROTO_UDP, 104 /* UDP_GRO */, &on, sizeof on);
     if (connect(self->fd, (struct sockaddr *)&remote, sizeof remote) != 0 ||
         getsockname(self->fd, (struct sockaddr *)&local, &length) != 0) fail("a socket", errno);
@@ -206,7 +207,10 @@ static void begin(client *self, int port, void *credentials) {
     parameters.initial_max_streams_uni = 3;
     parameters.initial_max_stream_data_bidi_local = parameters.initial_max_stream_data_uni = 1 << 20;
     parameters.initial_max_data = 16 << 20;
-    /* What fits on an Ethernet: the loopback would let a server send 64 KB at a time, as it never could to a client. */
+    /*
+     * Use the Ethernet size. Loopback would allow 64 KB datagrams, which real clients never
+     * receive.
+     */
     parameters.max_udp_payload_size = DATAGRAM_BYTES;
     ngtcp2_cid there = {.datalen = 18}, here = {.datalen = 8};
     randomize(there.data, there.datalen, NULL);
@@ -249,12 +253,12 @@ static void write_packets(client *self) {
     ngtcp2_conn_update_pkt_tx_time(self->quic, moment);
 }
 
-/* The kernel gives runs of datagrams, all but the last of one length. */
+/* The kernel returns batches of datagrams; all but the last have the same length. */
 static void read_packets(client *self) {
-    static uint8_t room[65536];
+    static uint8_t datagrams[65536];
     for (;;) {
         char control[64];
-        struct iovec vector = {room, sizeof room};
+        struct iovec vector = {datagrams, sizeof datagrams};
         struct msghdr message = {.msg_iov = &vector, .msg_iovlen = 1, .msg_control = control};
         message.msg_controllen = sizeof control;
         ssize_t length = recvmsg(self->fd, &message, 0);
@@ -265,7 +269,7 @@ static void read_packets(client *self) {
             if (one->cmsg_level == IPPROTO_UDP && one->cmsg_type == 104) segment = (size_t) * (int *)CMSG_DATA(one);
         for (size_t at = 0; at < (size_t)length; at += segment) {
             size_t count = (size_t)length - at < segment ? (size_t)length - at : segment;
-            int code = ngtcp2_conn_read_pkt(self->quic, &self->path.path, NULL, room + at, count, now());
+            int code = ngtcp2_conn_read_pkt(self->quic, &self->path.path, NULL, datagrams + at, count, now());
             if (code != 0) fail("ngtcp2_conn_read_pkt", code);
         }
     }
@@ -302,7 +306,7 @@ int main(int count, char **words) {
             if (!ready[i].revents && !is_due) continue;
             int code = is_due ? ngtcp2_conn_handle_expiry(self->quic, now()) : 0;
             if (code != 0) fail("ngtcp2_conn_handle_expiry", code);
-            ask(self);
+            send_requests(self);
             write_packets(self);
         }
     }

@@ -1,7 +1,7 @@
--- Makes wrk print one line of JSON: counts, and latencies in microseconds.
--- With `new MOST BYTES` each request is for another URL: the path of the command and a number.
--- Unless they are 0, the run ends after MOST requests, and each is a POST of BYTES.
--- With `among COUNT` the number is any below COUNT.
+-- wrk script that prints one line of JSON with counts, and latencies in microseconds.
+-- With `new MOST BYTES`, each request appends a unique number to the path. If not 0, MOST limits
+-- the number of requests, and BYTES makes each a POST with a body of that size.
+-- With `among COUNT`, the appended number is random and below COUNT.
 init = function(arguments)
   if arguments[1] == "among" then
     local last = tonumber(arguments[2]) - 1

@@ -1,7 +1,4 @@
-"""Load on a server: wrk at full speed on one core, and a steady trickle of misses.
-
-Owns how requests are made and what is believed about the answers. Never measures the server.
-"""
+"""HTTP load for the benchmarks: wrk at full speed on one core, and a steady rate of misses."""
 
 from __future__ import annotations
 
@@ -17,12 +14,12 @@ from typing import Self
 
 LUA = Path(__file__).resolve().parent / "load.lua"
 HEAD_BYTES_MAX = 1024
-"""No server here answers with a longer head; bounds what a wrong body could hide behind."""
+"""Upper bound on header size for all servers here. It limits the undetectable body size error."""
 
 
 @dataclass(frozen=True)
 class Load:
-    """What wrk saw in one run."""
+    """The results that wrk reported for one run."""
 
     requests: int
     duration_us: int
@@ -33,7 +30,7 @@ class Load:
 
     @property
     def requests_per_s(self) -> float:
-        """Completed requests over wall time."""
+        """Completed requests per second of wall-clock time."""
         return self.requests * 1e6 / self.duration_us
 
 
@@ -50,13 +47,13 @@ def run_wrk(
     post_bytes: int = 0,
     fields: dict[str, str] | None = None,
 ) -> Load:
-    """Requests as fast as the server answers, from one thread on `core`, or on any.
+    """Run single-threaded wrk at maximum rate, pinned to `core` if one is given.
 
     Args:
-        path: of all requests; with `has_new_urls` each has a number of its own behind it.
-        among: each has one of so many numbers behind it, at random.
-        count_max: with `has_new_urls`, it ends before its time when so many are sent.
-        post_bytes: with `has_new_urls`, each is a POST with such a body.
+        path: Request path. With `has_new_urls`, a unique number is appended to each request.
+        among: Append a random number out of this many to each request.
+        count_max: With `has_new_urls`, stop early after this many requests.
+        post_bytes: With `has_new_urls`, send POST requests with a body of this size.
 
     Raises:
         RuntimeError: wrk failed.
@@ -79,7 +76,7 @@ def run_wrk(
 
 
 def count_errors(load: Load, body_bytes: int, connections: int) -> int:
-    """Errors of the run, or 1 when the bytes received do not fit that many bodies of that size."""
+    """Return the run's error count, or 1 if the bytes received do not match the expected bodies."""
     least = load.requests * body_bytes
     most = (load.requests + connections) * (body_bytes + HEAD_BYTES_MAX)
     return load.errors + int(not least <= load.bytes <= most)
@@ -87,7 +84,7 @@ def count_errors(load: Load, body_bytes: int, connections: int) -> int:
 
 @dataclass(frozen=True)
 class Response:
-    """One response: how big its parts are on the wire."""
+    """The sizes of one response's parts on the wire."""
 
     status: int
     head_bytes: int
@@ -97,11 +94,11 @@ class Response:
 def fetch(
     port: int, path: str, timeout_s: float = 10, fields: dict[str, str] | None = None
 ) -> Response:
-    """One GET on a connection of its own.
+    """Send one GET request on a new connection.
 
     Raises:
-        OSError: no connection, or it broke.
-        http.client.HTTPException: the answer is not whole.
+        OSError: The connection failed.
+        http.client.HTTPException: The response was incomplete.
     """
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)
     try:
@@ -109,14 +106,15 @@ def fetch(
         response = connection.getresponse()
         head = f"HTTP/1.1 {response.status} {response.reason}\r\n{response.headers}".encode()
         lines = len(response.headers)
-        # `str(headers)` ends its lines with a bare newline: one byte more for each, and the last.
+        # `str(headers)` uses bare newlines, so add one byte per line, including the final empty
+        # one.
         return Response(response.status, len(head) + lines + 1, len(response.read()))
     finally:
         connection.close()
 
 
 def read_text(port: int, path: str) -> str:
-    """The body of one GET."""
+    """Send a GET request and return the body as text."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
     try:
         connection.request("GET", path)
@@ -126,21 +124,21 @@ def read_text(port: int, path: str) -> str:
 
 
 def count_origin(port: int) -> int:
-    """How many bodies the origin was asked for since it started."""
+    """Return the number of body requests that the origin has received since it started."""
     return int(read_text(port, "/count"))
 
 
 def count_nginx(port: int) -> tuple[int, int]:
-    """Connections and requests that an nginx with `stub_status` at `/count` has had, with this."""
+    """Return nginx's connection and request counts from `/count`, including this request."""
     found = re.search(r"\n\s*(\d+) \d+ (\d+)", read_text(port, "/count"))
     assert found is not None, "cannot parse the nginx status page"
     return int(found[1]), int(found[2])
 
 
 class Misses:
-    """A steady stream of requests for new URLs whose origin takes `delay_ms`.
+    """A steady stream of requests for new URLs, which the origin delays by `delay_ms`.
 
-    Never more than one thread per request in flight: rate times delay bounds them.
+    Each in-flight request uses one thread, so rate times delay bounds the thread count.
     """
 
     def __init__(self, port: int, rate_per_s: int, delay_ms: int) -> None:

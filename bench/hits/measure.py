@@ -1,8 +1,8 @@
-"""One run: CPU time of a whole process tree, around a load, on checked hits.
+"""Measures a server's CPU time per verified cache hit.
 
-Owns what a figure means: microseconds of utime and stime of the server, all threads and children,
-over the responses received. A response cut by the end of a run counts by its share of bytes, or
-big bodies on many connections would look dear. Never starts servers and never judges.
+The result is user plus system time of all the server's threads and children, in microseconds,
+divided by the responses received. A response cut off by the end of the run counts in proportion to
+its bytes; otherwise large bodies on many connections would look too expensive.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ WARM_TIMEOUT_S = 20.0
 
 @dataclass(frozen=True)
 class Run:
-    """One server, size and connection count, once."""
+    """The result of one run with one server, body size and connection count."""
 
     server: str
     body_bytes: int
@@ -38,7 +38,7 @@ class Run:
 
 
 def cpu_time_us(root_pid: int) -> int:
-    """User and system time of the process and its living descendants."""
+    """Return the user and system time of a process and its live descendants, in microseconds."""
     children: dict[int, list[int]] = {}
     spent_ns: dict[int, int] = {}
     for entry in Path("/proc").iterdir():
@@ -47,7 +47,7 @@ def cpu_time_us(root_pid: int) -> int:
         try:
             fields = (entry / "stat").read_text().rpartition(")")[2].split()
             spent_ns[int(entry.name)] = time.clock_gettime_ns(process_clock(int(entry.name)))
-        except OSError:  # it ended while we looked
+        except OSError:  # The process has exited in the meantime.
             continue
         children.setdefault(int(fields[1]), []).append(int(entry.name))
     total, queue = 0, [root_pid]
@@ -59,18 +59,18 @@ def cpu_time_us(root_pid: int) -> int:
 
 
 def process_clock(pid: int) -> int:
-    """The clock of a process's CPU time, exact where /proc counts ticks of 10 ms.
+    """Return the clock ID for a process's CPU time, which is more precise than /proc's 10 ms ticks.
 
-    Source: clock_getcpuclockid(3), which Python has for threads only.
+    Source: clock_getcpuclockid(3), which Python provides only for threads.
     """
     return ~pid << 3 | 2
 
 
 def warm(server: Server, origin_port: int, body_bytes: int) -> Response:
-    """Fetches until an answer is whole and did not touch the origin; gives that answer.
+    """Request an object until it is served completely from the cache, and return that response.
 
     Raises:
-        RuntimeError: the server does not cache it.
+        RuntimeError: The server does not cache the object.
     """
     deadline = time.monotonic() + WARM_TIMEOUT_S
     path = f"/{body_bytes}"
@@ -92,7 +92,7 @@ def warm(server: Server, origin_port: int, body_bytes: int) -> Response:
 def measure_hits(
     server: Server, origin_port: int, body_bytes: int, connections: int, seconds: float, core: int
 ) -> Run:
-    """A run of nothing but hits of one object; `misses` and `errors` have to be 0."""
+    """Measure hits on a single object. The run is valid only if `misses` and `errors` are 0."""
     response = warm(server, origin_port, body_bytes)
     origin_requests = count_origin(origin_port)
     before_us = cpu_time_us(server.pid)
@@ -115,7 +115,7 @@ def measure_hits(
 
 @dataclass(frozen=True)
 class Disturbance:
-    """Hits with and without a slow origin behind them, in both orders."""
+    """Hit latencies with and without concurrent slow misses, measured in both orders."""
 
     server: str
     p99_us_calm: list[int]
@@ -135,7 +135,7 @@ def measure_disturbance(
     delay_ms: int = 500,
     connections: int = 64,
 ) -> Disturbance:
-    """p99 of 1 KiB hits while `rate_per_s` new URLs wait for an origin that takes `delay_ms`."""
+    """Measure the p99 of 1 KiB hits during `rate_per_s` misses/s that each take `delay_ms`."""
     warm(server, origin_port, 1024)
     calm: list[int] = []
     disturbed: list[int] = []

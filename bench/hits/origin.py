@@ -1,11 +1,10 @@
-"""The origin behind every cache in the comparison.
+"""The origin server for all caches in the hit benchmark. It never runs on the measured core.
 
-Owns bodies of any size: `GET /<size>[?delay=<ms>...]` answers `size` bytes, cacheable for an hour,
-after `delay` milliseconds; `GET /count` tells how many bodies were asked for, which proves that a
-measured run was all hits; `GET /events?delay=<ms>` tells the monotonic clock so often, for ever.
-Never runs on the measured core.
+- `GET /<size>[?delay=<ms>...]` returns `size` bytes after the delay, cacheable for 1 hour.
+- `GET /count` returns the number of bodies requested, to verify that a run had only hits.
+- `GET /events?delay=<ms>` streams the monotonic clock at that interval, indefinitely.
 
-usage: python origin.py PORT
+Usage: python origin.py PORT
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.Stream
 
 
 async def send_events(writer: asyncio.StreamWriter, delay_ms: int) -> None:
-    """Ends only with its connection."""
+    """Stream timestamp events every `delay_ms` until the connection closes."""
     writer.write(
         b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nCache-Control: no-store\r\n\r\n"
     )

@@ -1,8 +1,8 @@
-"""The comparison in one command: python -m bench.hits.run [--tiny] [--write].
+"""Cache hit benchmark against other servers: `python -m bench.hits.run [--tiny] [--write]`.
 
-Owns the order of runs and where results go. All servers of a run live at the same time and take
-turns, in reversed order every second round, so that a noisy minute hits all of them alike. Figures
-are worth something on an idle machine with at least two cores; elsewhere only the ratios are.
+All servers stay up and are measured in turn, in reverse order every second round, so that noise
+affects them equally. Absolute numbers are meaningful on an idle host with at least two cores;
+elsewhere only the ratios are.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ CHECKED_CONNECTIONS = 64
 
 
 def parse(arguments: list[str] | None) -> argparse.Namespace:
-    """Command line; `--tiny` is what the test suite runs."""
+    """Parse the command line. The test suite runs `--tiny`."""
     parser = argparse.ArgumentParser(
         prog="python -m bench.hits.run", description="Compare caches on one core each"
     )
@@ -57,7 +57,6 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     )
     parser.add_argument(
         "--check",
-        dest="judge",
         action="store_true",
         help="exit with status 1 if a target is missed",
     )
@@ -71,10 +70,10 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
 def choose_servers(
     options: argparse.Namespace, known: Mapping[str, type[Server]] = SERVERS
 ) -> list[type[Server]]:
-    """Those asked for that can run; says which cannot.
+    """Return the requested servers that are installed, and report the missing ones.
 
     Raises:
-        SystemExit: one is missing and all are required, or wrk is.
+        SystemExit: wrk is missing, or a server is missing and all are required.
     """
     missing = {name: text for name in options.servers if (text := known[name].missing())}
     for program in ("wrk", "taskset"):
@@ -95,7 +94,7 @@ def running(
     load_core: int,
     origin_kind: type[Server] = Origin,
 ) -> Iterator[tuple[Server, list[Server]]]:
-    """The origin and the servers, all stopped and their files removed at the end."""
+    """Run the origin and the servers during the context, then stop them and remove their files."""
     memory = Path("/dev/shm")
     base = memory if memory.is_dir() and os.access(memory, os.W_OK) else None
     with contextlib.ExitStack() as stack:
@@ -116,7 +115,7 @@ def running(
 
 
 def run_hits(options: argparse.Namespace, origin: Server, servers: list[Server]) -> list[Run]:
-    """Every server at every size and connection count, interleaved."""
+    """Measure every server at every body size and connection count, interleaved."""
     runs = []
     load_core = options.load_core
     for size in options.sizes:
@@ -136,12 +135,12 @@ def run_hits(options: argparse.Namespace, origin: Server, servers: list[Server])
 
 
 def print_progress(text: str) -> None:
-    """Progress goes to stderr; results to stdout."""
+    """Print a progress message on stderr, keeping stdout for results."""
     sys.stderr.write(f"{text}\n")
 
 
 def write(markdown: str, core_count: int) -> None:
-    """Stores the table."""
+    """Write the results to the benchmark page."""
     machine = f"{platform.system()} {platform.release()} {platform.machine()}, {core_count} cores"
     text = (
         "# Cache hits\n"
@@ -161,7 +160,7 @@ def write(markdown: str, core_count: int) -> None:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Runs, prints the table, judges; 0 unless something failed that was asked to be judged."""
+    """Run the benchmark. Return nonzero if a run is invalid or, with `--check`, misses a target."""
     options = parse(arguments)
     cores = sorted(os.sched_getaffinity(0))
     options.load_core = cores[LOAD_CORE % len(cores)]
@@ -196,18 +195,18 @@ def main(arguments: list[str] | None = None) -> int:
     sys.stdout.write(markdown)
     if options.write:
         write(markdown, len(cores))
-    # A run that is wrong fails always; a bar that is missed only where judgement was asked for.
+    # An invalid run always fails; a missed target fails only with `--check`.
     is_wrong = any(run.errors or run.misses for run in runs) or any(d.errors for d in disturbances)
     is_missed = any(not check.passed for check in checks)
-    return 1 if is_wrong or (options.judge and is_missed) else 0
+    return 1 if is_wrong or (options.check and is_missed) else 0
 
 
-# -- From runs to a verdict: medians, ratios to the ceiling, and the bar.
+# -- Evaluation: medians, ratios to the epoll baseline, and targets.
 
 
 @dataclass(frozen=True)
 class Summary:
-    """Medians of all runs of one server, size and connection count."""
+    """The medians of all runs with the same server, body size and connection count."""
 
     server: str
     body_bytes: int
@@ -223,14 +222,14 @@ class Summary:
 
 @dataclass(frozen=True)
 class TargetResult:
-    """One line of the bar."""
+    """The result of checking one performance target."""
 
     passed: bool
     text: str
 
 
 def summarize(runs: Iterable[Run]) -> list[Summary]:
-    """Medians in the order of first appearance; errors and misses are summed."""
+    """Group runs and take their medians, in first-seen order. Errors and misses are summed."""
     groups: dict[tuple[int, int, str], list[Run]] = {}
     for run in runs:
         groups.setdefault((run.body_bytes, run.connections, run.server), []).append(run)
@@ -256,7 +255,7 @@ def summarize(runs: Iterable[Run]) -> list[Summary]:
 
 
 def check_targets(summaries: list[Summary]) -> list[TargetResult]:
-    """The bar: near the ceiling where it is asked for, ahead of every peer, nothing wrong."""
+    """Check the targets: close to the epoll baseline, ahead of all other servers, and no errors."""
     checks = [
         TargetResult(
             passed=False,
@@ -296,7 +295,7 @@ def check_targets(summaries: list[Summary]) -> list[TargetResult]:
 
 
 def check_disturbance(result: Disturbance) -> TargetResult:
-    """p99 of hits with misses in flight over p99 without."""
+    """Check the ratio of hit p99 with concurrent misses to hit p99 without them."""
     ratio = median(result.p99_us_disturbed) / max(1.0, median(result.p99_us_calm))
     return TargetResult(
         passed=ratio <= P99_RATIO_MAX and result.errors == 0,
@@ -307,7 +306,7 @@ def check_disturbance(result: Disturbance) -> TargetResult:
 
 
 def to_markdown(summaries: list[Summary], checks: list[TargetResult]) -> str:
-    """Tables by size and connections, the bar below."""
+    """Render tables by body size and connection count, followed by the target results."""
     lines = [
         "| bytes | connections | server | requests/s | CPU us/request | vs. epoll | p99 us |",
         "|---:|---:|---|---:|---:|---:|---:|",

@@ -1,8 +1,8 @@
-"""The servers under comparison: how each is found, configured and started.
+"""Configuration and startup of the servers that the benchmarks compare.
 
-Owns one `Server` subclass each for the ceiling, nginx, Varnish, Traffic Server and NeuroCache, and
-their generated configurations. Never measures. Every server runs as a child in the foreground, one
-worker, pinned to one core, access log off, on loopback, with all its files in one temporary folder.
+There is one `Server` subclass each for the epoll baseline, nginx, Varnish, Traffic Server and
+NeuroCache. Each runs as a foreground child on loopback, with one worker pinned to one core, no
+access log, and all its files in one temporary directory.
 """
 
 from __future__ import annotations
@@ -26,15 +26,17 @@ START_TIMEOUT_S = 30.0
 STOP_TIMEOUT_S = 5.0
 MEMORY_BYTES = 512 << 20
 SEARCH_PATH = os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin", "/sbin"])
-"""Debian keeps servers below /usr/sbin, which is not in every user's PATH."""
+"""Debian installs servers in /usr/sbin, which is not in every user's PATH."""
 
 
 @dataclass
 class Server(ABC):
-    """One child process; `folder` is its own and may be removed after `stop()`.
+    """A server under test, run as a child process.
 
-    `disk_bytes`: its cache is so large, and lies on the disk; 0: it is small, and in memory.
-    `launcher`: words before its command, in place of those that pin it to `core`.
+    Attributes:
+        folder: Private directory, which may be removed after `stop()`.
+        disk_bytes: Size of the on-disk cache; 0 selects a small in-memory cache.
+        launcher: Command prefix that replaces the default one, which pins the server to `core`.
     """
 
     folder: Path
@@ -51,7 +53,9 @@ class Server(ABC):
 
     @classmethod
     def missing(cls) -> str:
-        """What has to be installed first; empty when the server can run."""
+        """Return what must be installed to run this server, or an empty string if nothing is
+        missing.
+        """
         return (
             ""
             if shutil.which(cls.program, path=SEARCH_PATH)
@@ -60,17 +64,17 @@ class Server(ABC):
 
     @abstractmethod
     def command(self) -> list[str]:
-        """Writes the configuration and gives the foreground command."""
+        """Write the configuration, and return the server's foreground command."""
 
     def environment(self) -> dict[str, str]:
-        """Variables beside those of this process."""
+        """Return additional environment variables for the server."""
         return {}
 
     def start(self) -> None:
-        """Starts the child and waits until it accepts a connection.
+        """Start the server and wait until it accepts a connection.
 
         Raises:
-            RuntimeError: it ended, or did not listen in time; the text ends with its log.
+            RuntimeError: The server exited or timed out. The message ends with its log.
         """
         self.folder.mkdir(parents=True, exist_ok=True)
         command = self.command()
@@ -95,7 +99,7 @@ class Server(ABC):
         raise RuntimeError(f"{self.name} did not start: {tail}")
 
     def stop(self) -> None:
-        """Ends the child and its whole process group."""
+        """Stop the server and its process group."""
         if self.process is None:
             return
         for number in (signal.SIGTERM, signal.SIGKILL):
@@ -111,34 +115,34 @@ class Server(ABC):
 
     @property
     def pid(self) -> int:
-        """The process whose tree is measured."""
+        """The PID at the root of the measured process tree."""
         assert self.process is not None, "not started"
         return self.process.pid
 
 
 class Origin(Server):
-    """The origin of all the others."""
+    """The origin server behind all caches under test."""
 
     name = "origin"
     program = "taskset"
 
     def command(self) -> list[str]:
-        """The small origin of this folder."""
+        """Return the command that runs origin.py from this directory."""
         return [sys.executable, str(HERE / "origin.py"), str(self.port)]
 
 
 class Ceiling(Server):
-    """The bare epoll responder: what the kernel alone costs."""
+    """The epoll baseline server, which shows the cost of the kernel alone."""
 
     name = "epoll"
 
     @classmethod
     def missing(cls) -> str:
-        """Needs any C compiler."""
+        """Report a missing C compiler."""
         return "" if _c_compiler() else "no C compiler (`gcc`, `cc` or the ziglang package)"
 
     def command(self) -> list[str]:
-        """Compiles the responder into the folder."""
+        """Compile ceiling.c and return the command that runs it."""
         binary = self.folder / "ceiling"
         subprocess.run(
             [*_c_compiler(), "-O2", "-pthread", "-o", str(binary), str(HERE / "ceiling.c")],
@@ -158,13 +162,13 @@ def _c_compiler() -> list[str]:
 
 
 class Nginx(Server):
-    """nginx with `proxy_cache`; its files lie in memory when the folder does."""
+    """nginx with `proxy_cache`. The cache is in memory if its directory is on tmpfs."""
 
     name = "nginx"
     program = "nginx"
 
     def command(self) -> list[str]:
-        """One worker, no access log, connections that stay open."""
+        """Configure one worker with keep-alive and no access log, and return the command."""
         config, at = self.folder / "nginx.conf", self.folder
         user = "user root;" if os.geteuid() == 0 else ""
         config.write_text(f"""
@@ -181,10 +185,10 @@ http {{
         return ["nginx", "-e", str(self.folder / "error.log"), "-c", str(config)]
 
     def sites(self) -> str:
-        """What it serves: a cache whose files are opened once.
+        """Return the site configuration: a proxy cache that keeps its files open.
 
-        Measured in one run: without sendfile it is cheaper up to 64 KiB (10.9 against 15.4 us at
-        1 KiB), with sendfile at 1 MiB (237 against 277 us); each size gets what suits it.
+        sendfile is chosen per body size. In one measurement, nginx was cheaper without it up to 64
+        KiB (10.9 vs. 15.4 us at 1 KiB) and with it at 1 MiB (237 vs. 277 us).
         """
         at, size = self.folder, self.disk_bytes or MEMORY_BYTES
         return f"""
@@ -207,13 +211,13 @@ class Varnish(Server):
     program = "varnishd"
 
     def command(self) -> list[str]:
-        """One thread pool; threads enough for the most connections of a run."""
+        """Return the command, with one thread pool that is large enough for all connections."""
         config = self.folder / "main.vcl"
         config.write_text(
             f'vcl 4.1;\nbackend default {{ .host = "127.0.0.1"; .port = "{self.origin_port}"; }}\n'
         )
         storage, parameters = f"malloc,{MEMORY_BYTES}", ["thread_pool_min=600"]
-        if self.disk_bytes:  # idle threads and a long log would take memory from the cache
+        if self.disk_bytes:  # Idle threads and a large log would take memory from the cache.
             storage = f"file,{self.folder}/storage,{self.disk_bytes}"
             parameters = ["thread_pool_min=50", "vsl_space=2m"]
         parameters += ["thread_pools=1", "thread_pool_max=2000"]
@@ -225,17 +229,17 @@ class Varnish(Server):
 
 
 class TrafficServer(Server):
-    """Apache Traffic Server with its RAM cache, one event thread, in a run root of its own."""
+    """Apache Traffic Server with its RAM cache and one event thread, in a private run root."""
 
     name = "trafficserver"
     program = "traffic_server"
 
     def environment(self) -> dict[str, str]:
-        """The run root replaces every compiled-in folder."""
+        """Select the run root, which overrides all compiled-in directories."""
         return {"TS_RUNROOT": str(self.folder)}
 
     def command(self) -> list[str]:
-        """Writes runroot.yaml and the five files that the server insists on."""
+        """Write runroot.yaml and the five required configuration files, and return the command."""
         folders = {
             "prefix": self.folder, "exec_prefix": self.folder, "bindir": Path("/usr/bin"),
             "sbindir": Path("/usr/bin"), "sysconfdir": self.folder / "etc",
@@ -273,9 +277,9 @@ class TrafficServer(Server):
             "http.keep_alive_no_activity_timeout_in": 300, "net.connections_throttle": 30000,
             "body_factory.enable_customizations": 0,
         }  # fmt: skip
-        if self.disk_bytes:  # it reads past the kernel's cache: a thread for each read at a time
+        if self.disk_bytes:  # It bypasses the page cache and needs one thread per concurrent read.
             values |= {"cache.ram_cache.size": 64 << 20, "cache.threads_per_disk": 16}
-            values["cache.agg_write_backlog"] = 64 << 20  # beyond it, answers are not stored
+            values["cache.agg_write_backlog"] = 64 << 20  # Above this, responses are not stored.
         return "".join(
             f"CONFIG proxy.config.{name} {'INT' if isinstance(value, int) else 'STRING'} {value}\n"
             for name, value in values.items()
@@ -284,7 +288,7 @@ class TrafficServer(Server):
 
 @dataclass
 class NeuroCache(Server):
-    """NeuroCache itself; `binary` names another build than this tree's."""
+    """The NeuroCache server under test. `binary` selects a build other than this checkout's."""
 
     binary: str | None = None
     threads: int = 1
@@ -302,13 +306,15 @@ class NeuroCache(Server):
 
     @classmethod
     def missing(cls) -> str:
-        """Looks beside the running Python first, as `make setup` installs it."""
+        """Report a missing binary. It is first sought next to Python, where `make setup` installs
+        it.
+        """
         return "" if cls._program() else "`neurocache` is not built, run `make setup`"
 
     def command(self) -> list[str]:
-        """The very command of the manual, with ports and folder of this run."""
+        """Return the documented `serve` command, with this run's ports and directory."""
         program = self.binary or self._program()
-        assert program is not None, "asked for missing() first"
+        assert program is not None, "call missing() first"
         return [
             program, "serve", "--id", str(self.number), "--threads", str(self.threads),
             "--origin", f"http://127.0.0.1:{self.origin_port}",

@@ -1,17 +1,18 @@
-/* The load of both stores: N connections, one request outstanding on each, one thread, one epoll.
+/*
+ * Load generator for both KV stores: one thread, epoll, and one outstanding request per connection.
  *
- * Owns sockets, pairing and latencies. Never knows what a request means: the caller gives its bytes,
- * where the key stands in them, and what every right answer contains. Two framings: `frame` is a
- * 4-byte big-endian length and a payload, `h2` is one gRPC call a stream over clear HTTP/2. Both run
- * through the same loop with one write and about one read a request, so neither store has a
- * cheaper client. It exists because a client in Python, or one library a store, would measure
- * the clients.
+ * It is independent of the request's meaning. The caller supplies the request bytes, the key's
+ * offset, and a marker that every correct response contains. `frame` framing is a 4-byte big-endian
+ * length and a payload; `h2` is one gRPC call per stream over plaintext HTTP/2. Both use the same
+ * loop, with one write and about one read per request, so neither store has a cheaper client. A
+ * Python client, or a different library for each store, would measure the clients instead.
  *
  *   load frame|h2 PORT CONNECTIONS WARM_MS RUN_MS KEY_COUNT KEY_OFFSET MARKER_HEX FILE
  *
- * FILE holds, each after its 4-byte big-endian length: for `frame` the request; for `h2` what opens a
- * connection, the HEADERS frame of its first call, that of the others, and the DATA frame.
- * KEY_OFFSET is that of 8 digits in the request or the DATA frame. One line of JSON comes out.
+ * FILE contains parts, each prefixed with a 4-byte big-endian length. For `frame`: the request. For
+ * `h2`: the connection preface, the first call's HEADERS frame, that of later calls, and the DATA
+ * frame. KEY_OFFSET locates 8 digits in the request or the DATA frame. The output is one line of
+ * JSON.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -50,7 +51,7 @@ static uint32_t next_key;
 static uint64_t chance = 88172645463325252ull;
 static uint64_t begin_ns, end_ns;
 static uint32_t *latencies;
-static size_t latency_count, latency_room;
+static size_t latency_count, latency_capacity;
 static uint64_t errors;
 
 static void die(const char *what) {
@@ -87,7 +88,7 @@ static void write_all(int fd, const uint8_t *data, size_t size) {
     }
 }
 
-/* Every key once, in order, so that a run of writes leaves all of them; then by chance. */
+/* Use every key once in order, so that a write run creates them all; then pick at random. */
 static void choose_key(uint8_t *at) {
     chance ^= chance << 13;
     chance ^= chance >> 7;
@@ -96,7 +97,7 @@ static void choose_key(uint8_t *at) {
     for (int i = KEY_DIGITS - 1; i >= 0; i--, key /= 10) at[i] = (uint8_t)('0' + key % 10);
 }
 
-static void ask(struct connection *c) {
+static void send_request(struct connection *c) {
     static uint8_t out[BUFFER_BYTES];
     size_t size = 0;
     c->has_marker = 0;
@@ -120,32 +121,32 @@ static void ask(struct connection *c) {
     write_all(c->fd, out, size);
 }
 
-static void answered(struct connection *c) {
+static void record_response(struct connection *c) {
     uint64_t now = now_ns();
     if (c->sent_ns >= begin_ns && now < end_ns) {
         if (!c->has_marker) {
             errors++;
         } else {
-            if (latency_count == latency_room) {
-                latency_room = latency_room ? 2 * latency_room : 1 << 16;
-                latencies = realloc(latencies, latency_room * sizeof *latencies);
+            if (latency_count == latency_capacity) {
+                latency_capacity = latency_capacity ? 2 * latency_capacity : 1 << 16;
+                latencies = realloc(latencies, latency_capacity * sizeof *latencies);
                 if (!latencies) die("memory");
             }
             uint64_t took = now - c->sent_ns;
             latencies[latency_count++] = took > UINT32_MAX ? UINT32_MAX : (uint32_t)took;
         }
     }
-    if (now < end_ns) ask(c);
+    if (now < end_ns) send_request(c);
 }
 
-/* One frame of the answer; its size, or 0 while it is not whole. */
+/* Process one response frame. Return its size, or 0 if it is incomplete. */
 static size_t take_frame(struct connection *c, const uint8_t *at, size_t there) {
     if (there < 4) return 0;
     size_t size = 4 + (size_t)get32(at);
-    if (size > BUFFER_BYTES) die("an answer is too large");
+    if (size > BUFFER_BYTES) die("response too large");
     if (there < size) return 0;
     c->has_marker = memmem(at + 4, size - 4, marker.bytes, marker.size) != NULL;
-    answered(c);
+    record_response(c);
     return size;
 }
 
@@ -154,21 +155,21 @@ static size_t take_h2(struct connection *c, const uint8_t *at, size_t there) {
     size_t body = (size_t)at[0] << 16 | (size_t)at[1] << 8 | at[2];
     size_t size = H2_HEAD + body;
     uint8_t type = at[3], flags = at[4];
-    if (size > BUFFER_BYTES) die("an answer is too large");
+    if (size > BUFFER_BYTES) die("response too large");
     if (there < size) return 0;
     if ((type == SETTINGS || type == PING) && !(flags & 1)) {
         uint8_t ack[H2_HEAD + 8] = {0, 0, type == PING ? 8 : 0, type, 1};
         if (type == PING) memcpy(ack + H2_HEAD, at + H2_HEAD, 8);
         write_all(c->fd, ack, H2_HEAD + (type == PING ? 8u : 0u));
     } else if (type == GOAWAY || type == RST_STREAM) {
-        /* The error's code ends a RST_STREAM and stands behind the last stream of a GOAWAY. */
+        /* The error code is at the end of RST_STREAM, and follows the last stream ID in GOAWAY. */
         fprintf(stderr, "load: stream %u of the server's: %s, HTTP/2 error %u\n", get32(at + 5),
                 type == GOAWAY ? "GOAWAY" : "RST_STREAM", get32(at + H2_HEAD + (type == GOAWAY ? 4 : 0)));
         exit(1);
     } else if ((type == DATA || type == HEADERS) && get32(at + 5) == c->stream) {
         if (type == DATA && memmem(at + H2_HEAD, body, marker.bytes, marker.size))
             c->has_marker = 1;
-        if (flags & 1) answered(c);
+        if (flags & 1) record_response(c);
     }
     return size;
 }
@@ -254,13 +255,13 @@ int main(int argc, char **argv) {
     }
     begin_ns = now_ns() + warm_ns;
     end_ns = begin_ns + run_ns;
-    for (int i = 0; i < count; i++) ask(&all[i]);
+    for (int i = 0; i < count; i++) send_request(&all[i]);
     struct epoll_event events[EVENTS];
     int is_begun = 0;
     while (now_ns() < end_ns) {
         int ready = epoll_wait(poll, events, EVENTS, 20);
         if (!is_begun && now_ns() >= begin_ns) {
-            /* Whoever started this takes the servers' CPU time now. */
+            /* The parent process samples the servers' CPU time at this point. */
             is_begun = 1;
             puts("begin");
             fflush(stdout);

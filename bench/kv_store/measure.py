@@ -1,7 +1,7 @@
-"""One run: a load on one group, with the CPU time of its processes and the disk's own speed.
+"""Measures one load run on a KV cluster: throughput, CPU time and raw fsync latency.
 
-Owns what a figure means. CPU time is utime and stime of the three servers from the end of the
-warm-up to the end of the load, over the answers in between. Never starts servers and never judges.
+CPU time is the user plus system time of the three servers from the end of the warm-up to the end of
+the load, divided by the responses in that period.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ LOAD_TIMEOUT_S = 120.0
 
 @dataclass(frozen=True)
 class Run:
-    """One store, operation and connection count, once."""
+    """The result of one run with one store, operation and connection count."""
 
     store: str
     op: str
@@ -48,16 +48,16 @@ class Run:
     sync_us_p99: float
     date: str = ""
     load_average: float = 0.0
-    """Of the machine, before the load began."""
+    """The host's load average before the run."""
     stolen_share: float = 0.0
-    """Of the processors' time, what a host gave to other guests during the load."""
+    """CPU steal time during the run, as a fraction of all CPU time."""
 
 
 def compile_load(folder: Path) -> Path:
-    """The load generator.
+    """Compile the load generator and return its path.
 
     Raises:
-        RuntimeError: there is no C compiler.
+        RuntimeError: No C compiler is installed.
     """
     program = folder / "load"
     compiler = shutil.which("cc") or shutil.which("gcc")
@@ -74,7 +74,7 @@ def compile_load(folder: Path) -> Path:
 
 
 def measure_sync(folder: Path) -> tuple[float, float]:
-    """Microseconds of a small write and fdatasync in a file that has its room: p50, p99."""
+    """Return p50 and p99, in microseconds, of a write and fdatasync to a preallocated file."""
     times = []
     with tempfile.TemporaryFile(dir=folder) as file:
         file.write(bytes(SYNC_BYTES * SYNC_COUNT))
@@ -92,10 +92,10 @@ def measure_sync(folder: Path) -> tuple[float, float]:
 def measure(
     store: Store, load: Path, op: str, connections: int, *, warm_s: float, seconds: float
 ) -> Run:
-    """Loads the leader of a group.
+    """Run the load generator against a cluster's leader.
 
     Raises:
-        RuntimeError: the load ended early: a connection broke, or no answer came.
+        RuntimeError: The load ended early because a connection failed or a request timed out.
     """
     store.wait_for_leader()
     request = store.request(op)
@@ -141,7 +141,7 @@ def measure(
 
 
 def _machine_times() -> list[int]:
-    """Ticks of all processors: user, nice, system, idle, waiting, two interrupts, stolen."""
+    """Return host CPU ticks: user, nice, system, idle, iowait, irq, softirq and steal."""
     whole, _, _ = Path("/proc/stat").read_text().partition("\n")
     return [int(ticks) for ticks in whole.split()[1:9]]
 

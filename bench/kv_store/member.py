@@ -1,10 +1,10 @@
-"""A member of the store alone: no edge, no status page, its clients in clear, its peers as told.
+"""A standalone KV store member for benchmarks, without the edge or the admin API.
 
     python -m bench.kv_store.member NODE DATA PEERS TRANSPORT CA_DIRECTORY
 
-Owns the composition that `neurocache serve` does not offer: certificates between members but none
-between member and client, so that one load generator can drive both carriers. Never measures.
-PEERS is what `--peers` takes; TRANSPORT is `tcp` or `quic`, both with mutual TLS.
+Unlike `neurocache serve`, it combines mutual TLS between members with plaintext client connections,
+so that one load generator can measure both transports. PEERS has the format of `--peers`, and
+TRANSPORT is `tcp` or `quic`.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ CLUSTER = "bench"
 async def main(
     node: int, data: Path, peers_text: str, transport_name: str, ca_directory: Path
 ) -> None:
-    """Runs until SIGTERM."""
+    """Run the member until SIGTERM."""
     peers = PEERS.parse(peers_text)
     addresses = {
         peer.node: format_member_address(str(peer.raft), str(peer.client)) for peer in peers

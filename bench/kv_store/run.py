@@ -1,9 +1,8 @@
-"""The store beside etcd in one command: python -m bench.kv_store.run [--tiny] [--write].
+"""KV store benchmark against etcd: `python -m bench.kv_store.run [--tiny] [--write]`.
 
-Owns the order of runs and where results go. All groups of a run live at the same time and take
-turns, in reversed order every second round, so that a noisy minute hits all alike. Load and servers
-share the machine's cores: on an idle one both columns are worth something, on a busy one only the
-CPU time is. A round in which a host gave much of the processors' time to other guests is repeated.
+All clusters stay up and are measured in turn, in reverse order every second round, so that noise
+affects them equally. The load generator and the servers share the host's cores, so on a busy host
+only the CPU time is meaningful. A round with high CPU steal time is repeated.
 """
 
 from __future__ import annotations
@@ -34,15 +33,16 @@ OPS = ("put", "get")
 WARM_S = 0.5
 PEER, OURS = "etcd", "neurocache"
 CHECKED_CONNECTIONS = (64, 512)
-"""One client waits for the disk with either store: its bar is the latency."""
+"""A single client is limited by the disk with either store, so its target is latency."""
 LATENCY_OVER_SYNC_US_MAX = 1_000.0
 STOLEN_SHARE_MAX = 0.05
-"""Of the processors' time. Whoever sleeps and wakes more often loses more of it to other guests of
-a busy host, and that is not what is compared."""
+"""Maximum fraction of CPU steal time. Steal penalizes the store that sleeps and wakes more often,
+which would distort the comparison.
+"""
 
 
 def parse(arguments: list[str] | None) -> argparse.Namespace:
-    """Command line; `--tiny` is what the test suite runs."""
+    """Parse the command line. The test suite runs `--tiny`."""
     parser = argparse.ArgumentParser(
         prog="python -m bench.kv_store.run", description="Compare the store with etcd"
     )
@@ -64,7 +64,6 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     )
     parser.add_argument(
         "--check",
-        dest="judge",
         action="store_true",
         help="exit with status 1 if a target is missed",
     )
@@ -75,10 +74,10 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
 
 
 def choose_stores(options: argparse.Namespace) -> list[type[Store]]:
-    """Those asked for that can run; says which cannot.
+    """Return the requested stores that are installed, and report the missing ones.
 
     Raises:
-        SystemExit: one is missing and all are required.
+        SystemExit: A store is missing and all are required.
     """
     missing = {name: text for name in options.stores if (text := STORES[name].missing())}
     for name, text in missing.items():
@@ -90,7 +89,7 @@ def choose_stores(options: argparse.Namespace) -> list[type[Store]]:
 
 @contextlib.contextmanager
 def running(kinds: list[type[Store]], base: Path) -> Iterator[tuple[Path, list[Store]]]:
-    """The load generator and the groups; all is stopped and removed at the end."""
+    """Provide the load generator and running clusters, and stop and remove them afterward."""
     with contextlib.ExitStack() as stack:
         folder = Path(tempfile.mkdtemp(prefix="neurocache-control-", dir=base))
         stack.callback(shutil.rmtree, folder, ignore_errors=True)
@@ -106,16 +105,16 @@ def running(kinds: list[type[Store]], base: Path) -> Iterator[tuple[Path, list[S
 
 
 def run_all(options: argparse.Namespace, load: Path, stores: list[Store]) -> list[Run]:
-    """Every store at every operation and connection count, interleaved; writes come first."""
+    """Measure every store at every operation and connection count, interleaved, writes first."""
     runs: list[Run] = []
     names = [store.name for store in stores]
     for store in stores:
-        # Every key exists before the first read, and every path has been taken once.
+        # Warm up: create every key before the first read, and exercise each code path once.
         measure(store, load, "put", 16, warm_s=WARM_S, seconds=1.0)
     for op in options.ops:
         for connections in options.connections:
             rounds: list[list[Run]] = []
-            # One that a host disturbed is done again, once for each that was asked for.
+            # Repeat rounds with high steal time, at most once per requested round.
             while len(rounds) < 2 * options.rounds and count_quiet(rounds) < options.rounds:
                 order = stores if len(rounds) % 2 == 0 else stores[::-1]
                 rounds.append(run_round(options.seconds, load, order, op, connections))
@@ -127,7 +126,7 @@ def run_all(options: argparse.Namespace, load: Path, stores: list[Store]) -> lis
 def run_round(
     seconds: float, load: Path, stores: list[Store], op: str, connections: int
 ) -> list[Run]:
-    """Each store once."""
+    """Measure each store once."""
     runs = []
     for store in stores:
         run = measure(store, load, op, connections, warm_s=WARM_S, seconds=seconds)
@@ -141,18 +140,18 @@ def run_round(
 
 
 def print_progress(text: str) -> None:
-    """Progress goes to stderr; results to stdout."""
+    """Print a progress message on stderr, keeping stdout for results."""
     sys.stderr.write(f"{text}\n")
 
 
 def describe_host() -> str:
-    """What figures are comparable on."""
+    """Describe the host, since results are only comparable on the same hardware."""
     cores = len(os.sched_getaffinity(0))
     return f"{platform.system()} {platform.release()} {platform.machine()}, {cores} cores"
 
 
 def write(measured: list[Run], pages: Path = PAGES, kept: Path = RESULTS_DIRECTORY) -> None:
-    """Stores the table, with what was not measured now as this machine had measured it before."""
+    """Write the benchmark page, using this host's saved results for cases not measured now."""
     before = [Run(**run) for run in load_results("control", kept) or []]
     runs = merge(before, measured)
     save_results("control", [asdict(run) for run in runs], kept)
@@ -181,7 +180,7 @@ def write(measured: list[Run], pages: Path = PAGES, kept: Path = RESULTS_DIRECTO
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Runs, prints the table, judges; 0 unless something failed that was asked to be judged."""
+    """Run the benchmark. Return nonzero if a run has errors or, with `--check`, misses a target."""
     options = parse(arguments)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     if options.program:
@@ -194,17 +193,17 @@ def main(arguments: list[str] | None = None) -> int:
     sys.stdout.write(to_markdown(summaries, checks))
     if options.write:
         write(runs)
-    # A wrong answer fails always; a bar that is missed only where judgement was asked for.
+    # An incorrect response always fails; a missed target fails only with `--check`.
     is_missed = any(not check.passed for check in checks)
-    return 1 if any(run.errors for run in runs) or (options.judge and is_missed) else 0
+    return 1 if any(run.errors for run in runs) or (options.check and is_missed) else 0
 
 
-# -- From runs to a verdict: medians, ratios to etcd, and the bar.
+# -- Evaluation: medians, ratios to etcd, and targets.
 
 
 @dataclass(frozen=True)
 class Summary:
-    """Medians of all runs of one store, operation and connection count."""
+    """The medians of all runs with the same store, operation and connection count."""
 
     store: str
     op: str
@@ -222,19 +221,19 @@ class Summary:
 
 @dataclass(frozen=True)
 class TargetResult:
-    """One line of the bar."""
+    """The result of checking one performance target."""
 
     passed: bool
     text: str
 
 
 def count_quiet(rounds: list[list[Run]]) -> int:
-    """How many a host left alone."""
+    """Return the number of rounds whose CPU steal time was acceptable."""
     return sum(_find_stolen(runs) <= STOLEN_SHARE_MAX for runs in rounds)
 
 
 def keep_quiet(rounds: list[list[Run]], count: int) -> list[list[Run]]:
-    """The quietest `count`, and every one with a wrong answer."""
+    """Return the `count` rounds with the least steal time, plus all rounds with errors."""
     wrong = [runs for runs in rounds if any(run.errors for run in runs)]
     right = sorted((runs for runs in rounds if runs not in wrong), key=_find_stolen)
     return wrong + right[: max(0, count - len(wrong))]
@@ -245,7 +244,7 @@ def _find_stolen(runs: list[Run]) -> float:
 
 
 def summarize(runs: Iterable[Run]) -> list[Summary]:
-    """Medians in the order of first appearance; errors are summed."""
+    """Group runs and take their medians, in first-seen order. Errors are summed."""
     groups: dict[tuple[str, int, str], list[Run]] = {}
     for run in runs:
         groups.setdefault((run.op, run.connections, run.store), []).append(run)
@@ -269,14 +268,14 @@ def summarize(runs: Iterable[Run]) -> list[Summary]:
 
 
 def merge(stored: list[Run], measured: list[Run]) -> list[Run]:
-    """Runs of the same operation and connection count give way to new ones; the others stay."""
+    """Replace stored runs with new ones of the same operation and connection count."""
     known = {(run.op, run.connections) for run in measured}
     kept = [run for run in stored if (run.op, run.connections) not in known]
     return sorted([*kept, *measured], key=lambda run: (run.op != "put", run.connections))
 
 
 def describe_conditions(runs: list[Run]) -> str:
-    """When the runs were made, and how busy the machine was with other things."""
+    """Describe when the runs took place and how busy the host was."""
     dates = sorted({run.date for run in runs})
     loads = [run.load_average for run in runs]
     days = dates[0] if len(dates) == 1 else f"{dates[0]} to {dates[-1]}"
@@ -288,7 +287,7 @@ def describe_conditions(runs: list[Run]) -> str:
 
 
 def check_targets(summaries: list[Summary]) -> list[TargetResult]:
-    """The bar; a figure with a wrong answer does not count."""
+    """Check the performance targets. Results with errors are invalid."""
     checks = [
         TargetResult(False, f"{f.store} {f.op} x {f.connections}: {f.errors} incorrect responses")
         for f in summaries
@@ -318,7 +317,7 @@ def check_targets(summaries: list[Summary]) -> list[TargetResult]:
 
 
 def to_markdown(summaries: list[Summary], checks: list[TargetResult]) -> str:
-    """One table, the bar below."""
+    """Render the results table, followed by the target results."""
     columns = ["operation", "connections", "store", "requests/s", "p50 us", "p99 us"]
     columns += ["CPU us/request", "leader share of CPU", "disk sync p50 us", "disk sync p99 us"]
     lines = [f"| {' | '.join(columns)} |", "|---|---:|---" + 7 * "|---:" + "|"]

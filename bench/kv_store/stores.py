@@ -1,7 +1,7 @@
-"""The stores under comparison: three processes each, on loopback, on the same file system.
+"""The KV stores that the benchmark compares, each as a three-process cluster on loopback.
 
-Owns how each is started, found and stopped, with its own defaults for times, sync and snapshots.
-Never measures. Every process of a group runs in its own directory below one folder.
+Every store uses its own defaults for timeouts, fsync and snapshots. Each process has its own
+directory on the same file system.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _WINDOW_FIRST = (1 << 16) - 1
 
 
 class Store(ABC):
-    """A group of three."""
+    """A three-member KV store cluster under test."""
 
     name = "store"
 
@@ -56,26 +56,28 @@ class Store(ABC):
 
     @classmethod
     def missing(cls) -> str:
-        """What has to be installed first; empty when the store can run."""
+        """Return what must be installed to run this store, or an empty string if nothing is
+        missing.
+        """
         return ""
 
     @abstractmethod
     def command(self, node: int, directory: Path) -> list[str]:
-        """The foreground command of one process."""
+        """Return the command that runs one member in the foreground."""
 
     @abstractmethod
     def find_leader(self) -> int:
-        """The client port of the member that leads now; 0 while none is known to."""
+        """Return the client port of the current leader, or 0 if no leader is known."""
 
     @abstractmethod
     def request(self, op: str) -> Request:
-        """A `put` or `get` as the load generator sends it."""
+        """Return the encoded `put` or `get` request for the load generator."""
 
     def start(self) -> None:
-        """Starts the processes and waits for a leader.
+        """Start all members and wait for a leader.
 
         Raises:
-            RuntimeError: one ended, or none leads in time; the text ends with a log.
+            RuntimeError: A member exited or no leader was elected. The message ends with a log.
         """
         for node in NODES:
             directory = self.folder / str(node)
@@ -95,10 +97,10 @@ class Store(ABC):
         self.wait_for_leader()
 
     def wait_for_leader(self) -> None:
-        """Finds the leader, also after it has changed.
+        """Wait for a leader and record it, replacing the previously known one.
 
         Raises:
-            RuntimeError: see `start`.
+            RuntimeError: See `start`.
         """
         deadline = time.monotonic() + START_TIMEOUT_S
         while time.monotonic() < deadline and all(p.poll() is None for p in self.processes):
@@ -111,7 +113,7 @@ class Store(ABC):
         raise RuntimeError(f"{self.name} has no leader:\n{describe_cluster(processes, logs)}")
 
     def stop(self) -> None:
-        """Ends every process."""
+        """Stop all member processes."""
         for process in self.processes:
             process.send_signal(signal.SIGTERM)
         for process in self.processes:
@@ -124,18 +126,18 @@ class Store(ABC):
 
 
 class Etcd(Store):
-    """etcd with its defaults: a sync before every acknowledgement, linearizable reads."""
+    """etcd with its defaults: fsync before every acknowledgment, and linearizable reads."""
 
     name = "etcd"
 
     @classmethod
     def missing(cls) -> str:
-        """Debian's packages `etcd-server` and `etcd-client`."""
+        """Report missing Debian packages `etcd-server` and `etcd-client`."""
         absent = [name for name in ("etcd", "etcdctl") if shutil.which(name) is None]
         return f"`{'`, `'.join(absent)}` is not installed" if absent else ""
 
     def command(self, node: int, directory: Path) -> list[str]:
-        """Clear text for peers and clients, like the other store's."""
+        """Return a member's command, with plaintext peer and client connections."""
         client = f"http://127.0.0.1:{self.client_ports[node - 1]}"
         peer = f"http://127.0.0.1:{self.peer_ports[node - 1]}"
         group = ",".join(f"n{n}=http://127.0.0.1:{self.peer_ports[n - 1]}" for n in NODES)
@@ -148,7 +150,6 @@ class Etcd(Store):
         ]
 
     def find_leader(self) -> int:
-        """Asks all members."""
         endpoints = ",".join(f"127.0.0.1:{port}" for port in self.client_ports)
         done = subprocess.run(
             ["etcdctl", "--endpoints", endpoints, "endpoint", "status", "-w", "json"],
@@ -165,23 +166,22 @@ class Etcd(Store):
         return 0
 
     def request(self, op: str) -> Request:
-        """A gRPC call."""
         return make_call(op, self.leader_port)
 
 
 class NeuroCache(Store):
-    """`neurocache serve` as a user runs it, edge, status page and all."""
+    """A cluster of regular `neurocache serve` nodes, including the edge and the admin API."""
 
     name = "neurocache"
     program: Sequence[str] = SOURCES
 
     def peers_text(self) -> str:
-        """For `--peers`."""
+        """Return the value of the `--peers` option."""
         ports = zip(NODES, self.peer_ports, self.client_ports, strict=True)
         return ",".join(f"{node}=127.0.0.1:{raft}/{client}" for node, raft, client in ports)
 
     def command(self, node: int, directory: Path) -> list[str]:
-        """The least memory for the cache, nothing else tuned."""
+        """Return a node's command, with the minimum cache memory and no other tuning."""
         return [
             *(*self.program, "serve", "--id", str(node)),
             *("--data", str(directory / "data"), "--memory", "8MiB", "--threads", "1"),
@@ -191,7 +191,6 @@ class NeuroCache(Store):
         ]
 
     def find_leader(self) -> int:
-        """Asks all members."""
         return asyncio.run(self._find_leader())
 
     async def _find_leader(self) -> int:
@@ -206,23 +205,22 @@ class NeuroCache(Store):
         return 0
 
     def request(self, op: str) -> Request:
-        """A frame."""
         return make_frame(op)
 
 
 class TlsMembers(NeuroCache):
-    """Members alone with mutual TLS over TCP between them; see `member`."""
+    """Standalone KV members that use mutual TLS over TCP; see the `member` module."""
 
     name = "members-tcp"
     carrier = "tcp"
 
     def start(self) -> None:
-        """Makes the group's authority first."""
+        """Create the cluster's CA, then start the members."""
         ca.init_ca(self.folder / "ca")
         super().start()
 
     def command(self, node: int, directory: Path) -> list[str]:
-        """The bare member."""
+        """Return the command that runs one standalone member."""
         return [
             *(sys.executable, "-m", "bench.kv_store.member", str(node), str(directory / "data")),
             *(self.peers_text(), self.carrier, str(self.folder / "ca")),
@@ -230,7 +228,7 @@ class TlsMembers(NeuroCache):
 
 
 class QuicMembers(TlsMembers):
-    """The same members with QUIC between them."""
+    """Standalone KV members that communicate over QUIC."""
 
     name = "members-quic"
     carrier = "quic"
@@ -240,9 +238,9 @@ KINDS = (Etcd, NeuroCache, TlsMembers, QuicMembers)
 STORES: dict[str, type[Store]] = {kind.name: kind for kind in KINDS}
 
 
-# -- The bytes of the two stores' requests: a frame of ours, a gRPC call of etcd's. HTTP/2 is
-# written by hand because one call is all there is: the header fields are indexed by the first call
-# of a connection and named by their index afterwards, as a gRPC library does.
+# -- Request encoding: a NeuroCache frame, or an etcd gRPC call. HTTP/2 is encoded by hand because
+# only one call is needed. As in a gRPC library, a connection's first call adds the headers to the
+# HPACK table, and later calls refer to them by index.
 #
 # Source: RFC 9113 sections 4.1, 6; RFC 7541 section 6; etcd's `rpc.proto` (PutRequest,
 # RangeRequest).
@@ -250,25 +248,25 @@ STORES: dict[str, type[Store]] = {kind.name: kind for kind in KINDS}
 
 @dataclass(frozen=True)
 class Request:
-    """One kind of request: framing, parts for the generator's file, and how to judge answers."""
+    """A request template for the load generator: framing, encoded parts and a success marker."""
 
     framing: str
     parts: tuple[bytes, ...]
     marker: bytes
-    """Bytes that are in every right answer and in no other."""
+    """Bytes that appear in every successful response and in no other."""
 
     @property
     def key_offset(self) -> int:
-        """Where the key stands in the last part."""
+        """The byte offset of the key in the last part."""
         return self.parts[-1].index(_KEY)
 
     def to_file(self) -> bytes:
-        """What the generator reads."""
+        """Serialize the parts in the load generator's file format."""
         return b"".join(struct.pack(">I", len(part)) + part for part in self.parts)
 
 
 def make_frame(op: str) -> Request:
-    """A `put` or `get` of the client API in msgpack."""
+    """Encode a `put` or `get` request of NeuroCache's msgpack client API."""
     message: dict[str, object] = {"id": 1, "op": op, "key": _KEY.decode()}
     if op == "put":
         message["value"] = VALUE
@@ -277,7 +275,7 @@ def make_frame(op: str) -> Request:
 
 
 def make_call(op: str, port: int) -> Request:
-    """`etcdserverpb.KV/Put` or `/Range` over clear HTTP/2."""
+    """Encode an `etcdserverpb.KV/Put` or `/Range` call over plaintext HTTP/2."""
     body = _field(1, _KEY)
     if op == "put":
         body += _field(2, VALUE)
@@ -290,7 +288,7 @@ def make_call(op: str, port: int) -> Request:
     ]
     fixed = b"\x83\x86"  # :method POST, :scheme http
     first = fixed + b"".join(name + _text(value) for name, value in fields)
-    # The latest field added has index 62.
+    # The most recently added HPACK entry has index 62.
     later = fixed + bytes(0x80 | (62 + len(fields) - 1 - at) for at in range(len(fields)))
     opening = (
         _PREFACE
@@ -306,7 +304,7 @@ def make_call(op: str, port: int) -> Request:
             _h2(_HEADERS, _END_HEADERS, later),
             _h2(_DATA, _END_STREAM, message),
         ),
-        # Every answer begins with a ResponseHeader; a failed call has no DATA frame at all.
+        # Every response begins with a ResponseHeader, and a failed call has no DATA frame.
         b"\x0a" if op == "put" else VALUE,
     )
 

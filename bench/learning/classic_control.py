@@ -1,9 +1,8 @@
-"""Is PPO right? Two control problems that everybody knows, beside stable-baselines3.
+"""Validates our PPO against stable-baselines3 on two classic control problems.
 
-Run: `python -m bench.learning.classic_control [--check]`, about 10 minutes on one core. Owns: the
-problems, their settings and what is asked of the result. Both learn with the same settings, seeds
-and number of steps; what counts is the end of training: a policy that was good and fell back has
-failed.
+Run `python -m bench.learning.classic_control [--check]`, which takes about 10 minutes on one core.
+Both implementations use the same hyperparameters, seeds and step counts. Only the final policy is
+evaluated, so one that learned and then regressed fails.
 """
 
 from __future__ import annotations
@@ -28,11 +27,11 @@ if TYPE_CHECKING:
 
 EVALUATION_EPISODES = 20
 _EVALUATION_SEED = 10_000
-"""Episodes that no training began with."""
+"""Seed for the evaluation episodes, distinct from all training seeds."""
 
 
 class Problem(NamedTuple):
-    """One environment, how to learn it, and the least mean return at the end."""
+    """An environment, its hyperparameters, and the minimum mean return required after training."""
 
     name: str
     least: float
@@ -44,19 +43,19 @@ PROBLEMS = (
     Problem("Acrobot-v1", -100, PpoSettings(steps=150_000)),
 )
 ENVIRONMENT_COUNT = 32
-"""Beside each other: a network decides for 32 in the time that it takes for one."""
+"""Parallel environments. A forward pass for 32 takes as long as for one."""
 
 
 class Result(NamedTuple):
-    """Mean returns at the end of one training."""
+    """The mean episode returns at the end of one training run."""
 
-    latest: float  # of the latest 100 episodes while it learned, trying included
-    chosen: float  # of 20 new episodes with the most probable actions
+    latest: float  # Last 100 training episodes, including exploration.
+    chosen: float  # 20 new episodes with greedy actions.
     seconds: float
 
 
 def run_ours(problem: Problem, seed: int) -> Result:
-    """Trains and judges our PPO."""
+    """Train and evaluate our PPO implementation on `problem`."""
     environments = [gymnasium.make(problem.name) for _ in range(ENVIRONMENT_COUNT)]
     latest: list[float] = []
 
@@ -78,7 +77,7 @@ def run_ours(problem: Problem, seed: int) -> Result:
 
 
 def run_baseline(problem: Problem, seed: int) -> Result:
-    """Trains and judges stable-baselines3's PPO with the same settings."""
+    """Train and evaluate stable-baselines3's PPO with the same hyperparameters."""
     from stable_baselines3 import PPO  # noqa: PLC0415 (only where it is installed)
     from stable_baselines3.common.env_util import make_vec_env  # noqa: PLC0415
     from stable_baselines3.common.vec_env import VecNormalize  # noqa: PLC0415
@@ -115,7 +114,7 @@ def run_baseline(problem: Problem, seed: int) -> Result:
 
 
 def evaluate(name: str, choose: Callable[[Any], int]) -> float:
-    """Mean return of new episodes."""
+    """Return the mean return of the policy `choose` over new episodes of environment `name`."""
     environment = gymnasium.make(name)
     returns = []
     for episode in range(EVALUATION_EPISODES):
@@ -132,7 +131,7 @@ def evaluate(name: str, choose: Callable[[Any], int]) -> float:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Entry point; exit code 1 with `--check` and a problem that was not learned."""
+    """Run the comparison. With `--check`, return 1 if a problem was not solved."""
     parser = argparse.ArgumentParser(prog="bench.learning.classic_control", description=__doc__)
     parser.add_argument("--only", choices=[problem.name for problem in PROBLEMS])
     parser.add_argument("--seeds", type=int, default=3)
@@ -140,13 +139,12 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--without-peer", action="store_true", help="no stable-baselines3")
     parser.add_argument(
         "--check",
-        dest="judge",
         action="store_true",
         help="exit with status 1 if a target is missed",
     )
     parser.add_argument("--json", type=Path, help="write all results to this JSON file")
     options = parser.parse_args(arguments)
-    torch.set_num_threads(1)  # more only wait for each other with networks this small
+    torch.set_num_threads(1)  # With networks this small, more threads only add contention.
     learners = {"ours": run_ours} | ({} if options.without_peer else {"sb3": run_baseline})
     rows = []
     print(f"{'problem':12} {'by':5} {'seed':>4} {'latest 100':>10} {'chosen':>8} {'CPU s':>6}")
@@ -179,11 +177,11 @@ def main(arguments: list[str] | None = None) -> int:
     if options.json:
         options.json.write_text(json.dumps(rows, indent=2))
     has_failed = any(row["by"] == "ours" and not row["is_learned"] for row in rows)
-    return int(options.judge and has_failed)
+    return int(options.check and has_failed)
 
 
 def show(name: str, by: str, seed: str, result: Result) -> None:
-    """One line of the table."""
+    """Print one row of the results table."""
     columns = f"{result.latest:10.1f} {result.chosen:8.1f} {result.seconds:6.0f}"
     print(f"{name:12} {by:5} {seed:>4} {columns}", flush=True)
 

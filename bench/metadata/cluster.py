@@ -1,8 +1,8 @@
-"""Ten nodes, each in a process of its own, that hold one set of metadata: who knows what, and when.
+"""Measures how quickly metadata propagates across ten node processes.
 
-Owns their start, the load and the clock: a first part is announced as fast as the group takes it,
-the rest at a steady rate by all nodes at once; from the last word on it counts how long it takes
-until every node has every entry. Seven vote, the others learn, as in a large group.
+An initial set of entries is announced as fast as the cluster accepts it, and the rest at a fixed
+rate by all nodes at once. The result is the time from the last announcement until every node has
+every entry. Seven nodes are voters and the others learners, as in a large cluster.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ EXPIRES_AT: Final = 2_000_000_000
 
 @dataclass(frozen=True, slots=True)
 class ClusterResult:
-    """Of all nodes together; `resident_bytes` is the largest of them."""
+    """Results for the whole cluster. `resident_bytes` is the maximum over all nodes."""
 
     nodes: int
     entries: int
@@ -46,7 +46,7 @@ class ClusterResult:
 
 
 class Node:
-    """One process, and the lines to and from it."""
+    """A member process, controlled with lines on its standard input and output."""
 
     def __init__(self, number: int, data: Path, peers: str) -> None:
         data.mkdir()
@@ -60,27 +60,27 @@ class Node:
         )
 
     def send(self, command: str) -> None:
-        """An order."""
+        """Send one command line to the process."""
         if self._process.stdin is None:
             raise RuntimeError("a node without standard input")
         self._process.stdin.write(command + "\n")
         self._process.stdin.flush()
 
     def receive(self) -> dict[str, Any]:
-        """The answer to the oldest order that has none yet."""
+        """Read the JSON response to the oldest pending command."""
         if self._process.stdout is None or not (line := self._process.stdout.readline()):
             raise RuntimeError("a node ended")
         response: dict[str, Any] = json.loads(line)
         return response
 
     def resident_bytes(self) -> int:
-        """Its memory."""
+        """Return the process's resident set size in bytes."""
         status = Path(f"/proc/{self._process.pid}/status").read_text(encoding="ascii")
         line = next(each for each in status.splitlines() if each.startswith("VmRSS"))
         return int(line.split()[1]) * 1024
 
     def stop(self) -> None:
-        """Ends it."""
+        """Stop the member process."""
         try:
             self._process.communicate(timeout=STOP_S)
         except (BrokenPipeError, subprocess.TimeoutExpired):
@@ -90,7 +90,7 @@ class Node:
 
 @contextlib.contextmanager
 def running_cluster(directory: Path, count: int) -> Iterator[list[Node]]:
-    """So many nodes that know each other."""
+    """Run a cluster of `count` member processes for the duration of the context."""
     peers = ",".join(
         f"{number}=127.0.0.1:{port}" for number, port in enumerate(reserve_ports(count), 1)
     )
@@ -103,14 +103,14 @@ def running_cluster(directory: Path, count: int) -> Iterator[list[Node]]:
 
 
 def query_all(nodes: list[Node], make_command: Callable[[int], str]) -> list[dict[str, Any]]:
-    """Gives each node its order at the same time, and waits for all answers."""
+    """Send a command to all nodes concurrently, and return their responses."""
     for number, node in enumerate(nodes):
         node.send(make_command(number))
     return [node.receive() for node in nodes]
 
 
 def wait_for(nodes: list[Node], name: str, wanted: int) -> list[dict[str, Any]]:
-    """Until every node says so."""
+    """Poll until every node reports the value `wanted` for the counter `name`."""
     until_s = time.monotonic() + DEADLINE_S
     while True:
         responses = query_all(nodes, lambda _: "count")
@@ -124,7 +124,7 @@ def wait_for(nodes: list[Node], name: str, wanted: int) -> list[dict[str, Any]]:
 def measure_cluster(
     directory: Path, *, nodes: int, entries: int, load_per_s: int, load_s: float
 ) -> ClusterResult:
-    """Runs it; `entries` and `load_per_s` are of all nodes together."""
+    """Measure metadata propagation. `entries` and `load_per_s` are totals over all nodes."""
     loaded = int(load_per_s * load_s) // nodes
     preloaded = entries // nodes - loaded
     with running_cluster(directory, nodes) as fleet:
@@ -157,9 +157,9 @@ def measure_cluster(
         )
 
 
-# -- Made-up objects: what nodes hold in the benches of metadata.
+# -- Synthetic objects for the metadata benchmarks.
 
 
 def key_of(number: int) -> bytes:
-    """The hash of a key, as evenly spread as real ones."""
+    """Return a uniformly distributed key hash for the synthetic object `number`."""
     return blake2b(number.to_bytes(8, "big"), digest_size=16).digest()

@@ -1,10 +1,10 @@
-"""A node that holds metadata in `bench.metadata.cluster`: a member of the group, without edge.
+"""A metadata-only cluster member, without an edge, for `bench.metadata.cluster`.
 
     python -m bench.metadata.member NODE DATA PEERS VOTERS
 
-Owns the composition, and the orders it takes on standard input: a line `announce FIRST LAST RATE`
-makes it hold the objects with these numbers (RATE a second; 0: as fast as they are taken), `count`
-asks for what it knows. Each is answered with a line of JSON. Never measures.
+It reads commands from standard input and responds to each with a line of JSON.
+`announce FIRST LAST RATE` announces the objects with these numbers at RATE per second (0 for
+unlimited). `count` reports what the member knows.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ from neuro.server.lifecycle import GC_THRESHOLDS
 CLUSTER = "bench"
 STEP_S = 0.02
 PENDING_MAX = 20_000
-"""Of a node's words on their way; far below the bound at which it would begin anew."""
+"""Maximum pending announcements, far below the limit at which a node would resynchronize."""
 
 
 async def start(
     node: int, data: Path, peers_text: str, voters: int
 ) -> tuple[Driver[CommandResult], Any]:
-    """The member, and its plane with the state behind it."""
+    """Start the member, and return its Raft driver and its metadata control plane."""
     peers = PEERS.parse(peers_text)
     addresses = {peer.node: format_member_address(str(peer.raft), "") for peer in peers}
     own = next(peer for peer in peers if peer.node == node)
@@ -73,7 +73,7 @@ async def start(
 
 
 async def announce(plane: ClusterControlPlane, first: int, last: int, rate: int) -> None:
-    """Holds these objects, as evenly as told."""
+    """Announce the objects numbered `first` to `last`, at `rate` per second."""
     began, told = time.monotonic(), first
     while told < last:
         due = last
@@ -88,7 +88,7 @@ async def announce(plane: ClusterControlPlane, first: int, last: int, rate: int)
 
 
 async def main(node: int, data: Path, peers_text: str, voters: int) -> None:
-    """Runs until standard input ends."""
+    """Process commands until standard input closes."""
     driver, plane = await start(node, data, peers_text, voters)
     gc.collect()
     gc.freeze()

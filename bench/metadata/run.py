@@ -1,9 +1,9 @@
-"""What a million metadata entries cost a node: python -m bench.metadata.run [--tiny] [--write].
+"""Cost of one million metadata entries: `python -m bench.metadata.run [--tiny] [--write]`.
 
-Owns the measurement: memory of the process before and after, the rate of applying, the stall of an
-event loop while a snapshot is drained on a thread, the size of the snapshot and the restore. Then
-ten nodes (`fleet`): how long after the last announcement every node has every entry. Never judges:
-the page puts the figures beside what they are to be compared with.
+On one node it measures memory, apply rate, event loop stalls while a thread serializes a snapshot,
+snapshot size and restore time. On ten nodes it measures the time from the last announcement until
+every node has every entry. There is no pass/fail check; the page shows reference values next to the
+results.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ NODES = 10
 BATCH = 4_096
 TICK_S = 0.001
 LOAD_PER_S = 5_000
-"""Of all nodes together; each object is a response that some node has just stored."""
+"""Total announcement rate. Each object represents a response that some node has just stored."""
 PAGE: Final = PAGES / "metadata.md"
 MEGABYTE: Final = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
 class Results:
-    """Bytes, seconds and counts."""
+    """The memory, timing and size results of the metadata benchmark."""
 
     entries: int
     table_bytes: int
@@ -56,13 +56,13 @@ class Results:
 
 
 def resident_bytes() -> int:
-    """Of this process."""
+    """Return this process's resident set size in bytes."""
     pages = int(Path("/proc/self/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE")
 
 
 def fill(state: ReplicatedState, count: int) -> float:
-    """Announces keys by ten nodes in turn, in batches; seconds spent applying."""
+    """Apply `count` announcements in batches from ten nodes, and return the seconds taken."""
     for node in range(1, NODES + 1):
         head = commands.JOIN_HEAD.pack(600_000, 0, 0)
         state.apply(node, 1, make_command(Op.JOIN, node, 0, head))
@@ -81,7 +81,7 @@ def fill(state: ReplicatedState, count: int) -> float:
 
 
 async def measure_stall(work: asyncio.Future[float] | None, seconds: float) -> float:
-    """The longest that a timer of 1 ms was late, while the work goes on or for so long."""
+    """Return the worst delay of a 1 ms timer until `work` completes, or else during `seconds`."""
     worst, end = 0.0, time.perf_counter() + seconds
     while (work is not None and not work.done()) or (work is None and time.perf_counter() < end):
         began = time.perf_counter()
@@ -91,7 +91,7 @@ async def measure_stall(work: asyncio.Future[float] | None, seconds: float) -> f
 
 
 async def measure_snapshot(state: ReplicatedState) -> tuple[int, float, float, float, float, float]:
-    """Size, seconds to drain and to freeze, stall without and with it, seconds to restore."""
+    """Return snapshot size, serialize and freeze times, stall without and with it, restore time."""
     idle = await measure_stall(None, 1.0)
     began = time.perf_counter()
     picture = state.snapshot()
@@ -115,7 +115,7 @@ async def measure_snapshot(state: ReplicatedState) -> tuple[int, float, float, f
 
 
 def main() -> None:
-    """Measures and prints."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(prog="python -m bench.metadata.run", description=__doc__)
     parser.add_argument("--tiny", action="store_true", help="run a short smoke test")
     parser.add_argument(
@@ -164,16 +164,16 @@ def main() -> None:
         write_report(asdict(results))
 
 
-# -- The page of the metadata's figures.
+# -- Report
 
 
 def write_report(results: dict[str, Any]) -> None:
-    """Writes the page."""
+    """Write the results to the benchmark page."""
     PAGE.write_text(make_page(results), encoding="utf-8")
 
 
 def make_page(results: dict[str, Any]) -> str:
-    """Markdown."""
+    """Render the results as Markdown."""
     fleet = results["fleet"]
     size = f"{results['snapshot_bytes'] / MEGABYTE:.0f} MB in {results['snapshot_s']:.1f} s"
     shared = (

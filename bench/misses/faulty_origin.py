@@ -1,8 +1,8 @@
-"""An origin that speaks in every way and lies about its framing, and whose bodies tell the truth.
+"""A faulty origin with random caching headers, broken framing and self-describing bodies.
 
-Owns what a body says of itself, and the lies. Never judges. No lie is one that a proxy cannot find
-out: a body that ends with its connection is never cut, and a forged answer comes in one packet with
-the true one before it.
+Each body states who may receive it, so clients can detect wrong responses. Every injected fault is
+detectable by a proxy: a close-delimited body is never truncated, and a forged response arrives in
+the same packet as the real one before it.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from typing import Final, NamedTuple, Self
 from tests.soak.cache_origin import chunked
 
 PACKET_BYTES: Final = 8_000
-"""With a head and a forged answer, still one packet on loopback."""
+"""Small enough to fit into one loopback packet together with the headers and a forged response."""
 USUAL_HEADERS_PROBABILITY: Final = 0.85
-"""So often a page is spoken of as it always is, which is what a node may remember."""
+"""Probability that a URL gets its usual caching headers, for which a node may cache its decision.
+"""
 SHARED: Final = (
     "", "max-age=0", "max-age=1", "max-age=600", "public, max-age=600", "s-maxage=2, max-age=0",
     "no-cache", "max-age=1, must-revalidate", "max-age=1, stale-while-revalidate=5",
@@ -48,26 +49,26 @@ _INTERIM: Final = (
 
 
 class Label(NamedTuple):
-    """The first line of a body; all other bytes follow from it."""
+    """The first line of a response body, from which all remaining bytes are derived."""
 
     page: int
     purges: int
-    """Of this page, begun before the origin was asked."""
+    """Number of purges of this URL that had started when the origin received the request."""
     status: int
     only_for: str
-    """The one request that may get it; `-`: any."""
+    """The only request that may receive this body; `-` for any."""
     language: str
-    """The one that it may answer; `-`: any."""
+    """The only language that this body may be served for; `-` for any."""
     filler_bytes: int
 
     def to_body(self) -> bytes:
-        """Every byte."""
+        """Generate the complete body for this label."""
         line = f"soak {' '.join(map(str, self))}\n".encode()
         return line + hashlib.shake_128(line).digest(self.filler_bytes)
 
     @classmethod
     def from_body(cls, body: bytes) -> Self | None:
-        """None: it begins with no label."""
+        """Parse the label at the start of a body, or return None if there is none."""
         match body.partition(b"\n")[0].decode("latin-1").split(" "):
             case ["soak", page, purges, status, only_for, language, size] if b"\n" in body:
                 return cls(int(page), int(purges), int(status), only_for, language, int(size))
@@ -75,7 +76,10 @@ class Label(NamedTuple):
 
 
 class FaultyOrigin(socketserver.ThreadingTCPServer):
-    """Serves `/PAGE/`; a request's name is its User-Agent. `faults`: what a node did to it."""
+    """An origin that serves `/PAGE/` with random faults. The User-Agent identifies each request.
+
+    `faults` records the protocol violations that the node committed toward this origin.
+    """
 
     daemon_threads = True
     request_queue_size = 1_024
@@ -99,7 +103,7 @@ class _Connection(socketserver.StreamRequestHandler):
                 pass
 
     def _respond(self, first: str) -> bool:
-        """False: the connection ends."""
+        """Respond to one request, and return whether the connection stays open."""
         origin, rng, request_headers = self.server, self.server.rng, {}
         while line := self.rfile.readline().decode().strip():
             name, _, value = line.partition(":")
@@ -176,7 +180,7 @@ class _Connection(socketserver.StreamRequestHandler):
                 write(body)
             case _:
                 write(start + body)
-        if framing.startswith("idle"):  # it ends when the next request comes, or just before
+        if framing.startswith("idle"):  # Close when the next request arrives, or just before.
             if not select.select([self.connection], [], [], rng.random() / 50)[0]:
                 write(b"no HTTP\r\n\r\n" * (framing == "idle bytes"))
             return False
@@ -186,7 +190,7 @@ class _Connection(socketserver.StreamRequestHandler):
 def _choose_headers(
     header_rng: random.Random, client: str, is_authorized: bool
 ) -> tuple[str, str, bool]:
-    """Lines about caching, the value of Vary, and whether the lines forbid to share the answer."""
+    """Return random caching headers, the Vary value, and whether the headers forbid sharing."""
     control = header_rng.choice(SECRET if header_rng.random() < 0.3 else SHARED)
     now_s = time.time()
     fields = (

@@ -1,7 +1,8 @@
-"""What others feel of misses: hits beside a flood, and a site beside clients who wait for long.
+"""Measures how misses affect other traffic.
 
-Owns both scenarios and the steady trickle of requests whose latency is their figure. Each gives
-what was wrong, and what missed the bar: latencies at most twice of what they are alone.
+One scenario measures hit latency during a flood of misses. The other measures one site while many
+clients wait for another site's slow origin. Each returns its errors and its missed targets. The
+target is at most twice the latency without interference.
 """
 
 from __future__ import annotations
@@ -32,13 +33,14 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 PROBE_CONNECTIONS: Final = 4
 PROBES_PER_S: Final = 100
-"""On each connection: the finest that h2load's timer does."""
+"""Rate per connection: the highest that the timer of h2load supports."""
 RATIO_MAX: Final = 2.0
 HEARTBEAT_S: Final = 0.1
-"""Of the store, and a bound of the histogram of the event loop's lag."""
-CONNECTING_MAX: Final = 200  # at once, so that no SYN queue overflows
+"""The KV store's heartbeat interval, which is also a bucket bound of the event loop lag histogram.
+"""
+CONNECTING_MAX: Final = 200  # Concurrent connects, limited to avoid SYN queue overflow.
 LATE_S: Final = 120.0
-"""So long after the origin's delay, a client has not been answered."""
+"""A client times out this long after the origin's delay has passed."""
 SLOW_HOST: Final = "slow.test"
 _LIMITS: Final = (
     "--edge-connections-max=65536",
@@ -48,12 +50,12 @@ _LIMITS: Final = (
 
 
 def probe(node: Node, path: str, seconds: float) -> list[int]:
-    """Latencies in microseconds of one URL at a fixed rate, on the last core.
+    """Request one URL at a fixed rate from the last core, and return latencies in microseconds.
 
-    With real-time priority where that is allowed, or it would measure its wait for that core.
+    It uses real-time priority if permitted, so that it does not measure its own scheduling delay.
 
     Raises:
-        RuntimeError: an answer was missing, or no 200.
+        RuntimeError: A response was missing or did not have status 200.
     """
     log, count = node.folder / "probe.log", PROBE_CONNECTIONS * int(PROBES_PER_S * seconds)
     log.write_text("")
@@ -70,12 +72,12 @@ def probe(node: Node, path: str, seconds: float) -> list[int]:
     rows = [line.split() for line in log.read_text().splitlines()]
     latencies = [int(latency) for _, status, latency in rows if status == "200"]
     if len(latencies) != count:
-        raise RuntimeError(f"{len(latencies)} of {count} requests for {path} were answered")
+        raise RuntimeError(f"{len(latencies)} of {count} requests for {path} succeeded")
     return latencies
 
 
 def compare_latencies(title: str, alone: list[int], beside: list[int]) -> list[str]:
-    """Prints p50 and p99; those that have more than doubled."""
+    """Print p50 and p99 with and without interference, and return those that more than doubled."""
     missed = []
     for percent in (50, 99):
         calm, busy = (sorted(each)[len(each) * percent // 100] for each in (alone, beside))
@@ -87,7 +89,10 @@ def compare_latencies(title: str, alone: list[int], beside: list[int]) -> list[s
 
 
 def start_cluster(options: argparse.Namespace, origin: Server, stack: contextlib.ExitStack) -> Node:
-    """The leader of so many nodes, alone on the server's cores; the others share the load's."""
+    """Start a cluster and return its leader, which has the server cores to itself.
+
+    The other nodes share the load generator's core.
+    """
     nodes = [
         NeuroCache(
             origin.folder.parent / f"node-{number}", origin.port, (), options.core,
@@ -104,7 +109,7 @@ def start_cluster(options: argparse.Namespace, origin: Server, stack: contextlib
         if time.monotonic() > deadline:
             raise RuntimeError("the nodes have elected no leader")
         time.sleep(0.1)
-        with contextlib.suppress(ConnectionError):  # the admin port opens after the edge
+        with contextlib.suppress(ConnectionError):  # The admin port opens after the edge port.
             metrics = [node.read_metrics() for node in nodes]
             if all(each.get("store_ready") for each in metrics):
                 leaders = [node for node in nodes if node.number == metrics[0]["store_leader"]]
@@ -116,7 +121,7 @@ def start_cluster(options: argparse.Namespace, origin: Server, stack: contextlib
 
 
 def read_stability(node: Node) -> tuple[float, float]:
-    """The store's term, and how often a timer of the event loop was late by a heartbeat."""
+    """Return the Raft term and the number of event loop delays longer than a heartbeat."""
     metrics = node.read_metrics()
     in_time = metrics[f'event_loop_lag_seconds_bucket{{le="{HEARTBEAT_S}"}}']
     return metrics["store_term"], metrics["event_loop_lag_seconds_count"] - in_time
@@ -125,7 +130,7 @@ def read_stability(node: Node) -> tuple[float, float]:
 def flood(
     options: argparse.Namespace, origin: Server, stack: contextlib.ExitStack
 ) -> tuple[list[str], list[str]]:
-    """Hits at a fixed rate, in turns alone and beside as many misses as the node takes."""
+    """Measure fixed-rate hits, alternately alone and during a maximum-rate flood of misses."""
     node = start_cluster(options, origin, stack)
     hit, probe_s = "/new/hit", 0.1 if options.tiny else options.seconds
     errors, missed = [], []
@@ -166,7 +171,7 @@ def flood(
 
 
 class SlowClients:
-    """Clients of the slow site, each with a connection, an address and a URL of its own."""
+    """The clients of the slow site, each with its own connection, address and URL."""
 
     def __init__(self, port: int, delay_s: float) -> None:
         self._port, self._delay_ms = port, int(delay_s * 1_000)
@@ -185,14 +190,14 @@ class SlowClients:
         return reader
 
     async def listen(self, number: int) -> asyncio.StreamReader:
-        """An event stream whose first event has come."""
+        """Open an event stream, and return its reader after the first event."""
         reader = await self._request(number, "/events", self._delay_ms // 2)
         await _read_good_head(reader)
         await read_event_after(reader, 0)
         return reader
 
     async def wait(self, number: int) -> float:
-        """Seconds until the whole page was there."""
+        """Request a slow page, and return the seconds until it was complete."""
         reader = await self._request(number, f"/{BODY_BYTES}", self._delay_ms)
         started_s = time.monotonic()
         await _read_good_head(reader)
@@ -201,7 +206,7 @@ class SlowClients:
         return time.monotonic() - started_s
 
     def close(self) -> None:
-        """Everybody leaves."""
+        """Close all client connections."""
         for writer in self._writers:
             writer.transport.abort()
 
@@ -213,7 +218,7 @@ async def _read_good_head(reader: asyncio.StreamReader) -> None:
 
 
 async def read_event_after(reader: asyncio.StreamReader, after_ns: int) -> None:
-    """Reads until an event that the origin has sent after that moment."""
+    """Read until an event arrives that the origin sent after `after_ns`."""
     while True:
         found = re.search(rb"data: (\d+)", await reader.readuntil(b"\n\n"))
         if found and int(found[1]) > after_ns:
@@ -221,7 +226,7 @@ async def read_event_after(reader: asyncio.StreamReader, after_ns: int) -> None:
 
 
 async def _settle(tasks: Iterable[Awaitable[T]], timeout_s: float, faults: list[str]) -> list[T]:
-    """The results of those that end well in time; why others did not is added to `faults`."""
+    """Return the results of the tasks that succeed in time, and append the errors of the others."""
     timed = (asyncio.wait_for(task, timeout_s) for task in tasks)
     ends = await asyncio.gather(*timed, return_exceptions=True)
     errors = Counter(repr(end) for end in ends if isinstance(end, BaseException))
@@ -238,7 +243,8 @@ async def _run_slow_clients(node: Node, count: int, delay_s: float) -> tuple[lis
         streams = await _settle(map(slow_clients.listen, range(count)), timeout_s, errors)
         waits, beside = await asyncio.gather(
             _settle(map(slow_clients.wait, range(count, 2 * count)), timeout_s, errors),
-            asyncio.to_thread(probe, node, page, delay_s * 1.2),  # while they come, and leave
+            # Covers both the clients' arrival and their departure.
+            asyncio.to_thread(probe, node, page, delay_s * 1.2),
         )
         now_ns = time.monotonic_ns()
         alive = await _settle(
@@ -250,17 +256,18 @@ async def _run_slow_clients(node: Node, count: int, delay_s: float) -> tuple[lis
         f"(the origin takes {delay_s:g} s); {len(alive):,} of {count:,} event streams continued"
     )
     print(text)
-    missed = [text] * (longest_s >= RATIO_MAX * delay_s)  # some have waited for a connection
+    # Some clients were queued for an origin connection.
+    missed = [text] * (longest_s >= RATIO_MAX * delay_s)
     return errors, missed + compare_latencies("concurrent requests to another site", alone, beside)
 
 
 def waiting(
     options: argparse.Namespace, origin: Server, stack: contextlib.ExitStack
 ) -> tuple[list[str], list[str]]:
-    """Clients wait for a slow origin beside as many event streams, and another site is asked.
+    """Measure one site while clients and event streams wait on another site's slow origin.
 
     Raises:
-        SystemExit: a process may not open files enough.
+        SystemExit: The open file limit is too low.
     """
     count, delay_s = (20, 0.2) if options.tiny else (options.clients, options.delay)
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)

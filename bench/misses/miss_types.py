@@ -1,7 +1,7 @@
-"""Miss by kind: what each kind of request costs that a cache cannot answer by itself.
+"""Measures the CPU cost of each kind of request that a cache must forward to the origin.
 
-Owns the columns, their loads, and the proof that a run was what its column says. Never starts
-servers. A figure is CPU time of the server's whole process tree over the answers received.
+The result is the CPU time of the server's process tree divided by the responses received. The
+origin's counters verify that each run exercised the intended kind of request.
 """
 
 from __future__ import annotations
@@ -34,22 +34,22 @@ if TYPE_CHECKING:
 
 CONNECTIONS: Final = 32
 FEW: Final = 150
-"""Requests of a tiny run, and of that which warms a server up."""
+"""Number of requests in a tiny run and in a warm-up run."""
 COUNTED_S: Final = 60
-"""Time for a run that ends by its count."""
+"""Time limit for a run that ends after a fixed number of requests."""
 STALE_PER_S: Final = 10_000
-"""Objects that are stored for each second of validations; a faster server ends sooner."""
+"""Objects to store per second of revalidation. A faster server finishes early."""
 STALE_AFTER_S: Final = 2.0
-"""`max-age=1`, for servers that count in whole seconds."""
+"""Wait for `max-age=1` to expire, allowing for servers that count in whole seconds."""
 HTTP2_PER_S: Final = 150_000
-"""h2load takes its URLs from a list: more than any server answers."""
+"""URLs to list for h2load per second of a run: more than any server can serve."""
 SAMPLE: Final = 20
 _numbers = itertools.count(1)
 
 
 @dataclass(frozen=True)
 class Column:
-    """One kind; its name begins the path. `without` names servers that cannot do it."""
+    """One kind of request. Its name is the path prefix; `without` lists unsupported servers."""
 
     name: str
     title: str
@@ -74,7 +74,7 @@ COLUMNS: Final = {
 
 @dataclass(frozen=True)
 class Run:
-    """One server and column, once; `asked`, `connections`, `unvalidated` as the origin counts."""
+    """One run of one server and request kind, with the origin's request and connection counts."""
 
     server: str
     column: str
@@ -86,9 +86,10 @@ class Run:
     unstored: int
 
     def list_errors(self) -> list[str]:
-        """Why its figure does not count."""
+        """Return the reasons why this run is invalid; empty if it is valid."""
         responses = self.load.requests
-        # On their way when this run or the one before ended; and what a cache asks by itself.
+        # Allow for requests in flight at the end of this or the previous run, and for background
+        # requests.
         slack = 2 * CONNECTIONS + responses // 50
         errors = {
             "no responses": responses == 0,
@@ -104,14 +105,14 @@ class Run:
 
 
 def make_path(column: Column) -> str:
-    """The beginning of URLs that nobody has asked for."""
+    """Return a new, unused URL path prefix for this kind of request."""
     return f"/{column.name}/{next(_numbers)}/"
 
 
 def send_requests(
     server: Server, column: Column, path: str, seconds: float, count: int, core: int
 ) -> Load:
-    """URLs below `path`, each once, for so long; or until `count`, unless that is 0."""
+    """Request distinct URLs under `path` for `seconds`, or until `count` requests if nonzero."""
     if column.name == "h2":
         return _send_http2_requests(server, path, seconds, count, core)
     return run_wrk(
@@ -139,7 +140,7 @@ def _send_http2_requests(server: Server, path: str, seconds: float, count: int, 
         re.DOTALL,
     )
     if found is None or found[2] == "0":
-        raise RuntimeError(f"{server.name} gave no answers by HTTP/2: {told[-800:]}")
+        raise RuntimeError(f"{server.name} sent no HTTP/2 responses: {told[-800:]}")
     responses, failed, received = map(int, found.groups()[1:])
     return Load(responses, int(responses * 1e6 / float(found[1])), received, failed, 0, 0)
 
@@ -147,7 +148,7 @@ def _send_http2_requests(server: Server, path: str, seconds: float, count: int, 
 def measure(
     server: Server, origin: Server, column: Column, path: str, seconds: float, count: int
 ) -> Run:
-    """One run, between two looks at the origin's counters, which count themselves."""
+    """Measure one run between two reads of the origin's counters, which include those reads."""
     connections, origin_requests = count_nginx(origin.port)
     unvalidated, before_us = count_unvalidated(origin), cpu_time_us(server.pid)
     load = send_requests(server, column, path, seconds, count, origin.core)
@@ -166,10 +167,10 @@ def measure(
 
 
 def _count_unstored(server: Server, column: Column, path: str, load: Load) -> int:
-    """Of a sample from the last quarter of the run, which no full cache has evicted yet."""
+    """Count uncached objects in a sample from the run's last quarter, too recent to be evicted."""
     last = load.requests - CONNECTIONS
     before = -1
-    # In a group the last requests of the run are still on their way. Each look counts itself.
+    # In a cluster, the last requests are still in flight. Each read of the counter increments it.
     while (origin_requests := count_nginx(server.origin_port)[1]) != before + 1:
         before = origin_requests
         time.sleep(0.05)
@@ -183,7 +184,7 @@ def _count_unstored(server: Server, column: Column, path: str, load: Load) -> in
 def compare(
     options: argparse.Namespace, origin: Server, servers: list[Server], column: Column
 ) -> list[Run]:
-    """All rounds of one column; servers take turns, in reversed order every second round."""
+    """Run all rounds for one request kind, reversing the server order every second round."""
     servers = [server for server in servers if server.name not in column.without]
     seconds, count = (COUNTED_S, FEW) if options.tiny else (options.seconds, 0)
     stale_path, stale_at_s = make_path(column), {}
@@ -214,12 +215,12 @@ def compare(
 
 
 def median_cpu_us(runs: list[Run]) -> float:
-    """The median for a request."""
+    """Return the median CPU microseconds per request."""
     return median(run.cpu_us / max(1, run.load.requests) for run in runs)
 
 
 def group_runs(runs: list[Run]) -> dict[tuple[str, str], list[Run]]:
-    """By server and column."""
+    """Group runs by server and request kind."""
     cells: dict[tuple[str, str], list[Run]] = {}
     for run in runs:
         cells.setdefault((run.server, run.column), []).append(run)
@@ -227,7 +228,7 @@ def group_runs(runs: list[Run]) -> dict[tuple[str, str], list[Run]]:
 
 
 def list_missed_targets(runs: list[Run]) -> list[str]:
-    """The bar: columns in which NeuroCache does not take less CPU time than nginx."""
+    """Return the request kinds for which NeuroCache does not use less CPU time than nginx."""
     cpu_us = {key: median_cpu_us(cell) for key, cell in group_runs(runs).items()}
     return [
         f"{column}: {ours:.1f} us vs. {cpu_us['nginx', column]:.1f} us for nginx"
@@ -237,7 +238,7 @@ def list_missed_targets(runs: list[Run]) -> list[str]:
 
 
 def to_markdown(runs: list[Run]) -> str:
-    """A table of CPU time and one of requests a second: medians, a server a line."""
+    """Render tables of median CPU time and requests/s, with one row per server."""
     cells, lines = group_runs(runs), []
     columns = list(dict.fromkeys(run.column for run in runs))
     tables: dict[str, Callable[[list[Run]], str]] = {

@@ -1,7 +1,7 @@
-"""The servers of the macro comparison, set up for what is no hit, and their fast origin.
+"""The servers from `bench.hits`, configured for the miss benchmarks, and a fast origin.
 
-Owns the configurations: connections to the origin that are kept, validation, TLS on both sides.
-Never measures. Each proxy sends the host `SECURE_HOST` to the origin by TLS, and all else in clear.
+The configurations enable origin keep-alive, revalidation, and TLS on both sides. Each proxy uses
+TLS to the origin for the host `SECURE_HOST` and plaintext for all others.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ BODY_BYTES: Final = 1_024
 POST_BYTES: Final = 100
 SECURE_HOST: Final = "secure.test"
 SECURE_ADDRESS: Final = "127.0.0.2"
-"""TLS is spoken here, on the port that is clear at 127.0.0.1: one number names a server."""
+"""Address for TLS. The same port is plaintext on 127.0.0.1, so one port identifies a server."""
 
 
 def write_certificate(server: Server) -> Path:
-    """The one file with certificate and key that all servers of a run have."""
+    """Write the combined certificate and key file that all servers of a run share."""
     file = server.folder.parent / "certificate.pem"
     if not file.exists():
         certificate = make_certificate(SECURE_HOST)
@@ -36,7 +36,7 @@ def write_certificate(server: Server) -> Path:
 
 
 def start(stack: contextlib.ExitStack, *together: Server) -> None:
-    """They run until the stack is left."""
+    """Start servers, and register them to stop when `stack` exits."""
     with ThreadPoolExecutor() as pool:
         for server in together:
             stack.callback(server.stop)
@@ -44,12 +44,12 @@ def start(stack: contextlib.ExitStack, *together: Server) -> None:
 
 
 class FastOrigin(servers.Nginx):
-    """One body for every URL; the first part of the path says which kind of answer it is."""
+    """An origin with one body for all URLs. The first path segment selects the kind of response."""
 
     name = "origin"
 
     def sites(self) -> str:
-        """What does not come as its kind says is an error, or is written down."""
+        """Return the site configuration. Requests of the wrong kind fail or are logged."""
         pem, body = write_certificate(self), f'return 200 "{"x" * BODY_BYTES}";'
         page = f"add_header Cache-Control no-store; {body}"
         stored = f"add_header Cache-Control max-age=3600; {body}"
@@ -61,7 +61,7 @@ class FastOrigin(servers.Nginx):
     location = /count {{ stub_status; }}
     location /page/ {{ {page} }}
     location /h2/ {{ {page} }}
-    location /post/ {{  # `return` would answer before the upload has come; `mirror` waits for it
+    location /post/ {{  # `return` would respond before the upload arrives; `mirror` waits for it
       if ($is_no_post) {{ return 400; }}
       mirror /none; empty_gif; error_page 405 = @posted;
     }}
@@ -85,20 +85,20 @@ class FastOrigin(servers.Nginx):
 
 
 def count_unvalidated(origin: Server) -> int:
-    """Answers of a `FastOrigin` below `/304/` that were no 304: a byte of its log each."""
+    """Count the origin's responses under `/304/` that were not 304. Each logs one byte."""
     return (origin.folder / "full.log").stat().st_size
 
 
 @dataclass
 class Node(servers.NeuroCache):
-    """With a core for each thread; `words` and `config` are what a scenario adds."""
+    """A NeuroCache node with one core per thread. Scenarios add `extra_args` and `config`."""
 
     extra_args: tuple[str, ...] = ()
     config: str = ""
     content_port: int = field(default_factory=reserve_port)
 
     def command(self) -> list[str]:
-        """The command of the other comparison, and a file."""
+        """Write the configuration file and return the extended base command."""
         if self.threads > 1:
             cores = sorted(os.sched_getaffinity(0))[: self.threads]
             self.launcher = ("taskset", "-c", ",".join(map(str, cores)))
@@ -110,17 +110,17 @@ class Node(servers.NeuroCache):
         ]  # fmt: skip
 
     def read_metrics(self) -> dict[str, float]:
-        """Samples by their names with labels, without `neurocache_`."""
+        """Scrape the node's metrics, keyed by name and labels without the `neurocache_` prefix."""
         lines = read_text(self.admin_port, "/metrics").splitlines()
         samples = (line.rpartition(" ") for line in lines if line.startswith("neurocache_"))
         return {name.removeprefix("neurocache_"): float(value) for name, _, value in samples}
 
 
 class NeuroCache(Node):
-    """A node before the `FastOrigin`."""
+    """A NeuroCache node in front of `FastOrigin`."""
 
     def command(self) -> list[str]:
-        """One more site, whose origin speaks TLS."""
+        """Add a site with a TLS origin, and return the command."""
         self.config += f"""
 [[site]]
 hosts = ["{SECURE_HOST}"]
@@ -132,10 +132,10 @@ tls_server_name = "{SECURE_HOST}"
 
 
 class Nginx(servers.Nginx):
-    """Without the lock and the open files that only help where URLs come again."""
+    """nginx without the cache lock and open file cache, which only help with repeated URLs."""
 
     def sites(self) -> str:
-        """Two sites on one cache."""
+        """Return the configuration of two sites that share one cache."""
         pem, kept = write_certificate(self), "keepalive 128; keepalive_requests 1000000000;"
         return f"""
   proxy_cache_path {self.folder}/cache keys_zone=main:64m max_size={MEMORY_BYTES} inactive=1h
@@ -157,13 +157,15 @@ class Nginx(servers.Nginx):
 
 
 class HAProxy(Server):
-    """What a proxy costs that has no cache to ask."""
+    """HAProxy, as the baseline cost of a proxy without a cache."""
 
     name = "haproxy"
     program = "haproxy"
 
     def command(self) -> list[str]:
-        """One thread; any client's request may take any connection to the origin."""
+        """Configure one thread and origin connections shared by all clients, and return the
+        command.
+        """
         config = self.folder / "haproxy.cfg"
         config.write_text(f"""
 global
@@ -189,18 +191,18 @@ backend secure
 
 
 class Varnish(servers.Varnish):
-    """It speaks no TLS, to either side."""
+    """Varnish, which supports TLS neither to clients nor to the origin."""
 
     def command(self) -> list[str]:
-        """What is stale is kept, and validated while its client waits."""
+        """Configure Varnish to keep stale objects and revalidate them synchronously."""
         return [*super().command(), "-p", "default_grace=0", "-p", "default_keep=3600"]
 
 
 class TrafficServer(servers.TrafficServer):
-    """With a directory and a backlog in which every small object finds room."""
+    """Traffic Server with a directory and write backlog large enough for all small objects."""
 
     def command(self) -> list[str]:
-        """Adds to the files of the other comparison; of two records the later counts."""
+        """Append to the base configuration, where later records win, and return the command."""
         command, etc = super().command(), self.folder / "etc"
         pem = write_certificate(self)
         (etc / "ssl_multicert.config").write_text(f"dest_ip=* ssl_cert_name={pem}\n")

@@ -1,7 +1,7 @@
-"""A node before the liar, with clients of HTTP/1.1 and HTTP/2 and purges, every byte checked.
+"""Soak test of a node in front of the faulty origin, with HTTP/1.1, HTTP/2 and purges.
 
-Owns the clients and their judgement. Errors and cut answers are a node's right before such an
-origin; a wrong byte, somebody else's answer, another variant and what was purged never are.
+Every byte is verified. With such an origin, a node may return errors and truncated responses. It
+must never serve a wrong byte, another client's response, the wrong variant or purged content.
 """
 
 from __future__ import annotations
@@ -30,25 +30,25 @@ if TYPE_CHECKING:
 
 C = TypeVar("C", bound=Client)
 CLIENTS: Final = 8
-"""Of each protocol."""
+"""Number of clients per protocol."""
 STREAMS: Final = 4
 PAGES: Final = 60
-"""So few that clients and purges meet at one; a fifth of the requests are for new ones."""
+"""Few enough URLs that requests and purges collide. 20% of the requests are for new URLs."""
 PURGE_PAUSE_S: Final = 0.02
 REQUESTS_MIN: Final = 400
-"""No run ends sooner, however slow the machine is."""
+"""Minimum number of requests in a run, however slow the host is."""
 ERROR_STATUSES: Final = (502, 503, 504, -1)
-"""The client of HTTP/2 says -1 for each of them."""
+"""The HTTP/2 client reports each of these as -1."""
 BUGS: Final = ("fast_path_mismatches_total", "unhandled_exceptions_total", "handler_failures_total")
 
 
 class WrongResponseError(Exception):
-    """What no lie of an origin excuses."""
+    """The node served a response that no origin fault can justify."""
 
 
 @dataclass(frozen=True)
 class SentRequest:
-    """One request; `purges` of its page had been answered when it was sent."""
+    """A request that was sent. `purges` counts the completed purges of its URL at that time."""
 
     name: str
     page: int
@@ -56,10 +56,10 @@ class SentRequest:
     purges: int
 
     def verify(self, status: int, body: bytes, *, is_complete: bool = True) -> str:
-        """A word for the answer.
+        """Verify the response to this request, and return a label for its outcome.
 
         Raises:
-            WrongResponseError: it is wrong.
+            WrongResponseError: The response is incorrect.
         """
         label = Label.from_body(body)
         if label is None:
@@ -80,7 +80,7 @@ class SentRequest:
 
 
 class Soak:
-    """What the threads of one run have in common."""
+    """State shared by the client threads of one soak run."""
 
     def __init__(self, port: int, origin: FaultyOrigin) -> None:
         self._port, self._origin, self._rng = port, origin, origin.rng
@@ -103,20 +103,23 @@ class Soak:
         return request, headers
 
     def repeat(self, kind: type[C], act: Callable[[C], None]) -> None:
-        """Acts until the end, on a new connection when one has broken."""
+        """Call `act` repeatedly until the run ends, reconnecting after connection failures."""
         while not self.is_over.is_set():
             with contextlib.closing(kind(self._port)) as client:
                 try:
                     while not self.is_over.is_set():
                         act(client)
                 except (ConnectionError, AssertionError) as error:
-                    # The clients assert, and only an early end is no fault of the framing.
+                    # The test clients use assertions. Only a premature close is not a framing
+                    # error.
                     if isinstance(error, AssertionError) and not str(error).startswith("closed"):
                         raise
                     self.outcomes["cut"] += 1
 
     def request_http1(self, client: Client) -> None:
-        """One GET, or a POST of its own name."""
+        """Send and verify one HTTP/1.1 request: a GET, or a POST with the request's name as its
+        body.
+        """
         request, headers = self._make_request()
         upload = request.name.encode() * (self._rng.random() < 0.05)
         if upload:
@@ -134,7 +137,7 @@ class Soak:
         self.outcomes[request.verify(response.status, response.body)] += 1
 
     def request_http2(self, client: Http2Client) -> None:
-        """Several streams at once."""
+        """Send and verify several concurrent HTTP/2 requests."""
         streams = {}
         for request, headers in (self._make_request() for _ in range(STREAMS)):
             streams[client.send_request(f"/{request.page}/", *headers.items())] = request
@@ -146,7 +149,9 @@ class Soak:
             del client.responses[stream], client.credit[stream]
 
     def purge(self, client: Client) -> None:
-        """One page, by URL or prefix. The origin counts it before, the clients after."""
+        """Purge one URL exactly or by prefix. The origin counts the purge before it, clients after
+        it.
+        """
         page, way = self._rng.randrange(PAGES), self._rng.choice(("url", "prefix"))
         self._origin.purges[page] += 1
         client.get(f"/{page}/", f"NeuroCache-Purge: {way}", method="PURGE")
@@ -157,7 +162,7 @@ class Soak:
         self.is_over.wait(PURGE_PAUSE_S)
 
     def run(self, seconds: float) -> list[str]:
-        """Until the time is over or something is wrong; what is."""
+        """Run for `seconds` or until the first error, and return the errors."""
         with ThreadPoolExecutor(2 * CLIENTS + 1) as pool:
             tasks = [pool.submit(self.repeat, Client, self.purge)]
             for _ in range(CLIENTS):
@@ -184,7 +189,7 @@ class Soak:
 def soak(
     options: argparse.Namespace, origin: Server, stack: contextlib.ExitStack
 ) -> tuple[list[str], list[str]]:
-    """What was wrong; there is no bar beside that."""
+    """Run the soak test and return its errors. It has no performance target."""
     seed = options.seed or random.SystemRandom().randrange(1, 1 << 31)
     liar = stack.enter_context(FaultyOrigin(seed))
     threading.Thread(target=liar.serve_forever, args=(0.05,), daemon=True).start()

@@ -1,7 +1,7 @@
-"""Browsers and programs of the world at a node whose origin is flooded.
+"""Tests real browsers and non-browser clients against a node whose origin is overloaded.
 
-Owns how each is started and what it must get. Each speaks through a relay, which gives it an
-address of its own and sees what is said. From Debian: chromium, firefox-esr, curl, git, newsboat.
+Each client connects through a relay that gives it its own source address and records the traffic.
+The clients come from Debian: chromium, firefox-esr, curl, git and newsboat.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 Row = tuple[str, str, str, bool]
-"""Client, wave, what it got, and whether that is right."""
+"""Client, kind of surge, observed result, and whether that result is correct."""
 CRAWLERS_PER_S: Final = 60
 DEADLINE_S: Final = 60.0
 _FILES: Final = r"""
@@ -60,7 +60,7 @@ _AMONG_SCRIPTS: Final = {
 
 @dataclass
 class Relay:
-    """What a client has sent, and got."""
+    """The recorded traffic between one client and the node."""
 
     url: str = ""
     sent: bytes = b""
@@ -68,14 +68,14 @@ class Relay:
 
     @property
     def statuses(self) -> str:
-        """In their order; several of one as one."""
+        """The response statuses in order, with repeats collapsed."""
         found = re.findall(rb"HTTP/1\.1 (\d{3}) ", self.got)
         return ", ".join(status.decode() for status, _ in groupby(found))
 
 
 @contextlib.asynccontextmanager
 async def open_relay(scenario: Scenario) -> AsyncIterator[Relay]:
-    """For one client."""
+    """Run a recording relay for one client during the context."""
     relay, address = Relay(), scenario.make_address()
 
     async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, name: str) -> None:
@@ -120,7 +120,7 @@ def _make_home(scenario: Scenario) -> Path:
 
 
 async def check_non_browser(scenario: Scenario, command: str) -> tuple[str, bool]:
-    """It must come to its end, and never get the page."""
+    """Check that a non-browser client finishes and never receives the waiting page."""
     async with open_relay(scenario) as relay:
         async with _running(command.replace("URL", relay.url), _make_home(scenario)) as process:
             code = await asyncio.wait_for(process.wait(), DEADLINE_S)
@@ -130,7 +130,7 @@ async def check_non_browser(scenario: Scenario, command: str) -> tuple[str, bool
 async def check_browser(
     scenario: Scenario, program: str, *, script: bool, cookies: bool
 ) -> tuple[str, bool]:
-    """It must get the page, and then by itself what it came for, picture included."""
+    """Check that a browser gets the waiting page, then loads the real page and image unaided."""
     if shutil.which(program) is None:
         return "it is not installed", False
     home = _make_home(scenario)
@@ -145,7 +145,7 @@ async def check_browser(
         words = f"--no-sandbox --disable-gpu --remote-debugging-port=0 --user-data-dir={home}"
     path = f"/browser/{home.name}"
     async with open_relay(scenario) as relay:
-        # With a fragment: to go on to the same URL must not only scroll.
+        # Include a fragment, to check that retrying the same URL reloads instead of only scrolling.
         async with _running(f"{program} --headless {words} '{relay.url}{path}#part'", home):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(DEADLINE_S):
@@ -179,7 +179,7 @@ async def _flooding(lines: bytes) -> AsyncIterator[Scenario]:
 
 
 async def check_clients() -> list[Row]:
-    """All of them, one after the other."""
+    """Test every client in sequence, and return the result rows."""
     rows: list[Row] = []
     async with _flooding(BROWSER) as scenario:
         for name, command in _AMONG_BROWSERS.items():

@@ -1,6 +1,6 @@
-"""People before a weak origin while crawlers flood it, with the line and without.
+"""User latency during a crawler surge on a slow origin, with and without overload protection.
 
-Owns the waves, the bar and docs/benchmarks/overload.md. `make bench-overload` runs it.
+Run `make bench-overload`. The results go to docs/benchmarks/overload.md.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ BAR_PER_S: Final = 60
 SOON_S: Final = 5.0
 SOON_SHARE_MIN: Final = 0.95
 SURGES: Final = ((0, "auto"), (60, "off"), (25, "auto"), (60, "auto"), (200, "auto"))
-"""Requests of crawlers a second, and the mode of the line."""
+"""Crawler requests per second, and the overload protection mode."""
 _OK, _BUSY = 200, 503
 _INTRODUCTION: Final = """\
 # Overload protection
@@ -58,7 +58,7 @@ by chance.
 
 @dataclass(frozen=True)
 class Visit:
-    """Of one person."""
+    """The outcome of one user's page load."""
 
     is_returning: bool
     is_served: bool
@@ -68,23 +68,23 @@ class Visit:
 
 @dataclass(frozen=True)
 class Result:
-    """Of one wave."""
+    """The results of one traffic surge."""
 
     crawlers_per_s: int
     mode: str
     visits: list[Visit]
     crawlers: list[int]
     hits_s: list[float]
-    is_touched: bool  # the line has looked at a request
+    is_touched: bool  # Overload protection has handled a request.
 
     @property
     def soon_share(self) -> float:
-        """Of people."""
+        """The fraction of users who received their page promptly."""
         return statistics.mean(each.is_served and each.took_s <= SOON_S for each in self.visits)
 
     @property
     def is_good(self) -> bool:
-        """Whether the bar holds, where there is one."""
+        """Whether the result meets its target, if it has one."""
         if not self.crawlers_per_s and self.is_touched:
             return False
         is_seen = any(each.saw_page for each in self.visits if each.is_returning)
@@ -93,7 +93,7 @@ class Result:
 
 
 async def visit(scenario: Scenario, returning_clients: list[str]) -> Visit:
-    """Somebody opens a page that is not cached."""
+    """Simulate one user who opens an uncached page."""
     is_returning = bool(returning_clients) and scenario.rng.random() < 0.5
     address = returning_clients.pop() if is_returning else scenario.make_address()
     began_s, path, cookie, saw_page = time.monotonic(), f"/page/{address}", b"", False
@@ -110,7 +110,7 @@ async def visit(scenario: Scenario, returning_clients: list[str]) -> Visit:
 
 
 async def measure(crawlers_per_s: int, mode: str, seconds: float, normal_load_s: float) -> Result:
-    """One wave at a node of its own."""
+    """Measure one traffic surge against a new node."""
     async with open_scenario(mode) as scenario:
 
         async def hit() -> float:
@@ -121,7 +121,7 @@ async def measure(crawlers_per_s: int, mode: str, seconds: float, normal_load_s:
         returning_clients = [await scenario.make_returning_client()]
         for _ in range(int(PEOPLE_PER_S * seconds)):
             returning_clients.append(await scenario.make_returning_client())
-            await asyncio.sleep(0.01)  # of a rush the node looks at a sample only
+            await asyncio.sleep(0.01)  # In a burst, the node only samples requests.
         await scenario.send(lambda: visit(scenario, []), PEOPLE_PER_S, normal_load_s)
         visits, crawlers, hits_s = await asyncio.gather(
             scenario.send(lambda: visit(scenario, returning_clients), PEOPLE_PER_S, seconds),
@@ -133,7 +133,7 @@ async def measure(crawlers_per_s: int, mode: str, seconds: float, normal_load_s:
 
 
 def render(result: Result) -> str:
-    """A row of the table."""
+    """Format a result as a Markdown table row."""
     visits = result.visits
     returning_clients = [each for each in visits if each.is_returning]
     served_s = [each.took_s for each in visits if each.is_served]
@@ -151,14 +151,13 @@ def render(result: Result) -> str:
 
 
 def main() -> None:
-    """Prints the page as it comes about."""
+    """Run the benchmark, printing the page incrementally."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=40)
     parser.add_argument("--quiet-seconds", type=float, default=8)
     parser.add_argument("--only", choices=("surges", "clients"))
     parser.add_argument(
         "--check",
-        dest="judge",
         action="store_true",
         help="exit with status 1 if a target is missed",
     )
@@ -186,7 +185,7 @@ def main() -> None:
             emit(f"| {name} | {wave} | {got} | {'yes' if is_right else 'NO'} |\n")
     if options.write:
         (PAGES / "overload.md").write_text("".join(parts), encoding="utf-8")
-    sys.exit(options.judge and not is_good)
+    sys.exit(options.check and not is_good)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""A real node before an origin with four workers, and clients that each have an address.
+"""Overload test setup: a real node, an origin with four workers, and clients with distinct IPs.
 
-Owns these three. All of 127.0.0.0/8 is this machine, so no proxy has to be believed.
+All of 127.0.0.0/8 is local, so clients get real source addresses without a trusted proxy.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ _CONFIG: Final = '[[site]]\nhosts = ["*"]\norigins = ["http://127.0.0.1:%d"]\nli
 
 
 class WeakOrigin:
-    """Makes 20 pages a second, and works on for clients that have left, as applications do.
+    """An origin that serves 20 pages/s and, like real applications, continues after disconnects.
 
-    `/files/` is the folder `files`; any other path is a page that names itself and has a picture.
+    `/files/` serves the directory `files`. Any other path is a page with its own name and an image.
     """
 
     def __init__(self, files: Path) -> None:
@@ -41,7 +41,7 @@ class WeakOrigin:
         self._workers = asyncio.Semaphore(WORKERS)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One connection."""
+        """Serve the requests of one connection."""
         quiet = (asyncio.IncompleteReadError, ConnectionError, asyncio.CancelledError)
         with contextlib.suppress(*quiet), contextlib.closing(writer):
             while True:
@@ -64,7 +64,7 @@ class WeakOrigin:
 
 @dataclass
 class Response:
-    """Status 0: there was none in time."""
+    """A response as seen by a client. Status 0 means that the request timed out."""
 
     status: int = 0
     fields: dict[bytes, bytes] = field(default_factory=dict)
@@ -72,7 +72,7 @@ class Response:
 
 
 class Scenario:
-    """Made by `open_scenario`."""
+    """A running node and origin, with methods that simulate clients. See `open_scenario`."""
 
     def __init__(self, node: ServedNode, origin: WeakOrigin) -> None:
         self.node, self.origin = node, origin
@@ -80,11 +80,11 @@ class Scenario:
         self._numbers = itertools.count(int(ipaddress.ip_address("127.1.0.1")))
 
     def make_address(self) -> str:
-        """One that nobody had."""
+        """Return a loopback address that no client has used yet."""
         return str(ipaddress.ip_address(next(self._numbers)))
 
     async def get(self, address: str, path: str, lines: bytes = BROWSER) -> Response:
-        """One request on a connection of its own."""
+        """Send one GET request from `address` on a new connection."""
         head = b"GET %b HTTP/1.1\r\nHost: site.test\r\nConnection: close\r\n" % path.encode()
         try:
             async with asyncio.timeout(TIMEOUT_S):
@@ -99,26 +99,28 @@ class Scenario:
         return Response(int(first[9:12] or 0), fields, body)
 
     async def connect(self, address: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """To the node, from that address."""
+        """Open a connection to the node from the source address `address`."""
         edge = self.node.edge
         return await asyncio.open_connection(edge.host, edge.port, local_addr=(address, 0))
 
     async def make_returning_client(self) -> str:
-        """A client that has looked at a cached page, with what belongs to it."""
+        """Create a returning client by loading a cached page and its subresources; return its
+        address.
+        """
         address = self.make_address()
         for path in CACHED:
             await self.get(address, path)
         return address
 
     async def crawl(self, lines: bytes = BROWSER) -> int:
-        """A crawler's only request; its status."""
+        """Send one crawler request from a new address, and return the status."""
         address = self.make_address()
         return (await self.get(address, f"/log/{address}", lines)).status
 
     async def send(
         self, visit: Callable[[], Coroutine[Any, Any, Any]], per_s: float, seconds: float
     ) -> list[Any]:
-        """Begins visits at random times, however long they take; what each gave."""
+        """Start visits at random times, regardless of their duration, and return their results."""
         loop, tasks = asyncio.get_running_loop(), []
         due_s = began_s = loop.time()
         async with asyncio.TaskGroup() as group:
@@ -128,14 +130,14 @@ class Scenario:
         return [task.result() for task in tasks]
 
     async def fetch_overload_status(self) -> dict[str, Any]:
-        """What the node says of its origin."""
+        """Return the node's overload protection status for the origin."""
         _, document = await asyncio.to_thread(self.node.get_json, "/api/v1/overload")
         return dict(document["origins"][0])
 
 
 @contextlib.asynccontextmanager
 async def open_scenario(mode: str = "auto") -> AsyncIterator[Scenario]:
-    """A node with its defaults, but for the mode of its line."""
+    """Run an origin and a node with default settings, except for the overload protection `mode`."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         origin = WeakOrigin(folder / "files")

@@ -1,16 +1,15 @@
-"""Offline bounds on hit ratios: what no policy can reach.
+"""Offline upper bounds on hit ratios: PFOO-L and an infinite cache.
 
-Owns: PFOO-L and the bound of an infinite cache. Never: a policy. Belady's rule is not used: with
-variable sizes it bounds nothing (GDSF beats it in object hits on several traces).
+Belady's algorithm is not used, because it is not a bound with variable object sizes (GDSF beats its
+object hit ratio on several traces).
 
-PFOO-L (Berger, Beckmann and Harchol-Balter, "Practical Bounds on Optimal Caching with Variable
-Object
-Sizes", SIGMETRICS 2018): to hit on a request, an object must be kept since its previous one, which
-takes size x time of the cache's size x time. Which of these intervals fit together at each instant
-is
-ignored; only their sum is bounded. So the cheapest ones per hit (or per hit byte) are taken, the
-last
-one in part, and the result is at least what the best policy with knowledge of the future gets.
+For a request to hit, the object must stay cached since its previous request, which consumes size x
+time of the cache's total size x time. PFOO-L bounds only the sum of these intervals and ignores
+whether they fit at each instant. It selects the cheapest intervals per hit (or per byte), the last
+one fractionally. The result is at least the hit ratio of the optimal offline policy.
+
+Source: Berger, Beckmann and Harchol-Balter, "Practical Bounds on Optimal Caching with Variable
+Object Sizes", SIGMETRICS 2018.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ class Bounds:
 
 
 class Intervals:
-    """The times between two requests for the same object, in the order of their price."""
+    """The reuse intervals of a trace, sorted by their cost in size x time."""
 
     def __init__(self, trace: Trace) -> None:
         latest: dict[int, int] = {}
@@ -47,7 +46,7 @@ class Intervals:
         self._hit_bytes = sum(size for _, size in found)
 
     def bounds(self, capacity: int) -> Bounds:
-        """The bounds for a cache of so many bytes."""
+        """Return the hit ratio bounds for a cache of `capacity` bytes."""
         budget = capacity * self._requests
         hits = _taken([(area, 1) for area in self._by_area], budget)
         hit_bytes = _taken([(length * size, size) for length, size in self._by_length], budget)
@@ -60,7 +59,7 @@ class Intervals:
 
 
 def _taken(priced: list[tuple[int, int]], budget: int) -> float:
-    """Value bought in the given order; the first that is too expensive is bought in part."""
+    """Return the value of the items that fit into `budget` in order, the last one fractionally."""
     value = 0.0
     for price, worth in priced:
         if price > budget:

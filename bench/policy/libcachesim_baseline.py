@@ -1,9 +1,8 @@
-"""libcachesim's own implementations of the policies, on the same requests.
+"""Runs libcachesim's 12 eviction policies on the same traces, as a baseline.
 
-Owns: the trace file that libcachesim reads, its twelve policies and their limits of time. Never:
-figures of ours. Run as a program it measures one policy of one trace and prints one JSON line: a
-child process, because a policy that takes too long (W-TinyLFU keeps a filter with 14 counters for
-each byte of the cache) must be ended, and one that aborts must not take the comparison with it.
+When run as a program, this measures one policy on one trace and prints a line of JSON. A child
+process is used so that a slow policy can be killed (W-TinyLFU's filter has 14 counters per byte of
+cache), and so that a crash does not abort the comparison.
 """
 
 from __future__ import annotations
@@ -38,18 +37,19 @@ class TraceFile:
             following[at] = latest.get(trace.ids[at], _NEVER)
             latest[trace.ids[at]] = at
         for at, key in enumerate(trace.ids):
-            # 0 is no id there. The clock is the request's number: nothing may expire.
+            # ID 0 is invalid in libcachesim. Use the request index as the time, so that nothing
+            # expires.
             self._file.write(_RECORD.pack(at // 1000, key + 1, trace.sizes[at], following[at]))
         self._file.flush()
         self.path = self._file.name
 
     def close(self) -> None:
-        """Removes the file."""
+        """Delete the temporary trace file."""
         self._file.close()
 
 
 def ratios(path: str, policy: str, capacity: int, **options: Any) -> tuple[float, float] | None:
-    """Object and byte hit ratio of one of `TWELVE`; None when it took too long or failed."""
+    """Return a libcachesim policy's object and byte hit ratios, or None on timeout or failure."""
     request = json.dumps({"path": path, "policy": policy, "capacity": capacity, "options": options})
     command = [sys.executable, "-m", "bench.policy.libcachesim_baseline", request]
     try:
@@ -63,10 +63,10 @@ def ratios(path: str, policy: str, capacity: int, **options: Any) -> tuple[float
 
 
 def version() -> str:
-    """The installed version of libcachesim.
+    """Return the installed version of libcachesim.
 
     Raises:
-        importlib.metadata.PackageNotFoundError: it is not installed.
+        importlib.metadata.PackageNotFoundError: libcachesim is not installed.
     """
     from importlib import metadata  # noqa: PLC0415
 

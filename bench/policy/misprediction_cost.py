@@ -1,12 +1,11 @@
-"""What it costs to be advised badly, and what a node spends on being advised at all.
+"""Measures the cost of a bad learned policy or predictor, and the CPU overhead of tuning.
 
-Run: `python -m bench.policy.misprediction_cost --traces DIR [--write]`. Owns the liars and the
-bill: public logs are played through the simulated cache of bench.prediction, with the policy of a
-node in charge.
-Never: the cache, the price or the policy. `--write` adds the figures to docs/benchmarks/policy.md.
+Run `python -m bench.policy.misprediction_cost --traces DIR [--write]`. Public logs are replayed
+through the simulated cache of `bench.prediction`, controlled by a node's tuning policy. `--write`
+adds the results to docs/benchmarks/policy.md.
 
-The cost of a request is what clients wait for, and a quarter of it for each request to the origin,
-as `policy.origin_cost = "normal"` has it.
+A client that waits for a miss costs 1, and each origin request costs 0.25, as with
+`policy.origin_cost = "normal"`.
 """
 
 from __future__ import annotations
@@ -59,30 +58,30 @@ TURNS: Final = 2_000
 
 
 class Saboteur:
-    """Never fetches anything ahead: the worst that an adviser can say."""
+    """A worst-case learned policy that never prefetches."""
 
     name = "saboteur"
 
     def advise(self, _: Observation) -> Action:
-        """Whatever was seen."""
+        """Return the action that disables prefetching, regardless of the observation."""
         return Action(refresh_threshold=math.inf, prefetch_threshold=math.inf)
 
 
 class OverconfidentPredictor(RefreshTable):
-    """Says of every object that it will be asked for."""
+    """A faulty predictor that claims that every object will be requested again."""
 
     def probability(self, cell: int) -> float:  # noqa: ARG002
-        """Whatever came of it."""
+        """Return the same high probability, regardless of past outcomes."""
         return LIE
 
 
 class Variant(NamedTuple):
-    """One way to run the cache."""
+    """One cache configuration in the comparison."""
 
     name: str
     policies: Sequence[ActionPolicy] = ()
     is_tried_at_once: bool = False
-    """Without the wait that a node begins with."""
+    """Skips the initial waiting period that a node starts with."""
     has_faulty_predictor: bool = False
     is_off: bool = False
 
@@ -97,7 +96,7 @@ VARIANTS: Final = (
 
 
 class GovernedCell(Cell):
-    """A cache whose policy decides what may be fetched ahead."""
+    """A simulated cache whose prefetching is controlled by the tuning policy."""
 
     def __init__(self, variant: Variant, capacity_bytes: int, sizes: list[int]) -> None:
         super().__init__(Method(variant.name, 0.0, True, True), capacity_bytes, LIFETIME_S, sizes)
@@ -107,7 +106,7 @@ class GovernedCell(Cell):
         )
         self.budget.ledger = self.policy.reward
         self.out_after = 0
-        """Requests until a trial was over; 0: there was none, or it goes on."""
+        """Requests until a switchback test ended; 0 if none ran or it is still running."""
         if variant.is_tried_at_once:
             self.policy.trials[0].begin()
         if variant.has_faulty_predictor:
@@ -118,7 +117,7 @@ class GovernedCell(Cell):
         self._steer()
 
     def request(self, url: int, now_s: int) -> None:
-        """A client asks, and the policy has a look."""
+        """Process one client request, then let the policy update."""
         super().request(url, now_s)
         counters = self.counters
         done = Fetches(counters.fetched, counters.used, 0)
@@ -142,7 +141,7 @@ class GovernedCell(Cell):
 
     @property
     def cost(self) -> float:
-        """Of a request, in waits of clients."""
+        """The mean cost per request, in units of one client wait."""
         counters = self.counters
         misses = counters.requests - counters.hits
         return (
@@ -151,7 +150,7 @@ class GovernedCell(Cell):
 
 
 def measure_harm(trace: traces.Trace) -> dict[str, Any]:
-    """All ways over the same requests; the costs of each, and when a trial was over."""
+    """Replay a trace with each configuration, and return its cost and switchback test length."""
     requests = trace.requests[:REQUESTS_MAX]
     numbers: dict[str, int] = {}
     for request in requests:
@@ -192,7 +191,9 @@ def measure_harm(trace: traces.Trace) -> dict[str, Any]:
 
 
 def measure_window() -> float:
-    """CPU time in us of what happens when a window ends, with two advisers of the usual size."""
+    """Return the CPU microseconds needed to close a window, with two learned policies of usual
+    size.
+    """
     random = Random(1)
 
     def sample(count: int) -> list[float]:
@@ -215,7 +216,7 @@ def measure_window() -> float:
 
 
 async def measure_iteration() -> float:
-    """CPU time in us of a whole node's look at itself, while no window ends."""
+    """Return the CPU microseconds of one tuning iteration in a node, when no window closes."""
     with tempfile.TemporaryDirectory() as directory:
         flags = {"--data": directory, "--memory": "16MiB", "--cluster": "false"}
         flags |= dict.fromkeys(("--edge", "--admin"), "127.0.0.1:0")
@@ -234,7 +235,7 @@ async def measure_iteration() -> float:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Entry point."""
+    """Run the benchmark from the command line and return the exit code."""
     parser = argparse.ArgumentParser(prog="bench.policy.misprediction_cost", description=__doc__)
     parser.add_argument("--traces", type=Path, help="directory with the public traces")
     parser.add_argument("--write", action="store_true", help="write docs/benchmarks/policy.md")

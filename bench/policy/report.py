@@ -1,7 +1,4 @@
-"""The policy benchmark as a page: tables from the figures of run.py.
-
-Owns: what counts as agreement and as meeting the bar, and the page's words. Never: measures.
-"""
+"""Renders the eviction policy benchmark as Markdown, and evaluates its targets."""
 
 from __future__ import annotations
 
@@ -80,7 +77,7 @@ origin request costs 0.25. The TTL is 5 minutes, and the cache holds 10% of the 
 
 
 def render(result: dict[str, Any]) -> str:
-    """The whole page."""
+    """Render the results of `bench.policy.run` as a Markdown page."""
     lines = [_INTRODUCTION]
     if result["traces"]:
         lines += [_DEFAULT, *_default(result), "", *_fixed(result)]
@@ -109,7 +106,7 @@ def _best(ratios: dict[str, tuple[float, float] | None]) -> tuple[float, float]:
 
 
 def distance(cell: dict[str, Any]) -> tuple[float, float]:
-    """Points by which the default is ahead of the best fixed policy in objects and in bytes."""
+    """Return the default's lead over the best fixed policy, in object and byte hit ratio points."""
     best = _best(cell["slab"])
     return 100 * (cell["adaptive"][0] - best[0]), 100 * (cell["adaptive"][1] - best[1])
 
@@ -188,7 +185,7 @@ def _speed(result: dict[str, Any]) -> Iterator[str]:
 
 
 def render_harm(harm: dict[str, Any]) -> Iterator[str]:
-    """What misprediction_cost.py has found."""
+    """Yield the Markdown lines for the results of `misprediction_cost`."""
     yield (
         "| log | requests | off | baseline | bad policy | bad policy, no delay "
         "| rejected after | bad predictor |"

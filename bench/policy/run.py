@@ -1,8 +1,7 @@
-"""Hit ratios of every policy on every trace, beside libcachesim and the offline bounds.
+"""Hit ratios of every eviction policy on every trace, against libcachesim and offline bounds.
 
-Run: `python -m bench.policy.run --traces DIR [--write]`. Owns: the grid (traces x cache sizes x
-policies) and what is compared with what. Never: the tables' form (report.py). Without `--traces` it
-runs the generated traces only; without libcachesim it says so and leaves its columns out.
+Run `python -m bench.policy.run --traces DIR [--write]`. Without `--traces`, only synthetic traces
+are used. If libcachesim is not installed, its columns are omitted with a notice.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from bench.results import PAGES, load_results, save_results
 from neuro._core.slab import Simulator
 
 SHARES = (0.001, 0.01, 0.1)
-"""Cache sizes as shares of the bytes of all objects."""
+"""Cache sizes, as fractions of the total size of all distinct objects."""
 OWN = {
     "S3-FIFO": "s3-fifo",
     "GDSF": "gdsf",
@@ -37,7 +36,7 @@ Peers = list[dict[str, tuple[float, float] | None]]
 
 
 def measure(trace: traces.Trace, *, with_peers: bool, kept: Peers | None = None) -> dict[str, Any]:
-    """All figures of one trace; `kept`: libcachesim's figures of an earlier run, for each size."""
+    """Measure all policies and sizes on a trace. `kept` supplies earlier libcachesim results."""
     capacities = [max(1, int(trace.unique_bytes * share)) for share in SHARES]
     textbook, _ = simulate(trace, list(OWN.values()), capacities, flags=_EAGER_AND_RIGID)
     alone = {name: simulate(trace, [policy], capacities) for name, policy in OWN.items()}
@@ -77,7 +76,7 @@ def measure(trace: traces.Trace, *, with_peers: bool, kept: Peers | None = None)
 def simulate(
     trace: traces.Trace, policies: list[str], capacities: list[int], flags: int = 0
 ) -> tuple[list[list[tuple[float, float]]], float]:
-    """For each capacity the object and byte hit ratio of each policy, and the CPU seconds."""
+    """Return each policy's object and byte hit ratios at each capacity, and the CPU seconds."""
     hashes = array("Q", (key * _HASH_FACTOR + 1 & _MASK for key in trace.ids))
     lanes: list[tuple[dict[str, int | str], int]] = [
         ({"policy": policy, "flags": flags}, capacity)
@@ -96,7 +95,7 @@ def simulate(
 def peer_ratios(
     file: libcachesim_baseline.TraceFile | None, capacity: int
 ) -> dict[str, tuple[float, float] | None]:
-    """libcachesim's figures; None for a policy that took too long or cannot run at this size."""
+    """Return libcachesim's hit ratios; None for a policy that timed out or rejects this size."""
     if file is None:
         return {}
     return {
@@ -106,7 +105,7 @@ def peer_ratios(
 
 
 def _version() -> str:
-    """Of libcachesim; empty when it is not installed."""
+    """Return libcachesim's version, or an empty string if it is not installed."""
     try:
         return libcachesim_baseline.version()
     except metadata.PackageNotFoundError:
@@ -115,7 +114,7 @@ def _version() -> str:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Entry point."""
+    """Run the benchmark from the command line and return the exit code."""
     parser = argparse.ArgumentParser(prog="bench.policy.run", description=__doc__)
     parser.add_argument("--traces", type=Path, help="directory with the public traces")
     parser.add_argument("--only", nargs="*", default=[], help="names of traces")

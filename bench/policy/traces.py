@@ -1,12 +1,11 @@
-"""Traces as arrays: ids, sizes and times of the requests of public access logs.
+"""Loads public access logs as arrays of object IDs, sizes and times.
 
-Owns: one reader for each log format, and what counts as a request and as an object's size. Never:
-caches or hit ratios. The traces themselves are not part of this repository (their licences differ);
-`--traces DIR` names the folder that holds them, `generated` needs none.
+The traces are not in this repository because of their licenses. `--traces DIR` names their
+directory; `generated` needs no file.
 
-Sizes: an object has one size for the whole trace, the largest that the log shows for its key, so
-that policies are compared at equal contents. Logs without sizes get size 1 for all objects ("unit
-size"): capacity then counts objects, and the byte hit ratio equals the object hit ratio.
+Each object has one size throughout a trace, the largest logged for its key, so that all policies
+see the same contents. In logs without sizes, every object has size 1. Capacity then counts objects,
+and the byte hit ratio equals the object hit ratio.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ class Trace:
 
     @property
     def unique_bytes(self) -> int:
-        """Bytes of all objects, each counted once."""
+        """The total size of all distinct objects."""
         seen = bytearray(self.object_count)
         total = 0
         for key, size in zip(self.ids, self.sizes, strict=True):
@@ -54,8 +53,7 @@ class Trace:
 
 
 def _assemble(name: str, requests: Iterable[tuple[Hashable, int, int]], *, is_sized: bool) -> Trace:
-    """Numbers the keys and gives every request the object's largest size; the tuples are
-    (key, bytes, seconds)."""
+    """Build a trace from (key, bytes, seconds) tuples, using each object's largest size."""
     numbers: dict[Hashable, int] = {}
     largest: list[int] = []
     ids, times = array("Q"), array("Q")
@@ -113,7 +111,7 @@ def _cran(folder: Path) -> Iterator[tuple[Hashable, int, int]]:
 
 
 def _youtube(folder: Path) -> Iterator[tuple[Hashable, int, int]]:
-    # The two files have different clocks: the later one is played behind the earlier one.
+    # The two files have different clocks, so the later one is appended after the earlier one.
     for name in ("youtube.parsed.061807.24.dat.gz", "youtube.parsed.012908.S1.dat.gz"):
         for line in _lines(folder / "youtube-umass-2008" / name):
             parts = line.split()
@@ -165,14 +163,14 @@ READERS: dict[str, tuple[_Reader, bool]] = {
     "web07": (_web07, False),
     "scarab": (_scarab, False),
 }
-"""Name of the trace to its reader, and whether its log has sizes."""
+"""Maps a trace name to its reader and whether the log has sizes."""
 
 
 def load(name: str, folder: Path) -> Trace:
-    """Reads one of `READERS` from the folder of traces.
+    """Load the trace `name`, a key of `READERS`, from the trace directory.
 
     Raises:
-        OSError: the file is not there.
+        OSError: The file is missing.
     """
     reader, is_sized = READERS[name]
     return _assemble(name, reader(folder), is_sized=is_sized)
@@ -181,10 +179,11 @@ def load(name: str, folder: Path) -> Trace:
 def generated(
     name: str = "zipf", requests: int = 20_000, objects: int = 4_000, seed: int = 1
 ) -> Trace:
-    """A trace that needs no file, with log-normal sizes.
+    """Generate a synthetic trace with log-normal object sizes.
 
-    `zipf` is plain, `scan` puts runs of never repeated objects into it, `loop` runs through a set
-    again and again, `shift` makes others popular every quarter, `churn` lets popularity drift.
+    `zipf` has plain Zipf popularity, `scan` adds runs of one-time objects, `loop` cycles through a
+    set, `shift` changes the popular objects every quarter of the trace, and `churn` lets popularity
+    drift.
     """
     rng = random.Random(f"{name}.{seed}")
     weights = [1 / (rank + 1) ** 0.9 for rank in range(objects)]

@@ -1,14 +1,13 @@
-"""What prediction costs hits at full load: latencies of two nodes, one that predicts, in turns.
+"""Measures how prediction affects hit latency at full load.
 
-Run: `python -m bench.prediction.latency [--rounds N] [--seconds S] [--ttl S] [--json FILE]`. Owns
-the pairs and what is made of them. Each round loads the same nodes one after the other, in another
-order, and gives one ratio; a third node without prediction shows what chance alone does to such a
-ratio on this machine. Objects expire while they are asked for, by many clients: there is work to do
-ahead.
+Run `python -m bench.prediction.latency [--rounds N] [--seconds S] [--ttl S] [--json FILE]`. Each
+round loads nodes with and without prediction in a different order and yields one ratio. A third
+node, also without prediction, shows the noise in that ratio. Many clients request objects that
+expire during the run, so there is prefetch work to do.
 
-On a busy machine latencies say little. So it also measures what each thread of a node takes: the
-engine's, which answers hits, the event loop, and the one that foresees; and for how long the
-engine's thread had work but no core, which is all that the others can take from hits.
+Latencies are unreliable on a busy host, so the benchmark also reports the CPU time of the engine,
+event loop and prediction threads. It also reports the engine thread's run queue wait, which is the
+most that the other threads can delay hits.
 """
 
 from __future__ import annotations
@@ -34,18 +33,18 @@ from neuro.testbed.replay import make_client_headers
 PAGES = 500
 CLIENTS = 256
 TTL_S = 60
-"""With 4, objects expire twice in a round: far more work ahead than a site gives."""
+"""With a TTL of 4 s, objects expire twice per round: far more prefetch work than on a real site."""
 CONNECTIONS = 32
 NODES = {"off": ["--no-prediction"], "again off": ["--no-prediction"], "on": []}
 METRICS = ("p50", "p99", "p999")
 COMPARED = ("rate", *METRICS, "engine_us", "waited_us")
-"""The last two for each request: the engine's thread on a core, and ready but without one."""
+"""The last two are per request: the engine thread's CPU time and its run queue wait."""
 SPENT = ("loop_ms", "foresees_ms")
-"""Processor time of two other threads, for each second of load."""
+"""CPU time of the event loop and prediction threads, per second of load."""
 
 
 def make_visits(ttl_s: int = TTL_S, seed: int = 1) -> Workload:
-    """Many clients, as a trusted proxy names them, who go from page to page in several browsers."""
+    """Build a workload of many browsing clients, identified by trusted proxy headers."""
     chance = random.Random(seed)
     paths = [f"/page/{number}?bytes=1024&ttl={ttl_s}&gzip=1" for number in range(PAGES)]
     requests, page = [], 0
@@ -59,7 +58,7 @@ def make_visits(ttl_s: int = TTL_S, seed: int = 1) -> Workload:
 
 
 def read_threads(pid: int) -> dict[str, tuple[int, int]]:
-    """Of each thread: nanoseconds on a core, and nanoseconds ready but without one."""
+    """Return the CPU time and run queue wait of each thread of a process, in nanoseconds."""
     found = {}
     for task in Path(f"/proc/{pid}/task").iterdir():
         ran, waited, _ = (task / "schedstat").read_text().split()
@@ -70,10 +69,10 @@ def read_threads(pid: int) -> dict[str, tuple[int, int]]:
 def split_times(
     pid: int, before: dict[str, tuple[int, int]], request_count: float, elapsed_s: float
 ) -> dict[str, float]:
-    """What was spent since, by thread.
+    """Return the CPU time used since the sample `before`, by thread role.
 
-    Threads have no names. Under a load of hits the engine's is the busiest but for the main one,
-    and only the one that foresees is scheduled as a batch.
+    Threads are unnamed. Under hit load the engine thread is the busiest one other than the main
+    thread, and only the prediction thread uses batch scheduling.
     """
     spent = {}
     for task, (ran, waited) in read_threads(pid).items():
@@ -94,7 +93,7 @@ def split_times(
 
 
 def measure(rounds: int, seconds: float, ttl_s: int) -> dict[str, Any]:
-    """Ratios of each round, and their medians."""
+    """Run all rounds, and return the per-round ratios and their medians."""
     visits, found = make_visits(ttl_s), {name: list[dict[str, float]]() for name in NODES}
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -116,7 +115,7 @@ def measure(rounds: int, seconds: float, ttl_s: int) -> dict[str, Any]:
                 )
                 total = report.total()
                 latency = total.latency
-                # The warm-up is in the processor time, so it is in the requests, too.
+                # The CPU time includes the warm-up, so scale the request count to include it too.
                 spent = split_times(pid, before, total.answered * 1.25, report.elapsed_s * 1.25)
                 found[name].append(
                     {
@@ -143,7 +142,7 @@ def measure(rounds: int, seconds: float, ttl_s: int) -> dict[str, Any]:
 
 
 def _compare(rows: list[dict[str, float]], base: list[dict[str, float]]) -> dict[str, Any]:
-    """To the node without prediction in the same round: median, and the middle half."""
+    """Return the median and interquartile range of the ratios to the same round's baseline."""
     compared = {}
     for figure in COMPARED:
         ratios = sorted(row[figure] / other[figure] for row, other in zip(rows, base, strict=True))
@@ -156,7 +155,7 @@ def _compare(rows: list[dict[str, float]], base: list[dict[str, float]]) -> dict
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Entry point."""
+    """Run the benchmark from the command line and return the exit code."""
     parser = argparse.ArgumentParser(prog="bench.prediction.latency", description=__doc__)
     parser.add_argument("--rounds", type=int, default=12)
     parser.add_argument("--seconds", type=float, default=10.0)

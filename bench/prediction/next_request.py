@@ -1,11 +1,11 @@
-"""How well the next request of a client is foreseen.
+"""Measures the accuracy of next-request prediction.
 
-Owns the protocol: all requests by time; each prediction is made before its request is revealed,
-then everybody learns from it; the last 30 % count. Never: a model of its own. URLs that were never
-seen, and such as are not among the 40 candidates, are misses.
+Requests are processed in time order. Each is predicted before it is revealed, and then all
+predictors learn from it. The last 30% are scored. Unseen URLs, and those outside the 40 candidates,
+count as misses.
 
-What it costs is CPU time, and that grows when others use the machine. So a known loop runs now and
-then, and the figures are divided by how much longer it took than when it was hardly disturbed.
+CPU time grows on a busy host, so a calibration loop runs periodically. Timings are divided by that
+loop's slowdown relative to its least disturbed runs.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from neuro.prefetch.predictors.predictor import Predictor
 TEST_FROM = 0.7
 METRICS = ("top1", "top5", "top10", "mrr")
 LOOP_EVERY = 50
-"""Requests between two runs of the known loop."""
+"""Requests between two runs of the calibration loop."""
 
 
 def client_hash(client: str) -> int:
-    """As a node would name a client."""
+    """Hash a client name into an identifier, as a node would."""
     return int.from_bytes(blake2b(client.encode(), digest_size=8).digest(), "little") or 1
 
 
 def _run_calibration_loop() -> float:
-    """CPU seconds of the same arithmetic each time."""
+    """Run a fixed arithmetic loop and return its CPU seconds."""
     started = process_time()
     value = 0
     for number in range(2_000):
@@ -38,12 +38,12 @@ def _run_calibration_loop() -> float:
 
 
 def _slowdown(loops: list[float]) -> float:
-    """How many times as long as undisturbed the loop took, on average."""
+    """Return the calibration loop's mean duration relative to its undisturbed duration."""
     return sum(loops) / len(loops) / max(1e-9, sorted(loops)[len(loops) // 20])
 
 
 def measure(trace: Trace) -> dict[str, Any]:
-    """hit@1, @5, @10 and MRR of each expert on the last part of the trace."""
+    """Return top-1, top-5 and top-10 accuracy and MRR of each predictor on the end of the trace."""
     predictor = Predictor()
     before = predictor.report()
     test_from = int(len(trace.requests) * TEST_FROM)

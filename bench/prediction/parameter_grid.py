@@ -1,11 +1,9 @@
-"""What fetching ahead is worth to a cache whose objects expire.
+"""Measures the benefit of prefetching over a grid of TTLs, cache sizes, methods and budgets.
 
-Owns the grid (lifetimes x cache sizes x methods x budgets) and how its figures are read: the last
-30 % of the requests count. Never: a cache or a price of its own.
-
-Ours and refresh-ahead hold their budget by the controller, as a node does; nothing is read off a
-curve. Markov with a fixed threshold has no controller: for each budget the table shows the best
-threshold that kept it, chosen after the fact, which flatters it.
+Only the last 30% of the requests are scored. Our method and refresh-ahead enforce their budget with
+the same controller as a node; no result is interpolated. Markov prefetching with a fixed threshold
+has no controller. For each budget, the table shows the best threshold that met it, chosen in
+hindsight, which favors that method.
 """
 
 from __future__ import annotations
@@ -20,9 +18,9 @@ from neuro.prefetch.predictors.predictor import CLIENTS_MIN, Predictor
 
 LIFETIMES_S = (300, 3_600)
 SHARES = (0.01, 0.1)
-"""Cache sizes as shares of the bytes of all objects."""
+"""Cache sizes, as fractions of the total size of all distinct objects."""
 BUDGETS = (0.05, 0.10, 0.25)
-"""Extra origin requests for each request of a client."""
+"""Budgets, in extra origin requests per client request."""
 THRESHOLDS = (0.5, 0.25, 0.15)
 WASTE_MAX = 0.15
 P_MIN = 0.03
@@ -45,7 +43,7 @@ def measure(
     shares: tuple[float, ...] = SHARES,
     compared: tuple[Method, ...] = METHODS,
 ) -> list[dict[str, Any]]:
-    """A row for each lifetime, cache size and method."""
+    """Return one result row for each TTL, cache size and method."""
     numbers: dict[str, int] = {}
     for request in trace.requests:
         numbers.setdefault(request.url, len(numbers))
@@ -75,7 +73,7 @@ def measure(
 def _replay(
     trace: Trace, cells: list[Cell], numbers: dict[str, int], sizes: list[int]
 ) -> list[Counters]:
-    """All requests through all cells; gives their bills from before the test."""
+    """Replay the trace through all cells, and return their counters at the start of scoring."""
     predictor = Predictor()
     test_from = int(len(trace.requests) * TEST_FROM)
     before: list[Counters] = []

@@ -1,9 +1,8 @@
-"""Whether a real node does what the simulated cache does, on the same access log.
+"""Validates the simulated cache against a real node on the same access log.
 
-Run: `python -m bench.prediction.replay ACCESS_LOG [--ttl SECONDS] [--speed N] [--json FILE]`. Owns
-the comparison. Both caches have room for everything: the simulator's evictions are measured by
-parameter_grid.py, a node's by its own tests. A node plays the log in compressed time, so this takes
-as long as the log does, divided by the speed.
+Run `python -m bench.prediction.replay ACCESS_LOG [--ttl SECONDS] [--speed N] [--json FILE]`. Both
+caches are large enough for all objects; eviction is covered by parameter_grid.py and the node's
+tests. The run takes the log's duration divided by the speed.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from bench.prediction import parameter_grid, traces
 from neuro.testbed.replay import LATE_S_MAX, ReplayOptions, plan_replay, replay, to_document
 
 POINTS_MAX = 2.0
-"""Further apart, one of the two is wrong."""
+"""Maximum difference in hit ratio. A larger one means that the simulator or the node is wrong."""
 COMPARED = tuple(
     method
     for method in parameter_grid.METHODS
@@ -28,7 +27,7 @@ COMPARED = tuple(
 
 
 def compare(log: Path, options: ReplayOptions) -> dict[str, Any]:
-    """Hit ratios of both, without prediction and with it, in percent."""
+    """Return the simulated and real hit ratios, with and without prediction, in percent."""
     lifetimes_s = (round(options.ttl_s),)
     simulated = parameter_grid.measure(traces.load_log(log), lifetimes_s, (1.0,), COMPARED)
     print("simulated; now two nodes", file=sys.stderr, flush=True)
@@ -50,7 +49,7 @@ def compare(log: Path, options: ReplayOptions) -> dict[str, Any]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Entry point; 1 where they are too far apart."""
+    """Run the comparison. Return 1 if the hit ratios differ too much."""
     parser = argparse.ArgumentParser(prog="bench.prediction.replay", description=__doc__)
     parser.add_argument("log", type=Path, metavar="ACCESS_LOG")
     parser.add_argument("--ttl", type=float, default=300.0, help="TTL of all objects in seconds")

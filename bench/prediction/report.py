@@ -1,7 +1,4 @@
-"""The prediction benchmark as a page: tables from the figures of run.py.
-
-Owns: the tables, the bars that the figures have to pass, and the page's words. Never: measures.
-"""
+"""Renders the prediction benchmark as Markdown, and evaluates its targets."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from bench.prediction.parameter_grid import WASTE_MAX
 Row = dict[str, Any]
 
 COLUMNS = {"refresh-ahead": "refresh", "markov": "markov", "ours": "ours"}
-"""Method to its heading, in the order of the table."""
+"""Maps each method to its column heading, in table order."""
 
 _INTRODUCTION = """# Prediction accuracy and hit ratio
 
@@ -63,12 +60,12 @@ logs date from 1995 to 2012.
 
 
 def render(results: list[Row]) -> str:
-    """The whole page."""
+    """Render the results of `bench.prediction.run` as a Markdown page."""
     return "\n".join(_lines(results)).rstrip() + "\n"
 
 
 def merge(known: list[Row], measured: list[Row]) -> list[Row]:
-    """Each trace with the newest figures of both parts, which take hours together."""
+    """Merge new results into saved ones by trace and part, because a complete run takes hours."""
     together = {result["name"]: result for result in known}
     for result in measured:
         together[result["name"]] = together.get(result["name"], {}) | result
@@ -135,7 +132,7 @@ def _steered(rows: list[Row], method: str, budget: float) -> str:
 
 
 def _chosen(rows: list[Row], none: float, budget: float) -> str:
-    """The best threshold that kept both budgets; none at all is always within them."""
+    """Format the best threshold that met both budgets, falling back to no prefetching."""
     kept = [
         row["hit_ratio"]
         for row in rows

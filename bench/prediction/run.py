@@ -1,10 +1,9 @@
-"""How well requests are foreseen, and what that is worth to a cache.
+"""Prediction benchmark: next-request accuracy, and the effect of prefetching on a cache.
 
-Run: `python -m bench.prediction.run --traces DIR [--log ACCESS_LOG] [--json FILE] [--write]`. Owns
-the order of the measurements. Never: their protocols (next_request.py, parameter_grid.py) or the
-page's words (report.py). `--traces` names the folder with the public logs; `--log` takes any access
-log that `ctl model train` takes. Without either it measures a site that it makes up, which proves
-that it runs.
+Run `python -m bench.prediction.run --traces DIR [--log ACCESS_LOG] [--json FILE]
+[--write]`. `--traces` is the directory of public logs, and `--log` accepts any access log that `ctl
+model train` does. Without either, a synthetic site is used as a smoke test. The measurements are in
+next_request.py and parameter_grid.py.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ from bench.prediction import next_request, parameter_grid, report, traces
 from bench.results import PAGES, load_results, save_results
 
 SHORT = {"shares": (0.1,), "compared": parameter_grid.SHORT_METHODS}
-"""A sixth of the work: one cache size and one budget."""
+"""A reduced grid with one cache size and one budget, which takes 1/6 of the time."""
 MADE_UP = SHORT | {"lifetimes_s": (300,)}
 
 
 def measure(trace: traces.Trace, parts: str, **grid: Any) -> dict[str, Any]:
-    """Both parts for one trace; without a clock lifetimes mean nothing, and there is only one."""
+    """Measure accuracy and cache benefit on a trace. Without timestamps, TTLs are not varied."""
     print(f"{trace.name}: {len(trace.requests)} requests", file=sys.stderr, flush=True)
     result: dict[str, Any] = {"name": trace.name}
     if parts != "cache":
@@ -35,7 +34,7 @@ def measure(trace: traces.Trace, parts: str, **grid: Any) -> dict[str, Any]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Entry point."""
+    """Run the benchmark from the command line and return the exit code."""
     parser = argparse.ArgumentParser(prog="bench.prediction.run", description=__doc__)
     parser.add_argument("--traces", type=Path, help="directory with the public traces")
     parser.add_argument("--only", nargs="*", default=[], help="names of traces")

@@ -1,16 +1,14 @@
-"""A simulated cache whose objects expire, and what fetches ahead for it.
+"""A simulated cache with TTLs and prefetching, used as one cell of the benchmark grid.
 
-Owns: one cell of the grid: a cache with the product's own eviction, a lifetime, a method, and its
-bill. Never: predictions or traces. All cells of a trace get the same requests, and the same
-candidates from one predictor: what a cache holds does not change what clients ask for.
+It uses NeuroCache's own eviction policy. All cells of a trace get the same requests and the same
+candidates from one predictor, because cache contents do not affect what clients request.
 
-The bill: what was fetched ahead arrives a second after it was asked for. Whoever asks earlier has a
-miss, but causes no second request: in a node they wait for the same fetch. Fetched bytes are wasted
-when nobody asks before the copy expires or is evicted. Renewals count as whole fetches, although an
-origin with validators answers them with a few bytes.
+A prefetch completes after 1 s. A request that arrives earlier is a miss but causes no second origin
+request, as with request collapsing. Prefetched bytes are wasted if the copy expires or is evicted
+unused. Refreshes count as full fetches, although an origin with validators would send only a 304.
 
-It keeps the rules that a node has beside the price: a renewal comes some seconds before the end,
-and only for what was asked for more than once.
+As in a node, refresh-ahead happens a few seconds before expiry, and only for objects that were
+requested more than once.
 """
 
 from __future__ import annotations
@@ -28,15 +26,15 @@ from neuro.prefetch.predictors.refresh_ahead import REQUESTS_MIN, RefreshTable, 
 
 ARRIVES_AFTER_S = 1
 REFRESH_LEAD_S = 7
-"""What a node takes on average for lifetimes of minutes and more:
+"""A node's average lead time for TTLs of minutes or more; see
 neuro.prefetch.predictors.refresh_ahead.
 """
 WITHOUT_LIMIT = 1e9
-"""For the budget that this comparison does not have."""
+"""Placeholder for the budget that this comparison does not limit."""
 
 
 class Candidate(NamedTuple):
-    """Something that may be fetched ahead."""
+    """A candidate object for prefetching."""
 
     url: int
     p: float
@@ -44,20 +42,20 @@ class Candidate(NamedTuple):
 
 
 class Method(NamedTuple):
-    """What a cell does beyond waiting for requests."""
+    """The prefetch method and budget of one simulated cache."""
 
     name: str
     budget: float | None = None
-    """Extra origin requests for each request of a client, held by the controller."""
+    """Extra origin requests per client request, enforced by the controller."""
     refreshes: bool = False
     fetches: bool = False
     threshold: float | None = None
-    """Without a price: fetch whatever follows with at least this share."""
+    """If set, prefetch every successor with at least this probability, without a controller."""
 
 
 @dataclass(slots=True)
 class Counters:
-    """What a cell has done so far."""
+    """Cumulative request, hit, byte and prefetch counters of one simulated cache."""
 
     requests: int = 0
     hits: int = 0
@@ -68,7 +66,7 @@ class Counters:
     wasted_bytes: int = 0
 
     def since(self, before: Counters) -> Counters:
-        """The difference."""
+        """Return the change in the counters since the snapshot `before`."""
         return Counters(
             *(getattr(self, name) - getattr(before, name) for name in self.__dataclass_fields__)
         )
@@ -76,7 +74,7 @@ class Counters:
 
 @dataclass(slots=True)
 class _Lifetime:
-    """An object's present lifetime."""
+    """The state of a cached object during its current TTL."""
 
     expires_s: int
     hits: int
@@ -84,12 +82,12 @@ class _Lifetime:
 
 
 class Cell:
-    """One cache with one method."""
+    """A simulated cache with one capacity, TTL and prefetch method."""
 
     def __init__(
         self, method: Method, capacity_bytes: int, lifetime_s: int, sizes: list[int]
     ) -> None:
-        """`sizes`: bytes of each URL, which are numbers here."""
+        """Create an empty cache. URLs are integers, and `sizes` gives each one's size in bytes."""
         self.method = method
         self.counters = Counters()
         self.budget = PrefetchBudget(Budgets(method.budget or 0.0, WITHOUT_LIMIT, 0.15))
@@ -107,7 +105,7 @@ class Cell:
         self._one = [array("Q", [0]) for _ in range(4)]
 
     def request(self, url: int, now_s: int) -> None:
-        """A client asks."""
+        """Process a client request for `url` at time `now_s`."""
         size_bytes = self._sizes[url]
         self._catch_up(now_s)
         is_hit = self._holds(url, now_s)
@@ -135,7 +133,7 @@ class Cell:
             self._begin_lifetime(url, now_s, 1)
 
     def offer(self, offers: Iterable[tuple[float, Candidate]], now_s: int) -> None:
-        """Candidates after a request, each with its worth, the best first."""
+        """Consider prefetch candidates after a request, as (benefit, candidate), best first."""
         value = self.budget.threshold
         for worth, each in offers:
             if self.method.threshold is None and worth < value:
@@ -155,7 +153,7 @@ class Cell:
             self._on_their_way.append((now_s + ARRIVES_AFTER_S, each, copy))
 
     def _catch_up(self, now_s: int) -> None:
-        """Everything that happened since the last request, in its order."""
+        """Process the prefetch arrivals and expiries that are due by `now_s`, in time order."""
         while True:
             arrives = self._on_their_way[0][0] if self._on_their_way else now_s + 1
             expires = self._expiries[0][0] if self._expiries else now_s + 1
@@ -168,7 +166,7 @@ class Cell:
                 self._arrive(offer, copy, at_s)
 
     def _join(self, url: int, now_s: int) -> None:
-        """The client waits for what is on its way, if it is."""
+        """Collapse the request into an in-flight prefetch of `url`, if there is one."""
         for flight in self._on_their_way:
             if flight[1].url == url:
                 self._on_their_way.remove(flight)
@@ -185,7 +183,7 @@ class Cell:
         self._begin_lifetime(offer.url, now_s, 0)
 
     def _expire(self, expires_s: int, url: int) -> None:
-        """A lifetime ends, or the time in which its object might have been asked for again."""
+        """Handle the expiry of an object, or the end of the period in which reuse is tracked."""
         outcome = self._pending_outcomes.get(url)
         if outcome is not None and outcome[1] + self._lifetime_s <= expires_s:
             self._refresh.settle(outcome[0], was_requested=False)
@@ -213,7 +211,7 @@ class Cell:
             self._begin_lifetime(url, expires_s, 0, REFRESH_LEAD_S)
 
     def _settle(self, url: int) -> None:
-        """What was fetched ahead has expired or left."""
+        """Account for a prefetched copy that has expired or been evicted."""
         copy = self._copies.pop(url)
         self._would_expire[url] = copy.would_expire_s
         self.budget.settle(copy)
@@ -231,7 +229,7 @@ class Cell:
         return self._cache.holds(0, _hash_of(url), now_s)
 
     def _touch(self, url: int, now_s: int, age_s: int = 0) -> None:
-        """A hit where the cache holds it, else it is stored."""
+        """Record a hit if the object is cached, and otherwise store it."""
         hashes, sizes, times, lifetimes = self._one
         hashes[0], sizes[0] = _hash_of(url), self._sizes[url]
         times[0], lifetimes[0] = now_s, self._lifetime_s - age_s

@@ -1,11 +1,9 @@
-"""Traces with clients: who asked for what, when, and how large it was.
+"""Loads access logs as traces with client, URL, time and size for each request.
 
-Owns: a reader for each public log, and for any access log. Never: predictions. The traces are not
-part of this repository (their licences differ); `--traces DIR` names the folder that holds them.
-
-Only what a cache would keep counts: GET with status 200 or 304. An object has one size for the
-whole trace, the largest that the log shows. Logs of sessions without a clock get one request a
-second and a day between sessions.
+The public traces are not in this repository because of their licenses; `--traces DIR` names their
+directory. Only GET requests with status 200 or 304 are used. Each object has one size throughout a
+trace, the largest logged. Session logs without timestamps get one request per second and one day
+between sessions.
 """
 
 from __future__ import annotations
@@ -32,7 +30,7 @@ _DAY_S = 86_400
 
 
 class Request(NamedTuple):
-    """One line of a log."""
+    """One request from an access log."""
 
     at_s: int
     client: str
@@ -42,7 +40,7 @@ class Request(NamedTuple):
 
 
 class Trace(NamedTuple):
-    """Requests by time; `has_clock`: the times are real, so that lifetimes mean something."""
+    """Requests in time order. `has_clock` is true if the timestamps are real, so TTLs apply."""
 
     name: str
     requests: list[Request]
@@ -50,7 +48,7 @@ class Trace(NamedTuple):
 
 
 def is_page(url: str) -> bool:
-    """A document rather than a part of one, as far as its name says."""
+    """Whether the URL looks like an HTML document rather than a subresource."""
     return _PART.search(url.partition("?")[0]) is None
 
 
@@ -93,7 +91,7 @@ def _cran(folder: Path) -> Iterator[Request]:
         kind = next((k for s, k in _CRAN_SYSTEMS.items() if system.startswith(s)), "src")
         moment = datetime.fromisoformat(f"{date}T{time}").replace(tzinfo=UTC)
         url = f"/{kind}/{package}_{version}"
-        # A client's number is valid for one day. Packages are no parts of a page, nor pages.
+        # Client IDs are valid for one day. Packages are neither documents nor subresources.
         yield Request(int(moment.timestamp()), f"{date}#{client}", url, _bytes_of(size), False)
 
 
@@ -113,7 +111,7 @@ def _bms(folder: Path) -> Iterator[Request]:
 
 
 def _youtube(folder: Path) -> Iterator[Request]:
-    """A campus and its videos, of one size: hardly anything there can be foreseen."""
+    """Read a campus YouTube trace, with uniform sizes. It is almost unpredictable."""
     for line in _lines(folder / "youtube-umass-2008" / "youtube.parsed.012908.S1.dat.gz"):
         time, _, client, _, video = line.split()[:5]
         yield Request(int(float(time)), client, f"/{video}", 1, False)
@@ -136,10 +134,10 @@ SOURCES = {
 
 
 def load(name: str, folder: Path) -> Trace:
-    """Reads one of `SOURCES` from the folder of traces.
+    """Load the trace `name`, a key of `SOURCES`, from the trace directory.
 
     Raises:
-        OSError: the file is not there.
+        OSError: The file is missing.
     """
     source = SOURCES[name]
     requests = list(islice(source.read(folder), source.count_max))
@@ -147,7 +145,7 @@ def load(name: str, folder: Path) -> Trace:
 
 
 def assemble(name: str, requests: list[Request], *, has_clock: bool) -> Trace:
-    """In the order of time, each URL with its largest size."""
+    """Build a trace by sorting requests by time and giving each URL its largest size."""
     sizes: dict[str, int] = {}
     for request in requests:
         sizes[request.url] = max(sizes.get(request.url, 1), request.size_bytes)
@@ -156,10 +154,10 @@ def assemble(name: str, requests: list[Request], *, has_clock: bool) -> Trace:
 
 
 def load_log(path: Path) -> Trace:
-    """Any access log: Common, Combined or JSON, compressed or not.
+    """Load a Common, Combined or JSON access log, optionally compressed.
 
     Raises:
-        OSError: the file is not there.
+        OSError: The file is missing.
     """
     with path.open("rb") as file:
         requests = [
@@ -171,9 +169,10 @@ def load_log(path: Path) -> Trace:
 
 
 def generated(visits: int = 250, seed: int = 1) -> Trace:
-    """A site that needs no file: 60 pages with parts, and visitors with habits.
+    """Generate a synthetic trace for a site of 60 pages with subresources.
 
-    From each page most go on to one of three others. Half of the pages' parts are shared by all.
+    From each page, most clients continue to one of three others. Half of the subresources are
+    shared by all pages.
     """
     rng = random.Random(seed)
     pages = [f"/{rng.choice('abc')}/page{number}.html" for number in range(60)]

@@ -1,10 +1,9 @@
-"""Simulated machine crashes: arena files in which some pages are older than others.
+"""Simulates host crashes with arena files in which some pages are older than others.
 
-Owns the images. While random work goes on, the whole file is copied now and then. An image takes
-each page from a random copy that is no older than the last time the page was made durable; some
-pages are torn, sector by sector. Then the file says that the machine was started anew. Damaged
-images have further faults: flipped bits, random runs, a cut-off end. Never touches a disk's real
-cache: what a crash may leave is exactly what is simulated.
+The file is copied periodically during a random workload. A crash image takes each page from a
+random copy no older than that page's last sync, and tears some pages by sector. Its header is then
+changed to indicate a reboot. Damaged images also get flipped bits, runs of random bytes or
+truncation. No real disk cache is involved, so only the simulated failure modes are tested.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ PAGE_BYTES: Final = 4096
 SECTOR_BYTES: Final = 512
 COPY_COUNT: Final = 8
 CHILD_DEADLINE_S: Final = 60
-"""A child that takes longer hangs."""
+"""A child process that takes longer is considered hung."""
 
 _SUPERBLOCK: Final = range(2)
 _JOURNAL: Final = range(66, 66 + 190)
@@ -46,7 +45,7 @@ _CRC_OFFSET: Final = 84
 
 @dataclass(slots=True)
 class CrashReport:
-    """What was tried and found; `objects` adds up over all images."""
+    """The results of a crash test. `objects` is summed over all images."""
 
     images: int = 0
     objects: int = 0
@@ -57,14 +56,16 @@ class CrashReport:
 
 @dataclass(slots=True)
 class History:
-    """Copies of the file, and how old a page may be: the first copy that counts for it."""
+    """Successive copies of the arena file, and the oldest copy that each page may revert to."""
 
     copies: list[bytes] = field(default_factory=list)
     arena_base: int = 0
     journal_base: int = 0
 
     def copy(self, path: Path, slab: Slab) -> None:
-        """One more copy, during which no checkpoint ended: what the journal says fits the rest."""
+        """Add a copy taken while no checkpoint completed, so its journal is consistent with its
+        data.
+        """
         while True:
             checkpoints = slab.stats()["checkpoints"]
             content = path.read_bytes()
@@ -72,14 +73,14 @@ class History:
                 break
         self.copies.append(content)
         if checkpoints:
-            # Durable at some moment before this copy: which pages may be older is not known.
+            # The sync happened at an unknown time before this copy, so any page may be older.
             self.arena_base = self.journal_base = len(self.copies) - 1
 
     def image(self, rng: random.Random) -> bytearray:
-        """A state in which the file may be after a crash."""
+        """Build a random file state that a crash could leave."""
         last = len(self.copies) - 1
         image = bytearray(self.copies[last])
-        is_calm = rng.random() < 0.3  # most pages are new, as after a while without work
+        is_calm = rng.random() < 0.3  # Most pages are current, as after an idle period.
         for page in range(len(image) // PAGE_BYTES):
             base = self.journal_base if page in _JOURNAL else self.arena_base
             if base == last or (is_calm and rng.random() < 0.95):
@@ -98,7 +99,7 @@ class History:
 
 
 def reboot(image: bytearray) -> None:
-    """Lets the file say that another boot of the machine has written it."""
+    """Modify the image so that it appears to have been written before the last reboot."""
     for page in _SUPERBLOCK:
         start = page * PAGE_BYTES
         block = image[start : start + _CRC_OFFSET]
@@ -110,7 +111,7 @@ def reboot(image: bytearray) -> None:
 
 
 def damage(image: bytearray, rng: random.Random) -> bytearray:
-    """Faults that no crash of ours explains."""
+    """Return the image with random corruption that a crash alone could not cause."""
     areas = (
         (0, 2 * PAGE_BYTES),
         (2 * PAGE_BYTES, 2 * PAGE_BYTES + ARENA_BYTES // MIB),
@@ -132,17 +133,17 @@ def damage(image: bytearray, rng: random.Random) -> bytearray:
 
 
 def run_crashes(directory: Path, count: int, seed: int, *, is_damaged: bool = False) -> CrashReport:
-    """Attaches so many images and checks all that they give.
+    """Recover `count` crash images and verify every object in them.
 
     Raises:
-        Fault: an object was served that must not be, or an attach died or hung.
+        IntegrityError: An invalid object was served, or recovery crashed or hung.
     """
     report = CrashReport()
     started = time.monotonic()
     history_number = 0
     while report.images < count:
         rng = random.Random(seed * 1_000_003 + history_number)
-        oracle = Oracle(KEY_COUNT + 3)  # the last three count for the report
+        oracle = Oracle(KEY_COUNT + 3)  # The last three keys are counters for the report.
         history = _make_history(directory / f"live-{history_number}", oracle, rng)
         for _ in range(min(25, count - report.images)):
             image = history.image(rng)
@@ -184,7 +185,7 @@ def _make_history(path: Path, oracle: Oracle, rng: random.Random) -> History:
 
 
 def _step(actor: Actor, acknowledged: dict[int, int]) -> None:
-    """One change; what of it the next flush makes durable goes to `acknowledged`."""
+    """Make one random change, and record in `acknowledged` what the next flush makes durable."""
     index = actor.rng.randrange(KEY_COUNT)
     kind = actor.rng.random()
     if kind < 0.6:
@@ -203,7 +204,7 @@ def _step(actor: Actor, acknowledged: dict[int, int]) -> None:
 
 
 def _wrap_journal(slab: Slab, rng: random.Random) -> None:
-    """So many removals that the journal goes round."""
+    """Remove enough objects to make the journal wrap around."""
     for number in range(rng.choice((1_000, 20_000, 60_000))):
         slab.delete(b"storm-%d" % number)
 
@@ -236,7 +237,7 @@ def _check_image(path: str, oracle: Oracle, *, is_damaged: bool) -> None:
     _check_all(slab, oracle)
     for _ in range(int(str(slab.stats()["objects_corrupt"]))):
         oracle.begin(KEY_COUNT + 1)
-    # Work goes on in what was found, and all of it is there again after an orderly end.
+    # Keep using the recovered slab, and check that everything survives a clean shutdown.
     actor = Actor(slab, Oracle(KEY_COUNT), random.Random(1))
     for index in range(40):
         slab.delete(key_of(index))
@@ -259,7 +260,7 @@ def _check_image(path: str, oracle: Oracle, *, is_damaged: bool) -> None:
 
 
 def _force_eviction(slab: Slab) -> None:
-    """More than the arena holds: everything that was taken over has to leave in good order."""
+    """Store more than the arena holds, so that all recovered objects must be evicted cleanly."""
     for number in range(40):
         body = bytes(300_000 + number)
         fill = slab.begin_fill(
@@ -281,7 +282,7 @@ def _force_eviction(slab: Slab) -> None:
 
 
 def _check_all(slab: Slab, oracle: Oracle) -> None:
-    """All objects, as the scan finds them and as a request does."""
+    """Verify all objects, both by scanning and by lookup."""
     seen: set[bytes] = set()
     for found in iterate_objects(slab):
         if found.key in seen:
@@ -302,4 +303,4 @@ def _check_found(found: Object, oracle: Oracle) -> None:
     try:
         oracle.check(index, found, oracle.floor(index))
     except ObjectCorrupt:
-        return  # found here, by a request or by the sweep: the slab counts it
+        return  # The slab counts it, whether found here, by a request or by the sweep.

@@ -1,7 +1,7 @@
-"""What may be found in a slab after its process or its machine died.
+"""Test oracle for which object versions a slab may contain after a process or host crash.
 
-Owns bodies that tell their key and version, and for each key the versions that may appear. Lies in
-memory that parent and child share, so it outlives a child that is killed. Never opens a slab.
+Each body encodes its key and version, and the oracle tracks the allowed version range of each key.
+It lives in shared memory, so it survives when the child process is killed.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ _PIECE_BYTES: Final = 50_000
 
 
 class IntegrityError(AssertionError):
-    """Something was served that must not be."""
+    """The slab served an object that it must not serve."""
 
 
 def key_of(index: int) -> bytes:
-    """The key of a number."""
+    """Return the cache key for the test object `index`."""
     return b"http://example.org/%d" % index
 
 
 def body_of(index: int, version: int, length: int) -> bytes:
-    """Bytes that no other key, version or length has at any 24 of its places."""
+    """Generate a body in which any 24 bytes are unique to this key, version and length."""
     unit = b"<%d.%d.%d>" % (index, version, length)
     return (unit * (length // len(unit) + 1))[:length]
 
 
 def random_length(rng: random.Random) -> int:
-    """Mostly small, some in extents, few of several pages."""
+    """Choose a random body length: mostly small, sometimes in extents, rarely multi-page."""
     kind = rng.random()
     if kind < 0.70:
         return rng.randrange(3_000)
@@ -50,9 +50,10 @@ def random_length(rng: random.Random) -> int:
 
 
 class Oracle:
-    """For each key the newest version begun, and the oldest that may still appear.
+    """Tracks the newest started version and the oldest allowed version of each key.
 
-    One writer a key at a time. A version is between `floor` and `started`, or the key is absent.
+    Each key has one writer at a time. A key is either absent or has a version between `floor` and
+    `started`.
     """
 
     def __init__(self, key_count: int) -> None:
@@ -61,37 +62,37 @@ class Oracle:
         self._words = memoryview(self._memory).cast("I")
 
     def started(self, index: int) -> int:
-        """The newest version whose fill has begun."""
+        """Return the newest version of key `index` whose cache fill has begun."""
         return self._words[2 * index]
 
     def floor(self, index: int) -> int:
-        """Older versions may not appear any more."""
+        """Return the oldest version of key `index` that may still be served."""
         return self._words[2 * index + 1]
 
     def begin(self, index: int) -> int:
-        """A new version of a key."""
+        """Allocate and return the next version number of key `index`."""
         self._words[2 * index] += 1
         return self._words[2 * index]
 
     def raise_floor(self, index: int, version: int) -> None:
-        """What is older was replaced or removed, and that was acknowledged."""
+        """Disallow versions older than `version`, whose replacement or removal was acknowledged."""
         self._words[2 * index + 1] = max(version, self._words[2 * index + 1])
 
     def report(self, text: str) -> None:
-        """Leaves a message for the parent."""
+        """Store an error message in shared memory for the parent process."""
         start = 8 * self.key_count
         encoded = text.encode()[:4000]
         self._memory[start : start + len(encoded)] = encoded
 
     def message(self) -> str:
-        """What a child has reported."""
+        """Return the error message that a child process stored."""
         return self._memory[8 * self.key_count :].rstrip(b"\0").decode(errors="replace")
 
     def check(self, index: int, found: Object, floor: int) -> None:
-        """Compares an object with what may be there; `floor` was read before it was looked up.
+        """Verify an object from the slab. `floor` must have been read before the lookup.
 
         Raises:
-            Fault: it is too old, was never written, or differs in a byte.
+            IntegrityError: The object is too old, was never written, or has a wrong byte.
         """
         version, length = _META.unpack(found.meta)
         name = f"key {index} version {version}"
@@ -104,7 +105,7 @@ class Oracle:
 
 
 class Actor:
-    """Does random things to its share of the keys."""
+    """Performs random cache operations on its share of the keys, and updates the oracle."""
 
     def __init__(self, slab: Slab, oracle: Oracle, rng: random.Random) -> None:
         self.slab = slab
@@ -112,7 +113,7 @@ class Actor:
         self.rng = rng
 
     def read(self, index: int) -> bool:
-        """Looks a key up and checks what is there; whether there was something."""
+        """Look up and verify a key, and return whether it was present."""
         floor = self.oracle.floor(index)
         found = self.slab.acquire(key_of(index))
         if found is None:
@@ -124,7 +125,7 @@ class Actor:
         return True
 
     def put(self, index: int) -> int | None:
-        """Stores a new version; its number, or None where there was no room or it was given up."""
+        """Store a new version, and return its number, or None if it did not fit or was aborted."""
         version = self.oracle.begin(index)
         length = random_length(self.rng)
         body = body_of(index, version, length)
@@ -156,10 +157,10 @@ class Actor:
 
 
 def wait_until_attached(slab: Slab, deadline_s: float = 60.0) -> dict[str, object]:
-    """The attachment once its scan has ended.
+    """Wait for the slab's recovery scan to finish, and return its status.
 
     Raises:
-        Fault: it does not end.
+        IntegrityError: The scan did not finish within `deadline_s`.
     """
     end = time.monotonic() + deadline_s
     while True:
@@ -172,7 +173,7 @@ def wait_until_attached(slab: Slab, deadline_s: float = 60.0) -> dict[str, objec
 
 
 def iterate_objects(slab: Slab) -> Iterator[Object]:
-    """Every object of a slab, each released when the next is taken."""
+    """Yield every object in a slab, releasing each one when the next is requested."""
     cursor = 0
     while True:
         found, cursor = slab.scan(cursor)

@@ -1,7 +1,6 @@
-"""Restarts, the long way: `python -m bench.restart.run`.
+"""Extended crash recovery tests and timings: `python -m bench.restart.run`.
 
-Owns the command and the page it writes. Exits with an error as soon as anything is served that must
-not be; the line says how to repeat it.
+The run fails as soon as an invalid object is served, and the error says how to reproduce it.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ LIFE_MS_MIN, LIFE_MS_MAX = 10, 90
 
 
 def main(arguments: list[str]) -> int:
-    """Runs what was asked for."""
+    """Run the selected tests and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m bench.restart.run", description=__doc__)
     parser.add_argument("--kills", type=int, default=1_000, help="random kill -9 under load")
     parser.add_argument(
@@ -149,14 +148,14 @@ def _run(
 
 
 def read_tables(page: str) -> dict[str, list[str]]:
-    """Title to the rows below it, as `to_page` has written them."""
+    """Parse a page written by `to_page` into table rows by title."""
     table = r"^## (.+)\n\n\| measurement \| result \|\n\|---\|---\|\n((?:\|.*\n)+)"
     found = re.findall(table, page, re.MULTILINE)
     return {title: rows.splitlines() for title, rows in found}
 
 
 def to_page(tables: dict[str, list[str]]) -> str:
-    """docs/benchmarks/restart.md."""
+    """Render the tables as the contents of docs/benchmarks/restart.md."""
     parts = [
         (
             "# Restart and crash recovery\n"
@@ -175,13 +174,13 @@ def to_page(tables: dict[str, list[str]]) -> str:
     return "\n".join(parts)
 
 
-# -- Recovery time: first hit and whole scan after a `kill -9`. The file lies in the page
-# cache, as it does when only the process has died.
+# -- Recovery time after `kill -9`: first hit and complete scan. The file is in the page cache, as
+# it is when only the process has died.
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryTimes:
-    """Of one attach; `scan_cpu_s` is over all threads of the process."""
+    """The timings of one recovery. `scan_cpu_s` is summed over all threads."""
 
     objects: int
     first_hit_s: float
@@ -193,7 +192,7 @@ class RecoveryTimes:
 
 
 def measure_speed(directory: Path, object_count: int) -> RecoveryTimes:
-    """Fills a slab in a child, kills it, and attaches what it left."""
+    """Fill a slab in a child process, kill the child, and time the recovery."""
     path = str(directory / "arena")
     arena_bytes = max(16 * MIB, object_count * 2_048)
     _fill_and_die(path, arena_bytes, object_count)
@@ -262,7 +261,7 @@ def _wait_for(slab: Slab, number: int, started: float) -> float:
 
 
 def _measure_flush(slab: Slab) -> float:
-    """Median microseconds from a removal to its being durable."""
+    """Return the median microseconds from a removal until it is durable."""
     times = []
     for number in range(FLUSH_COUNT):
         started = time.perf_counter()
@@ -272,14 +271,14 @@ def _measure_flush(slab: Slab) -> float:
     return statistics.median(times) * 1e6
 
 
-# -- Random `kill -9` under load: hits, fills, replacements, removals, evictions, again and again.
-# Each child attaches the arena that the last one left, checks what it finds while it changes it,
-# and is killed at a random moment.
+# -- Repeated `kill -9` under a load of hits, fills, replacements, removals and evictions. Each
+# child recovers the previous child's arena, verifies it while modifying it, and is killed at a
+# random time.
 
 
 @dataclass(slots=True)
 class KillReport:
-    """What a run of kills has seen; `restored` and `checked` add up over all children."""
+    """The results of a kill test. `restored` and `checked` are summed over all children."""
 
     kills: int = 0
     restored: int = 0
@@ -288,13 +287,13 @@ class KillReport:
 
 
 def run_kills(directory: Path, count: int, seed: int) -> KillReport:
-    """Kills so many children.
+    """Start and kill `count` successive child processes that share one arena.
 
     Raises:
-        Fault: an object was served that must not be, or a child failed otherwise.
+        IntegrityError: An invalid object was served, or a child failed in another way.
     """
     rng = random.Random(seed)
-    oracle = Oracle(KEY_COUNT + 2)  # the last two keys count for the report
+    oracle = Oracle(KEY_COUNT + 2)  # The last two keys are counters for the report.
     path = str(directory / "arena")
     started = time.monotonic()
     for number in range(count):
@@ -315,7 +314,7 @@ def run_kills(directory: Path, count: int, seed: int) -> KillReport:
 
 
 def _run_child(path: str, oracle: Oracle, seed: int) -> None:
-    """A child: never returns."""
+    """Run the child's workload until the process is killed."""
     try:
         slab = Slab(ARENA_BYTES, path=path, object_bytes_max=OBJECT_BYTES_MAX, hash_key=(seed, 1))
         threads = [

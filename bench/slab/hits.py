@@ -1,9 +1,8 @@
-"""The slab's hit ratios beside the simulator's: python -m bench.slab.hits [--traces DIR] [--write].
+"""Hit ratios of a real slab compared with the simulator's.
 
-Owns a replay of traces with sizes through a real slab, pages, slots and headers included, and
-through the simulator, which runs the same policy and counts bytes only. What lies between them is
-what size classes cost: the room between an object and its slot, and pages that move. Never compares
-policies (bench/policy does).
+Run `python -m bench.slab.hits [--traces DIR] [--write]`. The simulator runs the same eviction
+policy but counts only bytes. The difference is the cost of size classes: internal fragmentation and
+slab rebalancing. `bench.policy` compares the policies themselves.
 """
 
 from __future__ import annotations
@@ -26,10 +25,10 @@ HEADER_BYTES = 80
 SHARES = (0.03, 0.1, 0.3)
 ARENA_MIB_MIN = 8
 REPLAYED_BYTES_MAX = 6 << 30
-"""Bodies are written for real: of a longer trace only the start is replayed."""
+"""Bodies are really written, so only the start of a longer trace is replayed."""
 GENERATED = ("zipf", "shift", "churn")
 GENERATED_COUNTS = (120_000, 20_000)
-"""Requests and objects; about 600 MB of them."""
+"""Numbers of requests and objects. The objects total about 600 MB."""
 PUBLIC = ("nasa", "epa", "cran")
 POLICIES = ("adaptive", "gdsf", "s3-fifo")
 _ZEROS = memoryview(bytes(MIB))
@@ -39,7 +38,7 @@ _MASK = (1 << 64) - 1
 
 @dataclass(frozen=True, slots=True)
 class Ratios:
-    """Shares of the requests, and of their bytes, that were hits."""
+    """The object hit ratio and the byte hit ratio."""
 
     objects: float
     bytes: float
@@ -47,7 +46,7 @@ class Ratios:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One trace, arena and policy."""
+    """The results for one trace, arena size and eviction policy."""
 
     trace: str
     policy: str
@@ -59,12 +58,12 @@ class Row:
 
 
 def key_of(number: int) -> bytes:
-    """A cache key of usual length."""
+    """Return a cache key of typical length for the object `number`."""
     return b"http://origin.example/objects/%08d" % number
 
 
 def replay(trace: traces.Trace, policy: str, arena_bytes: int) -> tuple[Ratios, dict[str, Any]]:
-    """Every request through a slab: a hit, or a fill of the object's size."""
+    """Replay a trace through a real slab, storing an object of the logged size on each miss."""
     slab = Slab(arena_bytes, hash_key=(1, 2))
     slab.set_policy({"policy": policy})
     hits = hit_bytes = 0
@@ -98,7 +97,7 @@ def replay(trace: traces.Trace, policy: str, arena_bytes: int) -> tuple[Ratios, 
 
 
 def simulate(trace: traces.Trace, policy: str, arena_bytes: int) -> Ratios:
-    """The same requests, header and key counted, in a simulated cache of as many bytes."""
+    """Replay a trace through a simulated cache of the same size, counting header and key bytes."""
     head = HEADER_BYTES + len(key_of(0))
     hashes = array("Q", (key * _HASH_FACTOR + 1 & _MASK for key in trace.ids))
     sizes = array("Q", (size + head for size in trace.sizes))
@@ -109,7 +108,7 @@ def simulate(trace: traces.Trace, policy: str, arena_bytes: int) -> Ratios:
 
 
 def shorten(trace: traces.Trace) -> traces.Trace:
-    """The start of a trace, as long as its bytes are not more than the bound."""
+    """Return the longest prefix of a trace that stays within the byte limit."""
     total = 0
     for at, size in enumerate(trace.sizes):
         total += size
@@ -120,7 +119,7 @@ def shorten(trace: traces.Trace) -> traces.Trace:
 
 
 def measure(trace: traces.Trace, policies: list[str]) -> list[Row]:
-    """Every share of the trace's bytes as an arena, under every policy."""
+    """Measure each policy at each arena size, given as a fraction of the trace's bytes."""
     rows = []
     arenas = {max(ARENA_MIB_MIN, int(trace.unique_bytes * share) // MIB) for share in SHARES}
     for arena_mib in sorted(arenas):
@@ -135,7 +134,7 @@ def measure(trace: traces.Trace, policies: list[str]) -> list[Row]:
 
 
 def to_line(row: Row) -> str:
-    """One line of the table."""
+    """Format one result as a Markdown table row."""
     cells = [row.trace, str(row.arena_mib), row.policy]
     for kind in ("objects", "bytes"):
         ours, theirs = 100 * getattr(row.slab, kind), 100 * getattr(row.simulator, kind)
@@ -145,7 +144,7 @@ def to_line(row: Row) -> str:
 
 
 def to_markdown(rows: list[Row]) -> str:
-    """docs/benchmarks/slab-hits.md."""
+    """Render the results as the contents of docs/benchmarks/slab-hits.md."""
     worst = min(rows, key=lambda row: row.slab.objects - row.simulator.objects)
     mean = sum(row.slab.objects - row.simulator.objects for row in rows) / len(rows)
     mean_bytes = sum(row.slab.bytes - row.simulator.bytes for row in rows) / len(rows)
@@ -170,7 +169,7 @@ def to_markdown(rows: list[Row]) -> str:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Runs, prints, and stores when asked to."""
+    """Run the benchmark, print the results, and write the page with `--write`."""
     parser = argparse.ArgumentParser(prog="python -m bench.slab.hits", description=__doc__)
     parser.add_argument("--traces", type=Path, help="directory with the public traces")
     parser.add_argument("--only", nargs="*", default=[], help="names of traces")

@@ -1,7 +1,8 @@
-"""The slab beside malloc, and its lookups: python -m bench.slab.run [--tiny] [--write] [--check].
+"""Benchmarks slab allocation against malloc implementations, and slab lookups.
 
-Owns the order of runs and where results go. Contenders take turns, in reversed order every second
-round, so that a noisy minute hits all of them alike; a figure is the median of the rounds.
+Run `python -m bench.slab.run [--tiny] [--write] [--check]`. Allocators run in turn, in reverse
+order every second round, so that noise affects them equally. Each result is the median of the
+rounds.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ Summary = dict[tuple[int, int], dict[str, float]]
 
 
 def parse(arguments: list[str] | None) -> argparse.Namespace:
-    """Command line; `--tiny` is what the test suite runs."""
+    """Parse the command line. The test suite runs `--tiny`."""
     parser = argparse.ArgumentParser(prog="python -m bench.slab.run", description=__doc__)
     parser.add_argument(
         *("--parts", "-p"),
@@ -69,7 +70,6 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     )
     parser.add_argument(
         "--check",
-        dest="judge",
         action="store_true",
         help="exit with status 1 if a target is missed",
     )
@@ -82,7 +82,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
 
 
 def find_contenders(*, require_all: bool) -> dict[str, Path | None]:
-    """Name to the library that LD_PRELOAD brings; None for the slab and the C library's malloc."""
+    """Map each allocator to its LD_PRELOAD library; None for the slab and for libc's malloc."""
     found: dict[str, Path | None] = {"slab": None, "glibc": None}
     for name, library in PRELOADS.items():
         paths = [place / library for place in LIBRARY_DIRECTORIES if (place / library).exists()]
@@ -97,14 +97,14 @@ def find_contenders(*, require_all: bool) -> dict[str, Path | None]:
 
 
 def build_program() -> Path:
-    """Compiles the Zig side of the bench in the mode that ships."""
+    """Compile the Zig benchmark program in the release build mode, and return its path."""
     command = [sys.executable, "build/zig_archive.py", "bench"]
     done = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True)
     return ROOT / done.stdout.split()[-1]
 
 
 def call(program: Path, *arguments: object, preload: Path | None = None, text: str = "") -> Any:
-    """One run of the program; its JSON."""
+    """Run the benchmark program once and return its parsed JSON output."""
     environment = dict(os.environ)
     if preload is not None:
         environment["LD_PRELOAD"] = str(preload)
@@ -120,7 +120,7 @@ def call(program: Path, *arguments: object, preload: Path | None = None, text: s
 
 
 def run_pairs(program: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
-    """Every contender at every thread count and limit of sizes."""
+    """Time allocate/free pairs for every allocator, thread count and size limit."""
     contenders = find_contenders(require_all=options.require_all)
     mix = "".join(f"{size} {share:.9f}\n" for size, share in load_mix().items())
     runs = []
@@ -141,7 +141,7 @@ def run_pairs(program: Path, options: argparse.Namespace) -> list[dict[str, Any]
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Runs, prints, and stores when asked to."""
+    """Run the benchmark, print the results, and write the page with `--write`."""
     options = parse(arguments)
     program = build_program()
     results: dict[str, Any] = {
@@ -171,14 +171,14 @@ def main(arguments: list[str] | None = None) -> int:
     faults = check_targets(results, summary)
     for fault in faults:
         print(f"target missed: {fault}", file=sys.stderr)
-    return 1 if faults and options.judge else 0
+    return 1 if faults and options.check else 0
 
 
-# -- Arithmetic and text of the slab's bench.
+# -- Evaluation and report
 
 
 def summarize(results: dict[str, Any]) -> Summary:
-    """(size limit, threads) to contender to the median wall nanoseconds of one pair."""
+    """Return the median wall nanoseconds per pair, by (size limit, threads) and allocator."""
     runs: dict[tuple[int, int], dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     for run in results.get("pairs", []):
         runs[run["size_limit"], run["threads"]][run["contender"]].append(run["wall_ns_per_pair"])
@@ -189,12 +189,12 @@ def summarize(results: dict[str, Any]) -> Summary:
 
 
 def metadata_bytes(lookup: dict[str, Any]) -> float:
-    """Bytes an object costs beside its key, heads and body."""
+    """Return the per-object overhead in bytes, excluding key, headers and body."""
     return float(lookup["header_bytes"] + lookup["index_bytes"] + lookup["side_bytes"])
 
 
 def check_targets(results: dict[str, Any], summary: Summary) -> list[str]:
-    """What misses the bar, a sentence each; of the parts that there are."""
+    """Return a message for each missed target, considering only the parts that were measured."""
     faults = []
     for (limit, threads), figures in summary.items():
         for name, figure in figures.items():
@@ -217,7 +217,7 @@ def check_targets(results: dict[str, Any], summary: Summary) -> list[str]:
 
 
 def to_markdown(results: dict[str, Any], summary: Summary) -> str:
-    """docs/benchmarks/slab.md."""
+    """Render the results as the contents of docs/benchmarks/slab.md."""
     lines = [
         "# Slab allocation and lookup",
         "",

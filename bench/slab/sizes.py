@@ -1,7 +1,8 @@
-"""The mix of object sizes: python -m bench.slab.sizes TRACES > bench/slab/sizes.json.
+"""Derives the object size distribution from public logs.
 
-Owns how sizes are taken from public logs: the largest answer seen for each URL, counted by powers
-of the fourth root of two. The repository carries the counts, not the logs.
+Run `python -m bench.slab.sizes TRACES > bench/slab/sizes.json`. Each URL's largest response is
+counted in buckets that grow by a factor of 2^(1/4). The repository contains the counts, not the
+logs.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ SIZES = Path(__file__).with_name("sizes.json")
 
 
 def read_nasa(file: io.TextIOBase) -> Iterator[tuple[str, int]]:
-    """URL and bytes of each GET answered with 200 (NASA Kennedy Space Center, July 1995)."""
+    """Yield (URL, bytes) of each GET with status 200 in the NASA Kennedy log of July 1995."""
     for row in csv.DictReader(file, delimiter="\t", quoting=csv.QUOTE_NONE):
         if row["response"] == "200" and row["method"] == "GET":
             yield row["url"], int(row["bytes"] or 0)
 
 
 def read_epa(file: io.TextIOBase) -> Iterator[tuple[str, int]]:
-    """The same of the EPA's server, August 1995."""
+    """Yield (URL, bytes) of each GET with status 200 in the EPA log of August 1995."""
     for line in file:
         before, _, after = line.rpartition('" ')
         status, _, size = after.partition(" ")
@@ -41,7 +42,7 @@ def read_epa(file: io.TextIOBase) -> Iterator[tuple[str, int]]:
 
 
 def read_cran(file: io.TextIOBase) -> Iterator[tuple[str, int]]:
-    """Package downloads of a CDN mirror, 2012."""
+    """Yield (package, bytes) of each download in the 2012 log of a CRAN CDN mirror."""
     for row in csv.DictReader(file):
         if row["size"].isdigit():
             yield f"{row['r_os']}/{row['package']}_{row['version']}", int(row["size"])
@@ -51,12 +52,12 @@ READERS = {"nasa-http-1995": read_nasa, "epa-http-1995": read_epa, "cran-cdn-201
 
 
 def bucket_of(size: int) -> int:
-    """The bucket's upper bound in bytes: the next power of 2^(1/4)."""
+    """Round `size` up to its bucket's upper bound, the next power of 2^(1/4)."""
     return math.ceil(2 ** (math.ceil(math.log2(size) * STEPS_PER_DOUBLING) / STEPS_PER_DOUBLING))
 
 
 def count_sizes(traces: Path, name: str) -> dict[int, int]:
-    """Distinct objects of one log for each bucket."""
+    """Count the distinct objects of one log in each size bucket."""
     largest: dict[str, int] = {}
     (path,) = (traces / name).iterdir()
     with gzip.open(path, "rt", encoding="latin-1", newline="") as file:
@@ -67,7 +68,7 @@ def count_sizes(traces: Path, name: str) -> dict[int, int]:
 
 
 def load_mix(path: Path = SIZES) -> dict[int, float]:
-    """Share of each bucket; each log counts alike, however many objects it has."""
+    """Return the fraction of objects in each size bucket, weighting all logs equally."""
     mix: dict[int, float] = {}
     for counts in json.loads(path.read_text()).values():
         total = sum(counts.values())

@@ -18,7 +18,7 @@ def read_token(file: str | None) -> str | None:
     """Read an admin API token from `file`, or return None if no file is given.
 
     Raises:
-        AdminRefused: The file is unreadable or does not contain a single line.
+        AdminRejected: The file is unreadable or does not contain a single line.
     """
     if file is None:
         return None
