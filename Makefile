@@ -1,6 +1,6 @@
-# The one task runner. `make` alone builds the program, `make help` lists the verbs. .ci/run calls the same verbs.
-# Everything is made below .venv and build/out; nothing outside the repository is changed, except that
-# `make test` as root on Debian installs the packages its tests drive.
+# The project's task runner. `make` builds the program, and `make help` lists the targets. .ci/run uses the same targets.
+# All output goes to .venv and build/out. Nothing outside the repository is changed, except that
+# `make test`, run as root on Debian, installs the packages that the tests need.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -10,16 +10,16 @@ SHELL := /bin/bash
 VENV := .venv
 BIN := $(VENV)/bin
 PYTHON := $(BIN)/python
-# Three steps: what a node needs, what builds the dashboard, and what tests and releases need besides.
+# Dependencies are installed in three steps: runtime, dashboard build, and test and release tools.
 SETUP_STAMP := $(VENV)/.neurocache-setup
 NODE_STAMP := $(VENV)/.neurocache-node
 TOOLS_STAMP := $(VENV)/.neurocache-tools
 APPLICATIONS_STAMP := build/out/applications/.fetched
-# Not pyproject.toml: it changes often, and every package it names is pinned in constraints.txt.
+# Do not depend on pyproject.toml: it changes often, and constraints.txt pins all of its packages.
 SETUP_INPUTS := constraints.txt packaging/make_venv.sh
 
-# Test files that run at a time. They also wait, for elections, expiries and servers that start: three keep two cores busy,
-# more would crowd them.
+# Test files to run in parallel. Tests often wait for elections, expiry and server startup, so three jobs
+# keep two cores busy; more would overload them.
 TEST_PROCESSES ?= 3
 # build/run_tests.py sets TEST_REPORT and reads that file for its summary.
 PYTEST = $(PYTHON) -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile --no-loadscope-reorder $(if $(TEST_REPORT),--junit-xml "$(TEST_REPORT)")
@@ -74,7 +74,7 @@ dashboard: $(NODE_STAMP)
 
 tools: $(TOOLS_STAMP) build
 
-# The first page does not wait for a dashboard that was never built: the demo has it built afterwards.
+# Do not delay the first start for the dashboard. If it is missing, the demo builds it in the background.
 serve: $(if $(wildcard neuro/admin/static/sources.txt),dashboard) ## run a node in front of the bundled demo site; stop with Ctrl-C
 	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory native
 	@exec $(PYTHON) packaging/demo/serve.py $(SERVE_ARGS)

@@ -1,8 +1,8 @@
-"""Build entry point: hands setuptools the extensions and the dashboard of build/; everything static
-is in pyproject.toml.
+"""Build entry point: passes the extensions and the dashboard build from build/ to setuptools.
 
-Owns: nothing but the connection. Why it exists: extension lists need code, the Zig archive must be
-compiled before the extension that links it, and the pages be there before they are packed.
+Static settings are in pyproject.toml. This file is needed because the extension list is computed,
+the Zig archive must be compiled before the extension that links it, and the dashboard must be built
+before it is packaged.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What is made from the description of the admin API: the dashboard's types, a table of the manual.
+"""Generates the dashboard's TypeScript types and the API reference from the admin API's operations.
 
-`python build/admin_api.py` writes both; a test compares them with what this gives. Owns their form.
-Never describes anything: the operations of neuro/admin do.
+Run `python build/admin_api.py` to write both. A test checks that they are up to date. The
+descriptions come from `neuro.admin`.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ Schema = dict[str, Any]
 
 
 def list_all_operations() -> list[Operation]:
-    """Those of a port without a node behind it: nothing is called."""
+    """Return all admin API operations, using stub views instead of a running node."""
     from neuro.admin.app import NodeView, list_operations  # noqa: PLC0415
     from neuro.http.bearer import Tokens  # noqa: PLC0415
 
     class StubView:
-        """A view that is never asked."""
+        """A stub view whose methods are never called."""
 
         def __getattr__(self, name: str) -> Any:
             return name
@@ -42,7 +42,7 @@ def list_all_operations() -> list[Operation]:
 
 
 def render_types() -> str:
-    """A TypeScript interface for each document."""
+    """Render a TypeScript interface for each API schema."""
     from neuro.admin.api.openapi import make_document  # noqa: PLC0415
 
     schemas = make_document(list_all_operations())["components"]["schemas"]

@@ -1,12 +1,9 @@
-"""The Cython extensions: sources, compiler flags, and which one links the Zig archive.
+"""Builds the Cython extensions and links the Zig archive (see zig_archive.py) into one of them.
 
-Owns: the list of extensions, the staging of .pxd and .pyi files, the choice of a C compiler.
-Never: Zig command lines, those are in zig_archive.py.
-
-Cython resolves `cimport neuro._core.slab` through package directories, but the sources lie in
-`_core/` (setuptools maps the name with package_dir, Cython does not know that). So the .pxd and
-.pyi files are staged as a package tree below build/out/stage: Cython's include path and mypy's
-`mypy_path`.
+Cython resolves `cimport neuro._core.slab` through package directories, but the sources are in
+`_core/`, and Cython does not know setuptools' `package_dir` mapping. The .pxd and .pyi files are
+therefore staged as a package tree under build/out/stage, which serves as Cython's include path and
+as mypy's `mypy_path`.
 """
 
 from __future__ import annotations
@@ -34,21 +31,22 @@ ROOT = zig_archive.ROOT
 CORE = ROOT / "_core"
 BUILD_BASE = "build/out/setuptools"
 TOLD_S = 1.0
-"""What took less was up to date, or is not worth a line."""
+"""Faster steps are not reported: they were up to date or trivial."""
 STAGE = zig_archive.OUT / "stage"
 PACKAGE = "neuro._core"
 
 NATIVE_OWNER = "slab"
-"""The one extension that links the archive: two would hold two copies of its state."""
+"""The only extension that links the archive. A second one would duplicate its global state."""
 
 COMPILE_FLAGS = ("-std=c11", "-O2", "-g0", "-fvisibility=hidden", "-ffile-prefix-map=.=neurocache")
 IS_DRAFT = os.environ.get("NEUROCACHE_DRAFT") == "1"
-"""Set by `make serve`: what is not built yet is compiled without optimising, in a third of the
-time. Hits do not notice, they are Zig's alone. Any other build replaces what was made so."""
+"""Set by `make serve` to compile missing extensions without optimization, in 1/3 of the time. Hits
+are unaffected, because they run entirely in Zig. Any other build replaces these extensions.
+"""
 NOT_IN_DRAFTS = ("load",)
-"""`neurocache test` loads it, no node does."""
+"""Loaded only by `neurocache test`, never by a node."""
 VERSION_SCRIPT = ROOT / "build" / "exports.map"
-"""Leaves PyInit_* as the only dynamic symbols; gcc's linker and Zig's both obey it."""
+"""Version script that exports only PyInit_*. Both gcc's linker and Zig's support it."""
 LINK_FLAGS = ("-Wl,--as-needed", f"-Wl,--version-script={VERSION_SCRIPT.relative_to(ROOT)}")
 
 CYTHON_DIRECTIVES = {
@@ -63,7 +61,7 @@ CYTHON_DIRECTIVES = {
 
 
 def stage_declarations() -> Path:
-    """Copies .pxd and .pyi files into a tree with the package's real name; gives its root."""
+    """Copy the .pxd and .pyi files into a tree with the real package name, and return its root."""
     target = STAGE / "neuro" / "_core"
     target.mkdir(parents=True, exist_ok=True)
     wanted = {"__init__.pxd": b"", "__init__.pyi": b'"""Compiled modules."""\n'}
@@ -79,30 +77,31 @@ def stage_declarations() -> Path:
 
 
 def extension_modules() -> list[Extension]:
-    """Every _core/*.pyx as `neuro._core.<stem>`, not yet translated to C."""
+    """Return an `Extension` named `neuro._core.<stem>` for each _core/*.pyx, before cythonizing."""
     files = sorted(CORE.glob("*.pyx"))
     return [_extension(file) for file in files if not (IS_DRAFT and file.stem in NOT_IN_DRAFTS)]
 
 
 class BuildExtensions(build_ext):
-    """Translates what changed and builds with any C compiler, beside it the Zig archive."""
+    """A `build_ext` command that builds the Zig archive and the changed Cython extensions."""
 
     archive: Future[Path]
 
     def finalize_options(self) -> None:
-        """Compiles as many extensions at a time as there are processors, unless told otherwise."""
+        """Default to one parallel compile job per CPU."""
         super().finalize_options()
         self.parallel: bool | int | None
         if self.parallel is None:
             self.parallel = True
         if self.editable_mode:
-            # Else `pip install --editable` compiles into a directory that it then removes.
+            # Otherwise `pip install --editable` compiles into a temporary directory that it
+            # removes.
             place = f"{sysconfig.get_platform()}-{sys.implementation.cache_tag}"
             self.build_lib = f"{BUILD_BASE}/lib.{place}"
             self.build_temp = f"{BUILD_BASE}/temp.{place}"
 
     def run(self) -> None:
-        """Builds the archive and the extensions that are older than their sources."""
+        """Build the archive and the extensions that are out of date."""
         with ThreadPoolExecutor(1) as beside:
             if self.extensions:
                 self.archive = beside.submit(build_native)
@@ -110,13 +109,13 @@ class BuildExtensions(build_ext):
             super().run()
 
     def build_extensions(self) -> None:
-        """Compiles with what `choose_compiler` chose, what takes longest first."""
+        """Compile the extensions with the compiler from `choose_compiler`, slowest first."""
         choose_compiler(self.compiler)
         self.extensions.sort(key=lambda each: Path(each.sources[0]).stat().st_size, reverse=True)
         super().build_extensions()
 
     def build_extension(self, extension: Extension) -> None:
-        """Says how long each took that was compiled."""
+        """Compile one extension, and print the duration unless it was up to date."""
         if extension.name == f"{PACKAGE}.{NATIVE_OWNER}":
             link_archive(extension, self.archive.result())
         built = Path(self.get_ext_fullpath(extension.name))
@@ -137,16 +136,16 @@ class BuildExtensions(build_ext):
 
 
 def build_native() -> Path:
-    """The Zig archive, and what a linker wants beside it; gives the archive's path."""
+    """Build the Zig archive, fetch the libraries that it needs, and return the archive's path."""
     protocol_libraries.library_folder()
     return zig_archive.build_archive()
 
 
 def translate(modules: list[Extension]) -> None:
-    """Replaces the .pyx sources of the extensions by C files below build/out/cython."""
+    """Cythonize the extensions, replacing their .pyx sources with C files in build/out/cython."""
     from Cython.Build import cythonize  # noqa: PLC0415  (metadata commands need no Cython)
 
-    gc.disable()  # The collector would take a third of the time, and find nothing.
+    gc.disable()  # Garbage collection would take 1/3 of the time and free nothing.
     translated = cythonize(
         modules,
         build_dir="build/out/cython",
@@ -159,23 +158,23 @@ def translate(modules: list[Extension]) -> None:
 
 
 def link_archive(extension: Extension, archive: Path) -> None:
-    """Links the archive and what it calls, and relinks when one of them or a Zig source changes."""
+    """Link the archive and its libraries into `extension`, and track them and the Zig sources."""
     path = str(archive.relative_to(ROOT))
     extension.extra_objects += [path, *protocol_libraries.link_inputs()]
     extension.depends += [*extension.extra_objects, *_relative(zig_archive.zig_sources())]
 
 
 def choose_compiler(compiler: Any) -> None:
-    """The system's C compiler, or `zig cc` where there is none."""
+    """Keep the system's C compiler, or switch to `zig cc` if there is none."""
     if _needs_zig_cc(compiler.compiler_so):
         use_zig_cc(compiler)
 
 
 def use_zig_cc(compiler: object) -> None:
-    """Makes a distutils compiler call `zig cc`, with the baseline CPU as target."""
+    """Configure a distutils compiler to use `zig cc`, targeting the baseline CPU."""
     command = [*zig_archive.zig_command(), "cc", "-target", zig_archive.zig_target()]
-    # Debian's pyconfig.h includes another one below /usr/include, where `zig cc` does not look.
-    # Last, so that no header of Zig's own C library comes from there.
+    # Debian's pyconfig.h includes a header in /usr/include, which `zig cc` does not search. Add
+    # that directory last, so that Zig's own libc headers take precedence.
     beside = str(Path(sysconfig.get_path("include")).parent)
     flags = ["-fno-sanitize=undefined", "-fwrapv", "-DNDEBUG", "-fPIC", "-idirafter", beside]
     set_executables = compiler.set_executables  # type: ignore[attr-defined]
@@ -213,7 +212,7 @@ def _relative(files: Iterable[Path]) -> list[str]:
 
 
 def _write_if_changed(path: Path, content: bytes) -> None:
-    """Keeps the time stamp of an equal file: Cython and distutils compare times."""
+    """Write a file only if its content changes, because Cython and distutils compare timestamps."""
     if not path.exists() or path.read_bytes() != content:
         path.write_bytes(content)
 

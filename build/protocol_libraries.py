@@ -1,13 +1,12 @@
-"""The libraries that speak TLS, HTTP/2 and HTTP/3: where the build gets them, and how to link them.
+"""Fetches and locates the TLS, HTTP/2 and HTTP/3 libraries that the engine links.
 
-Owns: Debian 13's static libnghttp2, libngtcp2 and libnghttp3 below build/out/libraries, and finding
-this machine's libssl, libcrypto and libgnutls. Never: installing anything; apt works on lists and a
-cache of its own, so it needs no root and leaves the machine as it was.
+Debian 13's static libnghttp2, libngtcp2 and libnghttp3 are unpacked into build/out/libraries.
+libssl, libcrypto and libgnutls come from the host. apt runs with private lists and a private cache,
+so it needs no root and installs nothing.
 
-Debian 13's, also on Debian 12: a client can abort a server with the libngtcp2 of Debian 12. No
-version is pinned, so security updates arrive with the next fetch; `make clean` forces one.
-
-Run as a program it fetches them and prints their folder.
+The Debian 13 packages are also used on Debian 12, whose libngtcp2 lets a client abort the server.
+No version is pinned, so each fetch picks up security updates; `make clean` forces a fetch. Run as a
+program, this fetches the libraries and prints their directory.
 """
 
 from __future__ import annotations
@@ -25,28 +24,28 @@ OUT = ROOT / "build" / "out"
 FOLDER = OUT / "libraries"
 
 FOLDER_VARIABLE = "NEUROCACHE_LIBRARIES"
-"""A folder with archives in lib/ and headers in include/, for machines without apt."""
+"""Names a directory with archives in lib/ and headers in include/, for hosts without apt."""
 
 SUITE = "trixie"
 PACKAGES = ("libnghttp2-dev", "libngtcp2-dev", "libngtcp2-crypto-gnutls-dev", "libnghttp3-dev")
 ARCHIVES = ("libnghttp2.a", "libngtcp2_crypto_gnutls.a", "libngtcp2.a", "libnghttp3.a")
-"""In the order that a linker wants: who calls stands before who is called."""
+"""In link order: each library comes before those that it depends on."""
 SHARED = {
     "libssl.so.3": "libssl3",
     "libcrypto.so.3": "libssl3",
     "libgnutls.so.30": "libgnutls30",
 }
-"""Linked by file name, because that needs no -dev package: each with Debian's package."""
+"""Shared libraries and their Debian packages. Linking by file name needs no -dev package."""
 KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 MIRROR = "http://deb.debian.org/debian"
 SAID_CHARACTERS_MAX = 2000
 
 
 def library_folder() -> Path:
-    """The folder with lib/ and include/, fetched if it is not there yet.
+    """Return the directory with the libraries' lib/ and include/, fetching it if necessary.
 
     Raises:
-        SystemExit: it cannot be had; the message names what to do.
+        SystemExit: The libraries are unavailable. The message suggests a fix.
     """
     named = os.environ.get(FOLDER_VARIABLE)
     folder = Path(named) if named else FOLDER
@@ -59,7 +58,7 @@ def library_folder() -> Path:
 
 
 def link_inputs() -> list[str]:
-    """What a linker is given beside an object that calls these libraries: paths of files."""
+    """Return the paths of the static and shared libraries to pass to the linker."""
     folder = library_folder() / "lib"
     archives = [folder / name for name in ARCHIVES]
     return [*map(str, archives), *map(_shared_library, SHARED)]
@@ -99,11 +98,11 @@ def _fetch(folder: Path) -> None:
             found.rename(staging / "lib" / name)
         (work / "root" / "usr" / "include").rename(staging / "include")
         shutil.rmtree(folder, ignore_errors=True)
-        staging.rename(folder)  # Whole or not at all, also when two builds run at a time.
+        staging.rename(folder)  # Atomic, even if two builds run concurrently.
 
 
 def _download(work: Path) -> None:
-    """Puts the packages into the folder, checked by apt against Debian's keys."""
+    """Download the packages into `work`. apt verifies them against Debian's keys."""
     for place in ("lists/partial", "cache/archives/partial"):
         (work / place).mkdir(parents=True)
     mirror, security = _mirrors()
@@ -132,7 +131,7 @@ def _download(work: Path) -> None:
 
 
 def _mirrors() -> tuple[str, str]:
-    """Debian and its security updates, where this machine's apt gets them, or Debian's own."""
+    """Return the Debian and security mirror URLs of this host's apt, or the official ones."""
     command = ["apt-get", "indextargets", "--format", "$(REPO_URI)"]
     listed = subprocess.run(command, capture_output=True, text=True, check=False).stdout.split()
     used = [address.rstrip("/") for address in listed]

@@ -1,10 +1,9 @@
-"""Compiles zig/ into the static archive that one extension links.
+"""Compiles zig/ into the static archive that one Cython extension links, and runs the Zig tests.
 
-Owns: the Zig command lines (archive, tests, format check) and when the archive is up to date.
-Never: C or Cython, that is extensions.py. Never `zig build`: its first run compiles a build
-runner for minutes; `build-obj` and `ar` give the same bytes on every run in a second.
+It does not use `zig build`, whose first run spends minutes compiling a build runner. `build-obj`
+and `ar` produce reproducible output in about a second.
 
-Run as a program: `python build/zig_archive.py archive|test|race|bench|format-check|abi-check`.
+Usage: `python build/zig_archive.py archive|test|race|bench|format-check|abi-check`.
 """
 
 from __future__ import annotations
@@ -32,21 +31,23 @@ ARCHIVE_NAME = "libneurocache_native.a"
 
 OPTIMIZE_VARIABLE = "NEUROCACHE_ZIG_OPTIMIZE"
 OPTIMIZE_DEFAULT = "safe"
-"""Bounds and overflow checks stay on: a wrong index ends the process, it leaks no bytes."""
+"""Keeps bounds and overflow checks, so that a bad index aborts the process instead of leaking data.
+"""
 OPTIMIZE_MODES = ("safe", "fast", "debug")
 
 OBJECT_FLAGS = ("-fPIC", "-fstrip", "-fno-stack-check", "-mcpu=baseline", "-lc", "-j1")
-"""Equal sources give equal bytes everywhere: no paths, no host CPU, and one job at a time: the
-compiler numbers symbols in the order in which its threads happen to finish."""
+"""Flags for reproducible output: no paths, no host CPU features, and a single job, because the
+compiler numbers symbols in the order in which its threads finish.
+"""
 DEBUG_FLAGS = ("-mcpu=native",)
 """Zig's debug backend cannot encode the `crc32` instruction for the baseline CPU."""
 
 
 def optimize_mode() -> str:
-    """Zig's `-O` mode: the environment's choice, or the default.
+    """Return Zig's `-O` mode from the environment, or the default.
 
     Raises:
-        SystemExit: the variable holds something else than a known mode.
+        SystemExit: The environment variable does not name a known mode.
     """
     mode = os.environ.get(OPTIMIZE_VARIABLE, "") or OPTIMIZE_DEFAULT
     if mode not in OPTIMIZE_MODES:
@@ -55,10 +56,10 @@ def optimize_mode() -> str:
 
 
 def zig_command() -> list[str]:
-    """The compiler of the pinned `ziglang` package, run by its own path (no wrapper process).
+    """Return the command for the compiler in the pinned `ziglang` package, bypassing its wrapper.
 
     Raises:
-        SystemExit: the package is not installed.
+        SystemExit: The package is not installed.
     """
     spec = importlib.util.find_spec("ziglang")
     if spec is None or spec.origin is None:
@@ -69,31 +70,31 @@ def zig_command() -> list[str]:
 
 
 def zig_target() -> str:
-    """Target triple of this machine's wheels; glibc's oldest supported version is Zig's choice."""
+    """Return the target triple for this host's wheels. Zig chooses the minimum glibc version."""
     return f"{platform.machine()}-linux-gnu"
 
 
 def zig_sources() -> list[Path]:
-    """Every file whose change makes the archive old, in a stable order."""
+    """Return all source files that the archive depends on, in a stable order."""
     return sorted([*SOURCES.rglob("*.zig"), *INCLUDE.glob("*.h")])
 
 
 def archive_path(mode: str) -> Path:
-    """Where the archive of a mode lies."""
+    """Return the path of the archive for an optimization mode."""
     return OUT / "native" / mode / ARCHIVE_NAME
 
 
 def build_archive(mode: str | None = None) -> Path:
-    """Compiles the archive unless sources, flags and compiler are those of the last time.
+    """Compile the archive unless sources, flags and compiler are unchanged, and return its path.
 
     Raises:
-        subprocess.CalledProcessError: the compiler has reported errors on stderr.
+        subprocess.CalledProcessError: Compilation failed; the errors are on stderr.
     """
     mode = mode or optimize_mode()
     archive = archive_path(mode)
     archive.parent.mkdir(parents=True, exist_ok=True)
     with archive.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # A second build waits for the first, and finds it done.
+        fcntl.flock(lock, fcntl.LOCK_EX)  # A concurrent build waits here, then finds it up to date.
         _compile_if_outdated(archive, mode)
     return archive
 
@@ -120,24 +121,24 @@ def _compile_if_outdated(archive: Path, mode: str) -> None:
 
 
 def run_zig(*arguments: str) -> None:
-    """Runs Zig in the repository with its caches below build/out.
+    """Run Zig in the repository root, with its caches under build/out.
 
     Raises:
-        subprocess.CalledProcessError: it ended with an error.
+        subprocess.CalledProcessError: Zig exited with an error.
     """
     subprocess.run([*zig_command(), *arguments], cwd=ROOT, env=zig_environment(), check=True)
 
 
 def run_tests(*, race: bool = False, names: Sequence[str] = ()) -> None:
-    """Runs the test blocks of zig/src and zig/test/*_test.zig, or with `race` zig/test/*_race.zig.
+    """Run the tests in zig/src and zig/test/*_test.zig, or with `race`, zig/test/*_race.zig.
 
-    The latter run under the thread sanitizer. Files in zig/test are one program unless they are
-    named, and import zig/src/root.zig as the module `neurocache`; the blocks in zig/src are reached
-    through the imports of root.zig.
+    Race tests run under ThreadSanitizer. The files in zig/test are compiled as one program unless
+    `names` selects some, and import zig/src/root.zig as the module `neurocache`. Tests in zig/src
+    are found through the imports of root.zig.
 
     Raises:
-        subprocess.CalledProcessError: a test failed.
-        SystemExit: the program leaves out a file.
+        subprocess.CalledProcessError: A test failed.
+        SystemExit: The combined test program omits a test file.
     """
     flags = ("-O", "safe", "-lc", "-mcpu=baseline", *(("-fsanitize-thread",) if race else ()))
     library = str((SOURCES / "root.zig").relative_to(ROOT))
@@ -159,10 +160,10 @@ def run_tests(*, race: bool = False, names: Sequence[str] = ()) -> None:
         done = subprocess.run(
             command, cwd=ROOT, env=zig_environment(), stderr=subprocess.PIPE, text=True, check=False
         )
-        print(done.stderr, end="", flush=True)  # In one piece, so that programs do not interleave.
+        print(done.stderr, end="", flush=True)  # One write, so that outputs do not interleave.
         done.check_returncode()
 
-    # Each compilation uses one core. All programs run to their end, even if one fails.
+    # Each compilation uses one core. All programs run to completion, even if one fails.
     with ThreadPoolExecutor() as pool:
         runs = [pool.submit(run_program, path) for path in programs]
     for run in runs:
@@ -170,7 +171,7 @@ def run_tests(*, race: bool = False, names: Sequence[str] = ()) -> None:
 
 
 def _test_files(kind: str, names: Sequence[str]) -> list[Path]:
-    """What to compile: the files that are named, or the program that holds all of the kind."""
+    """Return the named test files, or else the program that includes all tests of this kind."""
     files = sorted(TESTS.glob(f"*_{kind}.zig"))
     program = TESTS / f"{kind}s.zig"
     missing = [file.name for file in files if f'"{file.name}"' not in program.read_text()]
@@ -180,10 +181,10 @@ def _test_files(kind: str, names: Sequence[str]) -> list[Path]:
 
 
 def build_bench() -> Path:
-    """Compiles zig/bench/slab_bench.zig in the archive's own mode, as a program.
+    """Compile zig/bench/slab_bench.zig in the archive's optimization mode, and return its path.
 
     Raises:
-        subprocess.CalledProcessError: the compiler has reported errors on stderr.
+        subprocess.CalledProcessError: Compilation failed; the errors are on stderr.
     """
     mode = optimize_mode()
     program = archive_path(mode).with_name("slab_bench")
@@ -199,11 +200,11 @@ def build_bench() -> Path:
 
 
 def check_abi() -> None:
-    """Compiles zig/test/*.c: static asserts compare C's layout with the header's contract."""
+    """Compile zig/test/*.c, whose static assertions check the struct layouts of the C ABI."""
     objects = OUT / "abi"
     objects.mkdir(parents=True, exist_ok=True)
     for file in sorted(TESTS.glob("*.c")):
-        # Compiled, not only parsed: with -fsyntax-only `zig cc` trips over an argument of its own.
+        # Compile fully, because with -fsyntax-only `zig cc` rejects one of its own arguments.
         run_zig(
             *("cc", "-std=c11", "-Wall", "-Wextra", "-Werror", "-Izig/include", "-c"),
             f"-I{protocol_libraries.library_folder() / 'include'}",
@@ -213,12 +214,12 @@ def check_abi() -> None:
 
 
 def check_format() -> None:
-    """Fails when a Zig file is not formatted."""
+    """Fail if any Zig file is not formatted with `zig fmt`."""
     run_zig("fmt", "--check", "zig")
 
 
 def zig_environment() -> dict[str, str]:
-    """The process's environment with Zig's caches below build/out, unless it names others."""
+    """Return the environment for Zig, with its caches under build/out unless already set."""
     cache = OUT / "zig-cache"
     return {
         "ZIG_GLOBAL_CACHE_DIR": str(cache / "global"),
@@ -246,7 +247,7 @@ def _inputs(mode: str) -> Iterator[bytes]:
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Entry point of the Makefile's native steps."""
+    """Run the subcommand in `arguments`, as called by the Makefile."""
     parser = argparse.ArgumentParser(prog="zig_archive.py", description="Build and check zig/")
     parser.add_argument(
         "verb", choices=["archive", "test", "race", "bench", "format-check", "abi-check"]

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Sourced by try_package.sh and try_file.sh. Owns: a clean Debian without Python in a folder, with mounts, ports and processes
-# of its own, and the words of both. Gives: `root`, its folder, and `inside`, words that run a command in there.
+# Sourced by try_package.sh and try_file.sh. Provides a clean Debian without Python, with its own mount, network and PID
+# namespaces, and shared helpers. Sets `root` to its directory and `inside` to the prefix that runs a command in it.
 
 say() { printf '\n=== %s\n' "$*"; }
 fail() {
@@ -18,7 +18,7 @@ expect() { # EXPECTED COMMAND...
     printf 'ok: %s\n' "$words"
 }
 
-# Starts the script anew in namespaces of its own, once the system is there: whatever happens, nothing of it is left.
+# Creates the system, then re-executes the script in new namespaces, so that nothing is left behind on failure.
 enter_clean_root() { # SUITE
     local mirror=${DEBIAN_MIRROR:-http://deb.debian.org/debian} clean=$PWD/build/out/roots/$1
     [[ $(id -u) == 0 ]] || fail "creating a chroot requires root"
@@ -38,7 +38,7 @@ enter_clean_root() { # SUITE
     mount -t proc proc "$root/proc"
     mount --rbind /dev "$root/dev"
     mkdir -p "$root/srv/try"
-    # Words rather than a function: what starts in the background is then the program itself, and gets our signals.
+    # A command prefix, not a function, so that a background job is the program itself and receives our signals.
     inside=(env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive chroot "$root")
     if "${inside[@]}" sh -c 'command -v python3'; then
         fail "the chroot must not contain Python"

@@ -1,6 +1,6 @@
-"""`make freeze`: a wheel, installed by itself, frozen to build/out/freeze/neurocache.
+"""`make freeze`: builds a wheel, installs it in isolation, and freezes it with PyInstaller.
 
-Owns: the steps and their directories. Never: what goes into the program, that is neurocache.spec.
+The result is build/out/freeze/neurocache. neurocache.spec defines its contents.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ SOURCES = (
 
 
 def freeze() -> Path:
-    """Makes the frozen program, unless nothing it is made of has changed; gives its path.
+    """Build the frozen program unless its inputs are unchanged, and return its path.
 
     Raises:
-        subprocess.CalledProcessError: a step failed and has said why.
+        subprocess.CalledProcessError: A step failed and printed the reason.
     """
     state = _digest()
     if PROGRAM.exists() and STAMP.exists() and STAMP.read_text() == state:
@@ -62,7 +62,7 @@ def freeze() -> Path:
 
 
 def drop_debug_symbols(folder: Path) -> None:
-    """Takes a third of the size away. Only these: without others numpy's libraries break."""
+    """Strip debug symbols, which saves 1/3 of the size. Stripping more breaks numpy's libraries."""
     found = [file for file in folder.rglob("*.so*") if file.is_file() and not file.is_symlink()]
     run("strip", "--strip-debug", *map(str, found))
 
@@ -77,13 +77,13 @@ def _digest() -> str:
 
 
 def run(*command: str) -> None:
-    """Runs a step outside the source tree, so that the installed package is what it finds."""
+    """Run a command outside the source tree, so that it imports the installed package."""
     environment = os.environ | {"PYTHONPATH": str(SITE), "NEUROCACHE_FREEZE_SITE": str(SITE)}
     subprocess.run(command, cwd=WORK, env=environment, check=True)
 
 
 def print_progress(step: str) -> None:
-    """Progress on stdout."""
+    """Print a progress message on stdout."""
     print(f"freeze: {step}", flush=True)
 
 

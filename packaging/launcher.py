@@ -1,9 +1,10 @@
-"""The frozen program's first module: the same entry point as the console script's.
+"""Entry point of the frozen program, equivalent to the console script.
 
-Owns one thing beside: dataclasses write the text of their methods and compile it, at each import. A
-node loads 280 of them, which is a seventh of its start. The program carries that code compiled.
+It also speeds up startup. `dataclasses` generates and compiles method source at every import; a
+node has 280 dataclasses, which take 1/7 of its start time. The frozen program ships that code
+precompiled.
 
-    python packaging/launcher.py FILE      # packaging/freeze.py writes it so
+    python packaging/launcher.py FILE      # Writes the precompiled code; run by freeze.py.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ NAME = "dataclass_methods"
 
 
 def write_methods(file: Path) -> None:
-    """Compiles what a node's dataclasses compile, and writes it down by its text."""
+    """Compile the generated methods of a node's dataclasses, and save them keyed by source text."""
     import dataclasses  # noqa: PLC0415  (a quick command needs none)
 
     methods = dict[str, CodeType]()
@@ -35,7 +36,7 @@ def write_methods(file: Path) -> None:
 
 
 def use_methods(file: Path) -> None:
-    """Has dataclasses take the compiled code where their text is known, else compile as ever."""
+    """Patch `dataclasses` to use the precompiled code in `file`, and to compile anything else."""
     import dataclasses  # noqa: PLC0415
 
     methods: dict[str, CodeType] = marshal.loads(file.read_bytes())

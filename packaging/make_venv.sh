@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes or completes the virtual environment in which a node runs: exact packages, then the project in place.
-# Owns: finding Python 3.11 or later, order of installation, messages. Never: system packages.
+# Creates or updates the virtual environment: pinned packages first, then an editable install of the project.
+# Requires Python 3.11 or later, and does not install system packages.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 venv=${1:-.venv}
@@ -39,7 +39,7 @@ if ! "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
     python=$(find_python)
     say "creating a virtual environment in $venv with $python"
     "$python" -m venv --without-pip "$venv"
-    # What `ensurepip` does, without compiling all of pip twice.
+    # Equivalent to `ensurepip`, but avoids compiling all of pip twice.
     "$venv/bin/python" - <<'PY'
 import ensurepip, pathlib, sysconfig, zipfile
 folders = sysconfig.get_config_var("WHEEL_PKG_DIR"), f"{ensurepip.__path__[0]}/_bundled"
@@ -47,16 +47,16 @@ wheel = next(file for each in folders if each for file in pathlib.Path(each).glo
 zipfile.ZipFile(wheel).extractall(sysconfig.get_path("purelib"))
 PY
 fi
-# Python compiles what it loads at the first start: a tenth of what comes.
+# Skip bytecode compilation: Python compiles on first import, and only 1/10 of the files are used.
 pip=("$venv/bin/python" -m pip install --quiet --no-compile --constraint constraints.txt)
 mapfile -t needed < <("$venv/bin/python" -c 'import tomllib
 print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"], sep="\n")')
 
 say "installing packages and building native code in parallel"
-set -m # Each job is a group of processes, which ends with this script however that ends.
+set -m # Give each job its own process group, so that it can be stopped however this script exits.
 jobs=()
 trap 'for job in "${jobs[@]}"; do kill -- "-$job" 2>/dev/null || true; done' EXIT
-# The engine takes longest, and one processor: it begins first, and the link alone waits for it.
+# The engine takes longest and uses one CPU, so start it first. Only the link step waits for it.
 { "${pip[@]}" ziglang && { "$venv/bin/python" build/zig_archive.py archive >/dev/null & }; } </dev/null &
 jobs+=($!)
 { "$venv/bin/python" build/protocol_libraries.py >/dev/null && "${pip[@]}" "${needed[@]}"; } </dev/null &

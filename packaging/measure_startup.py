@@ -1,7 +1,7 @@
-"""Sizes and times of the one file, as rows for docs/benchmarks/distribution.md.
+"""Measures the single binary's size and startup times for docs/benchmarks/distribution.md.
 
-Owns the measurement: medians on loopback, in a data and a cache folder of its own, beside a bare
-start of Python in the same minute, which tells how busy the machine was. Judges nothing.
+Results are medians on loopback, with private data and cache directories. The start time of bare
+Python is measured too, to show how busy the host was.
 
     python packaging/measure_startup.py dist/neurocache
 """
@@ -27,7 +27,7 @@ DEADLINE_S = 120.0
 
 
 def time_runs(command: list[str], environment: dict[str, str]) -> str:
-    """Medians of some runs, each from start to end: of the clock, and of the processor's time."""
+    """Run `command` several times, and format its median wall-clock and CPU times."""
     clock, processor = list[float](), list[float]()
     for _ in range(RUN_COUNT):
         before, started = used_s(), time.perf_counter()
@@ -39,13 +39,13 @@ def time_runs(command: list[str], environment: dict[str, str]) -> str:
 
 
 def used_s() -> float:
-    """What ended children have had of the processors."""
+    """Return the total CPU seconds used by child processes that have exited."""
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
 
 
 def time_ready(program: str, args: list[str], environment: dict[str, str]) -> str:
-    """Medians from the start of a node to its line `ready`; each node then ends."""
+    """Start and stop a node several times, and format the median time until it logs `ready`."""
     clock, processor = list[float](), list[float]()
     command = [program, "serve", "--log-format", "json", *args]
     for _ in range(START_COUNT):
@@ -65,7 +65,7 @@ def time_ready(program: str, args: list[str], environment: dict[str, str]) -> st
 
 
 def measure(program: str) -> dict[str, str]:
-    """Each row's name and figures."""
+    """Measure `program`, and return the formatted results by row name."""
     edge, admin, client, raft = reserve_ports(4)
     with tempfile.TemporaryDirectory() as folder:
         environment = {**os.environ, "NEUROCACHE_CACHE_DIR": f"{folder}/cache"}

@@ -1,9 +1,8 @@
-"""What the one file carries for learning: torch, onnxruntime and numpy, without what nobody runs.
+"""Collects trimmed copies of torch, onnxruntime and numpy for the full single binary.
 
-Owns: which packages, and which of their files. `neuro.ml_runtime_loader` makes them importable, and
-needs the standard library beside them: the program is frozen with the modules that it uses itself.
-
-They are those of the virtual environment, where packaging/train_packages.sh puts them.
+The packages come from the virtual environment, where packaging/train_packages.sh installs them.
+`neuro.ml_runtime_loader` makes them importable. They need a copy of the standard library, because
+the frozen program contains only the modules that it uses itself.
 """
 
 from __future__ import annotations
@@ -38,14 +37,15 @@ UNUSED: Final = (
     # These link libraries that are under the GPL.
     *("library/lib-dynload/readline.*", "library/lib-dynload/_*dbm.*"),
 )
-"""Tests, headers, tools, and a second copy of onnxruntime's engine. `import torch` loads the oddest
-of its modules, `torch.testing` too: its Python is left as it is."""
+"""Excludes tests, headers, tools and a second copy of onnxruntime's engine. torch's Python files
+are all kept, because `import torch` loads even modules such as `torch.testing`.
+"""
 STRIPPED: Final = ("torch/lib/*.so*", "onnxruntime/capi/*.so")
-"""Not numpy's: `strip` breaks its linear algebra (pyinstaller/pyinstaller#9463)."""
+"""numpy is excluded, because `strip` breaks its linear algebra (pyinstaller/pyinstaller#9463)."""
 
 
 def identify() -> str:
-    """Changes when what `collect` gives does."""
+    """Return a fingerprint that changes whenever the output of `collect` would."""
     state = hashlib.sha256(Path(__file__).read_bytes() + sys.version.encode())
     state.update(Path(notices.__file__).read_bytes())
     for name in PACKAGES:
@@ -54,11 +54,11 @@ def identify() -> str:
 
 
 def collect(folder: Path = FOLDER) -> Path:
-    """Copies the installed packages, trimmed; gives the folder.
+    """Copy the trimmed packages into `folder`, and return it.
 
     Raises:
-        importlib.metadata.PackageNotFoundError: one is not installed.
-        notices.LicenseError: one has no acceptable license.
+        importlib.metadata.PackageNotFoundError: A package is not installed.
+        notices.LicenseError: A package has no acceptable license.
     """
     shutil.rmtree(folder, ignore_errors=True)
     packages = folder / "packages"

@@ -1,5 +1,5 @@
-# PyInstaller: the one-directory program. Run by packaging/freeze.py, which sets NEUROCACHE_FREEZE_SITE to the
-# directory where the wheel is installed: an editable install freezes into a program that dies at start.
+# PyInstaller spec for the one-directory build. packaging/freeze.py runs it and sets NEUROCACHE_FREEZE_SITE to the
+# directory where the wheel is installed, because freezing an editable install produces a program that crashes at startup.
 
 import os
 from pathlib import Path
@@ -34,7 +34,7 @@ analysis = Analysis(
     noarchive=False,
 )
 
-# PyInstaller's own preparations for modules that the program never asks of it: half of what `--help` takes.
+# Drop PyInstaller's runtime hooks that the program does not need. They take half of the time of `--help`.
 UNUSED = ("pyi_rth_inspect", "pyi_rth_multiprocessing", "pyi_rth_pkgutil")
 
 program = EXE(

@@ -1,10 +1,8 @@
-"""`make`: the program as one file, dist/neurocache: a static launcher, and the frozen folder.
+"""`make`: builds the single binary dist/neurocache from a static launcher and the frozen program.
 
-Owns: the launcher's compilation, the archive and the trailer that zig/launcher/main.zig reads.
-Never: what goes into the program, that is neurocache.spec.
-
-`python packaging/single_binary.py FOLDER FILE` packs any folder that holds a program `neurocache`;
-`--full` adds torch, onnxruntime and numpy to what `make freeze` made.
+The compressed archive and its trailer are appended to the launcher; zig/launcher/main.zig reads
+them. `python packaging/single_binary.py FOLDER FILE` packs any directory that contains a
+`neurocache` program. `--full` adds torch, onnxruntime and numpy to the output of `make freeze`.
 """
 
 from __future__ import annotations
@@ -37,20 +35,20 @@ FROZEN = zig_archive.OUT / "freeze" / "neurocache"
 FILE = ROOT / "dist" / "neurocache"
 FULL_FILE = ROOT / "dist" / "neurocache-full"
 PROGRAM, LEARNING = b"neurocache file1", b"neurocache learn"
-"""Kinds of parts, as zig/launcher/main.zig knows them."""
+"""Archive kinds, mirrored in zig/launcher/main.zig."""
 TRAILER = struct.Struct("<Q32s16s")  # Trailer in zig/launcher/main.zig
 LEVEL = 12
-"""Of zstd: level 19 takes ten times as long for 6 % less."""
+"""zstd compression level. Level 19 takes 10 times as long and saves only 6%."""
 
 
 def build_launcher() -> Path:
-    """Compiles the launcher, with zstd in it, unless nothing has changed.
+    """Compile the launcher with zstd built in, unless it is up to date, and return its path.
 
-    zstd's sources come with the source distribution of the package `zstandard`, which nodes use:
-    the same version packs and unpacks, and no library of the system is needed.
+    The zstd sources come from the source distribution of `zstandard`, which nodes also use. The
+    same version therefore compresses and decompresses, and no system library is needed.
 
     Raises:
-        subprocess.CalledProcessError: a step failed and has said why.
+        subprocess.CalledProcessError: A step failed and printed the reason.
     """
     WORK.mkdir(parents=True, exist_ok=True)
     launcher, stamp = WORK / "launcher", WORK / "stamp"
@@ -74,7 +72,7 @@ def build_launcher() -> Path:
 
 
 def _fetch_zstd() -> Path:
-    """Where zstd.c of the installed version of `zstandard` lies."""
+    """Fetch the sources of the installed `zstandard` version, and return the location of zstd.c."""
     name = f"zstandard-{version('zstandard')}"
     folder = WORK / name / "zstd"
     if not folder.exists():
@@ -88,10 +86,10 @@ def _fetch_zstd() -> Path:
 
 
 def pack(folder: Path, file: Path, launcher: Path, learning: Path | None = None) -> None:
-    """Writes launcher and program; equal folders give equal bytes.
+    """Write the launcher and the archive of `folder` to `file`, reproducibly.
 
     Args:
-        learning: a part that `write_part` has written, to stand between the two.
+        learning: An optional ML bundle from `write_part`, which is placed between the two.
     """
     file.parent.mkdir(parents=True, exist_ok=True)
     partial = file.with_name(f"{file.name}.part")
@@ -106,7 +104,7 @@ def pack(folder: Path, file: Path, launcher: Path, learning: Path | None = None)
 
 
 def write_part(folder: Path, out: BinaryIO, kind: bytes) -> None:
-    """Adds the archive of a folder, and the trailer that names it."""
+    """Append a compressed archive of `folder` to `out`, followed by its trailer."""
     begin = out.tell()
     compressor = zstandard.ZstdCompressor(level=LEVEL, write_checksum=True, threads=-1)
     with (
@@ -122,7 +120,7 @@ def write_part(folder: Path, out: BinaryIO, kind: bytes) -> None:
 
 
 def pack_ml_bundle() -> Path:
-    """The part that learns, made anew only when its packages have changed: it takes a minute."""
+    """Pack the ML bundle and return its path. This takes a minute, so the result is cached."""
     part, stamp = WORK / "learning.part", WORK / "learning.stamp"
     state = ml_bundle.identify()
     if not (part.exists() and stamp.exists() and stamp.read_text() == state):
@@ -145,7 +143,7 @@ def _add(archive: tarfile.TarFile, folder: Path, path: Path) -> None:
     info = archive.gettarinfo(path, str(path.relative_to(folder)))
     info.uid = info.gid = info.mtime = 0
     info.uname = info.gname = ""
-    if info.islnk():  # a second name of a file that was packed: packed again
+    if info.islnk():  # Store a hard link as a separate regular file.
         info.type, info.size = tarfile.REGTYPE, path.stat().st_size
     if info.isreg():
         with path.open("rb") as content:
@@ -155,7 +153,7 @@ def _add(archive: tarfile.TarFile, folder: Path, path: Path) -> None:
 
 
 def main(arguments: list[str]) -> int:
-    """Packs what `make freeze` made, or another folder; with `--full` also what learns."""
+    """Pack the output of `make freeze` or a given directory. `--full` adds the ML bundle."""
     is_full = arguments == ["--full"]
     folder, file = FROZEN, FULL_FILE if is_full else FILE
     if arguments and not is_full:

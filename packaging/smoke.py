@@ -1,8 +1,6 @@
-"""Smoke test of a `neurocache` program: it serves a real origin, and the second answer is a hit.
+"""Smoke test for a `neurocache` binary: proxy a real origin, get a cache hit and exit cleanly.
 
-Owns: one run from start to clean end. Never: a judgement about speed.
-
-    python packaging/smoke.py dist/neurocache
+python packaging/smoke.py dist/neurocache
 """
 
 from __future__ import annotations
@@ -24,14 +22,14 @@ PATH = "/images/dawn-64k.png"
 
 
 class SmokeError(Exception):
-    """The program did something else than expected."""
+    """The program under test behaved unexpectedly."""
 
 
 def smoke(program: str) -> str:
-    """Runs the program once; gives the Cache-Status of the hit.
+    """Run the smoke test on `program`, and return the Cache-Status header of the hit.
 
     Raises:
-        SmokeError, processes.DemoError: what went wrong.
+        SmokeError, processes.DemoError: The test failed.
     """
     version = subprocess.run([program, "--version"], check=True, capture_output=True, timeout=60)
     if b"neurocache" not in version.stdout.lower():
@@ -59,19 +57,19 @@ def smoke(program: str) -> str:
 
 
 def check_responses(first: processes.Response, second: processes.Response) -> None:
-    """A miss with the origin's bytes, then a hit with the same.
+    """Verify that `first` is a miss and `second` a hit, both with the origin's body.
 
     Raises:
-        SmokeError: they are something else.
+        SmokeError: A response is not as expected.
     """
     expected = site_files.TARGET.joinpath(PATH.lstrip("/")).read_bytes()
     for name, response in (("first", first), ("second", second)):
         if response.status != 200 or response.body != expected:
             raise SmokeError(f"{name} answer: status {response.status}, {len(response.body)} bytes")
     if "; hit" in first.headers.get("Cache-Status", ""):
-        raise SmokeError(f"first answer is a hit: {first.headers['Cache-Status']}")
+        raise SmokeError(f"the first response is a hit: {first.headers['Cache-Status']}")
     if "; hit" not in second.headers.get("Cache-Status", ""):
-        raise SmokeError(f"second answer is no hit: {second.headers.get('Cache-Status')}")
+        raise SmokeError(f"the second response is not a hit: {second.headers.get('Cache-Status')}")
 
 
 if __name__ == "__main__":

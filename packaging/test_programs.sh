@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The programs that some tests drive: installs them where it may, else says what is not tested without them.
-# Owns: the list. Never: starting any of them; a service that a Debian package would start stays off.
+# Installs the external programs that some tests need if permitted, and otherwise reports what stays untested.
+# Services that the Debian packages would start are kept stopped.
 # With NEUROCACHE_REQUIRE_ALL=1 a missing program is an error.
 set -euo pipefail
 
@@ -27,7 +27,7 @@ programs=(
     "nft|nftables|nodes in network namespaces, parted and deaf"
 )
 
-# Debian puts servers below /usr/sbin, which is not in every user's PATH.
+# Debian installs servers in /usr/sbin, which is not in every user's PATH.
 export PATH="$PATH:/usr/sbin:/sbin"
 
 missing_rows() {
@@ -40,7 +40,7 @@ missing_rows() {
 
 install_packages() {
     local guard=""
-    # policy-rc.d is Debian's way to keep a package from starting its service; an administrator's own stays.
+    # policy-rc.d keeps Debian packages from starting their services. An existing one is left unchanged.
     if [[ ! -e /usr/sbin/policy-rc.d ]]; then
         guard=/usr/sbin/policy-rc.d
         printf '#!/bin/sh\nexit 101\n' >"$guard"

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# The container image runs as a user of its own, on a root file system that nobody can write to. Owns that run; needs podman.
+# Tests that the container image runs as a non-root user on a read-only root file system. Requires podman.
 #
 #     packaging/try_container.sh      # after `make image`
 #     PODMAN="podman --runtime runc --cgroup-manager cgroupfs" PODMAN_RUN="--ulimit nofile=1024:1024 --ulimit nproc=1024:1024 --no-healthcheck"
-#                                     # in a machine that is a container itself, or has no systemd
+#                                     # on a host that is itself a container, or has no systemd
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source packaging/clean_root.sh
@@ -12,7 +12,7 @@ read -ra podman <<<"${PODMAN:-podman}"
 read -ra options <<<"${PODMAN_RUN:-}"
 
 say "load the image"
-gunzip --stdout dist/neurocache-image_*.tar.gz | "${podman[@]}" load --quiet # Debian 12's cannot unpack it
+gunzip --stdout dist/neurocache-image_*.tar.gz | "${podman[@]}" load --quiet # Debian 12's podman cannot decompress it.
 name=neurocache-try-$$
 trap '"${podman[@]}" rm --force --time 0 --volumes "$name" >/dev/null' EXIT
 program=("${podman[@]}" exec "$name" neurocache)
@@ -30,7 +30,7 @@ expect "" "${program[@]}" ctl put k v
 expect v "${program[@]}" ctl get k
 
 say "a miss, then a hit"
-# Debian's Perl is the site, and bash the browser: the image has nothing else.
+# Use Perl as the origin and bash as the client, because the image has nothing else.
 # shellcheck disable=SC2016
 "${podman[@]}" exec --detach "$name" perl -MIO::Socket::INET -e '$s = IO::Socket::INET->new(LocalAddr => "127.0.0.1:9000", Listen => 9);
     while ($c = $s->accept) { 1 while <$c> =~ /\S/; print $c "HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 0\r\n\r\n"; close $c }'

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# The one file does what it promises where nothing is installed: from an empty folder, with an empty cache folder, without Python.
-# Owns that run: a node, its store, and a local group through `test start`, `test status` and `test stop`.
+# Tests the single binary with nothing else installed: an empty directory, an empty cache directory and no Python.
+# Covers a node, its KV store, and a local cluster through `test start`, `test status` and `test stop`.
 #
-#     packaging/try_file.sh                  # after `make`: on this machine, with nothing on the PATH
+#     packaging/try_file.sh                  # after `make`: on this host, with an empty PATH
 #     packaging/try_file.sh trixie           # in a clean Debian 13, as root; bookworm is 12
 #     FILE=dist/neurocache-full packaging/try_file.sh trixie       # after `make full`: trains a model, too
 set -euo pipefail

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Tries the Debian package through its whole life in a clean Debian without Python, as root. try_file.sh tries the one file.
-# Owns that run. systemd cannot run in a chroot: the unit is checked by systemd-analyze, and its ExecStart runs under its user.
+# Tests the Debian package's lifecycle in a clean Debian without Python, as root. try_file.sh tests the single binary.
+# systemd cannot run in a chroot, so systemd-analyze checks the unit, and its ExecStart is run as the unit's user.
 #
-#     packaging/try_package.sh [SUITE]      # after `make deb`; trixie (13) unless told, bookworm is 12
+#     packaging/try_package.sh [SUITE]      # after `make deb`; default trixie (13), or bookworm (12)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source packaging/clean_root.sh

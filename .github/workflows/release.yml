@@ -1,4 +1,4 @@
-# A tag vX.Y.Z becomes a release: built on Debian 12 for both processors, whose programs then run on any later Linux.
+# Publishes a release for each vX.Y.Z tag. Both architectures are built on Debian 12, so the binaries run on any later Linux.
 name: release
 on:
   push:
@@ -14,7 +14,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     container:
       image: debian:12
-      options: --privileged # debootstrap mounts what a small Debian needs while it is made
+      options: --privileged # debootstrap needs to mount file systems.
     env:
       NEUROCACHE_RELEASES: ${{ github.server_url }}/${{ github.repository }}/releases
     steps:

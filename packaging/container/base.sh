@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The image's lower layer: a small Debian 13 with its security updates and the world's certificate authorities, as FILE.
-# Owns what is in it. Never: the program, that is image.py. Needs root and debootstrap; DEBIAN_MIRROR names another mirror.
+# Writes the image's base layer to FILE: a minimal Debian 13 with security updates and CA certificates.
+# image.py adds the program. Requires root and debootstrap; DEBIAN_MIRROR selects another mirror.
 #
 #     packaging/container/base.sh FILE
 set -euo pipefail
@@ -22,7 +22,7 @@ if ! debootstrap --variant=minbase --include=ca-certificates "$suite" "$root" "$
     fail "debootstrap failed: $file.log has all it said"
 fi
 
-# debootstrap knows the first packages of a suite only. Names are looked up as this machine does it.
+# debootstrap does not install a suite's updates. Use this host's name resolution to fetch them.
 cat >"$root/etc/apt/sources.list" <<LIST
 deb $mirror $suite main
 deb $mirror $suite-updates main
@@ -36,7 +36,7 @@ cp --dereference /etc/resolv.conf /etc/hosts "$root/etc/"
 mv "$root/hosts" "$root/etc/hosts"
 : >"$root/etc/resolv.conf"
 
-# What nobody reads in a container. Licences stay.
+# Remove files that a container does not need, but keep the licenses.
 find "$root/usr/share/doc" -type f ! -name copyright -delete
 find "$root/usr/share/doc" -depth -type d -empty -delete
 rm -rf "$root"/usr/share/{man,info,locale,lintian}/* "$root"/var/cache/{apt,debconf,ldconfig}/* "$root"/var/lib/apt/lists/* \

@@ -1,7 +1,7 @@
-"""`make image`: the container image, dist/neurocache-image_VERSION_ARCH.tar.gz, for `docker load`.
+"""`make image`: builds dist/neurocache-image_VERSION_ARCH.tar.gz for `docker load`.
 
-Owns: its layers and how a container starts. Never: what the system below holds, that is base.sh.
-No engine and no registry is needed: an image is two archives, and two documents that name them.
+No container engine or registry is needed: the image is two layer archives and two JSON documents.
+base.sh builds the base layer.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ FROZEN = ROOT / "build" / "out" / "freeze" / "neurocache"
 BASE = ROOT / "build" / "out" / "image" / "base.tar"
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 USER = 65532
-"""Nobody's number in Debian, and the one that images without a root user have in common."""
+"""A user ID that Debian does not assign, and that non-root images conventionally use."""
 DATA = "var/lib/neurocache"
 START = {
     "User": f"{USER}:{USER}",
@@ -43,7 +43,7 @@ START = {
 
 
 def build(base: Path, folder: Path, file: Path) -> None:
-    """Writes an image of a base layer and a folder with the program; equal ones are equal bytes."""
+    """Write a reproducible image from the base layer and the frozen program's directory."""
     program = file.with_name(f"{file.name}.layer")
     partial = file.with_name(f"{file.name}.part")
     file.parent.mkdir(parents=True, exist_ok=True)
@@ -64,7 +64,7 @@ def _add_program(layer: tarfile.TarFile, folder: Path) -> None:
         info.uname = info.gname = ""
         return info
 
-    layer.add(folder, "usr/lib/neurocache", filter=set_owner)  # sorted by name
+    layer.add(folder, "usr/lib/neurocache", filter=set_owner)  # Entries are sorted by name.
     link = tarfile.TarInfo("usr/bin/neurocache")
     link.type, link.linkname = tarfile.SYMTYPE, "../lib/neurocache/neurocache"
     data = tarfile.TarInfo(DATA)
@@ -104,7 +104,7 @@ def _write_archive(out: BinaryIO, layers: list[Path]) -> None:
 
 
 def main() -> None:
-    """Packs what `make freeze` made. The base is made once: `make clean` has it made anew."""
+    """Package the output of `make freeze`. The base layer is reused until `make clean`."""
     architecture = ARCHITECTURES.get(platform.machine(), platform.machine())
     file = ROOT / "dist" / f"neurocache-image_{neuro.__version__}_{architecture}.tar.gz"
     if not BASE.exists():

@@ -1,7 +1,4 @@
-"""`make deb`: the frozen program as a Debian package, dist/neurocache_VERSION_ARCH.deb.
-
-Owns: where its files go, and its control file. Never: how it runs, that is the unit.
-"""
+"""`make deb`: packages the frozen program as dist/neurocache_VERSION_ARCH.deb."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from neuro.cli.main import render_completion
 
 HERE = Path(__file__).resolve().parent
 UNIT = HERE.parents[1] / "neuro/cli/setup/neurocache.service"
-"""In the program: `neurocache up` installs it where no package has."""
+"""The unit is part of the program, so that `neurocache up` can install it without a package."""
 ROOT = HERE.parent.parent
 FROZEN = ROOT / "build" / "out" / "freeze" / "neurocache"
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -46,10 +43,10 @@ Description: self-hosted caching CDN
 
 
 def build(folder: Path = FROZEN, target: Path = ROOT / "dist") -> Path:
-    """Packs a folder with the program `neurocache`; gives the package.
+    """Build a Debian package from a directory with the `neurocache` program, and return its path.
 
     Raises:
-        subprocess.CalledProcessError: dpkg-deb has said why.
+        subprocess.CalledProcessError: dpkg-deb failed and printed the reason.
     """
     architecture = ARCHITECTURES.get(platform.machine(), platform.machine())
     target.mkdir(parents=True, exist_ok=True)
@@ -77,7 +74,7 @@ def build(folder: Path = FROZEN, target: Path = ROOT / "dist") -> Path:
             version=neuro.__version__,
             architecture=architecture,
             size_kib=size // 1024,
-            glibc=platform.libc_ver()[1],  # what is frozen was linked with this machine's
+            glibc=platform.libc_ver()[1],  # The frozen program is linked against this host's glibc.
         )
         (tree / "DEBIAN/control").write_text(control)
         words = ("dpkg-deb", "--root-owner-group", "-Zxz", "-z1", "--build", tree, package)

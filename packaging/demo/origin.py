@@ -1,14 +1,12 @@
-"""The demo's origin: a small real web server, so that a node has something to stand in front of.
+"""The demo's origin: a small HTTP/1.1 server for a node to proxy.
 
-Owns: static files with validators, ranges and Cache-Control, and three pages made on request.
-Never: caching, TLS, or anything a test of NeuroCache relies on beyond plain HTTP/1.1. It is the
-standard library's server, so that a fresh clone needs no system package; nginx would serve as
-well.
+It serves static files with validators, ranges and Cache-Control, and three dynamic pages. It uses
+only the standard library, so a fresh clone needs no system package.
 
     python origin.py --port 9000 --directory build/out/demo
 
-Prints `ready PORT` when it listens, and ends when its standard input closes, so that it cannot
-outlive the process that started it.
+It prints `ready PORT` once it is listening, and exits when its standard input closes, so that it
+cannot outlive its parent.
 """
 
 from __future__ import annotations
@@ -42,7 +40,7 @@ CACHE_CONTROL = {
 
 
 class Origin(ThreadingHTTPServer):
-    """One thread a connection; counts what a cache is there to reduce."""
+    """The demo's HTTP server, with one thread per connection. It counts incoming requests."""
 
     daemon_threads = True
 
@@ -53,25 +51,23 @@ class Origin(ThreadingHTTPServer):
         self.lock = threading.Lock()
 
     def count_request(self) -> int:
-        """One more; gives the number of requests so far."""
+        """Increment the request counter and return its new value."""
         with self.lock:
             self.request_count += 1
             return self.request_count
 
 
 class Handler(BaseHTTPRequestHandler):
-    """One connection."""
+    """Handles the requests of one connection to the demo origin."""
 
     protocol_version = "HTTP/1.1"
     server_version = "DemoOrigin"
     sys_version = ""
-    wbufsize = (
-        -1
-    )  # head and body leave together; a head alone would wait for the peer's delayed ACK
+    wbufsize = -1  # Send headers and body together, to avoid waiting for the peer's delayed ACK.
     server: Origin
 
     def do_GET(self) -> None:
-        """Files, and the pages made on request."""
+        """Serve a static file or one of the dynamic pages."""
         number = self.server.count_request()
         path = unquote(urlsplit(self.path).path)
         if path == "/api/time":
@@ -92,7 +88,7 @@ class Handler(BaseHTTPRequestHandler):
     do_HEAD = do_GET  # noqa: N815  (the name http.server looks for)
 
     def log_message(self, format: str, *args: object) -> None:  # noqa: A002  (as inherited)
-        """One line a request on stderr: what a cache lets through."""
+        """Log each request on stderr, which shows what the cache forwards."""
         sys.stderr.write(f"origin: {format % args}\n")
 
     def _respond_json(self, value: object, cache_control: str, vary: str = "") -> None:
@@ -171,7 +167,7 @@ class Handler(BaseHTTPRequestHandler):
 
 
 def main() -> None:
-    """Serves until standard input closes."""
+    """Serve until standard input closes."""
     parser = argparse.ArgumentParser(description="The demo's origin server")
     parser.add_argument("--port", type=int, default=0, help="port to listen on; 0 picks a free one")
     parser.add_argument("--directory", type=Path, required=True)

@@ -1,7 +1,6 @@
-"""Starts and ends the two processes of the demo: the origin, and a node in front of it.
+"""Starts and stops the demo's two processes: the origin and a node in front of it.
 
-Owns: their command lines, waiting until they answer, and ending them. Never: output for people.
-The demo, the smoke test of the frozen program and the tests of both use it.
+It is used by the demo, the frozen program's smoke test, and the tests of both.
 """
 
 from __future__ import annotations
@@ -24,15 +23,15 @@ POLL_INTERVAL_S = 0.05
 
 
 class DemoError(Exception):
-    """A process of the demo did not start or did not answer."""
+    """A demo process did not start or did not respond."""
 
 
 @contextlib.contextmanager
 def running_origin(port: int = 0, *, quiet: bool = False) -> Iterator[int]:
-    """Runs the demo's origin; gives its port.
+    """Run the demo origin for the duration of the context, and yield its port.
 
     Raises:
-        DemoError: it could not listen.
+        DemoError: The origin could not listen.
     """
     directory = site_files.make_site()
     program = Path(__file__).with_name("origin.py")
@@ -57,7 +56,7 @@ def running_origin(port: int = 0, *, quiet: bool = False) -> Iterator[int]:
 def running_node(
     program: Sequence[str], origin_port: int, arguments: Sequence[str] = ()
 ) -> Iterator[subprocess.Popen[bytes]]:
-    """Runs `neurocache serve` in front of the origin, in a process group of its own."""
+    """Run `neurocache serve` in front of the origin, in its own process group."""
     command = [*program, "serve", "--id", "1", "--origin", f"http://127.0.0.1:{origin_port}"]
     process = subprocess.Popen([*command, *arguments], stdin=subprocess.DEVNULL, process_group=0)
     try:
@@ -68,7 +67,7 @@ def running_node(
 
 @contextlib.contextmanager
 def building_dashboard() -> Iterator[None]:
-    """Builds the dashboard meanwhile, if that was never done; the node finds it by itself."""
+    """Build the dashboard in the background if it is missing. The node picks it up when done."""
     if (site_files.ROOT / "neuro/admin/static/sources.txt").exists():
         yield
         return
@@ -84,10 +83,10 @@ def building_dashboard() -> Iterator[None]:
 
 
 def wait_until_responding(process: subprocess.Popen[bytes], port: int, path: str) -> None:
-    """Returns when `path` on the port answers 200.
+    """Wait until a GET request for `path` on `port` returns status 200.
 
     Raises:
-        DemoError: the process has ended, or the deadline has passed.
+        DemoError: The process exited or the deadline passed.
     """
     deadline = time.monotonic() + READY_DEADLINE_S
     while time.monotonic() < deadline:
@@ -101,7 +100,7 @@ def wait_until_responding(process: subprocess.Popen[bytes], port: int, path: str
 
 
 class Response:
-    """One answer: status, fields and the whole body."""
+    """An HTTP response with its status, headers and complete body."""
 
     def __init__(self, response: http.client.HTTPResponse) -> None:
         self.status = response.status
@@ -110,10 +109,10 @@ class Response:
 
 
 def fetch(port: int, path: str, *, timeout_s: float = 10.0) -> Response:
-    """GETs a path of a server on loopback.
+    """Send a GET request to a server on loopback.
 
     Raises:
-        OSError, http.client.HTTPException: no server, or no HTTP answer.
+        OSError, http.client.HTTPException: The connection failed or the response was invalid.
     """
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)
     try:
@@ -124,7 +123,7 @@ def fetch(port: int, path: str, *, timeout_s: float = 10.0) -> Response:
 
 
 def stop(process: subprocess.Popen[bytes]) -> None:
-    """Ends a process politely, then by force; closes its pipes."""
+    """Stop a process gracefully, kill it if that times out, and close its pipes."""
     for pipe in (process.stdin, process.stdout):
         if pipe is not None:
             pipe.close()

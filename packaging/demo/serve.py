@@ -1,9 +1,8 @@
-"""`make serve`: the demo site's origin, a node in front of it, and a text that says what to try.
+"""`make serve`: runs the demo origin and a node in front of it, and prints what to try.
 
-Owns: the order (origin first, node second; ended the other way round), the text, and the signals:
-one Ctrl-C lets the node finish what it has in flight, a second one ends it at once.
-
-Arguments go to `neurocache serve`, e.g. `python packaging/demo/serve.py --edge 127.0.0.1:8085`.
+The origin starts first and stops last. One Ctrl-C lets the node finish its in-flight requests; a
+second one stops it immediately. Arguments are passed to `neurocache serve`, as in `python
+packaging/demo/serve.py --edge 127.0.0.1:8085`.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ ORIGIN_PORT = 9000
 EDGE_PORT = 8080
 ADMIN_PORT = 9001
 DATA = site_files.ROOT / "build" / "out" / "node"
-"""Of the demo's node, so that nothing outside the repository is changed."""
+"""The demo node's data directory, chosen so that nothing outside the repository changes."""
 
 TRY = """
 NeuroCache is running in front of the demo site: http://localhost:{edge}/
@@ -43,7 +42,7 @@ Press Ctrl-C to stop NeuroCache and the origin.
 
 
 def port_of(arguments: list[str], flag: str, default: int) -> int:
-    """The port that a flag of `neurocache serve` names, or the default."""
+    """Return the port in the `neurocache serve` option `flag`, or `default` if it is absent."""
     for index, argument in enumerate(arguments):
         name, _, value = argument.partition("=")
         if name == flag:
@@ -53,7 +52,7 @@ def port_of(arguments: list[str], flag: str, default: int) -> int:
 
 
 def run_demo(arguments: list[str]) -> int:
-    """Runs both processes until a signal or the end of the node; gives the exit status."""
+    """Run both processes until a signal arrives or the node exits, and return the exit status."""
     edge = port_of(arguments, "--edge", EDGE_PORT)
     admin = port_of(arguments, "--admin", ADMIN_PORT)
     program = str(Path(sys.executable).with_name("neurocache"))
@@ -78,7 +77,7 @@ def run_demo(arguments: list[str]) -> int:
 
 
 def forward_signals(node: subprocess.Popen[bytes]) -> None:
-    """Signals reach the node only from here, once each: it counts them."""
+    """Forward each signal to the node exactly once, because the node counts them."""
 
     def forward(number: int, _frame: object) -> None:
         if node.poll() is None:
@@ -89,7 +88,7 @@ def forward_signals(node: subprocess.Popen[bytes]) -> None:
 
 
 def _free_or_any(port: int) -> int:
-    """The port itself, or 0 (the kernel chooses) where another program has it."""
+    """Return `port` if it is free, and otherwise 0 so that the kernel chooses one."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

@@ -1,7 +1,6 @@
-"""Makes the demo site's directory: copies the pages, and paints two pictures of known size.
+"""Creates the demo site in build/out/demo: copies the pages and generates two images.
 
-Owns: build/out/demo. Never: serving. The pictures are made, not committed: uncompressed PNG, so
-that their sizes are near 64 KiB and 1 MiB on every machine.
+The images are uncompressed PNG, so their sizes are close to 64 KiB and 1 MiB on every host.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ SITE = Path(__file__).resolve().parent / "site"
 TARGET = ROOT / "build" / "out" / "demo"
 
 PICTURES = {"dawn-64k.png": 147, "dusk-1m.png": 590}
-"""Edge in pixels; three bytes a pixel."""
+"""Side length in pixels, at 3 bytes per pixel."""
 
 
 def make_site(target: Path = TARGET) -> Path:
-    """Fills the directory with pages and pictures; keeps pictures that are there."""
+    """Write the pages and images to `target`, keeping images that already exist."""
     shutil.copytree(SITE, target, dirs_exist_ok=True)
     for name, edge in PICTURES.items():
         file = target / "images" / name
@@ -31,7 +30,7 @@ def make_site(target: Path = TARGET) -> Path:
 
 
 def paint_png(edge: int) -> bytes:
-    """A square RGB picture of soft waves, stored without compression."""
+    """Generate an uncompressed square RGB PNG with a wave pattern, `edge` pixels wide."""
     rows = bytearray()
     for y in range(edge):
         rows.append(0)  # filter type: none

@@ -1,7 +1,6 @@
-"""The Grafana dashboard as code: `python packaging/grafana/make.py` writes neurocache.json.
+"""Generates the Grafana dashboard: `python packaging/grafana/make.py` writes neurocache.json.
 
-Owns which panels there are, one question each. A test fails when the file is another, or when a
-panel names a metric that no node has.
+A test fails if the file is out of date or a panel uses a metric that nodes do not export.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ _NODE: Final = 'instance=~"$node"'
 
 
 class Panel(NamedTuple):
-    """A question and the series that answer it: legend and expression of each."""
+    """A dashboard panel: its title, and the legend and PromQL expression of each series."""
 
     title: str
     unit: str
@@ -26,22 +25,22 @@ class Panel(NamedTuple):
 
 
 def gauge(metric: str, labels: str = "") -> str:
-    """A figure of each chosen node."""
+    """Return the PromQL selector for a metric on the selected nodes."""
     return f"neurocache_{metric}{{{_NODE}{labels}}}"
 
 
 def rate(metric: str, labels: str = "", by: str = "instance") -> str:
-    """Growth a second, by a label."""
+    """Return PromQL for a counter's per-second rate, grouped by the label `by`."""
     return f"sum by ({by}) (rate({gauge(metric, labels)}[$__rate_interval]))"
 
 
 def quantile(share: float, metric: str) -> str:
-    """Of a histogram, over all chosen nodes."""
+    """Return PromQL for a histogram quantile (`share`, 0 to 1) over all selected nodes."""
     return f"histogram_quantile({share}, {rate(f'{metric}_bucket', by='le')})"
 
 
 def nodes(expression: str) -> dict[str, str]:
-    """A series for each node."""
+    """Return a series definition that shows `expression` once per node."""
     return {"{{instance}}": expression}
 
 
@@ -103,7 +102,7 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
 
 
 def make_dashboard() -> dict[str, Any]:
-    """The document that Grafana imports."""
+    """Build the dashboard's JSON model for import into Grafana."""
     panels: list[dict[str, Any]] = []
     top = 0
     for title, row in ROWS.items():
@@ -162,7 +161,7 @@ def _make_panel(panel: Panel, position: dict[str, int]) -> dict[str, Any]:
 
 
 def render() -> str:
-    """The file's text."""
+    """Return the contents of neurocache.json."""
     return json.dumps(make_dashboard(), indent=1) + "\n"
 
 

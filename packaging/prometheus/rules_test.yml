@@ -3,7 +3,7 @@ rule_files: [rules.yml]
 evaluation_interval: 15s
 
 tests:
-  - name: a node that is gone wakes somebody after a minute, and nobody before
+  - name: a node that is down fires an alert after one minute, not before
     interval: 15s
     input_series:
       - { series: 'up{job="neurocache", instance="a:9001"}', values: "1x20" }
@@ -61,7 +61,7 @@ tests:
               summary: Origin http://o is overloaded as seen from a:9001
               command: neurocache ctl overload
 
-  - name: a group without a leader is told by each member that knows none
+  - name: each member without a leader fires an alert
     interval: 15s
     input_series:
       - { series: 'neurocache_store_leader{instance="a:9001"}', values: "2x4 0x16" }
@@ -92,7 +92,7 @@ tests:
   - name: a certificate that ends is told by the share of its life, not by days alone
     interval: 1h
     input_series:
-      # Three weeks, then one; and one for a day that something renews in time.
+      # Three weeks left, then one; and a one-day certificate that is renewed in time.
       - { series: 'neurocache_certificate_file_expires_in_seconds{instance="a:9001", file="year.pem"}', values: "1814400 604800" }
       - { series: 'neurocache_certificate_file_expiring_soon{instance="a:9001", file="year.pem"}', values: "0 1" }
       - { series: 'neurocache_certificate_file_expires_in_seconds{instance="a:9001", file="day.pem"}', values: "43200 39600" }

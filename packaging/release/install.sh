@@ -32,7 +32,7 @@ choose_file() {
         aarch64 | arm64) file=neurocache-linux-aarch64 ;;
         *) fail "no binary is available for the architecture $(uname -m)" "Build from source as described in the README" ;;
     esac
-    # What is built on Debian 12 needs its C library or a later one; Alpine has another.
+    # The binary needs Debian 12's glibc or later. Alpine uses musl.
     libc=$(getconf GNU_LIBC_VERSION 2>/dev/null) || fail "glibc not found: NeuroCache requires the GNU C library" "Use the container image"
     libc=${libc#glibc }
     [ "${libc%%.*}" -gt 2 ] || [ "${libc#*.}" -ge 36 ] ||
@@ -79,5 +79,5 @@ main() {
     printf '    %s serve --origin http://127.0.0.1:9000\n' "$program"
 }
 
-# Last, so that half a script does nothing.
+# Called last, so that a partially downloaded script does nothing.
 main "$@"

@@ -1,9 +1,6 @@
-"""`make release`: dist/release, all that a version is downloaded as, from what other verbs made.
+"""`make release`: collects the built artifacts, release notes and checksums in dist/release.
 
-Owns: the files' names, their notes and checksums. Never: how each is built.
-
-NEUROCACHE_RELEASES is the address below which releases will lie; the script that installs from
-there gets it written in.
+NEUROCACHE_RELEASES is the base URL of the releases. It is written into the install script.
 """
 
 from __future__ import annotations
@@ -31,10 +28,10 @@ SUMS = "SHA256SUMS"
 
 
 def read_notes(changelog: str, version: str) -> str:
-    """What the changelog says of a version.
+    """Return the changelog's section for `version`.
 
     Raises:
-        ValueError: it says nothing.
+        ValueError: The changelog has no entry for this version.
     """
     found = re.search(
         rf"^## {re.escape(version)}\b[^\n]*\n(.*?)(?=^## |\Z)", changelog, re.MULTILINE | re.DOTALL
@@ -45,13 +42,13 @@ def read_notes(changelog: str, version: str) -> str:
 
 
 def format_install_command(releases: str, version: str) -> str:
-    """The line to paste, with which a release's page begins; nothing without an address."""
+    """Return the install command that opens the release notes; empty if `releases` is not set."""
     line = f"curl -fsSL {releases}/download/v{version}/install.sh | sh -s -- --version {version}"
     return f"```sh\n{line}\n```\n\n" if releases else ""
 
 
 def write_sums(folder: Path) -> None:
-    """The checksums of all files in a folder, as `sha256sum --check` reads them."""
+    """Write the checksums of all files in `folder`, in the format of `sha256sum --check`."""
     lines = []
     for file in sorted(folder.iterdir()):
         if file.name != SUMS:
@@ -61,7 +58,7 @@ def write_sums(folder: Path) -> None:
 
 
 def collect(folder: Path) -> None:
-    """Puts the files of this version and this machine's processor into an empty folder."""
+    """Copy the release files for this version and CPU architecture into an empty directory."""
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     notes = read_notes((ROOT / "CHANGELOG.md").read_text(), neuro.__version__)

@@ -1,7 +1,7 @@
-"""What is in the program, for whoever has to know whether a fault of a library concerns him.
+"""Generates the software bill of materials (SBOM) in CycloneDX 1.6 JSON.
 
-Owns: the list of parts in CycloneDX 1.6 (JSON), read from what this machine has installed. Never:
-what goes into the program, that is neurocache.spec.
+Components and versions are read from what is installed on the build host. Users can check the SBOM
+to see whether a library vulnerability affects them.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ VERSIONS = {
     "nghttp3": ("nghttp3/version.h", "NGHTTP3_VERSION"),
     "ngtcp2": ("ngtcp2/version.h", "NGTCP2_VERSION"),
 }
-"""Libraries that are linked into the engine: where their headers say which ones they are."""
+"""Libraries linked into the engine, and where their headers declare their versions."""
 PAGES = ("react", "react-dom", "uplot")
-"""What the dashboard sends to a browser."""
+"""The npm packages that the dashboard ships to the browser."""
 
 
 def describe(program: Path, frozen: Path) -> dict[str, Any]:
-    """The document for the one file; equal programs have equal ones.
+    """Build the reproducible SBOM document for the single binary.
 
     Args:
-        program: the file that is released.
-        frozen: the folder it was packed from, with the libraries of the system that came along.
+        program: The binary to be released.
+        frozen: The directory it was packed from, including the bundled system libraries.
     """
     with program.open("rb") as content:
         digest = hashlib.file_digest(content, "sha256").hexdigest()
@@ -73,7 +73,7 @@ def _component(
 
 
 def _packages(root: str) -> Iterator[dict[str, Any]]:
-    """The Python packages that a node loads, found from what each says it needs."""
+    """Yield the Python packages that a node loads, by following declared dependencies."""
     seen, wanted = {root}, [root]
     while wanted:
         for text in metadata.requires(wanted.pop()) or []:
@@ -101,13 +101,13 @@ def _linked() -> Iterator[dict[str, Any]]:
 
 
 def _system(frozen: Path) -> Iterator[dict[str, Any]]:
-    """Debian's packages whose libraries the frozen folder has copies of."""
+    """Yield the Debian packages whose libraries are copied into the frozen directory."""
     names = {file.name for file in (frozen / "_internal").glob("*.so*")}
     search = subprocess.run(
         ["dpkg-query", "--search", *(f"*/{name}" for name in sorted(names))],
         capture_output=True,
         text=True,
-        check=False,  # a library that no package owns came with Python, and is named there
+        check=False,  # A library without a package came with Python, which is listed.
     )
     owners = {line.split(":")[0] for line in search.stdout.splitlines() if ", " not in line}
     for owner in sorted(owners):
