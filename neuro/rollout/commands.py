@@ -115,13 +115,13 @@ class RevisionCommands:
         state, live = self._revision_store.read()[1], self.reconciler.get_live_reports()
         last = state.entries[-1].number if state.entries else 0
         reports = {node: report for node, report in live.items() if report.about == last}
-        canary_report = reports.get(state.taster)
+        canary_report = reports.get(state.canary_node)
         return {
             "stable": state.stable,
             "next": state.next,
             "step": "canary" if state.step == rollout.CANARY else state.step,
-            "canary_node": state.taster,
-            "canary_elapsed_s": canary_report.tasted_s if canary_report else 0,
+            "canary_node": state.canary_node,
+            "canary_elapsed_s": canary_report.canary_elapsed_s if canary_report else 0,
             "revisions": [_describe_entry(entry, state) for entry in reversed(state.entries)],
             "nodes": [
                 {"node": node, "revision": report.runs, "error": report.behind}
@@ -167,7 +167,7 @@ class RevisionCommands:
         if request["dry_run"] or (state.stable and revision == stable):
             return response
         entry = self._make_entry(
-            packed, note=request["note"], taste_s=canary_s, before=state.stable
+            packed, note=request["note"], canary_s=canary_s, before=state.stable
         )
         number = await self._begin(version, state, entry, packed)
         _log.warning("revision pushed", extra={"by": by, "revision": number})
@@ -197,7 +197,7 @@ class RevisionCommands:
                 f"cannot roll back from revision {state.stable}: no other revision to return to"
             )
         old = self._find(state, number)
-        if not old.was_in_force:
+        if not old.was_active:
             raise RevisionRejected(
                 f"cannot roll back to revision {number} because it was never active: push it "
                 "instead"
@@ -313,15 +313,15 @@ def _make_unconfirmed_error(error: NeuroCacheError) -> RevisionRejected:
 
 
 def _describe_entry(entry: Entry, state: State) -> dict[str, Any]:
-    status = "superseded" if entry.was_in_force else "aborted"
+    status = "superseded" if entry.was_active else "aborted"
     return {
         "number": entry.number,
         "state": {state.stable: "active", state.next: "rolling_out"}.get(entry.number, status),
         "at": entry.at_s,
         "node": entry.node,
         "note": entry.note,
-        "canary_s": entry.taste_s,
-        "decision": entry.verdict,
+        "canary_s": entry.canary_s,
+        "decision": entry.decision,
     }
 
 

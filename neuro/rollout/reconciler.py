@@ -185,7 +185,7 @@ class Reconciler:
             self._step = version, self._now_s()
         self._is_expected = bool(state.stable or state.next)
         is_first = self._report.about != state.next and not self.is_current.is_set()
-        if is_first and state.taster == self._node:
+        if is_first and state.canary_node == self._node:
             self._report = Report(about=state.next, fault="restarted during the canary phase")
         await self._end_canary(state)
         await self._apply_stable(state)
@@ -219,7 +219,7 @@ class Reconciler:
         if self._failed[0] == entry.number and self._now_s() < self._failed[1] + RETRY_INTERVAL_S:
             return
         since = shared.number if shared else entry.number
-        drops = any(e.drops and e.was_in_force and e.number > since for e in state.entries)
+        drops = any(e.drops and e.was_active and e.number > since for e in state.entries)
         try:
             new, packed = await self._fetch(entry)
             hosts = await self._record_invalidated_hosts(new) if drops else []
@@ -297,7 +297,7 @@ class Reconciler:
         try:
             revision = await asyncio.to_thread(Revision.from_bytes, packed)
             # Rollbacks and the first revision have no canary phase, and no origin may block them.
-            name, has_canary = f"revision {entry.number}", entry.taste_s > 0
+            name, has_canary = f"revision {entry.number}", entry.canary_s > 0
             result = await self.check(revision, name, probes_origins=has_canary)
             changes = result.changes
             self._sampler.select(result.site_titles)
@@ -314,7 +314,12 @@ class Reconciler:
 
     async def _begin_canary(self, state: State) -> None:
         entry, stable = state.find(state.next), self._shared
-        if entry is None or state.taster != self._node or self._canary_run or self._report.fault:
+        if (
+            entry is None
+            or state.canary_node != self._node
+            or self._canary_run
+            or self._report.fault
+        ):
             return
         name, settings_factory = b"tasted-%d" % entry.number, self._parts.settings_factory
         plain = settings_factory.mark
@@ -361,7 +366,7 @@ class Reconciler:
         self._sampler.reset_baseline()
         self._parts.purger.block_rules(canary_run.name)
         self._pending_purges.schedule_purge()
-        reason = self._report.fault or (entry.verdict if entry else "")
+        reason = self._report.fault or (entry.decision if entry else "")
         _log.warning(
             "revision rolled back", extra={"revision": canary_run.number, "reason": reason}
         )
@@ -383,7 +388,7 @@ class Reconciler:
             during, canary_elapsed_s = counts.since(first), int(now_s - since_s)
             samples = self._sampler.sample()
             self._report = replace(
-                self._report, during=during, tasted_s=canary_elapsed_s, samples=samples
+                self._report, during=during, canary_elapsed_s=canary_elapsed_s, samples=samples
             )
 
     async def _advance(self, version: int, state: State) -> None:

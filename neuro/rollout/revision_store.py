@@ -24,6 +24,14 @@ if TYPE_CHECKING:
 _STATE: Final = "config/state"
 _NODES: Final = "config/node/"
 _PARTS: Final = "config/part/"
+_STORED_NAMES: Final = {
+    "canary_s": "taste_s",  # dialect: ok
+    "canary_node": "taster",  # dialect: ok
+    "canary_elapsed_s": "tasted_s",  # dialect: ok
+    "was_active": "was_in_force",  # dialect: ok
+    "decision": "verdict",  # dialect: ok
+}
+"""Attributes whose key in the replicated state differs. Nodes of other versions read these keys."""
 
 
 class RevisionStore:
@@ -37,13 +45,13 @@ class RevisionStore:
         version, data = self._secrets.find(_STATE)
         if not data:
             return version, State()
-        known = _keep_known(State, msgpack.unpackb(data))
-        entries = tuple(Entry(**_keep_known(Entry, each)) for each in known.pop("entries"))
+        known = _read_fields(State, msgpack.unpackb(data))
+        entries = tuple(Entry(**_read_fields(Entry, each)) for each in known.pop("entries"))
         return version, State(entries=entries, **known)
 
     async def swap(self, version: int, state: State) -> bool:
         """Compare-and-swap the rollout state. Return False if it has changed since `version`."""
-        return await self._secrets.swap(_STATE, msgpack.packb(asdict(state)), version)
+        return await self._secrets.swap(_STATE, _pack(state), version)
 
     def read_packed(self, entry: Entry) -> bytes | None:
         """Return a revision's packed data, or None until all of it has been replicated here."""
@@ -72,7 +80,7 @@ class RevisionStore:
 
     async def report(self, node: int, report: Report) -> None:
         """Publish a node's rollout report to the cluster, if it has changed."""
-        name, data = f"{_NODES}{node}", msgpack.packb(asdict(report))
+        name, data = f"{_NODES}{node}", _pack(report)
         if self._secrets.find(name)[1] != data:
             await self._secrets.put(name, data)
 
@@ -94,7 +102,7 @@ class RevisionStore:
 
 def _parse_report(data: bytes) -> Report:
     """Decode a report. Raise ValueError or TypeError if it is malformed."""
-    report = Report(**_keep_known(Report, msgpack.unpackb(data, use_list=False)))
+    report = Report(**_read_fields(Report, msgpack.unpackb(data, use_list=False)))
     samples = None
     if report.samples is not None:
         samples = tuple(
@@ -102,7 +110,7 @@ def _parse_report(data: bytes) -> Report:
             for title, before, during in report.samples
         )
     texts: list[object] = [report.behind, report.fault]
-    numbers: list[object] = [report.runs, report.about, report.tasted_s]
+    numbers: list[object] = [report.runs, report.about, report.canary_elapsed_s]
     numbers += *report.before, *report.during
     for title, before, during in samples or ():
         texts.append(title)
@@ -118,6 +126,17 @@ def _parse_report(data: bytes) -> Report:
     )
 
 
-def _keep_known(kind: type[Any], found: dict[str, Any]) -> dict[str, Any]:
-    """Drop the keys that are not fields of dataclass `kind`, which a newer build may have added."""
-    return {item.name: found[item.name] for item in fields(kind) if item.name in found}
+def _pack(record: State | Report) -> bytes:
+    """Encode a record, and the records inside it, under their stored keys."""
+
+    def to_stored(items: list[tuple[str, Any]]) -> dict[str, Any]:
+        return {_STORED_NAMES.get(name, name): value for name, value in items}
+
+    packed: bytes = msgpack.packb(asdict(record, dict_factory=to_stored))
+    return packed
+
+
+def _read_fields(kind: type[Any], stored: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of dataclass `kind` from a stored record, ignoring unknown keys."""
+    keys = {item.name: _STORED_NAMES.get(item.name, item.name) for item in fields(kind)}
+    return {name: stored[key] for name, key in keys.items() if key in stored}

@@ -49,7 +49,7 @@ class Counts(NamedTuple):
         Excludes 503s from overload protection: they do not indicate a bad revision, and this
         revision may be the fix for the overload.
         """
-        classes, shed = edge["status_class"], edge["turned_away"]
+        classes, shed = edge["status_class"], edge["overload_shed"]
         return cls(max(0, sum(classes[2:]) - shed), max(0, sum(classes[4:]) - shed))
 
     def since(self, earlier: Counts) -> Counts:
@@ -91,13 +91,13 @@ class Entry:
     at_s: int = 0
     node: int = 0
     note: str = ""
-    taste_s: int = 0  # dialect: ok
+    canary_s: int = 0
     before: int = 0
     """Revision that a rollback from this one returns to."""
     drops: bool = False
     """Whether this is a rollback that purges the objects of the sites it changes."""
-    was_in_force: bool = False  # dialect: ok
-    verdict: str = ""  # dialect: ok
+    was_active: bool = False
+    decision: str = ""
     """Why the revision was aborted, or the result of its canary phase."""
 
 
@@ -111,7 +111,7 @@ class State:
     """
     next: int = 0
     step: str = ""
-    taster: int = 0  # dialect: ok
+    canary_node: int = 0
 
     def find(self, number: int) -> Entry | None:
         """Return the history entry of a revision, or None if it is unknown or was pruned."""
@@ -133,7 +133,7 @@ class Report:
     before: Counts = Counts()  # noqa: RUF009  (a tuple)
     """Response counts in the minute before validation."""
     during: Counts = Counts()  # noqa: RUF009
-    tasted_s: int = 0  # dialect: ok
+    canary_elapsed_s: int = 0
     samples: tuple[Sample, ...] | None = None
     """By changed site. None from an older build, which counts only the whole node."""
 
@@ -154,7 +154,7 @@ def begin(state: State, entry: Entry) -> State:
 def end(state: State, decision: str, *, is_accepted: bool = False) -> State:
     """Return the state after the rollout ends: activated if `is_accepted`, otherwise aborted."""
     entries = tuple(
-        replace(each, verdict=decision, was_in_force=is_accepted)
+        replace(each, decision=decision, was_active=is_accepted)
         if each.number == state.next
         else each
         for each in state.entries
@@ -183,30 +183,30 @@ def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:
     if not reports:
         return end(state, "no node validated the revision: it was not fully replicated")
     busiest = max(reports, key=lambda node: reports[node].before.requests)  # Busiest node.
-    if not entry.taste_s or not state.stable:
+    if not entry.canary_s or not state.stable:
         return end(state, "", is_accepted=True)
     if len(reports) == 1 or not reports[busiest].before.requests:
         lacking = "other node" if len(reports) == 1 else "request in the last minute"
         return end(state, f"canary phase skipped: there was no {lacking}", is_accepted=True)
-    return replace(state, step=CANARY, taster=busiest)
+    return replace(state, step=CANARY, canary_node=busiest)
 
 
 def _evaluate_canary(
     state: State, entry: Entry, reports: Mapping[int, Report], age_s: float
 ) -> State:
-    canary = reports.get(state.taster)
-    if canary is None or age_s > entry.taste_s + CHECK_S:
-        return end(state, f"canary node {state.taster} stopped reporting")
-    others = [report for node, report in reports.items() if node != state.taster]
-    is_over = canary.tasted_s >= entry.taste_s
+    canary = reports.get(state.canary_node)
+    if canary is None or age_s > entry.canary_s + CHECK_S:
+        return end(state, f"canary node {state.canary_node} stopped reporting")
+    others = [report for node, report in reports.items() if node != state.canary_node]
+    is_over = canary.canary_elapsed_s >= entry.canary_s
     comparisons = _compare(canary, others)
     for each in comparisons:
         if each.is_regression(is_final=is_over):
-            return end(state, each.describe(state.taster))
+            return end(state, each.describe(state.canary_node))
     if not is_over:
         return state
     total = comparisons[-1]
-    summary = total.describe(state.taster)
+    summary = total.describe(state.canary_node)
     baseline_requests = max(total.others.requests, total.before.requests)
     is_shown = min(total.canary.requests, baseline_requests) >= REQUESTS_MIN
     return end(

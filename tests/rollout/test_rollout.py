@@ -12,7 +12,7 @@ from neuro.rollout.rollout import Counts, Entry, Report, Sample, State, Statuses
 
 
 def push(state: State, size_bytes: int = 1) -> State:
-    entry = Entry(digest="", size_bytes=size_bytes, taste_s=rollout.CANARY_S, before=state.stable)
+    entry = Entry(digest="", size_bytes=size_bytes, canary_s=rollout.CANARY_S, before=state.stable)
     return rollout.begin(state, entry)
 
 
@@ -39,9 +39,11 @@ def run(
             return after, now_s
         since_s, state = (since_s if after == state else now_s), after
         for node, report in live.items():
-            more = count(node, 1, bad if node == state.taster else 0.0)
+            more = count(node, 1, bad if node == state.canary_node else 0.0)
             during = Counts(*map(sum, zip(report.during, more, strict=True)))
-            live[node] = replace(report, during=during, tasted_s=report.tasted_s + 1)
+            live[node] = replace(
+                report, during=during, canary_elapsed_s=report.canary_elapsed_s + 1
+            )
     raise AssertionError("it never ends")
 
 
@@ -61,8 +63,8 @@ def test_neither_chance_nor_a_scanner_nor_a_sick_origin_is_blamed_on_it(
 
 
 def test_an_origin_that_goes_down_meanwhile_fails_all_alike() -> None:
-    state = replace(push(FIRST), step=rollout.CANARY, taster=1)
-    report = Report(about=2, before=Counts(3_000, 0), during=Counts(500, 500), tasted_s=10)
+    state = replace(push(FIRST), step=rollout.CANARY, canary_node=1)
+    report = Report(about=2, before=Counts(3_000, 0), during=Counts(500, 500), canary_elapsed_s=10)
     assert rollout.advance(state, {1: report, 2: report}, 10) == state
 
 
@@ -75,7 +77,8 @@ def test_no_traffic_is_called_neither_good_nor_bad() -> None:
     state, taken_s = run({1: 0, 2: 0}, bad=1.0)
     assert (state.stable, taken_s) == (2, 0)
     assert (
-        state.entries[-1].verdict == "canary phase skipped: there was no request in the last minute"
+        state.entries[-1].decision
+        == "canary phase skipped: there was no request in the last minute"
     )
 
 
@@ -89,7 +92,10 @@ def test_silent_node_is_awaited_until_a_timeout() -> None:
 
 
 def test_dead_or_hung_canary_aborts_the_revision() -> None:
-    state, good = replace(push(FIRST), step=rollout.CANARY, taster=1), Report(about=2, tasted_s=99)
+    state, good = (
+        replace(push(FIRST), step=rollout.CANARY, canary_node=1),
+        Report(about=2, canary_elapsed_s=99),
+    )
     hangs = {1: Report(about=2), 2: good}
     assert rollout.advance(state, hangs, rollout.CANARY_S + 1) == state
     for live, age_s in (({2: good}, 1), (hangs, 99)):
@@ -120,9 +126,9 @@ def check_site(
         total = Sample("", Statuses.total((BUSY, before)), Statuses.total((BUSY, during)))
         samples = (Sample("quiet", before, during), Sample("busy", BUSY, BUSY), total)
         counts = Counts(*total.during[:2])
-        return Report(about=2, before=counts, during=counts, tasted_s=30, samples=samples)
+        return Report(about=2, before=counts, during=counts, canary_elapsed_s=30, samples=samples)
 
-    state = replace(push(FIRST), step=rollout.CANARY, taster=1)
+    state = replace(push(FIRST), step=rollout.CANARY, canary_node=1)
     other = replace(report(others), samples=None) if is_old else report(others)
     return rollout.advance(state, {1: report(canary), 2: other}, 30).stable
 
