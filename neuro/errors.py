@@ -44,7 +44,7 @@ Violated invariants are bugs, not expected failures; they are raised by `neuro.i
     └── AdminError                  admin_error             url
         ├── AdminUnreachable        admin_unreachable
         ├── AdminTimeout            admin_timeout           timeout_ms
-        └── AdminRejected           admin_refused           is_question, hint
+        └── AdminRejected           admin_refused           is_usage_error, hint
 
 A code never changes once released: operators, dashboards and clients match on it. The keyword
 arguments of the constructor become attributes of the exception:
@@ -352,10 +352,10 @@ class AdminTimeout(AdminError):
 
 
 class AdminRejected(AdminError):
-    """The admin API returned an error. `is_question` means that the request was invalid."""
+    """The admin API returned an error. `is_usage_error` means that the request was invalid."""
 
     code = "admin_refused"
-    is_question: bool = False
+    is_usage_error: bool = False
     hint: str = ""
 
 

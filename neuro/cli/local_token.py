@@ -27,10 +27,10 @@ def read_token(file: str | None) -> str | None:
             token = stream.read(TOKEN_BYTES_MAX).strip()
     except (OSError, UnicodeDecodeError) as error:
         text = f"cannot read the token file `{file}`"
-        raise AdminRejected(text, url=file, is_question=True) from error
+        raise AdminRejected(text, url=file, is_usage_error=True) from error
     if not token.isprintable():
         text = f"invalid token file `{file}`: expected one line of printable ASCII"
-        raise AdminRejected(text, url=file, is_question=True)
+        raise AdminRejected(text, url=file, is_usage_error=True)
     return token
 
 

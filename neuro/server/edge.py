@@ -311,12 +311,12 @@ class EdgeService:
         stats: dict[str, Any] = dict(self._engine.stats())
         stats["buffer_bytes_max"] = self._buffer_monitor.budget_bytes
         stats["handler_failures"] = 0 if self._bridge is None else self._bridge.failures
-        stats["fetched_alone"] = self._fast_path.count_served()
+        stats["fast_path_fetches"] = self._fast_path.count_served()
         stats["questions"] = self._fast_path.upcall_count
-        stats["verdicts_checked"] = self._fast_path.check_count
-        stats["verdict_differences"] = self._fast_path.difference_count
+        stats["shadow_checks"] = self._fast_path.check_count
+        stats["shadow_mismatches"] = self._fast_path.difference_count
         stats["fast_path_suspensions"] = len(self._fast_path.suspensions)
-        stats["turned_away"] = self.overload.clients.shed_count
+        stats["overload_shed"] = self.overload.clients.shed_count
         stats["background_tasks"] = self._background.count
         stats["tunnels_open"] = len(self._tunnel_slots)
         stats["tunnels_joined"] = self._tunnel_slots.taken_count

@@ -61,7 +61,7 @@ _ENGINE_COUNTERS = (
     ("hits_not_modified", "native_hits_not_modified", "Fast-path cache hits with status 304"),
     ("hits_partial", "native_hits_partial", "Fast-path cache hits with status 206"),
     (
-        "turned_away",
+        "overload_shed",
         "overload_shed",
         "Requests shed with 503 by overload protection, including waiting pages",
     ),
@@ -72,7 +72,7 @@ _ENGINE_COUNTERS = (
         "WebSocket connections closed at the limit to admit clients that had fewer",
     ),
     (
-        "fetched_alone",
+        "fast_path_fetches",
         "native_misses",
         "Requests fetched from an origin on the fast path, without Python",
     ),
@@ -82,12 +82,12 @@ _ENGINE_COUNTERS = (
         "Upcalls from the fast path to Python for a request or response template",
     ),
     (
-        "verdicts_checked",
+        "shadow_checks",
         "fast_path_checks",
         "Fast-path misses that Python re-evaluated in a shadow check",
     ),
     (
-        "verdict_differences",
+        "shadow_mismatches",
         "fast_path_mismatches",
         "Shadow checks in which Python and the fast path disagreed; each indicates a bug",
     ),

@@ -21,13 +21,13 @@ class UpstreamStats:
     probe_failures: int = 0
     taken_from_clients: int = 0  # Connections preempted from slow clients.
     errors: dict[str, int] = field(default_factory=dict)  # By error code (neuro.errors).
-    turned_away: int = 0  # Counted in `requests`, but shed before they were sent.
-    told_requests: int = 0  # Highest reported count of sent requests, so that it never falls.
+    shed: int = 0  # Counted in `requests`, but shed before they were sent.
+    reported_requests: int = 0  # Highest reported count of sent requests, so that it never falls.
 
     def count_error(self, code: str) -> None:
         """Count a failed origin request by error code. Shed requests are counted separately."""
         if code == RequestShed.code:
-            self.turned_away += 1
+            self.shed += 1
         else:
             self.errors[code] = self.errors.get(code, 0) + 1
 
@@ -36,9 +36,9 @@ class UpstreamStats:
         metrics.
         """
         stats = engine_stats | asdict(self)
-        del stats["told_requests"], stats["turned_away"]
-        self.told_requests = max(self.told_requests, self.requests - self.turned_away)
-        stats["requests"] = self.told_requests + engine_stats["alone"]
+        del stats["reported_requests"], stats["shed"]
+        self.reported_requests = max(self.reported_requests, self.requests - self.shed)
+        stats["requests"] = self.reported_requests + engine_stats["alone"]
         for name in ("retries", "taken_from_clients"):
             stats[name] += engine_stats[name]
         return stats

@@ -62,7 +62,7 @@ async def test_one_upcall_per_request_and_response_signature(
     client.close()
     assert len(origin.requests) == request_count
     # Python allocates the first slab pages, because it may block.
-    assert edge.count("verdicts_checked") == edge.count("fetched_alone") >= request_count - 5
+    assert edge.count("shadow_checks") == edge.count("fast_path_fetches") >= request_count - 5
     assert edge.count("questions") == 2
 
 
@@ -82,7 +82,7 @@ async def test_a_validation_that_changes_times_only(origin: Origin, edge: Edge, 
     assert {(reply.status, reply.body) for reply in replies} == {(200, body)}
     assert b"fwd-status=304" in replies[-1].cache_status
     assert (await edge.get(b"/a", b'If-None-Match: "1"')).status == 304
-    assert edge.count("fetched_alone") >= 10 or count > 1  # Slow responses fall back to Python.
+    assert edge.count("fast_path_fetches") >= 10 or count > 1  # Slow responses fall back to Python.
 
 
 async def test_burst_on_all_threads_is_one_origin_request(
@@ -123,7 +123,7 @@ async def test_the_limit_of_an_origin_holds_over_all_threads_and_python(origin: 
         replies = await asyncio.gather(*(edge.get(b"/a?%d" % number) for number in range(120)))
         assert {reply.status for reply in replies} == {200}
         assert most <= 6
-        assert 0 < edge.count("fetched_alone") < 120
+        assert 0 < edge.count("fast_path_fetches") < 120
 
 
 async def test_a_post_whose_connection_dies_is_not_sent_again(origin: Origin, edge: Edge) -> None:
@@ -139,7 +139,7 @@ async def test_a_post_whose_connection_dies_is_not_sent_again(origin: Origin, ed
         client.send(b"POST", b"/pay", (), body)
         assert (await client.read()).status == status
     client.close()
-    assert (origin.counts[b"/pay"], edge.count("fetched_alone")) == (3, 2)
+    assert (origin.counts[b"/pay"], edge.count("fast_path_fetches")) == (3, 2)
 
 
 async def test_dialing_stops_when_the_client_leaves() -> None:
@@ -180,16 +180,16 @@ async def test_wrong_template_is_detected_and_suspends_the_fast_path(
     with pytest.raises(AssertionError, match="differ"):
         async with run_edge(origin.url, check_every=1) as edge:
             assert (await edge.get(b"/a")).get(b"x-lost") is None
-            await poll_until(lambda: edge.count("verdict_differences") == 1)
+            await poll_until(lambda: edge.count("shadow_mismatches") == 1)
             assert (await edge.get(b"/a")).get(b"x-lost") == b"1"
     (record,) = (each for each in caplog.records if "fast path suspended" in each.getMessage())
     assert vars(record)["mismatch"] == "client response"
 
 
 async def is_fetched_natively(edge: Edge, target: bytes, *lines: bytes) -> bool:
-    before = edge.count("fetched_alone")
+    before = edge.count("fast_path_fetches")
     assert (await edge.get(target, *lines)).status == 200
-    return edge.count("fetched_alone") > before
+    return edge.count("fast_path_fetches") > before
 
 
 @pytest.mark.parametrize("difference", ["client response", shadow_check.STORED_DIFFERS])
@@ -212,7 +212,7 @@ async def test_a_mismatch_suspends_only_what_it_affects_and_only_for_a_time(
     with pytest.raises(AssertionError, match="the engine and the rules differ"):
         async with run_edge(origin.url, check_every=1) as edge:
             await edge.get(b"/a?odd", b"X-Odd: 1")
-            await poll_until(lambda: edge.count("verdict_differences") == 1)
+            await poll_until(lambda: edge.count("shadow_mismatches") == 1)
             await poll_until(lambda: edge.count("fast_path_suspensions") == 0)
             assert await is_fetched_natively(edge, b"/a?3", b"X-Odd: 1")
 

@@ -111,5 +111,5 @@ async def test_fast_and_slow_path_are_indistinguishable(origin: Origin, start: i
                 if one == other or int(time.time()) == began_s or attempt == ATTEMPTS_MAX:
                     assert one == other, seed
                     break
-        assert fast.count("fetched_alone") > CASE_COUNT
-        assert slow.count("fetched_alone") == 0
+        assert fast.count("fast_path_fetches") > CASE_COUNT
+        assert slow.count("fast_path_fetches") == 0

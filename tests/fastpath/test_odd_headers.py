@@ -84,7 +84,7 @@ async def test_the_self_check_finds_no_mismatch_for_odd_header_values(origin: Or
 
     async with run_edge(origin.url, check_every=1) as edge:
         for seed in range(SEEDS_MAX):
-            if edge.count("verdicts_checked") >= CHECKED_COUNT:
+            if edge.count("shadow_checks") >= CHECKED_COUNT:
                 break
             rng = random.Random(seed)
             names = [*rng.sample(list(RESPONSE_PARTS), 1), rng.choice((b"ETag", b"Last-Modified"))]
@@ -95,8 +95,8 @@ async def test_the_self_check_finds_no_mismatch_for_odd_header_values(origin: Or
                 names.append(rng.choice((b"If-None-Match", b"If-Modified-Since")))
                 lines = draw_headers(rng, REQUEST_PARTS, names)
                 await edge.get(b"/a?%d" % seed, *lines)
-                assert edge.count("verdict_differences") == 0, (seed, lines, response_lines)
-        assert edge.count("verdicts_checked") >= CHECKED_COUNT
+                assert edge.count("shadow_mismatches") == 0, (seed, lines, response_lines)
+        assert edge.count("shadow_checks") >= CHECKED_COUNT
 
 
 async def test_hits_and_misses_evaluate_odd_conditionals_like_python(origin: Origin) -> None:

@@ -337,7 +337,7 @@ async def run_edge(
     try:
         edge = Edge(service, slab)
         yield edge
-        assert edge.count("verdict_differences") == 0, "the engine and the rules differ"
+        assert edge.count("shadow_mismatches") == 0, "the engine and the rules differ"
     finally:
         await service.stop()
         store.close()  # This raises if a pin leaked.

@@ -248,7 +248,7 @@ async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
                 for number in range(100):
                     assert STALE_DETAIL not in (await edge.get(b"/a?%d" % number)).cache_status
         assert count(edge, "projected")["outdated"] == count(edge)["served_stale"] == 0
-        assert (edge.count("fetched_alone") > 150) == bool(check_every), "who has asked"
+        assert (edge.count("fast_path_fetches") > 150) == bool(check_every), "who has asked"
         state = TuningController(PolicySettings(), 0).describe() | {
             "stale": edge.service.stale_budget.describe()
         }

@@ -194,7 +194,7 @@ def _explain(error: OSError | NeuroCacheError) -> tuple[str, str, int]:
     elif isinstance(error, AdminTimeout):
         code, hint = exit_codes.TIMEOUT, "wait longer with `--timeout 30s`"
     elif isinstance(error, AdminRejected):
-        code, hint = exit_codes.USAGE if error.is_question else exit_codes.FAILED, error.hint
+        code, hint = exit_codes.USAGE if error.is_usage_error else exit_codes.FAILED, error.hint
     elif isinstance(error, AdminError):
         code, hint = exit_codes.FAILED, "pass the node's admin address with `--admin HOST:PORT`"
     else:

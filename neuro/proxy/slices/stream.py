@@ -187,7 +187,8 @@ class SliceStream:
         """Fetches what is wanted, until nobody wants more for a while; `end` follows in any case.
 
         Args:
-            request_range: gives the body that begins with the first slice; None: it is here already.
+            request_range: gives the body that begins with the first slice; None: it is here
+            already.
             start: a fill for one slice, not run yet; None: there is no room.
         """
         is_begun = False
