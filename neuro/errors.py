@@ -138,14 +138,17 @@ class SlabError(NeuroCacheError):
 
 
 class SlabFull(SlabError):
-    """An allocation failed because all cached objects are pinned or still being written."""
+    """The cache cannot allocate space, because every object is being read or written."""
 
     code = "slab_full"
     requested_bytes: int = 0
 
 
 class SlabBusy(SlabError):
-    """The slab cannot close while objects are pinned, filling or exported as buffers."""
+    """The cache storage cannot be closed, because objects are still being read or written.
+
+    An exported memory buffer of an object also counts as a read.
+    """
 
     code = "slab_busy"
     pins: int = 0
@@ -166,7 +169,10 @@ class ObjectTooLarge(SlabError):
 
 
 class WrongState(SlabError):
-    """`operation` is invalid in the object's or request's state, such as publish after abort."""
+    """A cached object or a request is in a state that does not allow `operation`.
+
+    An example is publishing an object whose write was already aborted.
+    """
 
     code = "wrong_state"
     operation: str = ""
@@ -282,7 +288,7 @@ class UpstreamOpen(UpstreamBusy):
 
 
 class RequestShed(UpstreamBusy):
-    """Overload protection shed the request, because no slot at the origin became free in time."""
+    """The request was dropped because it waited too long for an overloaded origin."""
 
     code = "overload_shed"
     claim: object = None
@@ -352,7 +358,10 @@ class AdminTimeout(AdminError):
 
 
 class AdminRejected(AdminError):
-    """The admin API returned an error. `is_usage_error` means that the request was invalid."""
+    """The admin API responded with an error.
+
+    `is_usage_error` is true if the request itself was invalid. `hint` suggests a fix, or is empty.
+    """
 
     code = "admin_refused"
     is_usage_error: bool = False
@@ -360,7 +369,10 @@ class AdminRejected(AdminError):
 
 
 class ClusterChangeRejected(NeuroCacheError):
-    """A cluster change was rejected or, if `is_certain` is false, its outcome is unknown."""
+    """A cluster operation, such as removing a member or transferring leadership, failed.
+
+    If `is_certain` is false, the outcome is unknown and the change may still take effect.
+    """
 
     code = "cluster_rejected"
     reason: str = ""

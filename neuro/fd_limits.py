@@ -51,11 +51,18 @@ def cap_connections(wanted: int, divisor: int) -> int:
 
 
 def cap_tunnels(wanted: int) -> int:
-    """Cap the number of WebSocket tunnels, which each need a descriptor for the origin."""
+    """Return the WebSocket tunnel limit: `wanted`, but at most 1/8 of the open file limit.
+
+    Each tunnel needs an additional file descriptor for its origin connection.
+    """
     return cap_connections(wanted, 8)
 
 
 def cap_clients(wanted: int, tunnels: int) -> int:
-    """Cap the number of client connections at the unreserved file descriptors, or half of all."""
+    """Return the client connection limit: `wanted`, reduced to fit the open file limit.
+
+    Clients may use the descriptors that remain after `RESERVED_FDS` and one for each of `tunnels`
+    WebSocket tunnels, or half of all descriptors if that is more.
+    """
     limit = read_limit()
     return min(wanted, max(1, limit // 2, limit - RESERVED_FDS - tunnels))

@@ -36,12 +36,19 @@ class LocalNode(NamedTuple):
 
 
 def discovery_address(listener_inode: int) -> str:
-    """Return the abstract Unix socket address that belongs to an admin listener."""
+    """Return the abstract Unix socket address at which a node reports its token file's path.
+
+    `listener_inode` is the inode of the node's listening socket for the admin port.
+    """
     return f"\0neurocache-admin-{listener_inode}"
 
 
 def find_local_node(address: Address) -> LocalNode | None:
-    """Return the node that listens at `address`; None if anything else might receive a request."""
+    """Return the NeuroCache node on this host whose admin port listens at `address`.
+
+    Returns None unless every socket that could accept a connection there belongs to that node. For
+    example, an SSH tunnel on the port gives None.
+    """
     nodes = {_query(inode, uid) for inode, uid in _find_listeners(address)}
     return nodes.pop() if len(nodes) == 1 else None
 

@@ -57,10 +57,11 @@ def require_token(
 
 
 def find_session(request: Request) -> Session | None:
-    """Return the dashboard session of a request, or None if it has no valid one.
+    """Return the dashboard login session of a request, or None if it has no valid one.
 
-    Both the cookie and the proof header are required. Any page can make a browser send the cookie,
-    and servers on other ports of this host receive it, but neither has the proof.
+    A session's secret has two halves, and both are required: one in a cookie, and one (the proof)
+    in a request header. Any page can make a browser send the cookie, and servers on other ports of
+    this host receive it, but neither has the proof.
     """
     sessions = request.app.state.sessions
     cookie = request.cookies.get(sessions.cookie_name, "")
@@ -80,7 +81,11 @@ def is_local_request(request: Request) -> bool:
 
 
 def require_local(request: Request, subject: str) -> Response | None:
-    """Return a 403 response unless the request comes from this host; None if it does."""
+    """Check that a request comes from this host; return a 403 response if not, else None.
+
+    Args:
+        subject: Plural noun for these requests in the error message, such as "purges".
+    """
     if is_local_request(request):
         return None
     text = (
@@ -91,10 +96,11 @@ def require_local(request: Request, subject: str) -> Response | None:
 
 
 def require_read_access(request: Request, tokens: Tokens) -> Response | None:
-    """Check that a request may read URLs and client addresses.
+    """Check that the caller may see sensitive data, such as request URLs and client addresses.
 
     Returns:
-        None for a local request or one with a session or token; otherwise an error response.
+        None if the request comes from this host, or has a dashboard session or a bearer token.
+        Otherwise the error response to send.
     """
     if is_local_request(request) or find_session(request) is not None:
         return None

@@ -1,6 +1,6 @@
 """Admin endpoints for the cluster configuration: history, diff, push and rollback.
 
-Only operators may read the text of a revision, because it can contain origin credentials.
+Reading the text of a revision requires the admin token, because it can contain origin credentials.
 """
 
 from __future__ import annotations
@@ -56,11 +56,22 @@ class RevisionsView(Protocol):
         ...
 
     async def push(self, request: Mapping[str, Any], *, by: str) -> dict[str, Any]:
-        """Start rolling out a new revision, given a `PushRequest` with decoded files."""
+        """Validate a new cluster configuration, and start rolling it out to all nodes.
+
+        Args:
+            request: A `PushRequest` whose files are already decoded from Base64.
+            by: The caller's identity, for the audit log.
+        """
         ...
 
     async def roll_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
-        """Roll back to configuration revision `number`; 0 means the previous revision."""
+        """Start a rollback of the cluster configuration to an earlier revision.
+
+        Args:
+            number: Revision to restore; 0 for the one that was active before the current one.
+            keeps_cache: If false, the cached objects of the sites that change are purged.
+            by: The caller's identity, for the audit log.
+        """
         ...
 
     async def abort(self, number: int, *, by: str) -> dict[str, Any]:

@@ -39,9 +39,10 @@ class InspectionView(Protocol):
         ...
 
     async def describe_analytics(self, span: str, site: str, node: int) -> dict[str, Any]:
-        """Return traffic statistics for the period `span`.
+        """Return request, byte and cache hit statistics for a period that ends now.
 
         Args:
+            span: Length of the period: `hour`, `day`, `month` or `year`.
             site: Site name; empty for all sites.
             node: Node ID; 0 for the whole cluster.
         """
@@ -56,7 +57,7 @@ class InspectionView(Protocol):
         ...
 
     def describe_slab_pages(self, first: int, count: int) -> dict[str, Any]:
-        """Return the occupancy of up to `count` slab pages, starting at index `first`."""
+        """Return how full `count` pages of the cache's slab allocator are, from page `first` on."""
         ...
 
 

@@ -26,7 +26,7 @@ class LiveView(Protocol):
     """The node interface that the dashboard's live stream needs."""
 
     def describe_live(self) -> dict[str, Any]:
-        """Return the next live event: the latest data points and the node's status."""
+        """Return the dashboard's once-per-second update: request rates, alerts and node status."""
         ...
 
     def describe_history(self) -> dict[str, Any]:

@@ -41,7 +41,10 @@ class ModelsView(Protocol):
         ...
 
     async def activate(self, id_prefix: str) -> dict[str, Any]:
-        """Activate the model with this ID prefix on all nodes; empty deactivates it."""
+        """Make all nodes use the prediction model whose ID starts with `id_prefix`.
+
+        An empty prefix deactivates the current model.
+        """
         ...
 
     async def roll_back(self) -> dict[str, Any]:

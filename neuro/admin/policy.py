@@ -23,22 +23,32 @@ PATH: Final = "/api/v1/policy"
 
 
 class PolicyView(Protocol):
-    """The node interface for tuning knobs and learned policies."""
+    """The node interface for automatic cache tuning.
+
+    A knob is a parameter that the node adjusts at run time, and a policy chooses the knobs' values.
+    """
 
     def describe_policy(self) -> dict[str, Any]:
         """Return the tuning state: goal, active policy, and each knob's value and source."""
         ...
 
     def change_policy(self, document: Any, *, by: str) -> dict[str, Any]:
-        """Set or reset the knobs in a `KnobRequest`, and return the new tuning state."""
+        """Set or reset the tuning parameters (knobs) in a `KnobRequest`; return the tuning state.
+
+        `by` is the caller's identity, for the audit log.
+        """
         ...
 
     def export_weights(self) -> dict[str, Any]:
-        """Return the weights file of the learned policy that fine-tuning starts from."""
+        """Return the neural network weights of the cache tuning policy, for further training."""
         ...
 
     async def import_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """Install uploaded policy weights for a switchback test; return the tuning state."""
+        """Install uploaded weights for the cache tuning policy, and return the tuning state.
+
+        The node evaluates them in a switchback test, which alternates two policies on live traffic.
+        `by` is the caller's identity, for the audit log.
+        """
         ...
 
 

@@ -36,13 +36,15 @@ class PredictionView(Protocol):
     """The node interface for request prediction and prefetching."""
 
     async def describe_patterns(self, count: int, skip: int) -> dict[str, Any] | None:
-        """Return `count` recorded sessions after skipping the `skip` newest; None if none are
-        stored.
+        """Return a page of access patterns: sequences of URLs that one client requested.
+
+        Skips the newest `skip` patterns, and returns the next `count`. Returns None if this node
+        does not store patterns.
         """
         ...
 
     def describe_prediction(self) -> dict[str, Any]:
-        """Return prefetch results and the remaining prefetch budgets."""
+        """Return the outcomes of prefetches, and how many more requests and bytes they may use."""
         ...
 
     async def predict_next(self, document: Any) -> dict[str, Any] | None:

@@ -28,9 +28,10 @@ _SECRET_BYTES: Final = 48
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """The permissions of a dashboard session, and its expiry time on the monotonic clock.
+    """The permissions of a dashboard login session, and its expiry time on the monotonic clock.
 
-    `may_purge` allows purges. `may_operate` allows changes to knobs, models and the cluster.
+    `may_purge` allows purges. `may_operate` allows what otherwise needs the admin token: changes to
+    tuning parameters, prediction models and the cluster.
     """
 
     expires_s: float
@@ -53,10 +54,11 @@ class SessionStore:
         return _add(self._codes, session, CODES_MAX)
 
     def open(self, code: str, now_s: float) -> tuple[str, str] | None:
-        """Redeem a login code and create a dashboard session.
+        """Redeem a single-use login code and create a dashboard session.
 
         Returns:
-            The cookie value and the proof, or None if the code is unknown, used or expired.
+            The two halves of the session's secret: the cookie value, and the proof that the
+            dashboard sends in a header. None if the code is unknown, used or expired.
         """
         pending = self._codes.pop(code, None)
         if pending is None or pending.expires_s < now_s:
@@ -66,7 +68,10 @@ class SessionStore:
         return secret[: len(secret) // 2], secret[len(secret) // 2 :]
 
     def find(self, cookie: str, proof: str, now_s: float) -> Session | None:
-        """Return the session for a cookie and proof, or None if it is unknown or expired."""
+        """Return the dashboard session with this secret, or None if it is unknown or expired.
+
+        `cookie` and `proof` are the two halves of the secret, as `open` returned them.
+        """
         secret = cookie + proof
         session = self._sessions.get(secret) if len(cookie) == len(proof) else None
         if session is not None and session.expires_s < now_s:

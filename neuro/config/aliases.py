@@ -21,7 +21,11 @@ if TYPE_CHECKING:
 
 
 class RenamedKey(NamedTuple):
-    """A key or table with a new name. `old_flag` is set unless it follows from the old path."""
+    """A configuration key or nested table in `table` that was renamed from `old` to `new`.
+
+    `old_flag` is the former command-line flag. It is empty if that flag can be derived from the old
+    name.
+    """
 
     table: str
     old: str
@@ -40,7 +44,10 @@ class RenamedKey(NamedTuple):
 
 
 class RenamedValue(NamedTuple):
-    """A value with a new spelling. `path` is the current name of its key."""
+    """A value of the setting `path` that was renamed from `old` to `new`.
+
+    `path` is the setting's current dotted name.
+    """
 
     path: str
     old: str
@@ -89,7 +96,7 @@ FAST_PATH: Final = "edge.fast_path"
 
 
 class Setting(NamedTuple):
-    """An unparsed value, and the path under which it was written."""
+    """The unparsed value of a setting, and the dotted name, possibly deprecated, that set it."""
 
     value: Any
     written_as: str
@@ -97,7 +104,10 @@ class Setting(NamedTuple):
 
 @dataclass(slots=True)
 class Diagnostics:
-    """Errors and warnings. Warnings are keyed by their subject, so each is reported once."""
+    """Errors and warnings that are collected while a configuration is loaded.
+
+    Warnings are keyed by the setting that they concern, so each is reported once.
+    """
 
     errors: list[str] = field(default_factory=list)
     warnings: dict[str, str] = field(default_factory=dict)
@@ -160,5 +170,10 @@ def resolve_aliases(
 def warn_deprecated(
     diagnostics: Diagnostics, subject: str, source: str, old: str, new: str
 ) -> None:
-    """Record a deprecation warning, unless there is one about this subject already."""
+    """Record the warning "`old` is deprecated; use `new`", at most once per `subject`.
+
+    Args:
+        subject: Key that identifies the deprecated setting, to suppress duplicates.
+        source: Where it was set: file and line, flag or environment variable.
+    """
     diagnostics.warnings.setdefault(subject, f"{source}: {old} is deprecated; use {new}")

@@ -88,10 +88,11 @@ def choose_memory_bytes(size_bytes: int, memory_bytes: int | None, host_bytes: i
 
 
 def choose_buffer_bytes(size_bytes: int, memory_bytes: int | None, host_bytes: int) -> int:
-    """Compute the default buffer budget from the arguments of `choose_memory_bytes`.
+    """Return the default limit, in bytes, on the total memory of connection buffers.
 
-    The budget is half of the memory that the cache and the process leave. The other half covers
-    allocator overhead, temporary copies and growth between two measurements.
+    The limit is half of the host's memory that the cache and the process leave free. The other half
+    covers allocator overhead, temporary copies and growth between two measurements. The arguments
+    are those of `choose_memory_bytes`.
     """
     cache_bytes = choose_memory_bytes(size_bytes, memory_bytes, host_bytes)
     return max(BUFFER_BYTES_MIN, (host_bytes - cache_bytes - PROCESS_BYTES) // 2)

@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 class ExtraFlag(NamedTuple):
-    """A flag without an option of its own. It is hidden from `--help` if `help` is empty."""
+    """A `serve` flag that does not map directly to one configuration option.
+
+    `is_switch` means that it takes no value. It is hidden from `--help` if `help` is empty.
+    """
 
     flag: str
     is_switch: bool = False
@@ -81,11 +84,15 @@ def resolve_arguments(
     *,
     lacks_cluster_certificate: bool = False,
 ) -> tuple[dict[str, Argument], dict[str, Argument]]:
-    """Return what the environment sets and what the flags set, each by current option path.
+    """Translate environment variables and command-line flags to configuration options.
 
     Args:
-        lacks_cluster_certificate: Whether the file names a cluster CA without a certificate or
-            key. Like `--tls-ca`, this gives `--tls-cert` and `--tls-key` their old meaning.
+        lacks_cluster_certificate: Whether the configuration file names a cluster CA without a
+            certificate or key. In that case, or with `--tls-ca`, `--tls-cert` and `--tls-key` set
+            the certificate for traffic between nodes (their deprecated meaning), not for clients.
+
+    Returns:
+        The values from the environment and the values from the flags, each by dotted option name.
     """
     from_environment = _resolve(environ, _VARIABLES, diagnostics)
     from_flags = _resolve(flags, _FLAGS, diagnostics)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Values = Mapping[str, Any]
-"""Parsed option values, indexed by their dotted path."""
+"""Parsed option values, indexed by their dotted name, such as `origin.url`."""
 COMMON: Final = {
     "Site": (
         *(

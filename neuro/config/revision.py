@@ -52,7 +52,10 @@ _CERTIFICATES: Final = re.compile("certificates")
 
 
 def is_shared(path: str) -> bool:
-    """Whether the option with this dotted path may be set in the cluster configuration."""
+    """Whether an option may be set cluster-wide, rather than only in a node's local settings.
+
+    `path` is the option's dotted name, such as `origin.url`.
+    """
     return path.partition(".")[0] in SHARED_SECTIONS and path != _LOCAL_OPTION
 
 
@@ -109,9 +112,10 @@ class Revision:
             ) from error
 
     def files_under(self, name: str) -> dict[str, bytes]:
-        """Return the contents of the file or directory `name`, indexed by the path suffix after it.
+        """Return the contents of the file or directory `name` that is bundled with this revision.
 
-        A single file has the key `""`. The result is empty if the revision does not contain `name`.
+        For a directory, the keys are the rest of each file's path after `name`. A single file has
+        the key `""`. The result is empty if the revision does not contain `name`.
         """
         if name in self.files:
             return {"": self.files[name]}
@@ -124,10 +128,14 @@ class Revision:
     def to_shared_text(
         self, data_dir: Path, name: str, number: int = 0, digest: str = ""
     ) -> SharedText:
-        """Assign each referenced file its local path below `data_dir`, without writing anything.
+        """Return this revision's text, with a path below `data_dir` for each referenced file.
 
-        Paths contain a hash of the contents, so a rule compares as changed exactly when its file
-        has changed.
+        Nothing is written. Paths contain a hash of the contents, so a rule compares as changed
+        exactly when its file has changed.
+
+        Args:
+            name: Name of the revision in messages, such as `revision 17`.
+            number: The revision's number in the cluster's history.
         """
         root = data_dir / DIRECTORY_NAME / _FILES_NAME
         local_paths = {
@@ -251,7 +259,11 @@ def gather_files(text: str, directory: Path) -> Revision:
 
 
 def complete_files(text: str, files: Mapping[str, bytes], stable: Revision) -> Revision:
-    """Build a revision from `text` and `files`, taking any missing file from `stable`.
+    """Build a configuration revision from TOML `text` and the files that the text references.
+
+    Args:
+        files: Uploaded file contents, by the path that is written in `text`.
+        stable: The active revision, which supplies any referenced file that was not uploaded.
 
     Raises:
         ConfigError: A referenced file is in neither, or a secret from `stable` would be reused for
@@ -289,7 +301,10 @@ def _list_files(path: Path) -> list[Path]:
 
 
 def pack_saved_revision(number: int, packed: bytes) -> bytes:
-    """Return the contents of the saved revision file: the number, a newline and the revision."""
+    """Encode the file in which a node saves the active configuration revision for its next start.
+
+    The file holds the revision `number`, a newline, and `packed`, the serialized revision.
+    """
     return b"%d\n%b" % (number, packed)
 
 

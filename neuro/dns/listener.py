@@ -88,7 +88,8 @@ class NameServer:
     def admit(self, stream: _Stream) -> None:
         """Register a new TCP connection.
 
-        At the connection limit, first abort the oldest connection of the network that has the most.
+        At the connection limit, first abort the oldest connection of the client network that has
+        the most connections open.
         """
         if len(self.streams) >= cap_connections(STREAMS_MAX, 64):
             counts = Counter(each.network for each in self.streams)

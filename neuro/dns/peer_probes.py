@@ -40,7 +40,7 @@ class PeerProber:
     def list_reached(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
         """Return the sorted IDs of reachable peers and of unreachable peers.
 
-        A single failed probe does not change a peer's state.
+        A peer becomes unreachable only after `FAILURES_MIN` consecutive failed probes.
         """
         unreached = (node for node, count in self._failures.items() if count >= FAILURES_MIN)
         return tuple(sorted(self._reached)), tuple(sorted(unreached))

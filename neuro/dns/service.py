@@ -56,7 +56,10 @@ _log = logging.getLogger("neuro.server")
 
 
 def parse_report(data: bytes) -> Report | None:
-    """Decode a node's report. Return None if it is malformed, so that it cannot stop the zone."""
+    """Decode a node's DNS health report from msgpack; return None if it is malformed.
+
+    It does not raise, so that one node's bad report cannot stop the other nodes from serving DNS.
+    """
     try:
         host, *values = msgpack.unpackb(data, use_list=False)[:6]  # Newer builds may add fields.
         report = Report(Host(*host), *values)
@@ -115,10 +118,11 @@ class DnsService:
             self._has_zone.set()
 
     async def leave(self) -> None:
-        """Wait until resolvers have dropped this node, which must already be unready.
+        """Wait at shutdown until this node's address has expired from the caches of DNS resolvers.
 
-        Waits two TTLs after the node has left DNS rotation; an election only delays that. Returns
-        early if no other node could take its clients.
+        The node must already report itself unready, which removes it from DNS responses. The wait
+        ends two TTLs after that removal, which a Raft election can delay. It ends early if no other
+        node is healthy enough to take the clients.
         """
         has_logged = False
         is_in_rotation = self._node in node_health.choose_rotation(self._health)

@@ -30,7 +30,10 @@ ACTOR: Final = "revision rollback"
 
 
 def pair_changed(old: EdgeSettings, new: EdgeSettings) -> dict[str, Pair]:
-    """Return the old and new site settings for each host whose site differs between the two."""
+    """Return (old site, new site) by host name, for each host whose site settings differ.
+
+    The old site is None for an added host, and the new site is None for a removed one.
+    """
     before = {host: site for site in old.sites for host in site.hosts}
     after = {host: site for site in new.sites for host in site.hosts}
     pairs = ((host, before.get(host), after.get(host)) for host in before | after)
@@ -38,7 +41,11 @@ def pair_changed(old: EdgeSettings, new: EdgeSettings) -> dict[str, Pair]:
 
 
 def changes_origin_requests(old: SiteSettings | None, new: SiteSettings | None) -> bool:
-    """Whether a site change affects origin requests, so a miss could get another response."""
+    """Whether a site's new settings change what is sent to the origin, or which origin is used.
+
+    Compares the origins, URL rewrites and request header rules. None means that the site does not
+    exist: removing a site counts as a change, and adding one does not.
+    """
     if old is None or new is None or old.rules is None or new.rules is None:
         return old is not None
     one, other = old.rules, new.rules
@@ -61,9 +68,11 @@ def invalidates_cache(old: SiteSettings | None, new: SiteSettings | None) -> boo
 def make_canary_marker(
     changed: dict[str, Pair], name: bytes
 ) -> Callable[[EdgeSettings], EdgeSettings]:
-    """Return a function that tags the changed sites in edge settings with the canary `name`.
+    """Return a function that isolates the cached objects of a canary configuration.
 
-    If a host was removed, wildcard sites are also tagged, because they take over its requests.
+    The function sets `canary_hash` to `name` on every site with a host in `changed`, so that other
+    nodes do not accept the objects that it caches. If a host was removed, wildcard sites are also
+    marked, because they take over its requests.
     """
     has_lost = any(new is None for _, new in changed.values())
 
@@ -78,7 +87,11 @@ def make_canary_marker(
 
 
 def select_hosts(hosts: Collection[str]) -> list[Selector]:
-    """Return purge selectors for `hosts`, or purge-all if there are wildcards or too many."""
+    """Return the purge selectors that remove all cached objects of `hosts`.
+
+    Returns one selector for the whole cache if a host is a wildcard, or if there are more than
+    `SELECTORS_MAX` hosts.
+    """
     if len(hosts) > SELECTORS_MAX or any(host.startswith("*") for host in hosts):
         return [Selector(SelectorKind.ALL, b"")]
     return [Selector(SelectorKind.HOST, host.encode("ascii")) for host in sorted(hosts)]
@@ -98,7 +111,7 @@ class PendingPurgeList:
             self.schedule_purge()
 
     async def add(self, hosts: Collection[str]) -> None:
-        """Durably add hosts to the list. Call before caching anything under unproven rules.
+        """Add hosts to the list on disk. Call this before caching under a canary configuration.
 
         Raises:
             OSError: The file cannot be written.
@@ -108,7 +121,10 @@ class PendingPurgeList:
         self._hosts = merged
 
     def hide(self, hosts: Collection[str]) -> None:
-        """Stop serving the existing objects of `hosts`, so that requests exercise the new rules."""
+        """Treat the already cached objects of `hosts` as misses, without deleting them.
+
+        Requests then reach the origin under the new configuration, which tests it.
+        """
         self._purger.hide_matching(select_hosts(hosts))
 
     def schedule_purge(self) -> None:

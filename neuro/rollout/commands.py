@@ -1,4 +1,4 @@
-"""Operator commands for the cluster configuration: push, roll back, diff and show.
+"""Admin commands for the cluster configuration: push, roll back, diff and show.
 
 Also creates a cluster's initial revision. Any node accepts a command. A command returns once the
 revision is in the log; the revision history shows the rollout's progress.
@@ -46,9 +46,11 @@ _log = logging.getLogger("neuro.server")
 
 @contextlib.asynccontextmanager
 async def run_reconciler(parts: ReconcilerDependencies) -> AsyncIterator[RevisionCommands]:
-    """Run the revision reconciler for the duration of the context, and yield its commands.
+    """Keep this node on the cluster's active configuration while the context is open.
 
-    On entry, waits up to `START_WAIT_S` for the node to apply the cluster's active revision.
+    Runs a `Reconciler` in the background, and yields the object that executes admin commands such
+    as push and rollback. On entry, waits up to `START_WAIT_S` for the node to apply the active
+    revision.
     """
     commands = RevisionCommands(parts)
     tasks = [
@@ -134,14 +136,18 @@ class RevisionCommands:
         }
 
     async def show(self, number: int) -> dict[str, Any]:
-        """Return the text and file names of a revision. 0 selects the active revision."""
+        """Return the TOML text and bundled file names of revision `number` (0: the active one)."""
         state = self._revision_store.read()[1]
         revision = await self._read(state, number or state.stable)
         files = sorted(revision.files)
         return {"number": number or state.stable, "text": revision.text, "files": files}
 
     async def compare(self, old: int, new: int) -> dict[str, Any]:
-        """Diff two revisions. `new` 0 means the active one; `old` 0 means its predecessor."""
+        """Return the diff between the configuration revisions with the numbers `old` and `new`.
+
+        If `new` is 0, the active revision is used. If `old` is 0, the revision before `new` is
+        used.
+        """
         state = self._revision_store.read()[1]
         new = new or state.stable
         old = old or self._find(state, new).before
@@ -150,7 +156,13 @@ class RevisionCommands:
         return {"old": old, "new": new, "lines": lines}
 
     async def push(self, request: Mapping[str, Any], *, by: str) -> dict[str, Any]:
-        """Validate a new revision and start its rollout, unless it is a dry run or unchanged."""
+        """Validate a new cluster configuration, and start rolling it out.
+
+        Returns:
+            The new revision's `number`, its diff `lines`, and in `replay` its effect on recent
+            requests. `number` is 0 if nothing is rolled out, because the request is a dry run or
+            the configuration is unchanged.
+        """
         version, state = await self._read_current()
         base = request.get("base", state.stable)
         if state.next or base != state.stable:
@@ -185,8 +197,9 @@ class RevisionCommands:
         raise RevisionRejected(text)
 
     async def roll_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
-        """Roll back to revision `number` (0: the previous one) by pushing it without a canary
-        phase.
+        """Restore configuration revision `number` (0: the previous one), without a canary phase.
+
+        Unless `keeps_cache` is set, the cached objects of the sites that change are purged.
         """
         version, state = await self._read_current()
         if state.next:
@@ -326,7 +339,11 @@ def _describe_entry(entry: Entry, state: State) -> dict[str, Any]:
 
 
 def summarize_replay(rows: Iterable[tuple[str, str, int, int, str]]) -> list[str]:
-    """Merge the nodes' dry-run results into one sentence per change. Rows are `dry_run.Change`."""
+    """Describe how a new configuration would affect recent requests, one sentence per effect.
+
+    Args:
+        rows: The results of `dry_run.replay` from one or more nodes. Their counts are added up.
+    """
     totals, counts = Counter[str](), Counter[tuple[str, str]]()
     examples = {}
     for kind, text, count, total, example in rows:

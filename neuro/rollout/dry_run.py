@@ -40,7 +40,14 @@ _KINDS: Final[dict[int, str]] = {Outcome.BYPASS: "bypasses", Outcome.ERROR: "err
 
 
 class RequestSummary(NamedTuple):
-    """Anonymized summary of one recent request. `names` are its header names."""
+    """Anonymized summary of a recent request, kept for testing a new configuration against it.
+
+    Attributes:
+        kind: How the cache handled the request, such as `hits` or `misses`.
+        names: Names of its headers, without values.
+        cookies: Names of its cookies, without values.
+        network: The client's /24 or /48 network; empty for a hit.
+    """
 
     kind: str
     method: bytes
@@ -53,9 +60,17 @@ class RequestSummary(NamedTuple):
 
 
 class Change(NamedTuple):
-    """Dry-run result: `changed` of `total` requests of one `kind` would behave as in `text`.
+    """One way in which a new configuration would handle recent requests differently.
 
-    Only hits have an `example` URL. A row with empty `text` carries the total for its kind.
+    A dry run also returns one row per `kind` that only reports `total`, so that the totals of
+    several nodes can be added up. In such a row, `text` is empty and `changed` is 0.
+
+    Attributes:
+        kind: How the cache originally handled the requests, such as `hits` or `misses`.
+        text: Description of the difference, such as "would match no site".
+        changed: Number of requests that are affected.
+        total: Number of replayed requests of this kind.
+        example: URL of an affected request if they were hits; otherwise empty.
     """
 
     kind: str
@@ -66,7 +81,10 @@ class Change(NamedTuple):
 
 
 class RecentRequests:
-    """Buffer of a node's recent requests, filled on the event loop. A hit costs one record copy."""
+    """Bounded buffer of a node's recent requests, for dry runs of a new configuration.
+
+    It is filled on the event loop. A cache hit costs only a copy of its binary access record.
+    """
 
     def __init__(self, find_key: Callable[[int], bytes | None]) -> None:
         self._find_key = find_key
@@ -74,13 +92,17 @@ class RecentRequests:
         self._others: deque[RequestSummary] = deque(maxlen=REQUESTS_MAX)
 
     def pick(self, block: bytes) -> bytes:
-        """Keep the newest access records of `block`. Return empty bytes, so none are queued."""
+        """Remember the newest `REQUESTS_MAX` of the engine's packed access records in `block`.
+
+        This is a filter callback of the access record feed, which queues the records that it
+        returns. It always returns empty bytes, because nothing needs to be queued.
+        """
         size = REQUESTS_MAX * _RECORD.size
         self._records = (self._records + block[-size:])[-size:]
         return b""
 
     def record(self, exchange: ClientExchange) -> None:
-        """Record an anonymized summary of a slow-path request, unless it was a hit."""
+        """Record an anonymized summary of a request that Python served, unless it was a hit."""
         (status, outcome), request, headers = exchange.sent, exchange.request, exchange.headers
         if not status or outcome in _HITS:
             return
@@ -103,7 +125,7 @@ class RecentRequests:
         )
 
     def gather(self) -> list[RequestSummary]:
-        """Return the recent hits and other requests, in their actual proportions."""
+        """Return summaries of recent requests, with the same share of hits as real traffic."""
         hits, other_count = [], 0
         for handle, outcome, flags in _RECORD.iter_unpack(self._records):
             if outcome not in _HITS:
@@ -128,9 +150,10 @@ def _mask_address(address: str) -> str:
 
 
 def replay(seen: Iterable[RequestSummary], old: EdgeSettings, new: EdgeSettings) -> list[Change]:
-    """Return how `new` settings would handle the requests differently, most frequent first.
+    """Evaluate the requests in `seen` under the `old` and `new` settings; return the differences.
 
-    May be called from any thread.
+    The most frequent difference comes first. The list ends with one row per request kind that holds
+    only its total. No origin is contacted. May be called from any thread.
     """
     tables = [HostTable((h, s) for s in each.sites for h in s.hosts) for each in (old, new)]
     made: dict[int, SiteRules] = {}

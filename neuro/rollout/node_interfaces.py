@@ -27,10 +27,10 @@ class ConfigReloader(Protocol):
         """The active configuration."""
 
     async def try_shared(self, shared: SharedText) -> Config:
-        """Return the configuration that the revision `shared` would give, without applying it."""
+        """Merge the cluster configuration `shared` with the local settings, without applying it."""
 
     async def put_shared(self, shared: SharedText) -> None:
-        """Apply the revision `shared` to the running node."""
+        """Apply the cluster configuration `shared` to the running node."""
 
 
 class EdgeSettingsFactory(Protocol):

@@ -108,12 +108,15 @@ class Reconciler:
 
     @property
     def apply_error(self) -> str:
-        """Error that keeps this node from running the active revision; empty if it runs it."""
+        """Why this node could not apply the cluster's active configuration; empty if it did."""
         return self._report.behind
 
     @property
     def is_missing(self) -> bool:
-        """Whether the cluster has, or may have, a configuration that this node has not loaded."""
+        """Whether this node still lacks the cluster configuration.
+
+        Also true at startup, until the node learns whether the cluster has one.
+        """
         return self._shared is None and self._is_expected
 
     def describe(self) -> dict[str, object]:
@@ -137,9 +140,10 @@ class Reconciler:
         }
 
     async def check(self, revision: Revision, name: str, *, probes_origins: bool) -> CheckResult:
-        """Validate a revision on this node without activating it.
+        """Validate a configuration revision on this node without activating it; return its effects.
 
         Args:
+            name: Name of the revision in error messages.
             probes_origins: Whether new origins must accept a connection.
 
         Raises:

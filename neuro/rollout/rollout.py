@@ -44,18 +44,19 @@ class Counts(NamedTuple):
 
     @classmethod
     def from_stats(cls, edge: Mapping[str, Any]) -> Counts:
-        """Extract the counts from the edge service's statistics.
+        """Return the response and failure counts from the edge service's statistics.
 
-        Excludes 503s from overload protection: they do not indicate a bad revision, and this
-        revision may be the fix for the overload.
+        503 responses from overload protection are excluded, because they do not show that a new
+        configuration is bad. That configuration may even be the fix for the overload.
         """
         classes, shed = edge["status_class"], edge["overload_shed"]
         return cls(max(0, sum(classes[2:]) - shed), max(0, sum(classes[4:]) - shed))
 
     def since(self, earlier: Counts) -> Counts:
-        """Return the increase since `earlier`, clamped to 0.
+        """Return the increase of each count since `earlier`, but at least 0.
 
-        It could be negative because a shed request is counted just before its response.
+        A count can briefly decrease, because a request that overload protection rejects is
+        subtracted just before its 503 response is added.
         """
         return Counts(*(max(0, now - then) for now, then in zip(self, earlier, strict=True)))
 
@@ -69,12 +70,16 @@ class Statuses(NamedTuple):
 
     @classmethod
     def total(cls, parts: Iterable[Statuses]) -> Statuses:
-        """Add up the counts."""
+        """Return the field-by-field sum of the response counts in `parts`."""
         return cls(*map(sum, zip(*parts, strict=True)))
 
 
 class Sample(NamedTuple):
-    """Responses of one changed site on one node, before and during the canary phase."""
+    """One site's response counts on one node, before and during the canary phase of a rollout.
+
+    `title` is the name of a site that the new configuration changes, or `ALL_CHANGED` (empty) for
+    the sum of all such sites.
+    """
 
     title: str
     before: Statuses
@@ -114,13 +119,17 @@ class State:
     canary_node: int = 0
 
     def find(self, number: int) -> Entry | None:
-        """Return the history entry of a revision, or None if it is unknown or was pruned."""
+        """Return the history entry of revision `number`, or None if it is unknown or was pruned."""
         return next((entry for entry in self.entries if entry.number == number), None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """Rollout status that one node publishes: its revision, validation result and counts."""
+    """One node's progress in a configuration rollout, which it publishes to the cluster.
+
+    It holds the revision that the node runs (`runs`), any error that it found in the new revision
+    (`fault`), and its response counts before and during the canary phase.
+    """
 
     runs: int = 0
     behind: str = ""
@@ -129,7 +138,7 @@ class Report:
     """Revision that the node has validated, to which the remaining fields refer."""
     fault: str = ""
     replay: tuple[tuple[str, str, int, int, str], ...] = ()
-    """Dry-run results, as rows of `dry_run.Change`."""
+    """Dry-run results, as the rows that `dry_run.replay` returns."""
     before: Counts = Counts()  # noqa: RUF009  (a tuple)
     """Response counts in the minute before validation."""
     during: Counts = Counts()  # noqa: RUF009
@@ -139,7 +148,11 @@ class Report:
 
 
 def begin(state: State, entry: Entry) -> State:
-    """Return the state with `entry` as the revision to validate, pruning the oldest history."""
+    """Return the state in which the rollout of the new configuration revision `entry` has begun.
+
+    The revision is numbered and added to the history, and its first step is validation by all
+    nodes. The oldest entries are dropped if the history exceeds its count or size limit.
+    """
     last = state.entries[-1].number if state.entries else 0
     entry = replace(entry, number=max(entry.number, last + 1))
     stable = state.find(state.stable)
@@ -152,7 +165,12 @@ def begin(state: State, entry: Entry) -> State:
 
 
 def end(state: State, decision: str, *, is_accepted: bool = False) -> State:
-    """Return the state after the rollout ends: activated if `is_accepted`, otherwise aborted."""
+    """Return the state in which the current configuration rollout has ended.
+
+    Args:
+        decision: Explanation of the outcome, to store in the revision history.
+        is_accepted: Whether the new revision becomes active. Otherwise it is aborted.
+    """
     entries = tuple(
         replace(each, decision=decision, was_active=is_accepted)
         if each.number == state.next
@@ -163,11 +181,17 @@ def end(state: State, decision: str, *, is_accepted: bool = False) -> State:
 
 
 def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:
-    """Return the next rollout state, or the same state if the current step is not finished.
+    """Move a configuration rollout to its next step if the current one is finished.
+
+    All nodes validate the new revision, the busiest node runs it as a canary, and then it becomes
+    active. An error on any node, or a higher failure rate on the canary, aborts it.
 
     Args:
-        live: Latest report of each live node.
-        age_s: How long the caller has observed the current step.
+        live: Latest report of each live node, by node ID.
+        age_s: Seconds since the caller first saw the current step, for timeouts.
+
+    Returns:
+        The new state, or `state` itself if there is nothing to do yet.
     """
     entry = state.find(state.next)
     if entry is None:
@@ -276,9 +300,10 @@ def _compare(canary: Report, others: list[Report]) -> list[_Comparison]:
 
 
 def compute_p_value(canary: Counts, baseline: Counts) -> float:
-    """Return the probability of at least this many canary failures if both fail equally often.
+    """Return the p-value for the hypothesis that the canary fails more often than the baseline.
 
-    Returns 1 if the canary's failure rate is not the higher one.
+    This is the probability of at least this many canary failures if both had the same failure rate.
+    It is 1 if the canary's failure rate is not the higher one.
 
     Source: Fisher's exact test, one-sided. It is valid for few requests, too.
     """

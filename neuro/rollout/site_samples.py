@@ -43,7 +43,10 @@ class SiteCountSource(Protocol):
 
 
 def find_changed_titles(old: EdgeSettings, new: EdgeSettings) -> frozenset[str] | None:
-    """Return the titles of the sites that may respond differently; None means all sites."""
+    """Return the names of the sites whose responses a configuration change can affect.
+
+    Returns None, meaning all sites, if a node-wide setting changed or if no single site did.
+    """
     if replace(old, sites=()) != replace(new, sites=()):
         return None
     pairs = pair_changed(old, new).values()
@@ -82,7 +85,11 @@ class _Reading(NamedTuple):
 
 
 class SiteSampler:
-    """Measures the changed sites of one node before and during the canary phase."""
+    """Counter of one node's responses per site, before and during a canary phase.
+
+    It covers the sites that the new configuration changes. The counts from before are the baseline
+    against which the canary's error rate is compared.
+    """
 
     def __init__(self, edge: SiteCountSource) -> None:
         self._edge = edge
@@ -93,18 +100,29 @@ class SiteSampler:
         self._start: _Reading | None = None
 
     def tick(self, now_s: float) -> None:
-        """Keep the baseline recent. Call this regularly."""
+        """Take a snapshot of the per-site response counters if `READING_INTERVAL_S` has passed.
+
+        Call this regularly. The oldest retained snapshot is the start of the baseline period.
+        """
         if now_s >= self._reading_due_s:
             self._reading_due_s = now_s + READING_INTERVAL_S
             self._history.append(self._read())
 
     def reset_baseline(self) -> None:
-        """Forget past responses, so that a rolled-back revision cannot excuse the next one."""
+        """Restart the baseline period now, discarding the earlier response counts.
+
+        Otherwise the errors of a rolled-back configuration would raise the baseline error rate, and
+        hide the errors of the next one.
+        """
         self._history.clear()
         self._history.append(self._read())
 
     def select(self, titles: frozenset[str] | None) -> None:
-        """Choose the sites to measure (None: all), and take their baseline."""
+        """Choose the sites to measure, and record their recent response counts as the baseline.
+
+        Args:
+            titles: Site names, or None for all sites.
+        """
         reading = self._read()
         if titles is not None and len(reading.counts.rows) >= ENGINE_ROWS_MAX:
             titles |= {_NO_SITE}  # The engine counts all further sites there.
@@ -112,11 +130,15 @@ class SiteSampler:
         self._before = reading.since(self._history[0], titles) if self._history else {}
 
     def start(self) -> None:
-        """Mark the start of the canary phase."""
+        """Start counting the responses of the canary phase from now."""
         self._start = self._read()
 
     def sample(self) -> tuple[Sample, ...]:
-        """Return the sites with the most errors, followed by the sum of all selected sites."""
+        """Return response counts from before and during the canary phase, per selected site.
+
+        Only the `SITES_MAX` sites with the most errors are listed. A last item holds the sum of all
+        selected sites.
+        """
         during = self._read().since(self._start, self._titles) if self._start else {}
         named = (title for title in during if title != _NO_SITE)
         worst = heapq.nlargest(SITES_MAX, named, key=lambda title: during[title][::-1])

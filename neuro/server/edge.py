@@ -188,7 +188,7 @@ class EdgeService:
         self._handler.get_unready_reasons = find_unready_reasons
 
     def watch_responses(self, listener: Callable[[ClientExchange], None]) -> None:
-        """Register the callback for each site request that the slow path has served."""
+        """Register a callback for each site response that Python, not the engine, serves."""
         self._handler.on_response = listener
 
     def share_content(self, parts: PeerServiceParts) -> None:
@@ -337,7 +337,10 @@ class EdgeService:
         return None if self.prediction is None else self.prediction.describe()
 
     def set_access_sampling(self, every: int) -> None:
-        """Capture the text of one in `every` requests for `drain_access_log`; 0 disables it."""
+        """Log one in `every` requests to the access log; 0 logs none.
+
+        The engine captures the URL and headers of those requests for `drain_access_log`.
+        """
         self._text_every = every
         self._engine.set_sites(self._handler.sites.encode(every))
         self._notes.clear()
@@ -349,9 +352,12 @@ class EdgeService:
         self._own_access = self.access.subscribe() if every else None
 
     def drain_access_log(self) -> tuple[bytes, bytes, dict[int, str]]:
-        """Return the access records, request texts and reasons collected since the last call.
+        """Return and remove the access log data that was collected since the last call.
 
-        See `neuro.telemetry.access_log` for the formats.
+        Returns:
+            The packed response records, the packed request lines and headers, and the reason for
+            each cache decision by request serial number. `neuro.telemetry.access_log_format`
+            decodes them.
         """
         records = self.poll_access(_LOG_RECORDS_MAX)
         texts = b"".join(islice(iter(self._engine.poll_access_text, b""), _LOG_TEXT_POLLS_MAX))

@@ -29,20 +29,28 @@ CaDigests = dict[Path | None, bytes]
 
 
 def digest_named_files(loaded: LoadedConfig) -> FileDigests:
-    """Return the digest of each file that an option or a site names."""
+    """Return the path and SHA-256 of each file that the configuration references, by setting."""
     digest = functools.cache(_digest_file)  # Thousands of sites may share one file.
     return {setting: (file, digest(file)) for setting, file in _list_files(loaded)}
 
 
 def find_replaced_files(old: FileDigests, new: FileDigests) -> Iterator[tuple[str, str, str]]:
-    """Yield setting, old and new text for each file with the same path but different content."""
+    """Yield a reload report row for each configured file whose content changed but path did not.
+
+    A row is (setting name, file path, file path followed by "(new content)").
+    """
     for setting, (file, digest) in new.items():
         if setting in old and old[setting][0] == file and old[setting][1] != digest:
             yield setting, str(file), f"{file} (new content)"
 
 
 def digest_origin_cas(config: Config, previous: Mapping[Path | None, bytes]) -> CaDigests:
-    """Return the digest of each set of CAs that origins are verified against.
+    """Return a digest of each CA file that verifies origin certificates, to detect changes.
+
+    The result is keyed by path, with None for the system's trust store.
+
+    Args:
+        previous: The result for the active configuration.
 
     Raises:
         ConfigError: A file has changed since `previous`, and is no longer usable.

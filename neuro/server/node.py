@@ -521,7 +521,11 @@ def get_admin_names(config: Config) -> frozenset[str]:
 
 
 class AccessSwitch:
-    """Controller that starts and stops the access log at run time. `tap` outlives restarts."""
+    """Controller that starts and stops the access log at run time.
+
+    Its `tap`, which streams live entries to admin API clients, stays the same when the log
+    restarts.
+    """
 
     def __init__(self, edge: EdgeService) -> None:
         self._edge = edge

@@ -26,11 +26,15 @@ _TOKEN_BYTES: Final = 24
 
 @dataclass(frozen=True, slots=True)
 class NodeTokens:
-    """Bearer tokens that a node accepts.
+    """Bearer tokens that authorize purges, object API writes and admin changes on a node.
+
+    Exactly one of `write` and `own` is set once the tokens are loaded.
 
     Attributes:
-        write: Token from `--token-file`. If it is set, every write requires a token.
-        own: The generated token, used if there is no `--token-file`.
+        write: The token from `--token-file`. If it is set, every write requires a token.
+        own: The token that the node generates in its data directory if there is no `--token-file`.
+        for_purges: Checker for purge and admin requests. It knows the token above and the
+            purge-only token from `admin.token_file`.
     """
 
     write: str | None = None

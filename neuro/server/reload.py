@@ -81,19 +81,22 @@ class Reloader:
         return self._loaded
 
     async def try_shared(self, shared: SharedText) -> Config:
-        """Return the configuration that a cluster revision would give, without applying it.
+        """Merge the cluster configuration `shared` with the local settings, without applying it.
 
         Raises:
-            ConfigError: The revision is invalid.
+            ConfigError: The merged configuration is invalid.
         """
         loaded = await asyncio.to_thread(self._loaded.with_shared, shared)
         return _merge(self._loaded.config, loaded.config)
 
     async def put_shared(self, shared: SharedText) -> None:
-        """Apply a cluster revision. The local file is not reread, because it may be half edited.
+        """Apply the cluster configuration `shared` to the running node.
+
+        The local configuration file is not reread, because someone may be in the middle of editing
+        it.
 
         Raises:
-            ConfigError, OSError: The revision was not applied, and nothing has changed.
+            ConfigError, OSError: The configuration was not applied, and nothing has changed.
         """
         async with self._lock:
             logged = self._loaded.warnings

@@ -41,7 +41,11 @@ UNREACHABLE_REASONS: Final = frozenset(("store_no_leader", "store_ended", "etcd_
 
 
 class SharedCache:
-    """A node's cluster-facing cache services: announcements, warming and purge catch-up status."""
+    """Background services through which a node shares its cache with the cluster.
+
+    They tell peers which objects this node has, warm its cache from peers, and record access
+    patterns. The class also reports whether the node has applied all of the cluster's purges.
+    """
 
     def __init__(
         self,
@@ -61,7 +65,10 @@ class SharedCache:
         self._announcer = Announcer(store, plane.metadata, plane.membership)
 
     def start(self) -> None:
-        """Start the background tasks. A standalone node has no epoch, so it announces nothing."""
+        """Start announcing cached objects to peers, cache warming and access pattern recording.
+
+        A node without a cluster announces nothing.
+        """
         self._wait.start()
         self._announcer.start()
         if self._warmer is not None:
@@ -88,7 +95,11 @@ class SharedCache:
         return self._control.find_faults() or replaying
 
     def find_unready_reasons(self) -> Sequence[str]:
-        """Return the cluster-related reasons for being unready: still starting, or removed."""
+        """Return the codes of the cluster-related reasons why this node is not ready for traffic.
+
+        The node may still be catching up with the cluster after its start, be warming its cache, or
+        have been removed from the cluster.
+        """
         problems = self._get_problems()
         if not problems and self._warmer is not None and self._warmer.is_due:
             return ["warming"]
@@ -102,7 +113,11 @@ class SharedCache:
         return problem == "store_removed" or not self._wait.is_over
 
     def purge_stats(self) -> dict[str, int]:
-        """Return whether purge catch-up is active, and how many purges this node lags behind."""
+        """Return this node's progress in applying the cluster's purges.
+
+        `lag` is the number of purges not yet applied. `catchup_active` is 1 while the node is
+        applying purges that it missed, and otherwise 0.
+        """
         behind = self._plane.purges.last_sequence - self._purges.position
         return {"catchup_active": int(self._purges.is_catching_up), "lag": max(0, behind)}
 
@@ -182,7 +197,10 @@ def _read_newest(
 
 
 class StartWait:
-    """Gate that keeps a starting node unready until it has caught up or the cluster times out."""
+    """Readiness gate that holds a starting node until it has caught up with the cluster.
+
+    If the cluster is unreachable, the gate opens after a timeout, so that the node can serve alone.
+    """
 
     def __init__(self, get_problems: Callable[[], Sequence[str]]) -> None:
         """`get_problems` returns cluster problem codes: none once the node has caught up."""

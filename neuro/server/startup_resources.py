@@ -167,7 +167,11 @@ def close_store(store: ObjectStore) -> None:
 
 
 def make_arena_identity(config: Config) -> bytes:
-    """Return the identity stored in the cache arena, so that a change of origin discards it."""
+    """Return the label that ties the cache file to the configured origin URL and host.
+
+    The label is stored in the file. If it differs at the next start, the cached objects are
+    discarded.
+    """
     origin = config.origin
     return f"format 1\norigin {origin.url or ''}\nhost {origin.host or ''}\n".encode()
 

@@ -85,7 +85,11 @@ class _Text(NamedTuple):
 
 
 class AccessJoiner:
-    """Matcher that pairs the engine's request texts with their later response records."""
+    """Builder of access log entries from the engine's separate request and response records.
+
+    It keeps each request's text (method, URL and headers) until the response record with the same
+    serial number arrives.
+    """
 
     def __init__(self) -> None:
         self._texts: OrderedDict[int, _Text] = OrderedDict()
@@ -95,7 +99,13 @@ class AccessJoiner:
     def join(
         self, records: bytes, texts: bytes, reasons: Mapping[int, str]
     ) -> Iterator[AccessLine]:
-        """Consume a batch from the engine, and yield its log entries in order of completion."""
+        """Match requests with their responses, and yield the log entries in order of completion.
+
+        Args:
+            records: Packed fixed-size records of finished responses.
+            texts: Packed method, URL and headers of new requests.
+            reasons: Reason for the cache decision, by request serial number.
+        """
         for serial, text in _read_texts(texts):
             self._texts[serial] = text
         self._reasons.update(reasons)
@@ -164,7 +174,10 @@ def _read_texts(data: bytes) -> Iterator[tuple[int, _Text]]:
 
 
 def anonymize_client(address: str, mode: str) -> str:
-    """Anonymize a client IP address. `mode` is `full`, `network` (/24 or /48) or `none`."""
+    """Return as much of a client IP address as `mode` allows in the log.
+
+    `full` keeps the address, `network` keeps only its /24 or /48, and `none` gives an empty string.
+    """
     if mode == "full" or not address:
         return address
     if mode == "none":

@@ -97,7 +97,11 @@ def period_start(tier: int, time_s: int) -> int:
 
 
 def list_starts(tier: int, now_s: int) -> list[int]:
-    """Return the start times of a tier's most recent periods up to `now_s`, oldest first."""
+    """Return the Unix start times of the last 60 minutes, 24 hours, 30 days or 12 months.
+
+    `tier`, from 0 to 3, selects which. The list is oldest first, and ends with the period that
+    contains `now_s`.
+    """
     starts = [period_start(tier, now_s)]
     while len(starts) < _COUNTS[tier]:
         starts.append(period_start(tier, starts[-1] - 1))
@@ -105,14 +109,22 @@ def list_starts(tier: int, now_s: int) -> list[int]:
 
 
 class Rollup:
-    """Read-only view of one node's stored per-site time series, which also computes its updates."""
+    """One node's per-site traffic counts by minute, hour, day and month (tiers 0 to 3).
+
+    It reads the serialized `values` from a key-value store. It never changes them: methods that
+    update counts return the keys and values that the caller must store.
+    """
 
     def __init__(self, values: Mapping[str, bytes], value_bytes_max: int) -> None:
         self._values = values
         self._bytes_max = value_bytes_max
 
     def read(self, tier: int) -> Periods:
-        """Return the per-site counts of each period of a tier, including unfinished periods."""
+        """Return the per-site counts by period start time, including unfinished periods.
+
+        Args:
+            tier: Period length: 0 for minutes, 1 for hours, 2 for days, 3 for months.
+        """
         if not tier:
             ring = (_unpack(value) for name, value in self._values.items() if name.isdecimal())
             return {start_s: sites for minute in ring for start_s, sites in minute.items()}
@@ -124,10 +136,11 @@ class Rollup:
         return periods
 
     def close_periods(self, now_s: int) -> dict[str, bytes]:
-        """Roll up the periods that have ended, and return the values to store, in write order.
+        """Aggregate the counts of each hour, day and month that has ended before `now_s`.
 
-        Store them before the current minute, whose write overwrites the oldest data of the shorter
-        tiers.
+        Returns:
+            The keys and values to store, in write order. Store them before the current minute,
+            whose write overwrites the oldest minute's counts.
         """
         due = {}
         for tier in range(len(_TIER_NAMES) - 1, 0, -1):
@@ -139,7 +152,11 @@ class Rollup:
         return due
 
     def first_open_minute(self) -> int:
-        """Return the start time of the earliest minute that can still receive counts."""
+        """Return the Unix start time of the earliest minute to which counts may still be added.
+
+        That is the newest stored minute, or the first minute after the last aggregated hour if that
+        is later.
+        """
         return max([max(self._read_stored(1), default=0) + HOUR_S, *self.read(0)])
 
     def add_minute(self, time_s: int, sites: Sites) -> tuple[str, bytes]:
@@ -154,7 +171,7 @@ class Rollup:
         return name, _pack({start_s: add_sites(before, sites)}, self._bytes_max // _MINUTES_SHARE)
 
     def list_stale(self, now_s: int) -> list[str]:
-        """Return the names of the stored values that are too old for any span.
+        """Return the keys of stored traffic counts that are too old to report, for deletion.
 
         Call this only after `close_periods` has nothing left to store.
         """

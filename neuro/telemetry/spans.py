@@ -66,8 +66,9 @@ class Span:
         return Span(self._recorder, name, self.trace, self.id)
 
     def end(self, attributes: Mapping[str, str | int | bool], failure: str = "") -> None:
-        """Finish the span with these attributes and pass it to the recorder. Later calls do
-        nothing.
+        """Finish the span with these attributes, and pass it on for export. Later calls do nothing.
+
+        `failure` describes the error if the operation failed, and is empty otherwise.
         """
         if not self.ended_ns:
             self.ended_ns = time.time_ns()

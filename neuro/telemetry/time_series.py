@@ -33,7 +33,11 @@ Point = tuple[float, ...]
 
 
 class Counters(NamedTuple):
-    """A snapshot of cumulative counters. `durations[i]` counts responses below 2^i microseconds."""
+    """A snapshot of a node's cumulative request counters, from which rates are computed.
+
+    `rates` has the running total behind each rate column in `COLUMNS`. `durations` is a latency
+    histogram, whose bucket `i` counts responses below 2^i microseconds.
+    """
 
     rates: tuple[int, ...]
     durations: tuple[int, ...]
@@ -121,8 +125,9 @@ class History:
         return [tier.points[-1] if tier.points else None for tier in self._tiers]
 
     def minutes(self, count: int) -> list[dict[str, float]]:
-        """Return the last `count` per-minute points by column name; per-second ones if there are
-        none.
+        """Return the last `count` per-minute data points, each as a map from column name to value.
+
+        Until the first per-minute point exists, per-second points are returned instead.
         """
         points = self._tiers[-1].points or self._tiers[0].points
         return [dict(zip(COLUMNS, point, strict=True)) for point in list(points)[-count:]]

@@ -19,14 +19,20 @@ CAPACITY: Final = 1_000
 
 
 def select_top(names: Mapping[str, Counters], count: int) -> dict[str, Counters]:
-    """Return the `count` entries with the largest first counter, in descending order."""
+    """Return the `count` highest-ranked entries of `names`, in descending order.
+
+    Each name, such as a URL, has a list of counters, and is ranked by the first of them.
+    """
     return dict(heapq.nlargest(count, names.items(), key=lambda item: item[1][0]))
 
 
 def sum_windows(
     windows: Iterable[Mapping[str, Counters]], is_wanted: Callable[[str], bool] | None = None
 ) -> dict[str, Counters]:
-    """Sum each name's counters over all windows, for the names that `is_wanted` accepts."""
+    """Add up the counters of each name, such as a URL, across several time windows.
+
+    If `is_wanted` is given, only the names for which it returns True are included.
+    """
     together: dict[str, Counters] = {}
     for names in windows:
         for name, values in names.items():
@@ -73,7 +79,10 @@ class Ranking:
 
 
 class Hitter(NamedTuple):
-    """A frequent key, an upper bound of its count, and the maximum overestimate."""
+    """One of a stream's most frequent keys, with its estimated count.
+
+    The true count is between `times - error` and `times`.
+    """
 
     key: str
     times: int

@@ -141,10 +141,12 @@ class AcmeIssuer:
         self._task = keep_running(self._run, "ACME issuer")
 
     async def retire(self) -> asyncio.Task[None] | None:
-        """Stop placing orders, and return the task of the latest order, if any, without cancelling
-        it.
+        """Stop starting new certificate orders, but let a running one finish.
 
-        Issuance is rate limited, so a running order is allowed to finish and store its certificate.
+        Issuance is rate limited, so a running order should still store its certificate.
+
+        Returns:
+            The task of the latest order, for the next issuer to wait for, or None if there is none.
         """
         if self._unsubscribe is not None:
             self._unsubscribe()
@@ -449,9 +451,10 @@ async def _run_in_daemon_thread(work: Callable[[], T]) -> T:
 def choose_renewal(
     not_before: datetime, not_after: datetime, suggested: datetime | None, random: Random
 ) -> datetime:
-    """Return when to renew a certificate: at `suggested`, or else at 2/3 of its validity.
+    """Return when to renew a certificate that is valid from `not_before` to `not_after`.
 
-    A suggested time is capped at 90% of the validity, to leave time for retries.
+    `suggested` is the CA's recommended time (RFC 9773). It is capped at 90% of the validity, to
+    leave time for retries. If it is None, the result is 2/3 of the validity plus random jitter.
     """
     lifetime = not_after - not_before
     latest = not_after - lifetime / 10

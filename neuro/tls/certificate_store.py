@@ -56,7 +56,7 @@ class PreparedCertificates:
 
     @property
     def source(self) -> Source:
-        """The configured certificate source: a mode such as ACME, or a tuple of paths."""
+        """Where certificates come from: a keyword such as `acme`, or PEM files and directories."""
         return OFF if self.config is None else self.config.certificates
 
 

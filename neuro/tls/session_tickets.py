@@ -36,8 +36,10 @@ _log = logging.getLogger("neuro.server")
 
 
 class TicketKeys:
-    """Rotator of session ticket keys. Installs them in the engine, and passes stored keys to
-    `share`.
+    """Background service that rotates TLS session ticket keys and installs them in the engine.
+
+    The optional `share` callback also receives the stored keys; overload protection uses them
+    for its cookies.
     """
 
     def __init__(
@@ -66,14 +68,17 @@ class TicketKeys:
             self._install([self._get_spare(_now_s())[1]])
 
     def start(self, secret_store: SecretStore | None = None) -> None:
-        """Start following and rotating the stored keys, switching to `secret_store` if given."""
+        """Start rotating the ticket keys, and installing those that other nodes store.
+
+        If `secret_store` is given, it replaces the store in which the keys are kept.
+        """
         self._secret_store = secret_store or self._secret_store
         self._unsubscribe = self._secret_store.watch(self._on_store_change)
         self._on_store_change()
         self._task = keep_running(self._run, "rotate ticket keys")
 
     async def close(self) -> None:
-        """Stop following and rotating the keys."""
+        """Stop rotating the ticket keys and watching the secret store for new ones."""
         if self._unsubscribe is not None:
             self._unsubscribe()
         if self._task is not None:

@@ -140,7 +140,7 @@ class Call:
 
     @property
     def actor(self) -> str:
-        """The caller's identity for the audit log, such as `admin 127.0.0.1`."""
+        """The caller's name in the audit log: the word `admin`, then the client's IP address."""
         peer = self.request.client.host if self.request.client is not None else ""
         return f"admin {peer}"
 

@@ -30,7 +30,10 @@ _VARIABLE: Final = re.compile(
 
 
 def find_variable_error(text: str) -> str | None:
-    """Return an error message if `text` contains a variable of another proxy, else None."""
+    """Return an error message if `text` uses another proxy's variable syntax, else None.
+
+    An example is nginx's `$remote_addr`, which NeuroCache would not expand.
+    """
     found = _VARIABLE.search(text)
     if found is None:
         return None
@@ -38,7 +41,11 @@ def find_variable_error(text: str) -> str | None:
 
 
 def find_reference_error(target: str) -> str | None:
-    """Return an error message if `target` refers to a capture other than by `$1`, else None."""
+    """Return an error message if a rewrite or redirect target has an unsupported backreference.
+
+    Only `$1` to `$9` are supported; they stand for what each `*` of the rule's pattern matched.
+    Returns None if `target` uses no other form.
+    """
     found = _OTHER_REFERENCE.search(target)
     if found is None:
         return None

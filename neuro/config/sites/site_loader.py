@@ -135,7 +135,11 @@ def read_sites(
 def find_origin_conflicts(
     values: Mapping[str, Any], sites: tuple[SiteConfig, ...]
 ) -> Iterator[str]:
-    """Yield an error message for each conflict between `origin.url` and the configured sites."""
+    """Yield an error message for each conflict between `origin.url` and the `[[site]]` tables.
+
+    `origin.url` defines a catch-all site named `default`, so no other site may match every host or
+    have that name. Site rules without any `[[site]]` require `origin.url`.
+    """
     if _are_only_rules(sites):
         if values["origin.url"] is None:
             yield (

@@ -42,10 +42,11 @@ class GeoRouter:
             )
 
     def find_region(self, address: bytes) -> tuple[str, int]:
-        """Return the region of a packed IP address (empty if unknown) and its scope prefix length.
+        """Return the region of a packed IP address (empty if unknown), and a prefix length.
 
-        All addresses within the scope have the same region. The scope is never shorter than the
-        longest configured prefix, because a resolver reuses the response for every client in it.
+        The prefix length is the scope of EDNS Client Subnet (RFC 7871): a resolver reuses the
+        response for all clients in that network, so they must have the same region. It is therefore
+        never shorter than the longest configured prefix.
         """
         tables, value, width = self._tables[len(address)], int.from_bytes(address), 8 * len(address)
         scope = next(iter(tables), 0)

@@ -115,7 +115,10 @@ def unpack_subnet_address(subnet: bytes) -> bytes:
 
 
 def pack_query(query_id: int, name: str, kind: int, *, recurses: bool) -> bytes:
-    """Encode a DNS query without EDNS. `kind` is the record type."""
+    """Encode a DNS query without EDNS for `name` and the record type `kind`.
+
+    `recurses` sets the Recursion Desired flag.
+    """
     header = HEADER.pack(query_id, RECURSE if recurses else 0, 1, 0, 0, 0)
     return header + pack_name(name) + TYPE_AND_CLASS.pack(kind, INTERNET)
 

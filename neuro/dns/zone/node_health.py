@@ -45,13 +45,20 @@ class Report:
 
 
 def choose_probed_peers(own: int, others: Collection[int]) -> list[int]:
-    """Return the peers that node `own` probes: its successors in the ring of node IDs."""
+    """Return the IDs of the peers that the node with ID `own` must health check.
+
+    These are the next `PROBED_PEER_COUNT` IDs in `others` in ascending order, wrapping around.
+    """
     ring = sorted(set(others) - {own}, key=lambda node: (node < own, node))
     return ring[:PROBED_PEER_COUNT]
 
 
 def evaluate_health(reports: Mapping[int, Report], leased: Collection[int]) -> dict[int, str]:
-    """Return each node's health state: `LIVE`, `SILENT` (no lease), `UNREADY` or `UNREACHED`.
+    """Return each node's health state for DNS, by node ID, from the nodes' health reports.
+
+    The state is `SILENT` if the node's lease (its liveness registration) has expired, `UNREADY` if
+    it reports that it is not ready, `UNREACHED` if more peers fail to connect to it than succeed,
+    and otherwise `LIVE`.
 
     Args:
         leased: IDs of the nodes that hold a lease. Only their probe results count.
@@ -75,8 +82,12 @@ def evaluate_health_locally(
     """Return each node's health state from this node's own probes, when the cluster is unreachable.
 
     Other nodes' reports may be outdated, and a dead node's last report says that it is ready. A
-    node that was down in `before` therefore stays down, even through an election, until this node
-    reaches it.
+    node that was down before therefore stays down until this node connects to it.
+
+    Args:
+        reports: The last known health report of each node, by ID.
+        own: This node's ID.
+        before: The previous health state of each node.
     """
     reachable = {node for node, state in before.items() if state in (LIVE, UNREADY)}
     reachable = {own, *reachable, *reports[own].reached} - {*reports[own].unreached}
@@ -87,10 +98,11 @@ def evaluate_health_locally(
 
 
 def choose_rotation(states: Mapping[int, str]) -> list[int]:
-    """Return the sorted IDs of the nodes to put in DNS rotation.
+    """Return the sorted IDs of the nodes whose addresses DNS responses should contain.
 
-    Fails open: without a live node, falls back to unreachable nodes, then unready ones, then all.
-    If no node reaches any other, the probes are probably at fault.
+    These are normally the healthy (`LIVE`) nodes. If there are none, it fails open: first to the
+    nodes that peers cannot reach, because the probes are then probably at fault, then to unready
+    nodes, and then to all.
     """
     for wanted in (LIVE, UNREACHED, UNREADY):
         if nodes := [node for node, state in states.items() if state == wanted]:

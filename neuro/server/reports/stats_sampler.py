@@ -128,7 +128,11 @@ class OriginHealth:
             window.append(_count(stats))
 
     def classify(self, origin: str, stats: Mapping[str, Any]) -> str:
-        """Return the origin's health: `ok`, `failing` (only errors), `degraded` or `idle`."""
+        """Return an origin's health over the last 30 s, given its current counters in `stats`.
+
+        The result is `ok` (only successes), `failing` (only errors), `degraded` (both) or `idle`
+        (no requests).
+        """
         responses, errors = _count(stats)
         window = self._samples.get(origin)
         if window:
@@ -179,7 +183,7 @@ class TopTraffic:
         self._names: dict[tuple[int, int], tuple[str, str]] = {}
 
     def tick(self, now_s: float) -> None:
-        """Start a new window if the current one has ended. Call once per second."""
+        """Start a new one-minute counting window if the last has ended. Call every second."""
         self._now_s = now_s
         window = self._windows[-1]
         if not window.begun_s:
@@ -190,7 +194,11 @@ class TopTraffic:
             self._names.clear()
 
     def pick(self, block: bytes) -> bytes:
-        """Count a sample of `block`'s access records. Return empty bytes, so none are queued."""
+        """Add a sample of the engine's packed access records in `block` to the URL and host counts.
+
+        This is a filter callback of the access record feed, which queues the records that it
+        returns. It always returns empty bytes, because nothing needs to be queued.
+        """
         count = len(block) // _RECORD.size
         step = -(-count // BLOCK_RECORDS_MAX)
         window = self._windows[-1]

@@ -179,9 +179,10 @@ class NodeStatus:
         return {"node": str(self._node_id), **self._edge_explain(parse_explain_query(document))}
 
     async def describe_patterns(self, count: int, skip: int) -> dict[str, Any] | None:
-        """Return the cluster's newest `count` access patterns after skipping `skip`.
+        """Return a page of access patterns: sequences of URLs that one client requested.
 
-        Returns None if the node has no shared cache.
+        Skips the cluster's newest `skip` patterns, and returns the next `count`. Returns None if
+        the node has no shared cache.
         """
         shared = self._find_shared()
         return None if shared is None else await shared.describe_patterns(count, skip)
@@ -216,11 +217,13 @@ class NodeStatus:
         return None if self.prediction is None else await self.prediction.forget_client(address)
 
     def describe_policy(self) -> dict[str, Any]:
-        """Return the tuning policy's goal, its state, and each knob's value and source."""
+        """Return the goal of automatic cache tuning, and each parameter's value and source."""
         return {} if self._policy is None else self._policy.describe()
 
     def change_policy(self, document: Any, *, by: str) -> dict[str, Any]:
-        """Apply an operator's changes to the tuning knobs, and return the new policy state.
+        """Set or reset the tuning parameters (knobs) in a `KnobRequest`; return the tuning state.
+
+        `by` is the caller's identity, for the audit log.
 
         Raises:
             KnobInvalid: A change is invalid, and none was applied.
@@ -228,11 +231,11 @@ class NodeStatus:
         return {} if self._policy is None else self._policy.change(document, by=by)
 
     def export_weights(self) -> dict[str, Any]:
-        """Export the learned policy's weights, from which training can continue."""
+        """Return the neural network weights of the cache tuning policy, for further training."""
         return {} if self._policy is None else self._policy.get_weights()
 
     async def import_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """Load uploaded weights of a learned policy, and start evaluating them."""
+        """Load uploaded weights for the cache tuning policy, and test them on live traffic."""
         return {} if self._policy is None else await self._policy.upload_weights(data, by=by)
 
     def describe_config(self) -> dict[str, str]:
