@@ -45,9 +45,10 @@ class HashCheck:
 def blocks_growth(
     full: Collection[NodeId], node: NodeId, leader: NodeId, voters: Collection[NodeId]
 ) -> bool:
-    """Whether writes that need space must be rejected, given the `full` members.
+    """Whether writes that need disk space must be rejected because members' disks are full.
 
-    They are if `node` or the leader is full, or if the other voters do not form a quorum.
+    They are rejected if the local `node` or the leader is in `full`, the IDs of the members that
+    are out of space, or if the voters with free space are not a majority.
     """
     if not full:
         return False
@@ -76,7 +77,10 @@ def encode_versions(versions: dict[NodeId, int]) -> bytes:
 
 
 def encode_version(version: int) -> bytes:
-    """Encode the control entry that raises the cluster version. Older builds stop at it."""
+    """Encode the internal log entry that raises the cluster's feature version.
+
+    A member whose build does not support that version stops when it applies the entry.
+    """
     return _encode({"version": version})
 
 
@@ -171,7 +175,10 @@ class SystemState:
         return replace(configuration, addresses=corrected)
 
     def is_corrupt(self, node: NodeId) -> bool:
-        """Whether a hash check has marked the member's state as wrong or unverifiable."""
+        """Whether the member is marked corrupt after the members compared their state hashes.
+
+        Either its hash differed from that of most voters, or no hash had a majority.
+        """
         return bool(self.alarms) and Alarm(node, AlarmKind.CORRUPT) in self.alarms
 
     @property
@@ -181,11 +188,16 @@ class SystemState:
 
     @property
     def is_undecided(self) -> bool:
-        """Whether the reported hashes differ and none has a majority of the voters."""
+        """Whether members reported different state hashes and none has a majority of the voters."""
         return len(set(self._states.values())) > 1 and self._find_majority_hash() is None
 
     def find_hash_to_report(self, node: NodeId) -> HashCheck | None:
-        """Return the hash that this member must report in the current check, or None."""
+        """Return the state hash that this member, `node`, must report for corruption detection.
+
+        A report is needed if another member reported a different hash for the same log index, or
+        any member is marked corrupt. Returns None otherwise, or if this member has already reported
+        or has no hash for that index.
+        """
         held = self._hashes.get(self._compared)
         if held is None or node in self._states:
             return None

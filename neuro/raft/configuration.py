@@ -60,7 +60,7 @@ class Configuration:
         witnesses: Voters, including outgoing ones, that store no data and never lead. Every quorum
             contains a voter that is not a witness.
         removed: IDs of former members, which cannot be reused.
-        group: Random cluster ID chosen at bootstrap. Distinguishes clusters with the same name.
+        group: Bootstrap ID, set at cluster creation. Distinguishes clusters with the same name.
     """
 
     voters: IdSet = ()

@@ -50,7 +50,10 @@ class PendingRead:
 
 @dataclass(slots=True)
 class PendingWrite:
-    """Ready whose disk write is in progress. Readies without a write are not tracked."""
+    """A disk write that the caller was given in Ready `number` and has not confirmed yet.
+
+    `term` and `vote` are the values that become durable with it.
+    """
 
     number: int
     term: Term
@@ -191,7 +194,11 @@ class Core:
         return self.next_request
 
     def record_waiting_client(self, peer: NodeId, index: LogIndex) -> None:
-        """Record that a client of `peer` waits for `index`, so its commit is sent without delay."""
+        """Record that a client connected to follower `peer` is waiting for log entry `index`.
+
+        The leader then notifies that follower as soon as the entry commits, instead of piggybacking
+        the commit index on the next append.
+        """
         progress = self.progress.get(peer)
         if progress is not None:
             progress.prompt_index = max(progress.prompt_index, index)
@@ -203,7 +210,10 @@ class Core:
         return matches
 
     def acked_rounds(self, own: int) -> dict[NodeId, int]:
-        """Return the last heartbeat round that each member acknowledged; `own` for this one."""
+        """Map each member to the sequence number of the last heartbeat that it acknowledged.
+
+        `own` is the value to use for this member.
+        """
         rounds = {peer: progress.acked_round for peer, progress in self.progress.items()}
         rounds[self.id] = own
         return rounds

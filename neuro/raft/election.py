@@ -96,7 +96,10 @@ def on_pre_vote(core: Core, message: PreVote) -> None:
 
 
 def on_pre_vote_reply(core: Core, message: PreVoteReply) -> None:
-    """Count a pre-vote for the current campaign, and handle a removal notice."""
+    """Count a pre-vote reply, and start the election once a quorum has granted its pre-vote.
+
+    The reply may also report that this member was removed from the cluster, which is recorded.
+    """
     # A removal notice takes the node out of service, so it is not accepted from a witness. A member
     # that has a leader has requested no pre-vote, so it ignores the notice too.
     is_credible = core.leader == NO_NODE and message.sender not in core.log.configuration.witnesses

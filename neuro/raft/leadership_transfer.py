@@ -91,8 +91,10 @@ def elect_without(core: Core, lost: NodeId) -> None:
 
     That member may have voted in a later term and forgotten it. This leader therefore cannot know
     that it still leads, and must not count the member's new acknowledgments. A leader elected
-    afterward without its vote can, even if it is the same node. A third member is preferred. Rate
-    limited, because proposals wait meanwhile.
+    afterward without that member's vote may count them, even if it is this node again.
+
+    Leadership goes to another voter if possible. Forced elections are rate limited, because
+    proposals wait during them.
     """
     progress = core.progress[lost]
     pause_ms = _REELECTION_PAUSE_TIMEOUTS * core.options.election_timeout_ms_max

@@ -183,11 +183,14 @@ class RaftLog:
         )
 
     def begin_write(self, number: int) -> None:
-        """Record that Ready `number` persists all entries handed out so far."""
+        """Record that a disk write has begun for all entries from `next_unstable_entries` so far.
+
+        `number` is the sequence number of the `Ready` that carries the write; see `end_write`.
+        """
         self._writes.append((number, self._taken_index))
 
     def end_write(self, number: int) -> None:
-        """Advance the stable index, now that all Readies up to `number` are durable."""
+        """Mark entries as durable, now that the writes of all Readies up to `number` are done."""
         while self._writes and self._writes[0][0] <= number:
             _, last = self._writes.popleft()
             self.stable_index = max(self.stable_index, last)

@@ -51,7 +51,11 @@ def propose_change(core: Core, changes: Sequence[Change]) -> LogIndex:
 
 
 def is_change_pending(core: Core) -> bool:
-    """Whether an unfinished change, or no commit in this term, blocks a new membership change."""
+    """Whether a new membership change must wait.
+
+    It must while the previous change is unfinished, and until the leader has committed an entry in
+    its own term.
+    """
     log = core.log
     return (
         log.configuration_index > log.commit_index
@@ -74,9 +78,10 @@ def on_commit(core: Core) -> None:
 
 
 def promote_caught_up(core: Core) -> None:
-    """Promote one caught-up, promotable learner to voter, if the voter limit allows it.
+    """Promote one learner to voter, if it is marked for automatic promotion and has caught up.
 
-    This needs no new write, so a learner that caught up from a snapshot alone is also promoted.
+    Nothing happens at the limit on the number of voters. A learner that caught up from a snapshot
+    alone, with no later entries, is also promoted.
     """
     configuration = core.log.configuration
     promotable = configuration.promotable

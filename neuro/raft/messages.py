@@ -96,7 +96,10 @@ class AppendReply(Message):
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat(Message):
-    """Leader's heartbeat. `commit` never exceeds the receiver's match index."""
+    """Leader's heartbeat. `commit` never exceeds the receiver's match index.
+
+    `round` is the sequence number of this broadcast of heartbeats, which the reply echoes.
+    """
 
     commit: LogIndex
     round: int
@@ -104,7 +107,7 @@ class Heartbeat(Message):
 
 @dataclass(frozen=True, slots=True)
 class HeartbeatReply(Message):
-    """Follower's acknowledgment of the leader for one heartbeat round."""
+    """Follower's reply to a `Heartbeat`, echoing its sequence number in `round`."""
 
     round: int
 

@@ -150,7 +150,11 @@ class Node:
 
     @property
     def is_change_pending(self) -> bool:
-        """Whether an unfinished change, or no commit in this term, blocks a membership change."""
+        """Whether a new membership change must wait.
+
+        It must while the previous change is unfinished, and until the leader has committed an entry
+        in its own term.
+        """
         return membership.is_change_pending(self._core)
 
     def peers(self) -> tuple[PeerStatus, ...]:
@@ -186,11 +190,16 @@ class Node:
         return violation
 
     def find_violation(self, message: Message) -> str:
-        """Return why no correct member could have sent the message, or an empty string."""
+        """Return how a peer's message violates the Raft protocol, or "" if it is valid."""
         return validation.find_violation(self._core, message)
 
     def accepts(self, message: Message) -> bool:
-        """Whether the message passes the filter for non-members and implausible positions."""
+        """Whether `step` would process the message, given its sender, term and index.
+
+        A message is ignored if its term or snapshot index is further ahead than any real cluster
+        could get. Messages from non-members are ignored too, except for pre-votes and for a leader
+        or candidate whose joining this member may have missed. See `non_members.is_accepted`.
+        """
         return non_members.is_accepted(self._core, message)
 
     def tick(self, now: int) -> None:
@@ -258,7 +267,7 @@ class Node:
             election.on_tick(self._core)
 
     def block_campaigns(self, *, is_blocked: bool) -> None:
-        """Prevent or allow this member's candidacy, even in a configuration where it is alone."""
+        """Prevent this member from starting elections, even as sole voter, or allow it again."""
         self._core.is_campaign_blocked = is_blocked
 
     def resign(self, now: int) -> None:
@@ -327,9 +336,12 @@ class Node:
         return SnapshotMeta(base, log.store.term_at(base) or 0, log.configuration_at(base))
 
     def suggest_compaction(self, entry_count_kept: int, catch_up_bytes_max: int) -> LogIndex:
-        """Return the index up to which the log can be compacted without hurting lagging peers.
+        """Return the index up to which to compact the log, keeping entries for lagging peers.
 
-        See `replication.choose_compaction_index` for the arguments.
+        Args:
+            entry_count_kept: Applied entries to always keep.
+            catch_up_bytes_max: Most bytes to keep for a lagging peer. One that is further behind
+                gets a snapshot instead.
         """
         return replication.choose_compaction_index(self._core, entry_count_kept, catch_up_bytes_max)
 
@@ -349,7 +361,7 @@ class Node:
         return self._collect() if self._has_effects() else None
 
     def advance(self, number: int, now: int) -> None:
-        """Report that the writes of all Readies up to `number` are durable."""
+        """Report that the disk writes of each `Ready` numbered up to `number` are durable."""
         check(self._advanced <= number <= self._number, "Readies are advanced in order")
         self._advanced = number
         core = self._core

@@ -1,4 +1,4 @@
-"""Filter for Raft messages from non-members, and for implausible terms and indexes.
+"""Filter for Raft messages from non-members, and for terms and indexes too far ahead to be real.
 
 A member that was offline may have missed membership changes. It must therefore accept an unknown
 leader or candidate, or a cluster whose members were replaced could not make progress (dissertation
@@ -31,7 +31,13 @@ _FOR_MEMBERS: Final = (
 
 
 def is_accepted(core: Core, message: m.Message) -> bool:
-    """Whether a message may be processed, given its sender's membership, term and index."""
+    """Whether a Raft message may be processed, given its sender's membership, term and index.
+
+    It is dropped if its term is more than `TERM_JUMP_MAX` ahead, or its snapshot more than
+    `INDEX_JUMP_MAX`. Otherwise, messages from members or the current leader, and all pre-votes, are
+    accepted. An unknown leader or candidate is accepted only if this member has no live leader and
+    could have missed the sender's joining.
+    """
     if message.term > core.term + TERM_JUMP_MAX:
         return False
     if isinstance(message, m.InstallSnapshot) and (

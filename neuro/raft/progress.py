@@ -176,10 +176,14 @@ class Progress:
         check(self.next_index > self.match_index, "next index is above match index")
 
     def has_lost_log(self, round_: int, hint: LogIndex) -> bool:
-        """Whether a rejection in heartbeat round `round_` proves that the peer lost acked entries.
+        """Whether an append rejection proves that the peer lost entries it had acknowledged.
 
-        An append of a later round was sent after the match index was learned. A peer that still had
-        those entries could not return a `hint` below the match index.
+        It does if the append was sent after the match index was learned, and `hint` is below that
+        index.
+
+        Args:
+            round_: Sequence number of the leader's latest heartbeat when it sent the append.
+            hint: Last index at which the peer's log may match, according to the peer.
         """
         return round_ > self.match_round and hint < self.match_index
 

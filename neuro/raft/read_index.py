@@ -60,7 +60,10 @@ def flush(core: Core) -> None:
 
 
 def confirm(core: Core) -> None:
-    """Complete the pending reads whose heartbeat round a quorum has acknowledged."""
+    """Complete the pending linearizable reads for which leadership has been confirmed.
+
+    A read is confirmed once a quorum has acknowledged a heartbeat sent after the read arrived.
+    """
     if core.role is not Role.LEADER:
         return
     if not core.reads_pending and len(core.round_started_ms) < _ROUND_COUNT_KEPT:

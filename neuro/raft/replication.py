@@ -237,7 +237,11 @@ def on_match(core: Core, peer: NodeId, progress: Progress, match: LogIndex) -> N
 
 
 def on_heartbeat_reply(core: Core, message: HeartbeatReply) -> None:
-    """Mark the peer as active, resume probing it, and check for lost appends."""
+    """Handle a heartbeat reply on the leader: mark the peer as active and confirm reads.
+
+    The peer may be probed again. If it is behind, an empty append is scheduled, whose reply shows
+    whether earlier appends were lost.
+    """
     progress = core.progress.get(message.sender)
     if core.role is not Role.LEADER or progress is None:
         return

@@ -24,14 +24,14 @@ _log = logging.getLogger("neuro.cluster")
 
 
 class SlowClient(Protocol):
-    """The view of a client connection that backpressure needs."""
+    """A KV client connection, as seen by the limiter of memory held for unread responses."""
 
     @property
     def unsent_bytes(self) -> int:
         """Response bytes written but not yet read by the client."""
 
     def flush_deferred(self) -> None:
-        """Build and send deferred responses until the connection is full again."""
+        """Build and send the responses postponed by flow control, until the send buffer is full."""
 
     def disconnect(self) -> None:
         """Close the connection immediately, discarding unsent data."""
@@ -50,27 +50,31 @@ class Backpressure:
 
     @property
     def is_busy(self) -> bool:
-        """Whether this event loop iteration has used up its response budget."""
+        """Whether this event loop iteration has built `ITERATION_BYTES_MAX` of responses."""
         return self._iteration_bytes >= ITERATION_BYTES_MAX
 
     def record_response(self, size_bytes: int) -> None:
-        """Charge a large response to the budget of this event loop iteration."""
+        """Count a response's size toward the limit on bytes built per event loop iteration."""
         self._iteration_bytes += size_bytes
         self._schedule_iteration()
 
     def wait(self, client: SlowClient) -> None:
-        """Schedule the client's deferred responses for a later event loop iteration."""
+        """Queue a client to send its postponed responses in a later event loop iteration."""
         self._waiting.setdefault(client)
         self._schedule_iteration()
 
     def pin(self, value: bytes) -> None:
-        """Account for a value held by a deferred response; the KV store may have dropped it."""
+        """Count a KV value toward the memory limit while an unsent response references it.
+
+        The response keeps the value in memory even if its key is deleted. A value that is pinned
+        several times is counted once.
+        """
         count = self._pinned.get(id(value), 0)
         self._pinned[id(value)] = count + 1
         self._pinned_bytes += 0 if count else len(value)
 
     def unpin(self, value: bytes) -> None:
-        """Release one reference taken by `pin`."""
+        """Release one reference from `pin`. The last one stops counting the value's memory."""
         count = self._pinned.pop(id(value)) - 1
         if count:
             self._pinned[id(value)] = count
@@ -78,7 +82,11 @@ class Backpressure:
             self._pinned_bytes -= len(value)
 
     def mark_slow(self, client: SlowClient) -> None:
-        """Mark a client as slow, and disconnect the oldest slow clients if over the limit."""
+        """Record that a client is not reading its responses fast enough, and limit memory use.
+
+        While the unsent bytes of all such clients plus the pinned values exceed `ALL_BYTES_MAX`,
+        the client that has been slow the longest is disconnected.
+        """
         self._slow.setdefault(client)
         unsent_bytes = sum(slow.unsent_bytes for slow in self._slow)
         while self._slow and unsent_bytes + self._pinned_bytes > ALL_BYTES_MAX:

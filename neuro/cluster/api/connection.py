@@ -302,7 +302,7 @@ class Connection(Protocol):
         make_response: Callable[[ArgumentT], Message],
         argument: ArgumentT,
     ) -> None:
-        """Respond to request ID `number` with the message built from `argument`."""
+        """Send `make_response(argument)` as the response to the request with ID `number`."""
 
     def send_error(self, number: int, encoding: Encoding, error: NeuroCacheError) -> None:
         """Send an error response to request ID `number`."""

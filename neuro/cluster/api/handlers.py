@@ -235,7 +235,10 @@ def make_write_response(outcome: CommandResult) -> Message:
 
 
 def is_local(message: Message) -> bool:
-    """Whether a read accepts this member's possibly stale state instead of being linearizable."""
+    """Whether a read request allows a possibly stale result from this member's own state.
+
+    Other reads are linearizable.
+    """
     return parse_flag(message, "local")
 
 

@@ -93,7 +93,11 @@ class ResponseWriter(asyncio.Protocol):
                 self._backpressure.unpin(value)
 
     def flush_deferred(self) -> None:
-        """Send deferred responses until the send buffer or the iteration budget is full."""
+        """Send the responses that flow control postponed, in order.
+
+        Stops when the send buffer is full, or when the server has reached its limit on response
+        bytes per event loop iteration.
+        """
         while self._deferred and not (self._is_write_paused or self.is_over):
             if self._backpressure.is_busy:
                 self._backpressure.wait(self)
@@ -110,7 +114,10 @@ class ResponseWriter(asyncio.Protocol):
         make_response: Callable[[ArgumentT], Message],
         argument: ArgumentT,
     ) -> None:
-        """Respond to request ID `number`, deferring `make_response` if the client is slow."""
+        """Send `make_response(argument)` as the response to the request with ID `number`.
+
+        If the send buffer is full or the server is busy, the response is queued and built later.
+        """
         if self.is_over:
             return
         if not (self._is_write_paused or self._deferred or self._backpressure.is_busy):

@@ -134,7 +134,10 @@ class ClientApi:
         self._connections.discard(connection)
 
     def describe_error(self, error: NeuroCacheError) -> Message:
-        """Format an error for a response. `certain` means that the request had no effect."""
+        """Convert an exception to the `error` object of a KV API response.
+
+        Its `certain` field is true if the request is known to have had no effect.
+        """
         described: Message = {"code": error.code, "message": error.message, "certain": True}
         if isinstance(error, ClientError):
             described.update(error.details)

@@ -137,7 +137,11 @@ async def _wait(changed: asyncio.Event, timeout_s: float) -> bool:
 
 
 def make_events(batch: WatchBatch, *, with_previous: bool) -> Iterator[Message]:
-    """Split changes into events that fit in a frame, each with its last complete `revision`."""
+    """Split a batch of key changes into watch events that each fit in one frame.
+
+    An event's `revision` is the last revision whose changes have all been sent. `with_previous`
+    includes each key's previous value.
+    """
     changes: list[Message] = []
     size_bytes = 0
     for revision, change in batch.changes:

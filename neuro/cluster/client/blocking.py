@@ -29,14 +29,14 @@ _CLOSE_TIMEOUT_S: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class BlockingClient:
-    """The key-value store behind some endpoints. Every method can raise a `ClientError`."""
+    """Synchronous client of the KV store. Every request method can raise a `ClientError`."""
 
     endpoints: Sequence[Address]
     timeout_ms: int
     tls: ssl.SSLContext | None = None
 
     def at(self, endpoint: Address) -> BlockingClient:
-        """Return a client for only one member."""
+        """Return a copy of this client that connects only to `endpoint`, without failover."""
         return replace(self, endpoints=[endpoint])
 
     def call(self, op: str, **arguments: Any) -> Message:
@@ -52,14 +52,23 @@ class BlockingClient:
         return dict(make_json_ready(result))
 
     def stream(self, op: str, *, silence_s: float) -> Iterator[Message]:
-        """Yield the events of a streaming operation, with bytes as bytes; see `Client.stream`."""
+        """Yield the events of the streaming operation `op`, such as a snapshot download.
+
+        Unlike in `call`, binary values stay `bytes` and are not converted to text.
+
+        Raises:
+            ConnectionLost: The connection ended, or no event arrived for `silence_s` seconds.
+        """
         with self._open() as (runner, client):
             yield from _iterate(runner, client.stream(op, silence_s=silence_s))
 
     def watch(
         self, key: str, *, on_outage: Callable[[ClientError], None], **arguments: Any
     ) -> Iterator[Message]:
-        """Yield changes, see `Client.watch`. Fail only if no member responds at the start."""
+        """Yield the changes to a key or key prefix, with the arguments of `Client.watch`.
+
+        The call fails if no member responds at the start. Later outages are retried.
+        """
         _check_keys(key)
         with self._open() as (runner, client):
             runner.run(client.call("status"))

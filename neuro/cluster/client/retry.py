@@ -61,7 +61,7 @@ class ConnectionLost(ClientError):
 
 
 class MemberSilent(ConnectionLost):
-    """The member did not respond within its share of the timeout: it is hung or partitioned."""
+    """The member did not respond before the attempt timed out: it is hung or partitioned."""
 
     code = "member_silent"
 
@@ -99,17 +99,28 @@ class Attempts:
         return self._endpoints[at % count]
 
     def share_s(self, left_s: float) -> float:
-        """Return how many of the remaining `left_s` seconds the next attempt may take."""
+        """Return the timeout of the next attempt, in seconds.
+
+        The request's remaining time, `left_s`, is divided evenly among the endpoints that have not
+        timed out yet, so that one hung member cannot use all of it.
+        """
         responsive_count = len(self._endpoints) - len(self._silent)
         return left_s / max(responsive_count, 1 if self.redirect is None else 2)
 
     def is_inconclusive(self, error: ClientError, given_s: float) -> bool:
-        """Whether a final attempt was too short to supersede the member's earlier error."""
+        """Whether to ignore a timeout because the attempt had too little time to succeed.
+
+        That is the case if the request was never sent, the attempt's timeout `given_s` was below
+        `PAUSE_MS_MAX`, and the endpoint has an earlier error, which is more informative.
+        """
         is_unsent = isinstance(error, MemberSilent) and error.is_certain
         return is_unsent and given_s * 1_000 < PAUSE_MS_MAX and self.endpoint in self._failures
 
     def may_retry(self, error: ClientError) -> bool:
-        """Record an error, and return whether to retry at `endpoint` after `pause_ms`."""
+        """Record a failed attempt, and return whether the request should be retried.
+
+        If so, the caller waits for `pause_ms` and then tries `endpoint`.
+        """
         code = error.remote_code or error.code
         self._failures[self.endpoint] = error
         if not error.is_certain:

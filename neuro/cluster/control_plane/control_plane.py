@@ -83,12 +83,15 @@ class ClusterControlPlane:
 
     @property
     def membership(self) -> ClusterControlPlane:
-        """The node membership interface, which this object implements."""
+        """The interface to this node's lease in the cluster, which this object implements."""
         return self
 
     @property
     def entry_count(self) -> int:
-        """Number of directory entries in the local replica, including those not yet swept."""
+        """Number of objects in the local replica of the object directory.
+
+        It includes entries of departed nodes that have not been cleaned up yet.
+        """
         return len(self._log.machine.entries)
 
     @property
@@ -123,7 +126,7 @@ class ClusterControlPlane:
         return self._seen_nodes
 
     def report_load(self, load: int) -> None:
-        """Set the load to report with the next lease renewal."""
+        """Set this node's load, from 0 (idle) to `LOAD_MAX`, for the next lease renewal."""
         self.member.report_load(load)
 
     # ------------------------------------------------------------- membership
@@ -135,13 +138,16 @@ class ClusterControlPlane:
         return _describe(record) if record is not None else None
 
     def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
-        """Call `listener` with the current and each new lease epoch; return an unsubscriber."""
+        """Call `listener` with this node's epoch (lease ID), now and on each new registration.
+
+        Returns a function that unsubscribes it.
+        """
         if self.member.epoch:
             listener(self.member.epoch)
         return self.member.on_epoch.watch(listener)
 
     def begin_anew(self) -> None:
-        """Drop the current lease, so that the node registers again with nothing announced."""
+        """Drop this node's lease and register again, which withdraws all its announced objects."""
         self.member.lose_lease(self.member.epoch)
 
     # ------------------------------------------------------------- log
@@ -157,13 +163,13 @@ class ClusterControlPlane:
     # ------------------------------------------------------------- channel
 
     async def join(self, load: int) -> int:
-        """Register this node with a new lease and return its epoch."""
+        """Register this node with a new lease, and return the lease's ID (its epoch)."""
         head = commands.JOIN_HEAD.pack(self._settings.lease_ttl_ms, load, self.purges.position)
         result = await self._propose(Op.JOIN, 0, head + self._address.encode())
         return int(result["epoch"])
 
     async def renew(self, epoch: int, load: int) -> None:
-        """Extend this node's lease and report its load."""
+        """Extend this node's lease with ID `epoch`, and report the node's current load."""
         await self._propose(Op.RENEW, epoch, commands.LOAD.pack(load))
 
     async def leave(self, epoch: int) -> None:
@@ -172,7 +178,14 @@ class ClusterControlPlane:
             await self._propose(Op.LEAVE, epoch)
 
     async def send_changes(self, epoch: int, changes: dict[bytes, bytes | None]) -> int:
-        """Commit announcements and withdrawals; return how many the directory rejected."""
+        """Commit changes to the list of objects that this node caches, under lease `epoch`.
+
+        Args:
+            changes: Packed directory record for each key hash, or None to withdraw the key.
+
+        Returns:
+            The number of announcements rejected because the object directory is full.
+        """
         announced = [record for record in changes.values() if record is not None]
         withdrawn = [key for key, record in changes.items() if record is None]
         body = commands.pack_changes(announced, withdrawn)
@@ -180,7 +193,7 @@ class ClusterControlPlane:
         return int(result.get("refused", 0))
 
     async def send_counts(self, epoch: int, counts: bytes) -> None:
-        """Commit packed access counts."""
+        """Commit this node's per-object request counts, encoded by `pack_counts`, to the log."""
         await self._propose(Op.COUNTS, epoch, counts)
 
     async def _propose(self, op: Op, epoch: int, body: bytes = b"") -> dict[str, Any]:

@@ -36,7 +36,10 @@ class Channel(Protocol):
     """Interface for sending a node's updates to the cluster. Calls may raise `NeuroCacheError`."""
 
     async def join(self, load: int) -> int:
-        """Register the node with a new lease and nothing announced, and return the epoch."""
+        """Register the node with a new lease, and return the lease's ID (its epoch).
+
+        The node starts with no objects in the cluster's object directory.
+        """
         ...
 
     async def renew(self, epoch: int, load: int) -> None:
@@ -63,7 +66,10 @@ class Channel(Protocol):
         ...
 
     async def send_counts(self, epoch: int, counts: bytes) -> None:
-        """Send packed access counts. They are not resent after a failure."""
+        """Send the node's per-object request counts, encoded by `pack_counts`.
+
+        They are not resent after a failure.
+        """
         ...
 
 
@@ -117,7 +123,7 @@ class NodeRegistration:
         self._has_pending.set()
 
     def report_load(self, load: int) -> None:
-        """Set the load to report with the next lease renewal, clamped to the valid range."""
+        """Set the load to send with the next lease renewal, clamped from 0 (idle) to `LOAD_MAX`."""
         self.load = min(max(load, 0), LOAD_MAX)
 
     def lose_lease(self, epoch: int) -> None:
@@ -196,7 +202,10 @@ class NodeRegistration:
 
 
 class PendingChanges:
-    """Bounded queue of unsent announcements and withdrawals, at most one per key."""
+    """Bounded queue of unsent updates to the cluster's object directory, one per cache key.
+
+    An update announces that this node has cached an object, or withdraws such an announcement.
+    """
 
     def __init__(self, *, count_max: int = PENDING_MAX) -> None:
         self._count_max = count_max

@@ -121,7 +121,10 @@ class ClusterPurgeLog:
             return int(result["sequence"])
 
     def replay(self, after: int) -> Replay:
-        """Return the purges after sequence number `after`, and whether the list is complete."""
+        """Return the purges with a sequence number above `after`, in order.
+
+        The result is marked incomplete if some of them are no longer retained or cannot be decoded.
+        """
         messages, is_complete = self._log.machine.purges.after(after)
         found = []
         for sequence, message in messages:

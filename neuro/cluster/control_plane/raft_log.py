@@ -54,8 +54,9 @@ class RaftLog:
     def identity(self) -> bytes:
         """16-byte ID of the log, derived from the cluster's name and its bootstrap ID.
 
-        The name alone is not unique, because it has a default. A joining node learns the bootstrap
-        ID with its first configuration, and then discards positions from any other cluster's log.
+        The name alone is not unique, because it has a default. The bootstrap ID is assigned when
+        the cluster is created. A joining node learns it with its first configuration, and then
+        discards log positions that it saved in any other cluster.
         """
         if not self._bootstrap_id:
             self._bootstrap_id = self._replica.status().configuration.group
@@ -73,7 +74,11 @@ class RaftLog:
             await asyncio.sleep(MEMBERSHIP_POLL_S)
 
     async def wait_for_peers(self) -> None:
-        """Wait for a second member, so that a single node does not fill its log with renewals."""
+        """Wait until the cluster has a second member.
+
+        The node registers only then, so that a single node does not fill its log with lease
+        renewals.
+        """
         while len(self._replica.status().configuration.members()) < 2:
             await asyncio.sleep(MEMBERSHIP_POLL_S)
 

@@ -28,7 +28,7 @@ NO_IDENTITY = bytes(16)
 
 
 class LeaseLost(ReplicaError):
-    """The node's lease for that epoch has expired, so the node must register again."""
+    """The node's lease in the cluster has expired, so the node must register again."""
 
     code = "lease_lost"
 
@@ -74,11 +74,11 @@ class ReplicatedLog(Protocol):
         ...
 
     async def wait_for_peers(self) -> None:
-        """Wait until the cluster may have other nodes."""
+        """Wait until other nodes exist or could join unnoticed, so this node must register."""
         ...
 
     async def wait_current(self) -> None:
-        """Wait until the local state has caught up with all acknowledged commands once."""
+        """Wait until the local replica has caught up with the cluster once since startup."""
         ...
 
     async def propose(

@@ -92,7 +92,10 @@ class Page(NamedTuple):
 
 
 class Events(NamedTuple):
-    """One watch response. If `is_complete` is False, its last revision continues in the next."""
+    """One etcd watch response: a batch of key changes.
+
+    If `is_complete` is False, the next response has more changes of the same revision.
+    """
 
     revision: int
     items: list[Item]

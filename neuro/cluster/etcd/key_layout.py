@@ -32,7 +32,14 @@ class EtcdStateWrong(NeuroCacheError):
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """Root record of a cluster in etcd. `revision` is what its snapshot covers, or 0 if none."""
+    """Root record of a cluster in etcd, which identifies its log and its current snapshot.
+
+    Attributes:
+        generation: Counter that increases with each snapshot.
+        revision: The last etcd revision that the snapshot covers, or 0 if there is no snapshot.
+        writer: ID of the node that stored the snapshot.
+        piece_count: Number of chunks in the snapshot.
+    """
 
     identity: str
     version: int = FORMAT_VERSION
@@ -79,19 +86,22 @@ class KeyLayout:
         self.states = self.prefix + b"state/"
 
     def node(self, node: int) -> bytes:
-        """Return the key that is attached to a node's lease."""
+        """Return the etcd key that exists while the node with this ID holds its lease."""
         return self.nodes + b"%d" % node
 
     def node_of(self, key: bytes) -> int:
-        """Return the node ID in a key built by `node`."""
+        """Return the node ID in a `nodes/ID` etcd key."""
         return int(key[len(self.nodes) :])
 
     def log_of(self, generation: int) -> bytes:
-        """Return the key prefix of a generation's commands."""
+        """Return the etcd key prefix of the commands written after snapshot number `generation`."""
         return self.log + b"%08x/" % generation
 
     def state_of(self, generation: int, writer: int | None = None) -> bytes:
-        """Return the key prefix of a generation's snapshot chunks, for one writer or for all."""
+        """Return the etcd key prefix of the chunks of snapshot number `generation`.
+
+        With `writer`, the prefix covers only the chunks stored by the node with that ID.
+        """
         start = self.states + b"%08x." % generation
         return start if writer is None else start + b"%d/" % writer
 

@@ -55,7 +55,7 @@ class LogState(Protocol):
 
     @property
     def is_maintainer(self) -> bool:
-        """Whether this node is the one that maintains the log."""
+        """Whether this node writes the snapshots and compacts etcd, as the lowest live node ID."""
 
 
 async def store_state(
@@ -182,6 +182,7 @@ def has_lease(key: bytes, lease: int) -> dict[str, Any]:
 
 
 def chunk_key(start: bytes, number: int) -> bytes:
+    """Return the etcd key of a snapshot's chunk with index `number`, under the prefix `start`."""
     return start + b"%06d" % number
 
 

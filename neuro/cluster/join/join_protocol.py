@@ -67,7 +67,11 @@ class NoResponse(JoinError):
 
 @dataclass(frozen=True, slots=True)
 class JoinRequest:
-    """A verified join request: its sender holds `key`, and the join token's secret if any."""
+    """Request from a host to join the cluster or renew its certificate, with valid signatures.
+
+    The sender has proven that it holds the private key for `key` and, if `token_id` is set, that
+    join token's secret.
+    """
 
     fields: dict[str, Any]
     key: ec.EllipticCurvePublicKey
@@ -81,7 +85,10 @@ class JoinRequest:
 
 @dataclass(frozen=True, slots=True)
 class JoinResponse:
-    """A verified join response. `ahead_s` is how far the local clock is ahead of the cluster's."""
+    """The cluster's response to a join request, with a valid CA signature.
+
+    `ahead_s` is how many seconds the local clock is ahead of the cluster's; negative if behind.
+    """
 
     fields: dict[str, Any]
     ca_certificate: x509.Certificate

@@ -67,7 +67,7 @@ CaKeyPair = tuple[x509.Certificate, ec.EllipticCurvePrivateKey]
 
 
 class JoinServer:
-    """Serves join requests and join token operations on one data member."""
+    """Server that lets new hosts join the cluster with a token. Runs on non-witness members."""
 
     def __init__(
         self,
@@ -103,7 +103,12 @@ class JoinServer:
     # ------------------------------------------------------------- operators
 
     async def create_token(self, message: Message, _timeout_ms: int) -> Message:
-        """Handle `invite`: register a join token by public key; return endpoint, CA and expiry."""
+        """Register a new join token under its public key. Handles the `invite` API operation.
+
+        Returns:
+            The address at which to join (`door`), the hash of the CA's public key (`authority`) and
+            the token's Unix expiry time (`ends_s`).
+        """
         name, valid_s = message.get("invitation"), parse_number(message, "valid_s", VALID_S)
         if not isinstance(name, str) or len(name) != _NAME_LENGTH or not name.isascii():
             raise InvalidRequest(
@@ -138,7 +143,7 @@ class JoinServer:
         }
 
     async def revoke_tokens(self, _message: Message, _timeout_ms: int) -> Message:
-        """Handle `uninvite`: revoke all join tokens that have not produced a member."""
+        """Revoke all join tokens whose host is not a member yet (API operation `uninvite`)."""
         return {
             "withdrawn": await self._change(lambda all_: all_.revoke_unused(self._configuration))
         }

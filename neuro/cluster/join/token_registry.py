@@ -27,7 +27,8 @@ KEPT_S: Final = 86_400
 class TokenRecord:
     """State of one join token, valid until Unix time `ends_s`.
 
-    `key`, `node` and `address` describe the host that redeemed it, and are empty until then.
+    `replaces` is the ID of the member that the joining host replaces, or 0. `key`, `node` and
+    `address` describe the host that redeemed the token, and are empty until then.
     """
 
     ends_s: int
@@ -61,10 +62,13 @@ class TokenRegistry:
     def add(
         self, name: str, wanted: TokenRecord, configuration: Configuration, now_s: int
     ) -> TokenRecord:
-        """Register a token and return its record. The replacement of a witness is a witness.
+        """Register the join token `wanted` under the ID `name`, and return the stored record.
+
+        A token that replaces a witness (a voter without data) is stored as a witness token.
 
         Raises:
-            JoinError: The token could never be used, or there are too many tokens.
+            JoinError: The member to replace does not exist, there are too few voters for another
+                witness, or there are too many tokens.
         """
         if wanted.replaces:
             if wanted.replaces not in configuration.members():
@@ -140,7 +144,9 @@ class TokenRegistry:
     def take(
         self, name: str, key: str, address: str, configuration: Configuration, now_s: int
     ) -> TokenRecord:
-        """Bind a token to a host's key and assign a node ID. Idempotent for the same key.
+        """Redeem the join token `name` for the host with public key `key`, and assign a node ID.
+
+        Repeating the call with the same key returns the same record.
 
         Raises:
             JoinError: `find` rejects the token, or another member has the address.

@@ -61,7 +61,10 @@ class Watch:
         return key.startswith(self.key) if self.is_prefix else key == self.key
 
     def find_compacted(self) -> int | None:
-        """Return the compacted revision if compaction has overtaken this watch, or else None."""
+        """Return the newest compacted revision if this watch has missed it, or else None.
+
+        A result other than None means that changes were discarded before the watch read them.
+        """
         compacted = self._state_machine.compacted_revision
         return compacted if self.next_revision <= compacted else None
 

@@ -55,10 +55,15 @@ class WrongMember(IdentityError):
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A member's persistent identity, read before its log.
+    """Persistent record of which Raft member owns a data directory, and whether it may vote.
 
-    `is_complete` is False until the directory holds a log. While `is_voteless`, the member may have
-    lost votes and entries. It never votes in terms up to `vote_floor`.
+    Attributes:
+        disk_id: Random ID generated when the directory is first used.
+        incarnation: Counter that increases on every process start.
+        is_complete: False until the directory holds a log.
+        is_voteless: The member started with an empty directory and may have lost earlier votes and
+            entries, so it must not vote yet.
+        vote_floor: The member never votes in this term or an earlier one.
     """
 
     cluster_id: str
@@ -70,14 +75,19 @@ class Identity:
     vote_floor: Term
 
     def started(self) -> Identity:
-        """Return a copy with the incarnation incremented for a new process start."""
+        """Return a copy with the process start counter, `incarnation`, increased by 1."""
         return replace(self, incarnation=self.incarnation + 1)
 
 
 def new_identity(
     cluster_id: str, node: NodeId, *, is_voteless: bool, incarnation: int = 0
 ) -> Identity:
-    """Create the identity of an empty data directory. Its first start is `incarnation + 1`."""
+    """Create the member identity for an empty data directory, with a random disk ID.
+
+    Args:
+        is_voteless: Whether the member must not vote yet, because it may have lost a former disk.
+        incarnation: Initial value of the counter that each process start increments.
+    """
     return Identity(cluster_id, node, secrets.token_hex(8), incarnation, False, is_voteless, 0)
 
 

@@ -49,10 +49,11 @@ class SnapshotCorrupt(NeuroCacheError):
 
 @dataclass(frozen=True, slots=True)
 class SnapshotHead:
-    """Header of a snapshot file. `id` is random, so equal IDs imply equal files.
+    """Header of a snapshot file.
 
-    `control` is the serialized `SystemState` at the same log index. `taken_ms` is the Unix time at
-    which writing began, or 0 if unknown.
+    `id` is random, so equal IDs imply equal files. `control` holds the cluster's alarms and feature
+    versions (`SystemState`) at the snapshot's log index. `taken_ms` is the Unix time at which
+    writing began, or 0 if unknown.
     """
 
     meta: SnapshotMeta

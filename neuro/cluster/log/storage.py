@@ -152,7 +152,10 @@ class Storage:
 
 
 def needs_reset(recovered: Recovered, latest: StoredSnapshot | None) -> bool:
-    """Whether a crash occurred after installing the latest snapshot but before the log reset.
+    """Whether the Raft log must be discarded and restarted from the latest snapshot.
+
+    That is the case after a crash between installing a snapshot from the leader and resetting the
+    log, which then lacks the snapshot's last entry.
 
     Raises:
         IdentityError: The snapshot and the log are inconsistent.

@@ -70,7 +70,7 @@ class WalStatus:
 
 @dataclass(frozen=True, slots=True)
 class WritePlan:
-    """A single file write that commits a batch once it is synced."""
+    """An encoded WAL batch, with the file descriptor and offset at which to write and sync it."""
 
     descriptor: int
     offset: int
@@ -182,10 +182,13 @@ class Wal:
         self._track_records(records)
 
     def plan(self, records: list[Record]) -> WritePlan | None:
-        """Encode a commit for the caller to write and sync, and then pass to `record_written`.
+        """Encode records as a batch that the caller writes and syncs itself, in native code.
 
-        No other commit may run in between. Return None if `commit` must be used, because a new
-        segment is needed or the `Disk` cannot be bypassed.
+        The caller then passes the plan to `record_written`. No other commit may run in between.
+
+        Returns:
+            The write to perform, or None if `commit` must be used instead: a new segment is needed,
+            the file has no raw descriptor, or the WAL has failed or is closed.
         """
         if self._failure is not None or self._file is None:
             return None
@@ -198,17 +201,20 @@ class Wal:
         return WritePlan(descriptor, self._segments[-1].used_bytes, self._frame(body, len(records)))
 
     def record_written(self, plan: WritePlan, records: list[Record], sync_us: int) -> None:
-        """Update the WAL's position and statistics after a planned write was synced."""
+        """Advance the WAL's position after the caller wrote and synced the batch from `plan`.
+
+        `sync_us` is the duration of the sync in microseconds, for the statistics.
+        """
         self._record_batch(plan.data)
         self._record_sync(sync_us)
         self._track_records(records)
 
     def record_failure(self, error: OSError) -> None:
-        """Mark the WAL as unusable after a planned write or its sync failed."""
+        """Mark the WAL as unusable after the caller failed to write or sync a batch from `plan`."""
         self._failure = error
 
     def remove_unneeded(self) -> int:
-        """Delete the segments that lie entirely before the log's base, and return how many.
+        """Delete the WAL segment files that hold only compacted entries, and return how many.
 
         Call after committing a `Base` or `Reset`. The oldest is deleted first, so that a crash
         leaves no gap.

@@ -125,7 +125,14 @@ def encode_records(records: list[Record]) -> bytes:
 
 
 def frame_batch(nonce: int, offset: int, count: int, previous_crc: int, body: bytes) -> bytes:
-    """Add the header and padding to a batch body that will be written at `offset`."""
+    """Return a WAL batch as written to disk: header, `body` and padding.
+
+    Args:
+        nonce: Random number that identifies the segment file.
+        offset: Position in that file at which the batch will be written.
+        count: Number of records in `body`.
+        previous_crc: Body CRC of the preceding batch, which seeds this one's.
+    """
     rest = _HEADER_REST.pack(offset, len(body), count, previous_crc, crc32c(body, previous_crc))
     mark = nonce.to_bytes(4, "little")
     header_crc = crc32c(rest, nonce).to_bytes(4, "little")
@@ -138,7 +145,7 @@ def body_crc(batch: bytes) -> int:
 
 
 def nonce_of(segment: bytes) -> int:
-    """Return the nonce from the first batch header of a segment."""
+    """Return the random number that tags a WAL segment's batches, from its first header."""
     return int.from_bytes(segment[:4], "little")
 
 

@@ -31,7 +31,10 @@ WriteCallback = Callable[[OSError | None, int], None]
 
 
 class WalWriter:
-    """Queue that batches a member's Readies into WAL commits. Use from the event loop only."""
+    """Group commit queue that writes Raft output batches (`Ready`) to the write-ahead log.
+
+    Use from the event loop only.
+    """
 
     def __init__(
         self,
@@ -89,10 +92,12 @@ class WalWriter:
         self._start()
 
     def try_absorb(self, ready: Ready) -> bool:
-        """Complete a Ready immediately if it needs no sync and the writer is idle.
+        """Skip the disk write for a Raft `Ready` if it needs no sync and the writer is idle.
 
-        Only its commit index can have changed, which is written with the next sync. Return False if
-        the Ready must be passed to `add`.
+        Only its commit index can have changed, which is written with the next sync.
+
+        Returns:
+            True if the Ready counts as durable now, or False if it must be passed to `add`.
         """
         if ready.must_sync or not self.is_idle or self._is_over:
             return False

@@ -31,7 +31,12 @@ class Applier(Generic[ResultT]):
         """True on a witness, which receives entries without data and so has no valid state."""
 
     def apply(self, entry: Entry) -> tuple[ResultT | None, HashCheck | None]:
-        """Apply the next committed entry; return its result and any state hash recorded at it."""
+        """Apply the next committed Raft entry.
+
+        Returns:
+            The state machine's result, or None if the entry is not a client command; and the state
+            hash if one is due at this index for corruption detection, or else None.
+        """
         index, kind, data = entry.index, entry.kind, entry.data
         check(index == self.applied_index + 1, "entries are applied in order")
         self.applied_index = index
@@ -57,11 +62,14 @@ class Applier(Generic[ResultT]):
         entries: tuple[Entry, ...],
         on_applied: Callable[[LogIndex, Term, Sequence[ResultT | None]], None],
     ) -> HashCheck | None:
-        """Apply committed entries in order, and return the last hash check that became due.
+        """Apply committed Raft entries in order.
 
         Args:
-            on_applied: Called once for each run of entries of one term, with its first index,
-                its term and its results.
+            on_applied: Called once for each run of entries of one term, with its first index, its
+                term and its results.
+
+        Returns:
+            The last state hash recorded for corruption detection, or None if none was due.
         """
         due: HashCheck | None = None
         for term, run in groupby(entries, attrgetter("term")):

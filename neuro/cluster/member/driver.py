@@ -212,7 +212,7 @@ class Driver(Generic[ResultT]):
 
     @property
     def is_corrupt(self) -> bool:
-        """Whether a hash check has marked this member's state as corrupt."""
+        """Whether comparing state hashes with the other members marked this one as corrupt."""
         return self.applier.control.is_corrupt(self.node.id)
 
     def _begin(self) -> None:
@@ -432,7 +432,10 @@ class Driver(Generic[ResultT]):
             self._snapshotter.begin()
 
     def propose_control(self, payload: bytes) -> None:
-        """Propose a `SystemState` entry, best effort. Callers repeat it while it is needed."""
+        """Propose an internal log entry, such as an alarm or a state hash, for `SystemState`.
+
+        This is best effort: callers repeat the proposal while it is still needed.
+        """
         try:
             self.node.propose([payload], self.now_ms)
         except RaftError:

@@ -137,10 +137,13 @@ class Housekeeper:
                 driver.propose_control(encode_client_address(node, address))
 
     def compare(self, recorded: HashCheck | None) -> None:
-        """Propose this member's state hash if a hash check needs it.
+        """Propose this member's state hash if needed, so that members can detect corruption.
+
+        A member reports its hash if it differs from one already reported, or while any member is
+        marked corrupt. If this member is marked corrupt, its pending requests are failed.
 
         Args:
-            recorded: The hash just recorded, if any. A leader starts a new check with it.
+            recorded: The hash just recorded, if any. A leader starts a new comparison with it.
         """
         driver, control = self._driver, self._driver.applier.control
         if recorded is None and not control.has_new_report:

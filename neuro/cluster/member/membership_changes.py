@@ -33,7 +33,11 @@ class NotCaughtUp(InvalidChange):
 
 
 def list_caught_up_peers(driver: MemberHost, silent_ms_max: int) -> dict[NodeId, LogIndex]:
-    """Return the match index of each peer that responded recently and is replicating."""
+    """Map each healthy peer to the highest log index that it has replicated.
+
+    A peer is healthy if it responded within `silent_ms_max` and is receiving pipelined appends, as
+    opposed to probes or a snapshot. The result is empty unless this member is the leader.
+    """
     return {
         peer.node: peer.match_index
         for peer in driver.node.peers()

@@ -45,7 +45,10 @@ class Submission(Generic[ResultT]):
         return self._is_done
 
     def is_abandoned(self) -> bool:
-        """Whether the request has completed. Completes it if its client has stopped waiting."""
+        """Whether the request needs no more work: it has completed or its client stopped waiting.
+
+        In the second case, this call also releases the request.
+        """
         if not self._is_done and self._waiter.done():
             self._end()
         return self._is_done
@@ -251,7 +254,11 @@ class Intake(Generic[ResultT]):
             requests.clear()
 
     def flush(self, now_ms: int, *, is_disk_busy: bool) -> None:
-        """Pass the buffered reads to the Raft core, and the commands unless they should batch."""
+        """Pass the buffered client reads and write commands to the Raft core.
+
+        Commands may stay buffered to form a larger batch, for example while the leader's disk is
+        busy.
+        """
         if self.readers:
             readers, self.readers = self.readers, []
             try:

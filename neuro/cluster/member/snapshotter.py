@@ -60,7 +60,11 @@ class Snapshotter:
     # -- local snapshots
 
     def is_due(self) -> bool:
-        """Whether enough was applied since the last snapshot, and none is in progress."""
+        """Whether to take a snapshot now.
+
+        One is due if the entries or bytes applied since the last one reach the thresholds in
+        `DriverSettings`, and none is in progress.
+        """
         driver, settings = self._driver, self._driver.settings
         latest = self._store.latest
         since = driver.applier.applied_index - (latest.meta.index if latest else 0)
@@ -121,10 +125,11 @@ class Snapshotter:
             self.begin(is_urgent=True)
 
     def repair(self) -> None:
-        """After a failed transfer, replace the snapshot if it is corrupt or predates `force-new`.
+        """Check the latest snapshot file after sending it to a peer failed; replace it if bad.
 
-        Otherwise every peer would receive the same bad file, and an idle cluster may take no new
-        snapshot for hours.
+        It is bad if it is corrupt, or older than a `force-new` recovery of the cluster. Otherwise
+        every peer would receive the same bad file, and an idle cluster may take no new snapshot for
+        hours.
         """
         now_ms, latest = self._driver.now_ms, self._store.latest
         if not self._store.is_suspect or latest is None or now_ms < self._verify_ms:

@@ -76,7 +76,10 @@ class TickProposer:
             self._task = None
 
     def on_applied(self, _index: int) -> None:
-        """Show the ticker the new clock value promptly, so that little elapsed time is lost."""
+        """Restart the elapsed time measurement if an applied tick advanced the replicated clock.
+
+        Waiting for the next poll would leave the time until then uncounted.
+        """
         if self._leads:
             self._ticker.observe(self._machine.time_ms, self._clock.monotonic_ms())
 

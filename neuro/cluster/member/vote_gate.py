@@ -50,7 +50,10 @@ class VoteGate:
 
     @property
     def unheard(self) -> tuple[NodeId, ...]:
-        """Initial members that have not been seen yet. Empty when joining a running cluster."""
+        """IDs of a new cluster's initial members from which no pre-vote has arrived yet.
+
+        This member waits for all of them before it votes. Empty when joining a running cluster.
+        """
         return tuple(sorted(self._unheard))
 
     @property
@@ -63,7 +66,12 @@ class VoteGate:
         return self.is_voteless and self._bootstrap_position is None
 
     def admits(self, message: Message, node: Node) -> bool:
-        """Whether a message may be passed to the Raft core."""
+        """Whether a message may be passed to the Raft core.
+
+        While this member may have lost its disk, election messages are withheld, and so are
+        heartbeats that commit entries it lacks. Afterward, only vote requests for terms up to
+        `vote_floor` are.
+        """
         if not self.is_voteless:
             return not isinstance(message, RequestVote) or message.term > self.vote_floor
         if isinstance(message, PreVote):
@@ -78,10 +86,11 @@ class VoteGate:
         return not isinstance(message, _ELECTION)
 
     def respond(self, message: Message, node: Node, now_ms: int) -> tuple[Message, ...]:
-        """Return the replies to a message that was withheld from the Raft core.
+        """Handle a message that `admits` withheld from the Raft core, and return any replies.
 
-        A leader that assumes lost entries gets a rejection. A newly seen initial member triggers a
-        campaign, so that it learns of this one without waiting for a timeout.
+        A heartbeat that commits entries which this member lacks gets a rejection. The first
+        pre-vote from another initial member starts a campaign, so that the sender learns of this
+        member without waiting for a timeout.
         """
         if isinstance(message, Heartbeat):
             return (deny_log(message, node),) if message.term >= node.term else ()
@@ -91,7 +100,11 @@ class VoteGate:
         return ()
 
     def record_applied(self, term: Term, current_term: Term) -> None:
-        """Allow voting in later terms once an entry of `current_term` has been applied."""
+        """Record that an entry of `term` was applied, which may let this member vote again.
+
+        If that is the current term, the member has recovered all that it may have lost with its
+        disk, and may vote in later terms.
+        """
         if self.is_voteless and not self.is_decided and term == current_term:
             self.vote_floor = current_term
             self.is_decided = True
@@ -114,7 +127,10 @@ class VoteGate:
 
 
 def deny_log(heartbeat: Heartbeat, node: Node) -> AppendReply:
-    """Build the rejection that reports lost entries to a leader. It needs no prior sync."""
+    """Build the append rejection that tells a leader that this member has lost log entries.
+
+    It may be sent without waiting for a disk write.
+    """
     return AppendReply(
         node.id,
         heartbeat.sender,
@@ -128,10 +144,11 @@ def deny_log(heartbeat: Heartbeat, node: Node) -> AppendReply:
 
 
 def withhold_round(message: Message) -> Message:
-    """Return a reply without the heartbeat round that would confirm the leader's authority.
+    """Return a successful append or heartbeat reply with its heartbeat round number set to 0.
 
-    A member that lost its disk may have voted for a newer leader, so its replies must not prove
-    that an older one still leads.
+    A leader counts echoed round numbers as proof that it still leads. A member that lost its disk
+    may have voted for a newer leader, so it must not give that proof. Other messages are returned
+    unchanged.
     """
     is_rejection = isinstance(message, AppendReply) and message.rejected
     if isinstance(message, (AppendReply, HeartbeatReply)) and not is_rejection:

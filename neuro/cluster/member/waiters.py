@@ -75,7 +75,11 @@ class Waiters(Generic[ResultT]):
         self._proposed[request] = (is_local, futures)
 
     def place(self, state: ProposalState, applied_index: LogIndex) -> None:
-        """Assign a proposed batch its log indices, or fail it if it was rejected."""
+        """Record at which log indexes a proposed batch of commands was appended.
+
+        Its waiters complete when those entries are applied, or now if they already were. They fail
+        if the proposal was rejected.
+        """
         proposed = self._proposed.pop(state.request, None)
         if proposed is None:
             return
@@ -106,7 +110,10 @@ class Waiters(Generic[ResultT]):
     def record_applied(
         self, first: LogIndex, term: Term, results: Sequence[ResultT | None]
     ) -> None:
-        """Complete the waiters of applied entries from index `first`. Non-commands have None."""
+        """Complete the clients that wait for the entries just applied, starting at index `first`.
+
+        `results` has one item per entry, which is None if the entry is not a command.
+        """
         if self._proposed:
             for index, result in enumerate(results, first):
                 self._recent[index] = (term, result)
@@ -184,7 +191,12 @@ class Waiters(Generic[ResultT]):
     # -- end
 
     def fail_all(self, unknown: NeuroCacheError, untouched: NeuroCacheError) -> None:
-        """Fail all pending commands with `unknown` and all pending reads with `untouched`."""
+        """Fail all waiting client requests.
+
+        Args:
+            unknown: The error for write commands, which may still be applied.
+            untouched: The error for reads, which have had no effect.
+        """
         for future in self._all_commands():
             _fail(future, unknown)
         for reads in (*self._reads.values(), *(item[2] for item in self._indexed_reads)):

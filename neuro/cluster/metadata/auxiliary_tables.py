@@ -46,7 +46,10 @@ class PurgeTable:
         return self.last_sequence
 
     def after(self, sequence: int) -> tuple[list[tuple[int, bytes]], bool]:
-        """Return the numbered purges after `sequence`, and whether none of them was evicted."""
+        """Return the retained purges numbered above `sequence`, and whether that is all of them.
+
+        Each purge is a (sequence number, message) pair. The flag is False if some were evicted.
+        """
         first = self.last_sequence - len(self._messages) + 1
         start = max(first, sequence + 1)
         kept = [

@@ -51,7 +51,7 @@ class Op(IntEnum):
 
 
 class Command(NamedTuple):
-    """A decoded metadata command. `epoch` is 0 for operations that need no lease."""
+    """A decoded metadata command from `node`. `epoch` is that node's lease ID, or 0 if unneeded."""
 
     op: int
     node: int
@@ -79,7 +79,11 @@ def parse_command(payload: bytes) -> Command:
 
 
 def pack_changes(announced: list[bytes], withdrawn: list[bytes]) -> bytes:
-    """Encode the body of a CHANGES command. No key may be in both lists."""
+    """Encode the body of a CHANGES command: the objects that a node has cached or dropped.
+
+    `announced` has the packed directory records of the former, and `withdrawn` the key hashes of
+    the latter. No key may be in both lists.
+    """
     return b"".join((COUNT.pack(len(announced)), *announced, *withdrawn))
 
 

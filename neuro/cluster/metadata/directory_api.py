@@ -108,7 +108,7 @@ class Metadata(Protocol):
         ...
 
     def report_load(self, load: int) -> None:
-        """Set the load that this node reports with its next lease renewal."""
+        """Set this node's load, from 0 (idle) to `LOAD_MAX`, for the next lease renewal."""
         ...
 
 
@@ -125,20 +125,24 @@ class Membership(Protocol):
         ...
 
     def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
-        """Call `listener` with the current and each new lease epoch; return an unsubscriber.
+        """Call `listener` with this node's epoch (lease ID), now and on each new registration.
 
-        A new epoch has no announcements, so the listener must announce all objects again.
+        The object directory lists no objects under a new lease, so the listener must announce all
+        cached objects again. Returns a function that unsubscribes it.
         """
         ...
 
     def begin_anew(self) -> None:
-        """Register under a new epoch, which withdraws all of this node's announcements."""
+        """Drop this node's lease and register again, which withdraws all its announced objects."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """Purges in log order. If not `is_complete`, some are lost and could match any object."""
+    """The purges that a node has to catch up on, in log order.
+
+    If `is_complete` is False, some are no longer available, so any cached object may be affected.
+    """
 
     purges: tuple[Purge, ...]
     is_complete: bool = True

@@ -16,7 +16,11 @@ SHARD_COUNT: Final = 1_024
 
 
 class NodeRecord(NamedTuple):
-    """Registry entry of one node. `slot` is -1 once its lease has ended."""
+    """Registry entry of one cache node.
+
+    `epoch` is the ID of its lease. `slot` is the bit that represents the node in object directory
+    entries, or -1 once its lease has ended.
+    """
 
     node: int
     epoch: int
@@ -35,7 +39,10 @@ class NodeRecord(NamedTuple):
 
 
 class NodeRegistry:
-    """Table of cache nodes by ID, with the allocation state of their directory slots."""
+    """Table of cache nodes and their leases, by node ID.
+
+    Each live node has a slot: the bit that represents it in the entries of the object directory.
+    """
 
     __slots__ = ("_by_slot", "_dirty", "nodes", "version")
 
@@ -53,16 +60,18 @@ class NodeRegistry:
 
     @property
     def live_mask(self) -> int:
-        """Bit mask of the slots of live nodes."""
+        """Bit mask of the live nodes, with one bit (slot) per node as in directory entries."""
         return _mask_of(self._by_slot)
 
     @property
     def dirty_mask(self) -> int:
-        """Bit mask of the slots that still have to be swept."""
+        """Bit mask of departed nodes whose bit (slot) must still be cleared in the object
+        directory.
+        """
         return _mask_of(self._dirty)
 
     def node_of(self, slot: int) -> int:
-        """Return the ID of the live node that occupies a slot."""
+        """Return the ID of the live node that bit number `slot` represents in directory entries."""
         return self._by_slot[slot]
 
     def live(self) -> list[NodeRecord]:
@@ -70,19 +79,22 @@ class NodeRegistry:
         return [self.nodes[node] for node in sorted(self._by_slot.values())]
 
     def find(self, node: int, epoch: int) -> NodeRecord | None:
-        """Return a node's record if it holds a lease of this epoch, and otherwise None."""
+        """Return a node's record if it holds the lease with ID `epoch`, and otherwise None."""
         record = self.nodes.get(node)
         return record if record and record.is_alive and record.epoch == epoch else None
 
     def free_slot(self) -> int | None:
-        """Return the lowest slot that is unused and fully swept, or None."""
+        """Return the lowest slot (bit in directory entries) available for a new node, or None.
+
+        A departed node's slot is available only once it has been cleared from all entries.
+        """
         for slot in range(SLOT_COUNT):
             if slot not in self._by_slot and slot not in self._dirty:
                 return slot
         return None
 
     def join(self, record: NodeRecord) -> None:
-        """Register a node in a free slot, ending any previous lease of that node."""
+        """Register a node with a new lease, ending any previous one. `record.slot` must be free."""
         self.end(record.node)
         self.nodes.pop(record.node, None)
         self.nodes[record.node] = record
@@ -95,7 +107,7 @@ class NodeRegistry:
         self.version += 1
 
     def end(self, node: int) -> None:
-        """End a node's lease, if it has one, and mark its slot for sweeping."""
+        """End a node's lease, if any, and schedule its removal from all directory entries."""
         record = self.nodes.get(node)
         if record is None or not record.is_alive:
             return
@@ -121,7 +133,10 @@ class NodeRegistry:
         return bool(late)
 
     def record_swept(self, shard_count: int) -> None:
-        """Record that `shard_count` more shards were swept, and free the finished slots."""
+        """Record that departed nodes were cleared from `shard_count` more object directory shards.
+
+        Once a node is cleared from all shards, its slot (its bit in the entries) can be reused.
+        """
         self._dirty = {
             slot: left - shard_count for slot, left in self._dirty.items() if left > shard_count
         }

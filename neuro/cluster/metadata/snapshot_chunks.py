@@ -28,7 +28,13 @@ def gather_shards(shards: Iterable[bytes], size_bytes: int) -> Iterator[bytes]:
 
 
 def load_chunk(entries: native.MetadataTable, number: int, data: bytes) -> int:
-    """Load a chunk's shards into a table, starting at shard `number`; return the next number.
+    """Load one snapshot chunk, a run of consecutive shards, into the object directory.
+
+    Args:
+        number: Index of the first shard in `data`.
+
+    Returns:
+        The index of the first shard of the next chunk.
 
     Raises:
         ValueError: A shard is truncated.

@@ -180,7 +180,10 @@ class MetadataStateMachine:
     # ------------------------------------------------------------- snapshots
 
     def head_fields(self) -> list[Any]:
-        """Serialize everything except entries, patterns and secrets for a snapshot."""
+        """Serialize the first part of a snapshot, which has the node registry and the purges.
+
+        Object directory entries, access patterns and secrets are serialized separately.
+        """
         return [
             *(self.chain, self._cursor),
             *(self.registry.to_fields(), self.purges.to_fields()),

@@ -159,7 +159,7 @@ class EtcdControlPlane:
         return [] if self.plane is None else [node.id for node in self.plane.nodes()]
 
     def find_faults(self) -> Sequence[str]:
-        """Return status codes for why this node may be missing cluster updates, if any."""
+        """Return `["etcd_unreachable"]` if this node gets no updates from etcd, else `[]`."""
         return ["etcd_unreachable"] if self._log is None or self._log.last_error else []
 
     def describe(self) -> dict[str, Any]:

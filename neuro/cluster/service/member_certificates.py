@@ -73,7 +73,13 @@ def watch_certificates(
     others: Sequence[Callable[[], None]] = (),
     fix: str = RENEW_HINT,
 ) -> CertificateWatch:
-    """Start and return a watcher that reloads `contexts` and calls `others` on file changes."""
+    """Start and return a watcher that reloads TLS certificates when their files change.
+
+    Args:
+        contexts: TLS contexts to load the new files into.
+        others: Additional callbacks to run on each change.
+        fix: Command that renews the certificates, shown in expiry warnings.
+    """
     reloads: list[Callable[[], None]] = [partial(reload, context, files) for context in contexts]
     reloads += others
     watch = CertificateWatch(

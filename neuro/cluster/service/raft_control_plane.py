@@ -196,7 +196,7 @@ class RaftControlPlane:
             await _resign(self._driver)
 
     def describe(self) -> dict[str, Any]:
-        """Return the control plane type for the status document; details are under `store`."""
+        """Return `{"kind": "raft"}`, which names the control plane backend in the node's status."""
         return {"kind": "raft"}
 
     def describe_certificates(self) -> list[dict[str, Any]]:
@@ -204,7 +204,10 @@ class RaftControlPlane:
         return [] if self._certificates is None else self._certificates.describe()
 
     def find_faults(self) -> Sequence[str]:
-        """Return status codes for why this node may be missing cluster updates, if any."""
+        """Return why this node may be missing cluster updates, as codes like `store_no_leader`.
+
+        The result is empty if the Raft member is healthy or has not been started.
+        """
         return [] if self.status is None else self.status.find_faults()
 
     def list_members(self) -> Sequence[int]:
@@ -217,7 +220,7 @@ class RaftControlPlane:
 
     @property
     def has_peers(self) -> bool:
-        """Whether other nodes may have purged while this one was down."""
+        """Whether this node has or expects peers, which may have purged while it was down."""
         config = self._config.cluster
         return len(self.list_members()) > 1 or self._is_joining or len(config.peers or ()) > 1
 

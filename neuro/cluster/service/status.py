@@ -45,7 +45,10 @@ class StoreStatus:
         """Whether a linearizable read has succeeded since startup."""
 
     def find_faults(self) -> Sequence[str]:
-        """Return status codes for why this node may be missing cluster updates, if any."""
+        """Return why this node may be missing cluster updates, or an empty list if it is current.
+
+        The only item is `store_removed`, `store_ended`, `store_no_leader` or `store_starting`.
+        """
         if self._driver.node.is_removed:
             return ["store_removed"]
         if self._driver.is_over:

@@ -53,7 +53,7 @@ class ChannelType(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """Identity of a member process. `incarnation` increases each time its storage is opened."""
+    """Identity of a member process. `incarnation` is a counter that increases on every start."""
 
     cluster_id: str
     node: NodeId
@@ -64,8 +64,8 @@ class Member:
 class Hello:
     """Handshake frame sent by the connecting member.
 
-    It includes the sender's own `address` and its cluster's bootstrap ID, which is empty if the
-    sender has no log yet.
+    It includes the sender's own `address` and its bootstrap ID, which distinguishes clusters with
+    the same name and is empty if the sender has no log yet.
     """
 
     version: int
@@ -153,7 +153,7 @@ class FrameWriter:
 
     @property
     def bootstrap_id(self) -> str:
-        """Bootstrap ID of this member's cluster, or empty while it has no log."""
+        """ID that distinguishes clusters with the same name; empty while this member has no log."""
         return str(self._mark["g"])
 
     @bootstrap_id.setter
@@ -208,7 +208,11 @@ def explain_rejection(reason: str) -> str:
 
 
 def check_bootstrap_id(theirs: object, mine: str) -> None:
-    """Raise `PeerRejected` if both bootstrap IDs are set and they differ."""
+    """Raise `PeerRejected` if a peer belongs to a different cluster with the same name.
+
+    The arguments are the IDs assigned when each side's cluster was created. An empty ID, of a
+    member without a log, matches any other.
+    """
     if theirs != mine and theirs and mine:
         raise PeerRejected(
             "its Raft log belongs to another cluster with the same name; start the node that "
@@ -218,7 +222,10 @@ def check_bootstrap_id(theirs: object, mine: str) -> None:
 
 
 def check_sender(frame: Frame, member: Member) -> None:
-    """Raise `MessageMalformed` unless a frame has the cluster and incarnation of `member`."""
+    """Raise `MessageMalformed` unless a frame is from the process that made the handshake.
+
+    The frame's cluster name and incarnation (process start counter) must be those of `member`.
+    """
     if frame.get("c") != member.cluster_id:
         _reject("cluster_id")
     if frame.get("i") != member.incarnation or type(frame.get("i")) is not int:

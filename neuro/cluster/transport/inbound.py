@@ -48,7 +48,11 @@ class Host(Protocol):
         """The receiver of incoming messages and snapshots."""
 
     def admit(self, hello: Hello) -> None:
-        """Raise `PeerRejected` unless the member and incarnation in `hello` may connect."""
+        """Accept a peer's handshake.
+
+        Raises:
+            PeerRejected: The peer is blocked, or a newer process of the same member has connected.
+        """
 
     def on_closed(self, inbound: Inbound) -> None:
         """Unregister a closed inbound channel."""

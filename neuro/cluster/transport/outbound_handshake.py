@@ -153,6 +153,7 @@ class OutboundHandshake:
         self._welcome.set_result(member)
 
     def parse_rejection(self, frame: Frame) -> PeerRejected | None:
+        """Return the error for a frame in which the peer rejects this member, or else None."""
         reason = decode_rejection(frame)
         if reason is None:
             return None

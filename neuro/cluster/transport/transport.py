@@ -174,7 +174,10 @@ class MemberTransport:
         self._links.clear()
 
     def set_peers(self, addresses: Mapping[NodeId, str], group: str = "") -> None:
-        """Replace the peer addresses and bootstrap ID, closing links whose address changed."""
+        """Replace the peer addresses, and close the links whose address has changed.
+
+        `group` is the bootstrap ID, which distinguishes clusters with the same name.
+        """
         self.frame_writer.bootstrap_id = group
         raft = {
             node: split_member_address(text)[0]
@@ -244,7 +247,7 @@ class MemberTransport:
         self._unreachable.add(peer)
 
     def block_nodes(self, nodes: Collection[NodeId]) -> None:
-        """Block nodes that hold a certificate but will never become members.
+        """Reject connections from nodes that were issued a certificate but never finished joining.
 
         A leaderless Raft core would otherwise accept their messages, since it may have missed their
         joining.
