@@ -134,19 +134,25 @@ class Engine:
     @property
     def port(self) -> int: ...
     def listen(self, host: str, port: int) -> None:
-        """Listen on an additional address. Call before `start`."""
+        """Listen for clients on an additional address. Call this before `start`."""
     @property
     def event_fd(self) -> int: ...
     def start(self) -> None: ...
     def poll(self, count: int = 256) -> list[Event]: ...
     def poll_access(self, count: int = 4096) -> bytes:
-        """Pop up to `count` nc_access records of ACCESS_RECORD_BYTES each."""
+        """Remove and return up to `count` binary access records, one per finished request.
+
+        The result is a concatenation of `nc_access` structs of `ACCESS_RECORD_BYTES` each.
+        """
     def poll_access_text(self, capacity: int = 1_048_576) -> bytes:
-        """Pop nc_access_text records with their texts, up to `capacity` bytes."""
+        """Remove and return up to `capacity` bytes of pending access log entries.
+
+        Each entry is an `nc_access_text` struct with the text to log, such as the request's URL.
+        """
     def set_sites(self, table: bytes) -> None:
         """Replace the site table. If `table` is malformed, the old one stays active."""
     def read_site_counts(self, count: int) -> bytes:
-        """Return the first `count` rows of per-site counters as packed nc_site_counts."""
+        """Return the traffic counters of the first `count` sites, as `nc_site_counts` structs."""
     def are_sites_settled(self) -> bool: ...
     def set_certificates(
         self, certificates: Iterable[_Certificate], clients: _ClientCheck | None = None
@@ -208,7 +214,10 @@ class RequestCountTable:
     def take_totals(self) -> tuple[int, int, int]:
         """Return and reset the totals: requests for stored objects, bytes sent, origin requests."""
     def take_new(self) -> list[int]:
-        """Return the handles first seen since the last call. Pass each to `track` or `forget`."""
+        """Return the handles of the objects that were first requested since the last call.
+
+        Pass each handle to `track` or `forget`.
+        """
     def track(self, handle: int) -> bool:
         """Protect an object's counter from eviction until `forget`. Returns False if full."""
     def take(self, handle: int) -> int:

@@ -30,9 +30,11 @@ class SequenceModel:
         """
 
     def candidates(self, probability_min: float) -> list[tuple[str, float, int, int]]:
-        """Return (url, probability, bytes, index in EXPERTS) for the last prediction, best first.
+        """Return the URLs from the last `predict` call that reach `probability_min`, best first.
 
-        The probability is that of a request by any client within the horizon.
+        Each tuple has the URL, the probability that any client requests it within the time set by
+        `set_horizon`, its size in bytes, and the index in `EXPERTS` of the model component that
+        supports it most.
         """
 
     def next_probabilities(self) -> list[tuple[str, float]]:
@@ -44,13 +46,21 @@ class SequenceModel:
         """Run up to `steps_max` training steps of 1 to 10 ms each, and return how many ran."""
 
     def successors(self, url: str) -> list[tuple[str, float, float]]:
-        """Return (url, sessions, share) for each URL that was requested right after `url`."""
+        """Return the URLs that clients requested directly after `url`.
+
+        Each tuple has the URL, the number of sessions that continued with it, and their fraction of
+        all sessions that continued from `url`.
+        """
 
     def forget_client(self, client: int) -> bool: ...
     def forget_url(self, url: str) -> bool: ...
     def urls(self) -> list[str]: ...
     def report(self) -> dict[str, dict[str, float]]:
-        """Return each expert's accuracy: predictions evaluated, top-k hits and reciprocal rank sum."""
+        """Return the cumulative accuracy counters of each model component, by its name.
+
+        They are the number of predictions evaluated, how often the requested URL was among the top
+        1, 5 and 10, and the sum of its reciprocal ranks.
+        """
 
 def run_weights(weights: array[float], inputs: array[float]) -> tuple[float, array[float]]:
     """Return the network's output for one input row, and its gradient for each weight."""

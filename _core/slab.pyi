@@ -43,7 +43,10 @@ class Slab:
     ) -> None: ...
     def acquire(self, key: bytes, touch: bool = True) -> Object | None: ...
     def pin(self, handle: int) -> Object | None:
-        """Pin a LIVE or FILLING object by handle. Returns None if it no longer exists."""
+        """Look up a stored or still filling object by handle, and protect it from eviction.
+
+        Returns None if the object no longer exists.
+        """
 
     def begin_fill(
         self,
@@ -81,7 +84,10 @@ class Slab:
             OSError: The write failed.
         """
     def generation(self) -> int:
-        """Return the generation of the newest fill. A purge issued now applies up to it."""
+        """Return the generation of the newest object, a counter that grows with each fill.
+
+        A purge records this value, so that it does not affect objects stored afterward.
+        """
     def set_policy(self, settings: Mapping[str, int | str]) -> None:
         """Change the eviction policy or its parameters, keeping the stored objects."""
     def policy(self) -> dict[str, int | str]:
@@ -151,7 +157,10 @@ class Object:
     def set_prefetched(self) -> None:
         """Mark the object as prefetched, so that its next hit counts as a prefetch hit."""
     def confirm(self) -> None:
-        """Ensure that no older object with this key survives a crash after the next flush."""
+        """Mark this object as the durable replacement of older objects with the same key.
+
+        After the next `Slab.flush`, a crash can no longer bring an older one back.
+        """
     def release(self) -> None: ...
 
 @final
@@ -185,7 +194,10 @@ CHANGE_REMOVED: int
 CHANGE_REFRESHED: int
 
 def watch_changes(slab: Slab, count: int) -> None:
-    """Start the change feed with a buffer of `count` entries, or stop it with 0.
+    """Start recording changes to the slab's key index, for `poll_changes` to read.
+
+    Args:
+        count: Number of unread changes to buffer; 0 stops recording.
 
     Raises:
         InvalidArgument: `count` exceeds 2**20.
@@ -233,7 +245,10 @@ class Simulator:
     def change(self, cache: int, settings: Mapping[str, int | str]) -> None:
         """Change the policy of one simulated cache, keeping its objects."""
     def holds(self, cache: int, hash: int, now: int) -> bool:  # noqa: A002
-        """Whether a request at `now` (seconds) would be a hit. Has no side effects."""
+        """Whether the simulated cache at index `cache` has a fresh object with this key hash.
+
+        `now` is the simulated time in seconds. The call has no side effects.
+        """
     def run(
         self,
         hashes: array[int] | memoryview,

@@ -28,8 +28,9 @@ class EntryMalformed(NeuroCacheError):
 
 
 class MetaTemplate(NamedTuple):
-    """Encoded object metadata with gaps for the timestamps and variant data that the engine fills
-    in.
+    """Encoded `EntryMeta`, split into the three parts that are the same for similar responses.
+
+    The engine inserts each response's timestamps and variant data between the parts.
     """
 
     start: bytes

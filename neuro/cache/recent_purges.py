@@ -19,7 +19,10 @@ SELECTORS_MAX: Final = 16_384
 
 
 class RecentPurges:
-    """History of recently applied purges, indexed by `mark`, the number of purges so far."""
+    """Bounded history of recent purges, against which a fetch checks its response before storing.
+
+    `mark` is the number of purges so far, and serves as a position in the history.
+    """
 
     def __init__(self, *, selectors_max: int = SELECTORS_MAX) -> None:
         self._purges: deque[tuple[Selector, ...]] = deque()
@@ -33,7 +36,10 @@ class RecentPurges:
 
     @property
     def settled_mark(self) -> int:
-        """The latest mark up to which all purges are known to be applied to the slab."""
+        """The number of purges before the first one that the slab does not enforce yet.
+
+        It equals `mark`, the total number of purges, if none is pending.
+        """
         return self._pending[0] if self._pending else self.mark
 
     def begin_pending(self) -> None:
@@ -57,9 +63,10 @@ class RecentPurges:
             self._selector_count -= len(self._purges.popleft())
 
     def is_purged(self, since: int, primary_key: bytes, tags: tuple[bytes, ...]) -> bool:
-        """Whether a purge after mark `since` matches a response with this key and these tags.
+        """Whether a response with this key and these tags was purged while it was being fetched.
 
-        Also true if the history no longer reaches back to `since`.
+        `since` is the value of the purge counter `mark` when the fetch began. The result is also
+        True if the history no longer reaches back that far.
         """
         count = self.mark - since
         if count == 0:

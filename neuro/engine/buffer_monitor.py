@@ -36,7 +36,9 @@ class BufferMonitor:
         self._logged_s = -math.inf
 
     def start(self) -> None:
-        """Limit the compressors to their part of the budget and start reporting."""
+        """Set the streaming compressors' memory limit, and start reporting their usage to the
+        engine.
+        """
         ENCODER_MEMORY.full_size_bytes_max = self.budget_bytes // ENCODER_DIVISOR
         self._report()
 

@@ -23,7 +23,11 @@ _ERRORS_FROM: Final = 500
 
 
 class Suggestion(NamedTuple):
-    """A suggested change: when it is safe (`text`), and TOML `lines` for the `[[site]]`."""
+    """A suggested configuration change.
+
+    `text` tells the operator when the change is appropriate, and `lines` are the TOML lines to add
+    to the site's `[[site]]` table.
+    """
 
     text: str
     lines: list[str]

@@ -24,7 +24,11 @@ class Tokens:
     """Tokens that authorize only purges."""
 
     def authorizes(self, authorization: bytes | None, *, is_operator: bool = False) -> bool:
-        """Whether `Authorization` has a valid token; `is_operator` excludes purge tokens."""
+        """Whether the value of an `Authorization` header is an accepted bearer token.
+
+        With `is_operator`, admin rights are required, so tokens that authorize only purges are
+        rejected.
+        """
         scheme, _, text = (authorization or b"").partition(b" ")
         others = () if is_operator else self.for_purges
         known = [token for token in (self.own, *self.given, *others) if token is not None]

@@ -64,7 +64,11 @@ class SitePriorities(Protocol):
         """Compute the priority of a request."""
 
     def would_shed(self, admission: Admission) -> bool:
-        """Return whether a full origin would shed the request if protection were enforced."""
+        """Whether the request would be rejected with a 503 if all of the origin's slots were in
+        use.
+
+        Dry-run mode uses this to report what enforcement would do.
+        """
 
     def record_queued(self, info: AnyRequest) -> None:
         """Record that a request was queued."""
@@ -138,13 +142,20 @@ class AdmissionController:
             self._classify(admission)
 
     def has_slot_for(self, admission: Admission) -> bool:
-        """Whether the request may be sent to the origin once it is first in the queue."""
+        """Whether the origin's concurrency limit lets this request be sent now, ignoring the queue.
+
+        Always True for a request that already holds a slot or is exempt from admission control.
+        """
         if admission.priority is None or admission in self._slots:
             return True
         return self.admits(admission.priority, admission.info.client_address)
 
     def admits(self, priority: Priority, address: str) -> bool:
-        """Whether a regular or overflow slot is available for this priority and client address."""
+        """Whether a request with this priority from this client address may be sent to the origin.
+
+        It may if the concurrency limit is not reached. Beyond the limit, it may only if a client is
+        waiting for it, `has_overflow_capacity` is true, and the client's network holds no slot.
+        """
         if not self.is_full:
             return True
         is_awaited = priority.is_from_client and priority.timeout_s > 0
@@ -153,10 +164,14 @@ class AdmissionController:
         return self._present.are_below(networks_of(address)[-1:], 1, 1)
 
     def has_overflow_capacity(self, *, is_expensive: bool) -> bool:
-        """Whether a request may exceed the concurrency limit in an overflow slot.
+        """Whether one more request may be sent although the concurrency limit is reached.
 
-        This requires fewer active client networks than slots or, for an inexpensive request, fewer
-        inexpensive requests than slots.
+        This keeps a few clients or slow URLs from blocking everyone else. It is allowed if fewer
+        client networks hold slots than the limit. An inexpensive request is also allowed if
+        inexpensive requests alone are below the limit and have not become slow.
+
+        Args:
+            is_expensive: Whether the request's client or URL recently caused slow responses.
         """
         limit = self.limiter.limit
         if self._present.name_count < limit:
@@ -173,11 +188,18 @@ class AdmissionController:
 
     @property
     def has_priority_capacity(self) -> bool:
-        """Whether prioritized requests hold less than their share of the slots."""
+        """Whether prioritized requests may still go ahead of the others in the queue.
+
+        They may while they hold less than a quarter of the origin's concurrency slots.
+        """
         return self._prioritized_count < self._share
 
     def is_within_share(self, networks: Networks) -> bool:
-        """Whether the client in these networks holds less than its share of the slots."""
+        """Whether a client holds less than its maximum share, a quarter, of the concurrency slots.
+
+        `networks` are the client's address and its enclosing networks. Each network may hold
+        `NEIGHBORS_MAX` times that share.
+        """
         return self._held.are_below(networks, self._share, NEIGHBORS_MAX)
 
     def acquire(self, admission: Admission, *, is_upload: bool) -> None:
@@ -222,16 +244,19 @@ class AdmissionController:
             self.dispatch()
 
     def record_latency(self, info: AnyRequest, elapsed_s: float, count: int) -> None:
-        """Record a time to first byte that represents `count` responses.
+        """Report a sampled time to first byte, which stands for `count` responses, to the limiter.
 
-        If it is unusually slow, mark the request's client and URL as expensive.
+        If it is unusually slow, remember the request's client and URL as expensive, which restricts
+        their requests beyond the concurrency limit.
         """
         if self.limiter.is_expensive(elapsed_s):
             self._mark_expensive(_hash_client(info), _hash_url(info))
         self.limiter.record_latency(elapsed_s * count, count)
 
     def apply_history(self, priority: Priority, info: AnyRequest) -> Priority:
-        """Return the priority, marked as expensive if the client or URL was recently slow."""
+        """Return `priority`, with `is_expensive` set if the client or URL recently had slow
+        responses.
+        """
         if priority.is_expensive or not self._is_expensive(info):
             return priority
         return replace(priority, is_expensive=True)
@@ -261,7 +286,10 @@ class AdmissionController:
             self._queues.pop(queue, None)
 
     def dispatch(self) -> None:
-        """Give free slots to queued requests by rank, round-robin among pools of equal rank."""
+        """Hand free concurrency slots to queued requests, highest priority first.
+
+        Connection pools whose first requests have the same priority take turns.
+        """
         while True:
             queues = sorted(self._queues, key=lambda queue: queue.first_rank)
             served = next((queue for queue in queues if queue.serve_one()), None)
@@ -271,7 +299,7 @@ class AdmissionController:
                 self._queues[served] = self._queues.pop(served)
 
     def estimate_wait_s(self, rank: int) -> float:
-        """Estimate the queue time, in seconds, of a new request with this rank."""
+        """Estimate a new request's queue time in seconds. A lower `rank` is served first."""
         ahead = sum(queue.count_ahead(rank) for queue in self._queues)
         return ahead / max(self.limiter.responses_per_s, 1.0)
 
@@ -286,7 +314,11 @@ class AdmissionController:
         return 2 * self.estimate_wait_s(priority.rank) > priority.timeout_s
 
     def donate_priority(self, admission: Admission) -> None:
-        """Pass a collapsed request's priority to the origin fetch that it waits for."""
+        """Let the origin fetch for a cache key inherit the priority of a request that waits for it.
+
+        This prevents priority inversion under request collapsing. The highest priority per key is
+        kept, and `reprioritize` applies it.
+        """
         self.register(admission)
         priority, known = admission.priority, self._inherited.get(admission.info.key)
         if priority is not None and (known is None or priority.rank < known.rank):

@@ -74,7 +74,14 @@ class AdmissionRegistry:
         )
 
     def install(self, sites: Iterable[tuple[SiteRules, Iterable[str]]]) -> None:
-        """Apply the complete list of sites and their origin URLs, closing unused controllers."""
+        """Update the origins' admission controllers to match a new configuration.
+
+        Each origin gets the protection mode of the sites that use it, and controllers of unused
+        origins are closed.
+
+        Args:
+            sites: The rules and origin URLs of every configured site.
+        """
         modes: dict[str, str] = {}
         for rules, urls in sites:
             modes |= {url: _choose_mode(rules, modes.get(url)) for url in urls}

@@ -107,9 +107,10 @@ class QueueCookies:
         return text + b"." + _sign(self._keys[0], text)
 
     def find_age_s(self, cookie: bytes) -> float | None:
-        """Return the age of a queue cookie in seconds, or None if it is invalid or expired.
+        """Return the seconds since a waiting page issued this cookie.
 
-        A future timestamp comes from a node with clock skew; the skew then counts as the age.
+        Returns None if the signature is invalid or the cookie is more than a day old. A future
+        timestamp comes from a node with clock skew; the skew then counts as the age.
         """
         match = _QUEUE_COOKIE.fullmatch(cookie)
         if match is None:
@@ -164,9 +165,10 @@ class ClientHistory:
         return len(self._returning)
 
     def record_responses(self, records: bytes, *, is_normal_load: bool) -> None:
-        """Update the set of returning clients from packed access records, including cache hits.
+        """Learn from binary access records which clients get priority as returning clients.
 
-        New clients are added only while `is_normal_load` is true.
+        A client qualifies after `RETURNING_RESPONSES_MIN` non-error responses, including cache
+        hits. While `is_normal_load` is false, known clients are renewed but none are added.
         """
         now_s = self._now_s()
         responses = Counter(_RECORD.iter_unpack(records[: RECORDS_MAX * _RECORD.size]))
@@ -189,7 +191,10 @@ class ClientHistory:
         return bool(self._returning.get(client, self._now_s()))
 
     def record_shed(self, address: str, key: bytes) -> None:
-        """Record that a client got a 503 for a cache key. An early retry keeps the first time."""
+        """Record when a client was rejected with a 503 for a cache key, to recognize its retry.
+
+        If the client retried too early and is rejected again, the original time is kept.
+        """
         self.shed_count += 1
         name, now_s = hash((_client_of(address), key)), self._now_s()
         if self._shed_at.get(name, now_s) is None:
@@ -206,9 +211,10 @@ class ClientHistory:
         return bool(self._retried.get(hash(_client_of(address)), self._now_s()))
 
     def record_retry(self, address: str, cookie: bytes) -> bool:
-        """Record a retry after a 503, and return whether it is the client's first recent one.
+        """Record that a client retried after a 503; return False if it already did so recently.
 
-        The client is identified by its queue cookie, or by its address if the cookie is empty.
+        The client is identified by `cookie`, which the waiting page set, or by its address if that
+        is empty.
         """
         name, now_s = hash(cookie or _client_of(address)), self._now_s()
         is_first = not self._retried.get(name, now_s)
@@ -216,9 +222,10 @@ class ClientHistory:
         return is_first
 
     def may_hold(self, address: str, cookie: bytes, *, should_record: bool) -> bool:
-        """Whether this address is among the first `HOLDERS_MAX` to present a queue cookie.
+        """Whether the client at `address` may use this waiting page cookie to get priority.
 
-        With `should_record`, the address is also counted as a holder.
+        Only the first `HOLDERS_MAX` addresses that present a cookie may, so that a crawler cannot
+        share one among many. With `should_record`, this address is counted as one of them.
         """
         client, now_s = hash(_client_of(address)), self._now_s()
         holders = self._holders.get(hash(cookie), now_s) or ()
@@ -227,10 +234,14 @@ class ClientHistory:
         return client in holders or len(holders) < HOLDERS_MAX
 
     def charge_usage(self, address: str, cookie: bytes, pages: float) -> int:
-        """Return a client's recent usage in pages, at most `USAGE_MAX`, and then add `pages`.
+        """Add `pages` page requests to a client's usage, and return the usage before the addition.
 
-        The client's networks count too. Otherwise an IPv6 /48 would be 65,536 new clients, and an
-        address could evade the count by collecting queue cookies.
+        Usage decays by one page every `PAGE_S` seconds and is capped at `USAGE_MAX`. Clients with
+        less usage are served first during overload.
+
+        It is tracked for the waiting page's `cookie` (empty if none), the address and its enclosing
+        networks, and the highest value counts. Otherwise an IPv6 /48 would be 65,536 new clients,
+        and an address could evade the count by collecting cookies.
         """
         now_s, usage_s = self._now_s(), 0.0
         sharing = SHARING_COUNT if cookie else 1

@@ -144,10 +144,14 @@ class ConcurrencyLimiter:
         self._begun_s, self._was_full = now_s, False
 
     def record_unaffected(self, elapsed_s: float, weight: int) -> None:
-        """Record the latency of a request that was not expected to be expensive.
+        """Record the latency of a request whose client and URL have no history of slow responses.
 
-        Call this before `record_latency`. Only pages should have a nonzero weight, because static
-        files stay fast even when the application is overloaded.
+        These samples show whether the whole origin is slow or only some expensive requests are.
+        Call this before `record_latency`.
+
+        Args:
+            weight: The sample's weight in the median. Use 0 for anything but pages, because static
+                files stay fast even when the application is overloaded.
         """
         if self.is_enforced and self.now_s() - elapsed_s >= self._begun_s:
             self._held_up_count += elapsed_s > self._slow_s
@@ -155,18 +159,20 @@ class ConcurrencyLimiter:
                 self._unaffected.append((elapsed_s, weight))
 
     def is_expensive(self, elapsed_s: float) -> bool:
-        """Whether a response time is high enough to mark its client or URL as expensive.
+        """Whether a response was so slow that its client and URL should be treated as expensive.
 
-        Always False under normal load.
+        It must be well above the origin's baseline latency and at least half of the current
+        latency. Always False unless the origin is overloaded or requests are accumulating.
         """
         if elapsed_s <= self._slow_s or SLOW_FACTOR * elapsed_s < self.latency_s:
             return False
         return self.is_overloaded or self._demand_count > self._backlog_threshold
 
     def count_used_slots(self, now_s: float) -> int:
-        """Return the number of concurrency slots in use.
+        """Return the number of in-flight origin requests that count toward the concurrency limit.
 
-        Fast-path requests sent before enforcement began count only for `lease_s`.
+        Requests that the engine sent on its own (the fast path) stop counting `lease_s` seconds
+        after enforcement of the limit began.
         """
         is_recent = not self.is_enforced or now_s - self.since_s < self.lease_s
         return self.in_flight + self.engine_in_flight * is_recent
@@ -177,7 +183,7 @@ class ConcurrencyLimiter:
         return max(5.0, 4 * self.baseline_latency_s)
 
     def review(self) -> None:
-        """Track saturation, and end the overload after `RECOVERY_S` without any.
+        """End the overload state once the origin has had spare capacity for `RECOVERY_S` seconds.
 
         Call this several times per second while the origin is overloaded.
         """

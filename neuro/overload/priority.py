@@ -110,7 +110,11 @@ class PriorityClassifier:
         self._waited: ExpiringMap[bool] = ExpiringMap(600.0)
 
     def classify(self, admission: Admission) -> Priority:
-        """Return a request's priority, and charge the request to its client's recent usage."""
+        """Return a request's priority in the queue of an overloaded origin.
+
+        The request also counts toward its client's recent usage, which lowers the priority of that
+        client's later requests.
+        """
         info = admission.info
         if is_background_request(info):
             return _BACKGROUND_PRIORITY
@@ -128,7 +132,10 @@ class PriorityClassifier:
         return priority.priority_class is PriorityClass.NEW
 
     def donate_priority(self, info: AnyRequest) -> None:
-        """Pass a collapsed request's priority to the possibly queued fetch that it waits for."""
+        """Let a queued origin fetch inherit the priority of the request `info`, which waits for it.
+
+        This prevents priority inversion when concurrent misses for one object share a fetch.
+        """
         for controller in self._controllers:
             if controller.limiter.is_enforced and self.is_enabled:
                 controller.donate_priority(Admission(self, info))

@@ -41,5 +41,7 @@ class Priority:
 
     @property
     def is_new_client(self) -> bool:
-        """Whether the client has no history that distinguishes it from a new address."""
+        """Whether the client is unknown: not seen before the overload, not trusted and not
+        retrying.
+        """
         return self.priority_class > PriorityClass.HEAVY

@@ -32,7 +32,7 @@ def compute_batch_interval_s(node_count: int) -> float:
 
 
 class PopularKeys:
-    """Bounded LRU set of the keys that a node announces because of their hit counts."""
+    """Bounded LRU set of the most-hit keys, which this node advertises to the other nodes."""
 
     def __init__(self, count_max: int = POPULAR_MAX) -> None:
         self._count_max = count_max
@@ -41,17 +41,21 @@ class PopularKeys:
         self._hits: Counter[tuple[bytes, int]] = Counter()
 
     def record_hits(self, key_hash: bytes, handle: int, count: int) -> None:
-        """Record sampled hits on an object. Sampling bounds the memory used between batches."""
+        """Record `count` hits on a cached object, for `choose` to rank it by popularity.
+
+        If the object is already in the set, it is only marked as recently used.
+        """
         if self.handles.get(key_hash) == handle:
             self.handles.move_to_end(key_hash)
         else:
             self._hits[key_hash, handle] += count
 
     def choose(self) -> tuple[list[tuple[bytes, int]], list[bytes]]:
-        """Admit the keys with the most hits since the last call, and evict the least recent.
+        """Add the keys with the most hits since the last call to the set, evicting in LRU order.
 
         Returns:
-            The admitted (key hash, handle) pairs, and the evicted key hashes.
+            The (key hash, object handle) pairs to announce to the cluster, and the hashes of the
+            evicted keys.
         """
         capacity = min(max(self._count_max - len(self.handles), REPLACED_MAX), ADMITTED_MAX)
         admitted = [both for both, _ in self._hits.most_common(min(capacity, self._count_max))]

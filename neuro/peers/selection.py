@@ -69,14 +69,22 @@ class SharingRules:
 
 
 class PreviousOwnerFallback:
-    """Tracker of whether a new node should still query the previous owners of its keys."""
+    """Tracker of whether a newly joined node should still query the previous owners of its keys.
+
+    A key's owner is the node that caches it for the cluster. After a join, the objects are still at
+    the nodes that owned them before.
+    """
 
     def __init__(self) -> None:
         self._left = 0
         self._until_ms = 0
 
     def renew(self, now_ms: int) -> None:
-        """Restart the fallback period, after this node joins or a previous owner had an object."""
+        """Reset the time and miss limits within which misses are looked up at a key's previous
+        owner.
+
+        Call this when the node joins the cluster, and whenever such a lookup finds the object.
+        """
         self._left, self._until_ms = FALLBACK_MISSES_MAX, now_ms + FALLBACK_MS_MAX
 
     def record_miss(self) -> None:
@@ -84,17 +92,24 @@ class PreviousOwnerFallback:
         self._left -= 1
 
     def is_over(self, now_ms: int) -> bool:
-        """Whether previous owners are no longer queried, because they stopped producing hits."""
+        """Whether to stop querying the nodes that owned this node's keys before it joined.
+
+        True after `FALLBACK_MISSES_MAX` failed lookups or `FALLBACK_MS_MAX` since the last `renew`.
+        """
         return self._left <= 0 or now_ms >= self._until_ms
 
 
 def choose_previous_owners(
     key: bytes, live: Iterable[int], rules: SharingRules, *, requester: int = 0
 ) -> tuple[Source, ...]:
-    """Return the previous owners that the new owner of a key should query on a miss.
+    """Return the peers that probably cached `key` before this node joined and became its owner.
 
-    More than one is returned, because the next node in rank may be new too. `live` contains the
-    other live nodes; `requester` is skipped.
+    They are the next nodes in rendezvous hash order. More than one is returned, because the first
+    may be new too.
+
+    Args:
+        live: IDs of the other live nodes.
+        requester: ID of the peer that requested the object and is skipped; 0 for a local client.
     """
     ranked = [node for node in rank_nodes(key, live) if node != requester]
     return tuple(
@@ -143,8 +158,15 @@ def decide_copy(
 ) -> CopyDecision:
     """Decide whether to store a local copy of an object from a peer, or only stream it.
 
-    The key's owner stores it without waiting for a second request. `size_bytes` is None if unknown,
-    and `request_count` is the number of recent local requests for the key.
+    An object is stored once it has been requested often enough for its size, as set by `rules`. The
+    largest objects are never stored.
+
+    Args:
+        size_bytes: Body size, or None if unknown.
+        request_count: Recent requests for the key on this node.
+        is_owner: Whether this node caches the key for the cluster, and so stores a small object on
+            its first request.
+        is_predicted: Whether this is a prefetch, which is stored regardless of the request count.
     """
     if size_bytes is not None and size_bytes > rules.popular_bytes_max:
         return CopyDecision.STREAM

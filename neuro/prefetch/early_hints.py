@@ -66,7 +66,11 @@ class HintCounts:
     """URLs last suggested to each client, keyed by a per-process hash of its address."""
 
     def record_view(self, client: str, page: str, next_pages: list[str]) -> None:
-        """Record a page view and the next pages suggested for it, counting a followed hint."""
+        """Record a page view, to measure how often clients visit the pages suggested for prefetch.
+
+        The view counts as a used hint if `page` was among this client's previous suggestions.
+        `next_pages` are the new suggestions.
+        """
         number = hash(client)
         self.used += page in self.suggested.pop(number, ())
         if next_pages:
@@ -101,7 +105,10 @@ class SiteHints:
         return Headers(header_lines[:HINTS_MAX]) if header_lines else None
 
     def find_early_hints(self, key: bytes) -> Headers | None:
-        """Return and count the Link headers for a 103 Early Hints response, or None."""
+        """Return the preload Link headers for a page's 103 Early Hints response, or None if none.
+
+        A result other than None increments the counter of Early Hints sent.
+        """
         links = self.find_links(key)
         if links is not None and self._prediction is not None:
             self._prediction.hints.early += 1

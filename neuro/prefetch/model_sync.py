@@ -156,9 +156,11 @@ class ModelSync:
         }
 
     async def show(self, id_prefix: str) -> dict[str, Any]:
-        """Return the details of the model whose name starts with `prefix`.
+        """Return the metadata, training report and URLs of the model whose hash starts with
+        `id_prefix`.
 
-        Its URL list is empty unless this node has the file.
+        An empty prefix selects the active model. The URL list is empty unless this node has the
+        file.
 
         Raises:
             ModelInvalid: The prefix does not match exactly one model, or the file is corrupt.
@@ -187,7 +189,10 @@ class ModelSync:
         return self._describe(self._registry.find(name))
 
     async def activate(self, id_prefix: str) -> dict[str, Any]:
-        """Activate the model whose name starts with `prefix` on all nodes, or none if it is empty.
+        """Activate the model whose hash starts with `id_prefix` on all nodes, and return its short
+        name.
+
+        An empty prefix deactivates the current model.
 
         Raises:
             ModelInvalid: The prefix does not match exactly one model.

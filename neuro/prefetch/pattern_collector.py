@@ -66,9 +66,11 @@ class ClientSampler:
         )
 
     def adapt(self, count: int, count_max: int, *, has_overflowed: bool) -> None:
-        """Halve the sampling rate after an overflow, or raise it slowly while `count` is low.
+        """Adjust the fraction of clients that are sampled to the volume of access records.
 
-        A smaller sample is a subset of the larger one, so the remaining sessions have no gaps.
+        The fraction is halved if records were lost (`has_overflowed`). It grows slowly while
+        `count`, the records just read, is below 1/8 of the limit `count_max`. A smaller sample is a
+        subset of the larger one, so the remaining sessions have no gaps.
         """
         if has_overflowed:
             self.share = max(self.share // 2, SHARE_MIN)

@@ -137,12 +137,18 @@ class PredictorThread:
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._work, accesses)
 
     def pop_successors(self) -> list[Access]:
-        """Return and clear the last tick's requests, each with its URL's sequential successor."""
+        """Return and clear the sequential predictions of the last `tick`, such as the next video
+        segment.
+
+        Each is a copy of a client's request, with the URL replaced by the one that follows it.
+        """
         found, self._successors = self._successors, []
         return found
 
     def count_requests(self) -> dict[str, int]:
-        """Return how many requests were `learned` from, and how many were skipped per reason."""
+        """Return the number of client requests that the predictor used (`learned`) or skipped, by
+        reason.
+        """
         counts = {name: self._requests[name] for name in _RESULTS}
         counts["too_many"] += self._subscription.dropped
         return counts

@@ -113,7 +113,9 @@ class PrefetchScheduler:
         self._queue.set_limits(limits.requests_per_s_max, limits.bytes_per_min_max)
 
     def get_request_rate(self, key: bytes) -> float:
-        """Return a key's requests per second in the lifetime that just ended, or 0 if unknown."""
+        """Return a key's requests per second during its just-ended freshness lifetime; 0 if
+        unknown.
+        """
         return self._refresh_ahead.get_request_rate(key, self._now_s())
 
     def set_ledger(self, ledger: Ledger) -> None:
@@ -121,7 +123,12 @@ class PrefetchScheduler:
         self._budget.ledger = ledger
 
     def get_outcomes(self) -> tuple[Outcomes, tuple[Outcomes, ...], float]:
-        """Return the refresh counters, the prefetch counters by kind and the lowest budget fill."""
+        """Return the counters of used and wasted background fetches, for the tuning policy.
+
+        Returns:
+            The counters of refresh-ahead; the counters of prefetched next requests, subresources
+            and sequential URLs; and the unspent fraction of the emptiest prefetch budget.
+        """
         predicted = self._next, self._subresources, self._successors
         return self._refresh_ahead.outcomes, predicted, min(self._budget.fills)
 
@@ -445,7 +452,11 @@ class PrefetchJob:
         self._budget.cancel(self.record)
 
     def end(self, background: BackgroundRequest, result: FetchResult | None, _: float) -> None:
-        """Record the prefetch's result, and settle its cost at once if nothing is stored."""
+        """Count the result of the prefetch's origin request; `result` is None if it failed.
+
+        If nothing is stored, no client can benefit, so the full cost is charged to the budget at
+        once.
+        """
         size_bytes = transferred_bytes(result)
         if size_bytes is None:
             self.outcomes.failed += 1

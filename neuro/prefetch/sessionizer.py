@@ -172,9 +172,10 @@ class Sessionizer:
             session.times_ms.append(access.at_ms)
 
     def finish(self, now_ms: int) -> list[AccessPattern]:
-        """Return the publishable sessions that have timed out since the last call.
+        """Close idle sessions, and return an access pattern for each one that may be published.
 
-        Sessions end only by idling, so a client that never pauses contributes only one.
+        A session needs at least two URLs that pass the privacy filters. Sessions end only by
+        idling, so a client that never pauses contributes only one.
         """
         self._end_idle(now_ms)
         ended, self._ended = self._ended, []

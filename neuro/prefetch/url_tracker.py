@@ -63,7 +63,15 @@ class UrlTracker:
         self._new_subresources: list[str] = []
 
     def find(self, page_hash: bytes, handle: int, client: int) -> UrlInfo | None:
-        """Record a client's request and return the URL's metadata, or None if private or gone."""
+        """Record a client's request for a URL, and return what is known about that URL.
+
+        Returns None if the URL is private or its cached object is gone.
+
+        Args:
+            page_hash: Hash of the URL.
+            handle: Slab handle of the object that was served.
+            client: Pseudonymous ID of the client.
+        """
         page = self._by_hash.get(page_hash)
         if page is None:
             page = self.read(handle)

@@ -132,7 +132,10 @@ def as_background_request(info: object) -> BackgroundRequest | None:
 
 
 def check_status(response: BodySource, plan: Fetch | Revalidate) -> None:
-    """Verify that a background request got the same status as the cached response, or 200 or 304.
+    """Verify that a background request got the status that clients get for the URL.
+
+    That is the status of the cached response, or 200 if there is none. A 304, or a 206 for a range
+    request, is also accepted.
 
     Raises:
         BackgroundFetchRejected: The status is different.
@@ -154,7 +157,9 @@ def check_status(response: BodySource, plan: Fetch | Revalidate) -> None:
 def accept_background_response(
     background: BackgroundRequest | None, plan: ResponsePlan, response: BodySource
 ) -> ResponsePlan:
-    """Accept the response plan of a background request, and flag a prefetched object as such.
+    """Verify that a background request's response will be cached, and return the plan to execute.
+
+    For a prefetch, the returned plan also marks the object as prefetched.
 
     Args:
         background: The request, or None if it came from a peer.

@@ -21,7 +21,11 @@ if TYPE_CHECKING:
 
 
 class FairSlots:
-    """A pool of `count_max` slots with fair preemption. `drop` is called with each preempted ID."""
+    """A limit of `count_max` concurrent uses of a resource, such as tunnels, shared among clients.
+
+    When all slots are taken, a client with few slots can take one from the client with the most.
+    `drop` is then called with the ID of that slot, and must end its use.
+    """
 
     def __init__(self, count_max: int, drop: Callable[[int], object]) -> None:
         self._count_max = count_max
@@ -36,13 +40,24 @@ class FairSlots:
         return len(self._taken)
 
     def can_acquire(self, address: str, site: str) -> bool:
-        """Whether the client at `address` could acquire a slot for `site` now, if need be by
-        preemption.
+        """Whether the client at `address` could acquire a slot for `site` now.
+
+        It could if a slot is free, or if `try_acquire` would take one from a client that holds
+        more.
         """
         return self._has_free or self._find_victim(networks_of(address), ((site, 1),)) is not None
 
     def try_acquire(self, number: int, address: str, site: str) -> bool:
-        """Acquire a slot under the ID `number`, preempting one if fair; False if none."""
+        """Acquire a slot for the client at `address`, and return whether that succeeded.
+
+        If no slot is free, the newest slot of the client that holds the most is revoked, provided
+        that it holds more than this client would afterward. If the two would be equal, the same
+        rule is applied to sites.
+
+        Args:
+            slot_id: A unique ID chosen by the caller, which `release` and the `drop` callback use.
+            site: Name of the site that the slot is used for.
+        """
         client, of_site = networks_of(address), ((site, 1),)
         if not self._has_free:
             victim = self._find_victim(client, of_site)
@@ -58,7 +73,7 @@ class FairSlots:
         return True
 
     def release(self, number: int) -> None:
-        """Release the slot with the ID `number`. Does nothing if it was preempted."""
+        """Release the slot acquired as `slot_id`. Does nothing if it was already revoked."""
         taken = self._taken.pop(number, None)
         if taken is not None:
             self._clients.remove(number, taken[0])

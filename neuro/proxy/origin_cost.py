@@ -32,8 +32,9 @@ class OriginCosts:
         self._misses: deque[tuple[int, bytes, int, bool]] = deque(maxlen=MISSES_MAX)
 
     def record(self, key: bytes, taken_ms: int, *, is_cacheable: bool, count: int = 1) -> None:
-        """Record an origin response and its latency. `count` is its weight if responses are
-        sampled.
+        """Add an origin response and its latency, `taken_ms`, to the totals of its URL.
+
+        If responses are sampled, `count` is the number of responses that this one stands for.
         """
         # Drop the query, which for uncacheable URLs often differs per client.
         url = url_of(primary_of(key)).partition(b"?")[0][:URL_LENGTH_MAX].decode("latin-1")
@@ -60,7 +61,11 @@ class OriginCosts:
     def describe(
         self, count: int, is_wanted: Callable[[str], bool] | None = None
     ) -> list[dict[str, Any]]:
-        """Return the `count` URLs with the most origin time in the last minutes, as JSON rows."""
+        """Return the `count` URLs on which origins recently spent the most response time, as JSON
+        rows.
+
+        If `is_wanted` is given, only the URLs that it accepts are included.
+        """
         rows = self._ranking.rank(self._clock.monotonic_ms() / _MS_PER_S, count, is_wanted)
         return [
             {

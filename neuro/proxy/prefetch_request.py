@@ -111,7 +111,7 @@ class PrefetchFetcher:
         return key.decode("latin-1")
 
     def is_missing(self, key: bytes) -> bool:
-        """Whether a request for `key` would wait for the origin, and its response is likely
+        """Whether prefetching `key` would help: a client would miss, and the response is likely
         cacheable.
         """
         background = make_prefetch_request(key)
@@ -126,8 +126,10 @@ class PrefetchFetcher:
         return isinstance(plan, Fetch | Revalidate) and plan.may_collapse
 
     def is_covered(self, key: bytes) -> bool:
-        """Whether the site's staleness budget would allow serving the object stale for one more
-        TTL.
+        """Whether an object could be served stale for one more TTL after it expires.
+
+        The site's staleness budget decides this. If so, no client would wait for the object even
+        without a refresh.
         """
         site = self._get_sites().find(make_prefetch_request(primary_of(key)).authority)
         if site is None or not site.stale_server.is_active:

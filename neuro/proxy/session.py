@@ -179,13 +179,17 @@ class ClientExchange:
         return self._stage in (_Stage.FINISHED, _Stage.GONE)
 
     async def wait_for_turn(self) -> None:
-        """Wait in the fair queue again, after an event that wakes many requests at once."""
+        """Put this request back in the dispatcher's round-robin queue, and wait for its turn.
+
+        Call this after an event that wakes many requests at once, so that they do not monopolize
+        the event loop.
+        """
         if self.requeue is not None:
             self.requeue(self)
             await self._turn.wait()
 
     def on_turn(self) -> None:
-        """End `wait_for_turn`; does nothing if the handler has been cancelled since."""
+        """Resume the handler that is blocked in `wait_for_turn`, unless it has been cancelled."""
         self._turn.notify()
 
     # ------------------------------------------------------- request body
@@ -331,7 +335,11 @@ class ClientExchange:
             self._engine.abort(self.request.request)
 
     async def switch_to_tunnel(self, begin: Callable[[int], bool]) -> None:
-        """Hand the connection to the tunnel that `begin` opens, and wait until the tunnel closes.
+        """Turn the client connection into a tunnel, as for WebSocket, and wait until it closes.
+
+        Args:
+            begin: Opens the tunnel, given the engine's request ID. Returns False if the client is
+                gone.
 
         Raises:
             ClientGone: The client has already disconnected.
@@ -363,7 +371,11 @@ class ClientExchange:
         self._writable.notify()
 
     def abandon(self) -> None:
-        """Cancel the handler after a client disconnect, or pass its task to `keep` if set."""
+        """Cancel the request's handler task, because the client has disconnected.
+
+        If other requests wait for its origin fetch, the task is passed to the `keep` callback and
+        continues instead.
+        """
         if self.task is None:
             return
         if self.keep is None:

@@ -150,12 +150,19 @@ class SiteTable:
         return {"name": title, "hosts": list(site.hosts), "origins": origins}
 
     def open(self) -> list[SiteHandler]:
-        """Create the handlers of all eagerly opened sites, and return every open handler."""
+        """Create the site handlers that are not deferred to their first request, and return all
+        handlers.
+
+        Sites whose handlers are deferred and have not been needed yet are omitted.
+        """
         wanted = (site for site in self._sites if site.handler or site.rules)
         return [site.handler or self._open(site) for site in wanted]
 
     def encode(self, text_every: int) -> bytes:
-        """Serialize the site table in the engine's binary format."""
+        """Serialize the site table in the engine's binary format.
+
+        The engine then records one in `text_every` requests for the access log, or none if it is 0.
+        """
         table = encode_sites(
             self._own, text_every=text_every, trusted=self._trusted, alike=self._alike
         )

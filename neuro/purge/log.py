@@ -95,15 +95,22 @@ class LocalPurgeLog:
         return len(self._purges) > RETAINED_MAX or self._journal.needs_compaction
 
     def position_in(self, identity: bytes) -> int:
-        """Return the last sequence number copied from the cluster log `identity`, or 0."""
+        """Return the sequence number of the last purge copied here from the cluster's replicated
+        log.
+
+        `identity` is the unique ID of that log. Returns 0 if the recorded position is for another
+        log.
+        """
         return self._shared[1] if self._shared[0] == identity else 0
 
     def append(
         self, purges: Sequence[LoggedPurge], shared: tuple[bytes, int] | None = None
     ) -> list[LoggedPurge]:
-        """Durably append purges, and return them with their new sequence numbers.
+        """Durably append purges, and return them with their new local sequence numbers.
 
-        `shared` is the cluster log's identity and the position that these purges reach in it.
+        Args:
+            shared: For purges replicated from the cluster, the ID of the cluster's log and the last
+                purge's sequence number in it. It is saved for resuming after a restart.
         """
         self.repair()
         numbered = [
@@ -126,7 +133,10 @@ class LocalPurgeLog:
         return numbered
 
     def purge_all(self, reason: str) -> None:
-        """Durably log a purge of all objects stored before this start or the next one.
+        """Durably log a purge of the entire cache, with `reason` recorded as its requester.
+
+        When it is applied, at this start of the node or the next, it matches all objects stored
+        before that start.
 
         Raises:
             OSError: The disk write failed.

@@ -237,7 +237,10 @@ class Purger:
         self._enforce()
 
     def hide_matching(self, selectors: Sequence[Selector]) -> None:
-        """Stop serving matching objects stored so far, replacing the previous call's selectors."""
+        """Temporarily stop serving the currently cached objects that match, without removing them.
+
+        Each call replaces the selectors of the previous one, and an empty list ends the hiding.
+        """
         purge = Purge(0, 0, False, "", tuple(selectors))
         self._hidden_matching = (
             [LoggedPurge(purge, self._store.slab.generation() or 1)] if selectors else []
@@ -254,7 +257,10 @@ class Purger:
         await asyncio.shield(job.in_effect)
 
     def block_rules(self, digest: bytes) -> None:
-        """Prevent in-flight requests under the site rules with this digest from storing objects."""
+        """Prevent requests that still run under a rolled-back configuration from storing responses.
+
+        `digest` is the hash of that configuration's rules (`neuro.rules.config_hash`).
+        """
         self._storage.refused_rules = digest
 
     async def dry_run(self, selectors: Sequence[Selector], *, is_soft: bool) -> PurgeReport:

@@ -32,7 +32,9 @@ _YEAR_2020_S: Final = 1_577_836_800
 
 
 class Scope(Enum):
-    """Which caches a rule may allow to store a response."""
+    """The widest caching that a header rule may grant a response: any cache, browsers only, or
+    none.
+    """
 
     SHARED = auto()
     BROWSER = auto()
@@ -42,10 +44,14 @@ class Scope(Enum):
 def classify_response(
     request: CacheRequest, status: int, headers: Headers, keyed: tuple[bytes, ...]
 ) -> Scope:
-    """Determine the scope of a response from the origin's headers, ignoring `Set-Cookie`.
+    """Determine in which caches a site's header rules may make a response cacheable.
+
+    The result is `NONE` for errors and uncacheable methods, `BROWSER` if the response may be
+    personal, and `SHARED` otherwise. `Set-Cookie` is not considered.
 
     Args:
-        keyed: Lower-case names of the request headers that the site adds to the cache key.
+        headers: The origin's response headers.
+        keyed: Lowercase names of the request headers that the site adds to the cache key.
     """
     if request.method not in CACHEABLE_METHODS or status not in CONTENT_STATUSES:
         return Scope.NONE
@@ -63,7 +69,11 @@ def classify_response(
 
 
 def limit_edits(original: Headers, edited: Headers, scope: Scope) -> Headers:
-    """Undo the edits of caching headers that would allow caching beyond `scope`."""
+    """Return the `edited` response headers, without rule changes that would allow too much caching.
+
+    A caching header, such as Cache-Control, reverts to its `original` value if the edit would let
+    caches outside `scope` store the response.
+    """
     if scope is Scope.SHARED:
         return edited
     for name in sorted(CACHING_HEADERS):

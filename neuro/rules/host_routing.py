@@ -121,12 +121,17 @@ def encode_sites(
 
 
 def encode_rows(rows: Iterable[tuple[str, int]]) -> bytes:
-    """Encode the optional part of the engine's site table that maps each host to a counter row."""
+    """Encode (host, index) pairs that tell the engine in which counter row to count each host."""
     return _encode_list(struct.pack("<H", row) + host.encode("ascii") for host, row in rows)
 
 
 def encode_host_options(object_hosts: Iterable[str], *, trusts_forwarded_host: bool) -> bytes:
-    """Encode the part of the engine's table that may follow the rows."""
+    """Encode the last section of the engine's site table.
+
+    Args:
+        object_hosts: Hosts on which `/cache/` belongs to the object API.
+        trusts_forwarded_host: Whether trusted proxies may set the request's host.
+    """
     hosts = _encode_list(host.encode("ascii") for host in object_hosts)
     return struct.pack("<I", trusts_forwarded_host) + hosts
 

@@ -71,7 +71,7 @@ class CachedCopy(NamedTuple):
 
 @dataclass(slots=True)
 class Tally:
-    """Request and stale response counters of one or more staleness budgets."""
+    """Counts of requests, of responses served stale, and of those found to be outdated."""
 
     requests: float = 0
     served_stale: int = 0
@@ -195,7 +195,10 @@ class StalenessBudget:
 
     @property
     def risk_max(self) -> float:
-        """Highest accepted probability that a stale response is outdated, with a full bucket."""
+        """The highest probability of changed content at which an object is still served stale.
+
+        This applies while the budget is unspent; the limit falls as the budget is used.
+        """
         return min(RISK_MAX, RISK_SHARES / self.one_in)
 
     def record_requests(self, count: float, now_s: float) -> None:
@@ -209,7 +212,12 @@ class StalenessBudget:
         self.tally.requests += count
 
     def may_serve_stale(self, cached: CachedCopy, now_s: float) -> bool:
-        """Whether an object that has expired by `now_s` may be served stale within the budget."""
+        """Whether an expired object may be served at once while it is revalidated.
+
+        The estimated probability that it has changed must be below a limit that falls as the budget
+        is spent. The result is False if the budget is empty, the object expired too long ago, or it
+        predates a suspected edit or deployment.
+        """
         if self._level < 1 or now_s - cached.expires_s > STALE_S_MAX:
             return False
         suspicion = self._suspicions[cached.kind]
@@ -222,13 +230,20 @@ class StalenessBudget:
         )
 
     def charge(self, count: int = 1) -> None:
-        """Charge the budget for `count` stale responses."""
+        """Deduct `count` responses served stale from the budget, assuming that they were outdated.
+
+        `settle` refunds them if revalidation finds the content unchanged.
+        """
         self._level -= count
         self.tally.served_stale += count
         self._node.stats.served_stale += count * self.is_active
 
     def settle(self, count: int, *, is_changed: bool) -> None:
-        """Settle `count` stale responses after revalidation, refunding them if nothing changed."""
+        """Record the revalidation result for an object that was served stale `count` times.
+
+        If the content has changed, those responses count as outdated. Otherwise their charge is
+        refunded to the budget.
+        """
         if is_changed:
             self.tally.outdated += count
             self._node.stats.lost += count * self.is_active / self.risk_max
@@ -237,8 +252,10 @@ class StalenessBudget:
             self._level = min(self._capacity, self._level + count)
 
     def simulate(self, cached: CachedCopy, now_s: float, count: int, *, is_changed: bool) -> None:
-        """Simulate serving stale to `count` clients that waited because the budget is inactive.
+        """Count what an active budget would have done for `count` clients that waited for
+        revalidation.
 
+        This projects the benefit of enabling the budget. `is_changed` is the revalidation's result.
         Call this before `learn`.
         """
         if self.may_serve_stale(cached, now_s):
@@ -269,7 +286,10 @@ class StalenessBudget:
         own.in_a_row = own.in_a_row + 1 if is_changed else 0
 
     def record_edit(self, url_hash: int | None, now_s: float) -> None:
-        """Record a purge or unsafe request, which suggests that other pages have changed too.
+        """Record a purge or a write request such as POST, which suggests that the site was edited.
+
+        Older pages and data responses are then not served stale until several revalidations find no
+        change.
 
         Args:
             url_hash: Hash of the affected URL, or None if there is no single one.

@@ -136,7 +136,12 @@ class StaleRegistry:
     def open(
         self, title: str, rules: Iterable[tuple[tuple[str, ...], int]]
     ) -> list[StalenessBudget]:
-        """Return a site's budget for each (paths, 1-in-N limit) rule, reusing existing ones."""
+        """Return one staleness budget per rule of the site named `title`, reusing existing budgets.
+
+        Args:
+            rules: Pairs of path patterns and N, where 1 in N responses for those paths may be
+                outdated.
+        """
         known, budgets = self._budgets.get(title, {}), []
         kept = self._budgets[title] = {}
         for paths, one_in in rules:
@@ -178,9 +183,10 @@ class StaleRegistry:
         return None
 
     def record_purge(self, purge: Purge) -> None:
-        """Warn the affected budgets that related content may have changed with a purge.
+        """Notify the affected sites' staleness budgets of a purge, so that they serve stale less
+        readily.
 
-        A tag purge affects every site.
+        A purge suggests that related pages have changed too. A tag purge affects every site.
         """
         is_anywhere = False
         for selector in purge.selectors:
@@ -266,7 +272,11 @@ class SiteStaleness:
             ]
 
     def find_budget(self, key: bytes) -> StalenessBudget | None:
-        """Return the budget for a cache key, or None if it has none or its path is ambiguous."""
+        """Return the staleness budget of the first path rule that matches a key, or the site's
+        default.
+
+        Returns None if there is no budget, or if the match depends on how the path is normalized.
+        """
         if self._paths:
             path = path_of(b"/" + url_of(primary_of(key)).partition(b"://")[2].partition(b"/")[2])
             for paths, budget in zip(self._paths, self._budgets, strict=False):
@@ -275,7 +285,7 @@ class SiteStaleness:
         return self._budgets[-1]
 
     def covers(self, stored: StoredResponse, at_s: float) -> bool:
-        """Whether this response is expected to be served stale, without a wait, at `at_s`."""
+        """Whether the staleness budget allows serving `stored` stale at Unix time `at_s`."""
         budget = self.find_budget(stored.key) if self.is_active else None
         if budget is None or not budget.is_active or not may_use_stale_budget(stored, self._policy):
             return False
@@ -345,7 +355,13 @@ class SiteStaleness:
     def record_result(
         self, info: RequestEvent, request: CacheRequest, found: LookupResult, result: FetchResult
     ) -> None:
-        """Learn from an origin or peer fetch whether the previously cached content changed."""
+        """Update the estimates of how often content changes, after an expired object was fetched
+        again.
+
+        Args:
+            found: The cached object from before the fetch.
+            result: The result of the fetch from the origin or a peer.
+        """
         stored, budget = found.stored, self.find_budget(found.stored.key)
         if budget is None or found.pinned is None or not may_use_stale_budget(stored, self._policy):
             return
@@ -373,9 +389,15 @@ class SiteStaleness:
     def record_fast_path_fetch(
         self, request: CacheRequest, weight: int, *, was_stale: bool
     ) -> None:
-        """Learn from a sampled fast-path fetch that represents `weight` fetches.
+        """Update the estimates of how often content changes, from a fetch that the engine made
+        itself.
 
-        A change can be detected only if the previous version was sampled too.
+        Such fetches are sampled, so a change is detected only if the previous version was sampled
+        too.
+
+        Args:
+            weight: Number of fetches that this sample stands for.
+            was_stale: Whether the fetch replaced or revalidated an expired object.
         """
         budget, seen = self.find_budget(request.key), self._registry.peek(request)
         if budget is None or seen is None or not may_use_stale_budget(seen[0], self._policy):

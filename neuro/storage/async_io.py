@@ -74,7 +74,10 @@ class Transfers:
             await self._write(fill.filled + len(rest), lambda: fill.write(rest))
 
     async def compact(self, fill: Fill) -> None:
-        """Compact a finished body of unknown length, so that `publish` does not block."""
+        """Move a fully written body whose length was unknown into right-sized slab slots.
+
+        Call this before `Fill.publish`, which would otherwise do it and block the event loop.
+        """
         try:
             fill.compact(may_wait=False)
         except BlockingIOError:
@@ -142,7 +145,10 @@ class Transfers:
 
 
 def write_nowait(fill: Fill, data: bytes | bytearray | memoryview) -> memoryview | None:
-    """Append as much to a fill as possible without blocking. Return the rest, or None."""
+    """Append as much of `data` to an object being stored as is possible without blocking.
+
+    Returns the unwritten remainder, or None if everything was written.
+    """
     before = fill.filled
     try:
         fill.write(data, may_wait=False)

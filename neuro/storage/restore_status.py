@@ -48,7 +48,7 @@ class RestoreStatus:
 
     @classmethod
     def from_mapping(cls, stats: Mapping[str, Any]) -> RestoreStatus:
-        """Build the restore status from the result of `Slab.attachment()`."""
+        """Build the restore status from the dictionary that `Slab.recovery` returns."""
         return cls(**stats)
 
     @property

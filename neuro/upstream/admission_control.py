@@ -33,7 +33,9 @@ class QueuePriority(Protocol):
 
     @property
     def is_prioritized(self) -> bool:
-        """Whether the request is prioritized."""
+        """Whether the request may go ahead of the queue, within the slots reserved for such
+        requests.
+        """
 
     @property
     def is_expensive(self) -> bool:

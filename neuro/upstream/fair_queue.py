@@ -120,8 +120,10 @@ class FairQueue:
         return not is_limit_enforced or self.count >= self.limit * UPLOADS_QUARTERS // 4
 
     def try_acquire(self, holder: SlotHolder) -> bool:
-        """Acquire a connection slot without waiting; return False if the client may not have one
-        now.
+        """Acquire a connection slot without waiting, and return whether that succeeded.
+
+        It fails if no slot is free, the client already has its share, or overload protection
+        requires the request to queue.
         """
         controller, admission = self._controller, holder.admission
         if controller is not None and admission is not None:
@@ -131,8 +133,10 @@ class FairQueue:
         return self._acquire_if_allowed(holder)
 
     def record_response_headers(self, admission: AdmissionState | None, status: int) -> None:
-        """Report response headers to overload protection, which frees its slot but not the
-        connection.
+        """Notify overload protection that the origin has responded to a request.
+
+        The request then no longer counts toward the concurrency limit, but keeps its connection
+        slot.
         """
         if self._controller is not None and admission is not None:
             self._controller.record_response(admission, status)
@@ -194,8 +198,11 @@ class FairQueue:
             waiter.granted.set_exception(error)
 
     def fail_abandoned(self, error: Exception) -> int:
-        """Fail the queued requests whose clients are gone; return how many others lack a
-        connection.
+        """Fail the queued requests whose clients have disconnected, if connections are scarce.
+
+        Returns:
+            The number of remaining requests that wait for a connection, as opposed to the
+            concurrency limit. It is 0 if connections are not scarce.
         """
         count = 0
         for waiter in self._waiters() if self.is_scarce else ():
@@ -214,17 +221,19 @@ class FairQueue:
         return min(self._waiting)
 
     def count_ahead(self, rank: int) -> int:
-        """Estimate the queue position of a new request of priority `rank`, counting each network
-        once.
+        """Estimate how many queued requests would be served before a new one of priority `rank`.
+
+        Client networks are served round-robin, so this counts the networks that have a request of
+        the same or a higher priority (lower rank).
         """
         queues = (queue for known, queue in self._waiting.items() if known[0] <= rank)
         return len(set(islice(chain.from_iterable(queues), COUNTED_MAX)))
 
     def serve_one(self) -> bool:
-        """Grant a slot to, or shed, the next eligible queued request; return whether there was one.
+        """Grant a slot to the next eligible queued request, or reject it; False if there is none.
 
-        The concurrency limit is work-conserving: a free slot goes to a client that is over its
-        share if no other client can use it.
+        Clients within their share of the concurrency limit go first. A free slot goes to a client
+        over its share only if no other client can use it.
         """
         ranks, controller = sorted(self._waiting), self._controller
         if controller is None or not controller.limiter.is_enforced:

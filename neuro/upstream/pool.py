@@ -145,15 +145,20 @@ class OriginPool:
         self._share_with_engine()
 
     def record_fast_path(self, info: RequestEvent, elapsed_s: float, count: int) -> None:
-        """Report a latency sample that stands for `count` fast-path responses to overload
-        protection.
+        """Report the latency of a request that the engine sent on its own to overload protection.
+
+        Such requests are sampled, and `count` is the number of responses that this one stands for.
         """
         if self.controller is not None and not self._is_closed:
             self._share_with_engine()
             self.controller.record_latency(info, elapsed_s, count)
 
     def dial(self, fetch: int, timeout_ms: int | None) -> asyncio.Task[None]:
-        """Start a task that opens a connection for an engine fetch, or reports failure."""
+        """Start a task that opens an origin connection for the engine's fetch with the ID `fetch`.
+
+        The task passes the connection or the failure to the engine. Without `timeout_ms`, the
+        origin's connect timeout applies.
+        """
         connect_ms = timeout_ms or self.settings.timeouts.connect_ms
         task = asyncio.get_running_loop().create_task(self._connect(fetch, connect_ms))
         self._dialing.add(task)

@@ -135,7 +135,11 @@ class ActiveModel:
         return {"name": self._name[:SHORT_NAME_LENGTH], "error": self.load_error}
 
     def merge_candidates(self, found: list[tuple[int, Candidate]]) -> list[tuple[int, Candidate]]:
-        """Return `found` plus the model's candidates, keeping the likelier of duplicates."""
+        """Add the trained model's (client, prefetch candidate) pairs to those in `found`.
+
+        If both predict the same URL for a client, the higher probability is kept. Without an active
+        model, `found` is returned unchanged.
+        """
         if self.expert is None:
             return found
         best = {(client, candidate.url): candidate for client, candidate in found}

@@ -83,9 +83,11 @@ class Predictor:
         self._model.observe(client, url, now_s, size_bytes, is_page)
 
     def predict(self, client: int, now_s: float) -> int:
-        """Predict a client's next request, and return only the number of candidates.
+        """Predict a client's next request, and return the number of candidate URLs instead of a
+        list.
 
-        The actual next request then scores and trains the model, as it does after `candidates`.
+        The prediction is remembered, so that the client's actual next request scores and trains the
+        model.
         """
         return self._model.predict(client, now_s)
 

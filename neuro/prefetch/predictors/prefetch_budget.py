@@ -46,7 +46,7 @@ class Budgets:
 
 @dataclass(slots=True)
 class PrefetchRecord:
-    """Cost and usage record of one prefetch, from admission until it is settled."""
+    """Cost record of one prefetch, kept until it is known whether a client used the object."""
 
     p: float
     size: float
@@ -75,7 +75,7 @@ class Ledger(Protocol):
     """Observer that accounts for prefetches and can veto them; see `neuro.tuning.core.reward`."""
 
     def may_admit(self) -> bool:
-        """Whether the ledger has credit left for another prefetch."""
+        """Whether one more prefetch is allowed, given the losses that pending ones may cause."""
         ...
 
     def record_admitted(self, record: PrefetchRecord) -> None:
@@ -83,7 +83,7 @@ class Ledger(Protocol):
         ...
 
     def record_ended(self, record: PrefetchRecord, *, was_fetched: bool) -> None:
-        """Record that a prefetch was settled or, if not `was_fetched`, cancelled."""
+        """Record the final result of a prefetch. `was_fetched` is False if it was never sent."""
         ...
 
     def record_lost_hits(self, count: int) -> None:
@@ -155,7 +155,10 @@ class PrefetchBudget:
 
     @property
     def threshold(self) -> float:
-        """Current admission threshold for a prefetch's benefit-to-cost ratio; at least `floor`."""
+        """The benefit-to-cost ratio that a prefetch must currently reach to be performed.
+
+        It rises exponentially as the emptiest budget drains, and is never below `floor`.
+        """
         fill = max(0.0, min(self.fills))
         return float(
             max(self.floor, THRESHOLD_MIN * (THRESHOLD_EMPTY / THRESHOLD_MIN) ** (1 - fill))
@@ -168,7 +171,11 @@ class PrefetchBudget:
 
     @property
     def fills(self) -> tuple[float, float, float]:
-        """Fill levels (1 is full) of the extra request, origin growth and wasted byte budgets."""
+        """The unspent fractions of the three prefetch budgets, where 1 means full.
+
+        In order, they limit extra origin requests per client request, extra origin requests per
+        miss, and wasted bytes.
+        """
         return self._requests.fill, self._growth.fill, self._bytes.fill
 
     def record_requests(self, count: int, size_bytes: int, miss_count: int) -> None:
@@ -201,7 +208,15 @@ class PrefetchBudget:
         self._bytes.change(budgets.wasted_bytes)
 
     def meets_threshold(self, p: float, size_bytes: int, reason: Reason) -> bool:
-        """Whether a prefetch reaches the admission threshold. Remaining tokens are not checked."""
+        """Whether a prefetch's expected benefit-to-cost ratio is high enough to perform it.
+
+        Unlike `try_admit`, this neither checks nor charges the remaining budgets.
+
+        Args:
+            p: Probability, 0 to 1, that a client requests the object while it is fresh.
+            size_bytes: Expected transfer size.
+            reason: Whether this is a refresh or a predicted request; each scales the threshold.
+        """
         return self.benefit_ratio(p, size_bytes) >= self.multipliers[reason] * self.threshold
 
     def try_admit(
@@ -238,9 +253,10 @@ class PrefetchBudget:
         return record
 
     def record_lost_hits(self, count: int = 1) -> None:
-        """Charge the budgets for misses that prefetching caused.
+        """Charge the prefetch budgets for `count` misses that would have been hits without
+        prefetching.
 
-        An object that was fetched early also expires early, before its `would_expire_s`.
+        Such a miss occurs because an object that was fetched early also expires early.
         """
         self._requests.level -= count
         self._growth.level -= count
@@ -256,10 +272,10 @@ class PrefetchBudget:
             self.ledger.record_ended(record, was_fetched=False)
 
     def settle(self, record: PrefetchRecord) -> None:
-        """Charge the actual cost of a prefetch once its object is expired, evicted or refreshed.
+        """Correct the estimated cost that a prefetch was charged at admission to its actual cost.
 
-        Call this once per record. Its `would_expire_s` stays valid for the next refresh or for
-        `record_lost_hits`.
+        Call this once per record, when the object expires, is evicted or is refreshed. The record's
+        `would_expire_s` stays valid for the next refresh or for `record_lost_hits`.
         """
         self._growth.refill(record.saved)
         self._requests.settle(record.p, 1, 1 - record.saved)

@@ -127,7 +127,12 @@ class PrefetchQueue:
         return self._reject("full", least)
 
     def pop_ready(self, now_s: float) -> tuple[list[PrefetchRequest], list[PrefetchRequest]]:
-        """Dequeue the requests to start now, best first, and those to drop as late or paused."""
+        """Dequeue the background requests that the rate and concurrency limits allow now.
+
+        Returns:
+            The requests to start, highest priority first, and the requests that were dropped
+            because their deadline has passed or their origin is paused after an error.
+        """
         self._advance_clock(now_s)
         self.held = 0
         begun: list[PrefetchRequest] = []

@@ -152,7 +152,12 @@ class RefreshAhead:
         return len(self._tracked)
 
     def track(self, handle: int, now_s: float) -> None:
-        """Start tracking a newly requested object, or switch to it if it replaced a tracked one."""
+        """Start tracking a cached object that a client requested, to consider refreshing it at
+        expiry.
+
+        If an older object with the same key is tracked, this one takes its place. Objects with a
+        very short or very long remaining TTL are ignored.
+        """
         state = self._objects.inspect(handle)
         if state is None or not LIFETIME_S_MIN <= state.expires_s - now_s <= LIFETIME_S_MAX:
             return
@@ -169,9 +174,10 @@ class RefreshAhead:
         self._schedule(tracked, state.expires_s - self._lead_s(state, now_s))
 
     def adopt(self, handle: int, record: PrefetchRecord, outcomes: Outcomes, now_s: float) -> bool:
-        """Track a prefetched object, so that its cost is settled when it expires.
+        """Track a prefetched object until it is known whether a client used it.
 
-        Returns False if the object is already gone or cannot be tracked.
+        The prefetch's `record` is then charged to the budget, and the result is counted in
+        `outcomes`. Returns False if the object is already gone or cannot be tracked.
         """
         state = self._objects.inspect(handle)
         if state is None or state.expires_s <= now_s or not self._objects.track(handle):
@@ -187,7 +193,10 @@ class RefreshAhead:
         return True
 
     def get_request_rate(self, key: bytes, now_s: float) -> float:
-        """Return a key's requests per second in the lifetime that just ended, or 0 if unknown."""
+        """Return a key's requests per second during the freshness lifetime that has just ended.
+
+        Returns 0 if the key is not tracked or its current lifetime has not ended.
+        """
         tracked = self._tracked.get(key)
         if tracked is None or not tracked.is_over or now_s <= tracked.begins_s:
             return 0.0
@@ -199,7 +208,11 @@ class RefreshAhead:
         return self._order[0][0] if self._order else inf
 
     def pop_due(self, now_s: float) -> list[DueRefresh]:
-        """Process due events and return the objects to refresh now. Call about every 0.5 s."""
+        """Return the objects that are about to expire and are popular enough to revalidate now.
+
+        This also stops tracking objects that are gone or no longer requested. Call it about every
+        0.5 s.
+        """
         due: list[DueRefresh] = []
         while self._order and self._order[0][0] <= now_s:
             due_s, _, tracked = heapq.heappop(self._order)
@@ -217,7 +230,11 @@ class RefreshAhead:
         return due
 
     def record_refreshed(self, due: DueRefresh, now_s: float) -> None:
-        """Record a successful refresh. If it replaced the object, `track` reports the new one."""
+        """Record that the origin responded to a refresh, and schedule the object's next one.
+
+        A response that did not extend the expiry time counts as a failure. If the response replaced
+        the object, this does nothing; the new object is tracked once a client requests it.
+        """
         tracked = due.tracked
         state = self._objects.inspect(tracked.handle)
         if state is None:
@@ -380,10 +397,13 @@ class RefreshAhead:
 
 
 def cell_of(hits: int, hits_before: int) -> int:
-    """Return the refresh table's cell index for an expiring object's hit counts.
+    """Map an expiring object's request counts to an index into `RefreshTable`.
+
+    The counts are bucketed logarithmically, so that similarly popular objects share one learned
+    probability of being requested again.
 
     Args:
-        hits: Requests in the ending lifetime, including the one that stored the object.
+        hits: Requests in the ending freshness lifetime, including the one that stored the object.
         hits_before: Requests in the previous lifetime, or 0 if there was none.
     """
     row = min(HITS_BUCKETS - 1, int(1.5 * log2(1 + hits)))
@@ -402,14 +422,21 @@ class RefreshTable:
         self._requested = [0.0] * (HITS_BUCKETS * BEFORE_BUCKETS)
 
     def probability(self, cell: int) -> float:
-        """Return the probability, strictly between 0 and 1, of a request in the next lifetime."""
+        """Estimate the probability that an expiring object is requested again within one more TTL.
+
+        `cell` is the object's popularity bucket from `cell_of`. The result is strictly between 0
+        and 1.
+        """
         # The prior: one request is weak evidence, and eight in a lifetime are strong evidence.
         hits = 2 ** (cell // BEFORE_BUCKETS / 1.5)
         prior = hits / (hits + 1)
         return (self._requested[cell] + prior * _PRIOR_WEIGHT) / (self._seen[cell] + _PRIOR_WEIGHT)
 
     def settle(self, cell: int, *, was_requested: bool) -> None:
-        """Record whether an object in this cell was requested again within one lifetime."""
+        """Record whether an expired object was requested again within one more TTL.
+
+        `cell` is the popularity bucket (`cell_of`) that the object had at expiry.
+        """
         self._seen[cell] += 1
         self._requested[cell] += was_requested
         if self._seen[cell] >= SEEN_MAX:

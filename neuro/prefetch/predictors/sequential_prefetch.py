@@ -73,9 +73,11 @@ class SequencePredictor:
         return self._named.get(url, counted)
 
     def expect(self, url: str, now_s: float, *, is_document: bool) -> float:
-        """Register an uncached successor, and return the probability that it is requested.
+        """Return the probability that `url`, the uncached next URL of a sequence, will be
+        requested.
 
-        Returns 0 if it is already registered.
+        The estimate is learned per host and file extension, and this prediction is remembered to
+        update it. Returns 0 if the URL has already been predicted.
         """
         if hash(url) in self._expected:
             return 0.0

@@ -132,16 +132,21 @@ def _is_too_fast(times_s: np.ndarray) -> bool:
 
 
 def split_by_time(history: History, share_max: float = 0.3) -> float:
-    """Return the start time of the test set: the last day, or the last `share_max` if shorter."""
+    """Return the time that separates the training requests from the later test requests.
+
+    The test set is the last 24 hours, but at most the fraction `share_max` of all requests.
+    """
     times = np.sort(np.concatenate([session.times_s for session in history.sessions]))
     latest_share = float(times[int(len(times) * (1 - share_max))])
     return max(float(times[-1]) - 86_400, latest_share)
 
 
 def choose_vocabulary(history: History, until_s: float) -> np.ndarray:
-    """Return each URL's token, int64 [urls], from the requests before `until_s`.
+    """Assign tokens to the most requested URLs, counting only requests before `until_s`.
 
-    URLs with too few requests or clients get `OTHER`.
+    Returns:
+        The token of each entry in `history.urls`, int64 [urls]. URLs with too few requests or
+        clients share the out-of-vocabulary token `OTHER`.
     """
     requests = np.zeros(len(history.urls), np.int64)
     requesters: list[set[int]] = [set() for _ in history.urls]

@@ -45,7 +45,10 @@ class Score(NamedTuple):
 
 
 class Hits(NamedTuple):
-    """Hit ratios without (`node`) and with (`both`) the model, and the 95% CI of the gain."""
+    """Simulated cache hit ratios without (`node`) and with (`both`) the trained model.
+
+    `lower` and `upper` bound the 95% confidence interval of their difference.
+    """
 
     node: float
     both: float
@@ -54,7 +57,11 @@ class Hits(NamedTuple):
 
     @classmethod
     def compare(cls, node: Sequence[float], both: Sequence[float]) -> Hits:
-        """Compare paired per-window hit ratios. With fewer than 3 windows, the CI is [-1, 1]."""
+        """Compute the mean hit ratios and the 95% confidence interval of their difference.
+
+        `node` and `both` are the hit ratios of the same traffic windows without and with the
+        trained model. With fewer than 3 windows, the interval is [-1, 1].
+        """
         lower, upper = find_bounds([with_it - own for own, with_it in zip(node, both, strict=True)])
         return cls(fmean(node or [0]), fmean(both or [0]), max(-1.0, lower), min(1.0, upper))
 
@@ -135,7 +142,11 @@ def evaluate(
 
 
 def count_hits(accesses: Sequence[Access], first: int, trained: ModelPredictor) -> Hits:
-    """Simulate prefetching with and without the model, and compare hit ratios from `first` on."""
+    """Simulate a prefetching cache with and without the trained model, and compare the hit ratios.
+
+    Only the requests from index `first` on are scored; earlier ones warm up the cache and the
+    predictors.
+    """
     baseline = annotate(accesses, (LIFETIME_S,))[LIFETIME_S]
     with_model = Traffic(list(baseline.requests), baseline.objects)
     numbers = {thing.url: number for number, thing in enumerate(baseline.objects)}

@@ -74,9 +74,10 @@ class Traffic(NamedTuple):
 def annotate(
     accesses: Sequence[Access], horizons_s: Sequence[int] = HORIZONS_S
 ) -> dict[int, Traffic]:
-    """Run the predictor over time-ordered requests, and return an annotated trace per horizon.
+    """Attach the predictor's prefetch candidates to each request of a time-ordered access log.
 
-    This takes about 0.2 ms per request and horizon.
+    Returns one trace per horizon, which is the time in seconds within which a predicted request
+    must arrive. This takes about 0.2 ms per request and horizon.
     """
     return {horizon_s: _annotate(accesses, horizon_s) for horizon_s in horizons_s}
 

@@ -56,7 +56,7 @@ class Conditions(NamedTuple):
 
 
 class Window(NamedTuple):
-    """Observation, cost and counts of one simulated window of 250 requests."""
+    """Result of simulating 250 requests: the tuning policy's input, cost and event counts."""
 
     observation: Observation
     cost: float
@@ -85,7 +85,12 @@ class Scenario:
         return len(self.traffic.requests) // WINDOW
 
     def simulate(self, action: Action = RULE) -> list[Window]:
-        """Simulate all windows with the same action, caching the result."""
+        """Simulate the whole scenario with one fixed tuning action, and return each window's
+        result.
+
+        The default action leaves the baseline policy's settings unchanged. Results are cached per
+        action.
+        """
         if action not in self._windows:
             simulation = Simulation(self)
             self._windows[action] = [simulation.step(action) for _ in range(self.window_count)]

@@ -38,10 +38,13 @@ WINDOWS: Final = 24
 def sample_scenario(
     random: Random, traffic: Mapping[str, Mapping[int, Traffic]], kind: str, windows: int = WINDOWS
 ) -> Scenario:
-    """Sample a random scenario of the given kind, with at most `windows` windows.
+    """Sample a random training scenario: a slice of traffic with TTLs, costs and content changes.
 
     Args:
         traffic: Annotated traces by site name, then by prediction horizon.
+        kind: `steady` for constant conditions, `changing` for a different site in each quarter, or
+            `slow` for an origin that is overloaded in the middle third.
+        windows: Maximum length, in windows of 250 requests.
     """
     if kind == "changing":
         return _join([sample_scenario(random, traffic, "steady", windows // 4) for _ in range(4)])

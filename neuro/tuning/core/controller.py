@@ -57,7 +57,7 @@ class Fetches:
 
     @property
     def used_share(self) -> float:
-        """Fraction of the settled fetches that were used, or 0.5 if none are settled."""
+        """Fraction of background fetches with a known result that a client used; 0.5 if none."""
         known = self.used + self.wasted
         return self.used / known if known else 0.5
 
@@ -111,9 +111,9 @@ class TuningController:
         self._decide(now_s)
 
     def set_learned_policies(self, learned_policies: Sequence[ActionPolicy]) -> None:
-        """Replace the candidate learned policies.
+        """Replace the learned policies that are tested against the baseline policy on live traffic.
 
-        An unchanged policy keeps its switchback test state, unless it has failed.
+        A policy that is unchanged keeps its test progress, unless it has failed the test.
         """
         known = {trial.name: trial for trial in self.trials if trial.state != "failed"}
         self.trials = [

@@ -218,7 +218,11 @@ class Knobs:
             self._put(name, now_s, set_here=checked)
 
     def decide(self, name: str, value: float, by: By, reason: str, now_s: float) -> None:
-        """Set the node's own value for a knob, clamped to its bounds. Operator values prevail."""
+        """Set the automatically tuned value of a knob, clamped to its bounds.
+
+        It takes effect only while the operator has not set the knob. `by` and `reason` record which
+        component chose the value and why.
+        """
         knob = KNOBS[name]
         if not (value == OFF and knob.may_be_off):
             value = min(knob.maximum, max(knob.minimum, value))

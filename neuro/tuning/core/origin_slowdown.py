@@ -53,12 +53,16 @@ class OriginSlowdown:
 
     @property
     def peak(self) -> float:
-        """Highest recent slowdown factor, which decays with each window."""
+        """Highest recent ratio of origin latency to its baseline. It decays toward 1 over time."""
         return 1 / (1 - self._load_peak)
 
     @property
     def cost(self) -> float:
-        """Cost of one background request implied by the slowdown, in client waits."""
+        """The delay that one background request causes clients at the origins' current slowdown.
+
+        The unit is one client's wait for a cache miss. It is 0 while the slowdown is within
+        `TOLERANCE`.
+        """
         return min(COST_MAX, _COST * (max(1.0, self.peak / TOLERANCE) - 1))
 
     def observe(self, histograms: Mapping[str, Histogram], passed_s: float) -> None:
@@ -88,7 +92,10 @@ class OriginSlowdown:
 
 
 def compute_median(counts: Sequence[int]) -> float:
-    """Return the interpolated median of a histogram that is indexed by bit length."""
+    """Estimate the median of a histogram with power-of-two buckets; 0 if it is empty.
+
+    `counts[i]` is the number of values from 2**(i - 1) up to 2**i.
+    """
     half = sum(counts) / 2
     for bits, count in enumerate(counts):
         if count and half <= count:

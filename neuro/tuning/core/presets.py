@@ -19,12 +19,20 @@ _BUDGET_PERCENT_MAX: Final = 50
 
 
 def parse_origin_cost(origin_cost: str) -> float:
-    """Convert a `policy.origin_cost` preset or number to a cost in client waits."""
+    """Convert `policy.origin_cost` (`low`, `normal`, `high` or a number) to a float.
+
+    The result is the cost of one origin request, relative to one client waiting for a cache miss.
+    """
     return ORIGIN_COSTS.get(origin_cost) or float(origin_cost)
 
 
 def budgets_of(cost: float) -> tuple[int, int]:
-    """Return the extra request and wasted byte budgets for an origin cost, in percent."""
+    """Return the prefetch budgets for extra origin requests and wasted bytes, in percent of
+    traffic.
+
+    Both are inversely proportional to `cost`, the cost of one origin request relative to one client
+    waiting for a cache miss.
+    """
     extra, wasted = (
         min(_BUDGET_PERCENT_MAX, int(percent / cost + 0.5))
         for percent in (_EXTRA_PERCENT, _WASTED_PERCENT)

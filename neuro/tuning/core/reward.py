@@ -46,18 +46,28 @@ class WindowRecord:
     """Reward of stale responses: waits avoided, minus the cost of outdated responses."""
 
     def is_known(self, now_s: float) -> bool:
-        """Whether the window's reward is final: its prefetches are settled or have timed out."""
+        """Whether this traffic window's prefetch reward is final.
+
+        It is once the window has ended and either the results of all its prefetches are known or
+        `KNOWN_AFTER_S` has passed.
+        """
         return bool(self.ended_s) and (not self.open or now_s - self.ended_s >= KNOWN_AFTER_S)
 
 
 def mean_reward(windows: Sequence[WindowRecord]) -> float:
-    """Return the mean reward per request over these windows, in client waits."""
+    """Return the net benefit per request of prefetching and serving stale in these windows.
+
+    The unit is one avoided client wait for a cache miss.
+    """
     reward = sum(window.reward + window.stale_reward for window in windows)
     return reward / max(1, sum(window.requests for window in windows))
 
 
 class WindowResult(NamedTuple):
-    """Reward and baseline cost of a window that has just ended, in client waits."""
+    """Net benefit of prefetching in a finished traffic window, and the cost without prefetching.
+
+    The unit of both is one client's wait for a cache miss.
+    """
 
     window: WindowRecord
     reward: float
@@ -74,7 +84,7 @@ class PrefetchRecordLike(Protocol):
 
 
 class RewardLedger:
-    """Ledger of a node's prefetch rewards, which also limits the possible loss."""
+    """Account of the benefit and cost of a node's prefetches, which caps the possible loss."""
 
     def __init__(self, origin_cost: float) -> None:
         self.window = WindowRecord(origin_cost)
@@ -87,17 +97,26 @@ class RewardLedger:
         self._latest: deque[float] = deque(maxlen=REPORTED_WINDOWS)
 
     def may_admit(self) -> bool:
-        """Whether the remaining credit covers one more wasted prefetch."""
+        """Whether one more prefetch is affordable even if it and all pending ones are wasted.
+
+        The allowance is the recent net benefit of prefetching plus 1% of the cost without
+        prefetching.
+        """
         return self._credit >= self._at_risk + self.window.origin_cost
 
     def record_admitted(self, record: PrefetchRecordLike) -> None:
-        """Attribute an admitted prefetch to the current window, and reserve its cost."""
+        """Assign a new prefetch to the current traffic window, and count it as a possible loss."""
         record.window = self.window
         self.window.open += 1
         self._at_risk += self.window.origin_cost
 
     def record_ended(self, record: PrefetchRecordLike, *, was_fetched: bool) -> None:
-        """Release a prefetch's reserved cost and, if it was fetched, record its reward."""
+        """Replace a prefetch's possible loss with its actual net benefit, now that the result is
+        known.
+
+        `was_fetched` is False if the request was never sent, so that it has neither cost nor
+        benefit.
+        """
         window = record.window
         window.open -= 1
         self._at_risk -= window.origin_cost
