@@ -168,7 +168,7 @@ class ClientHistory:
         """Learn from binary access records which clients get priority as returning clients.
 
         A client qualifies after `RETURNING_RESPONSES_MIN` non-error responses, including cache
-        hits. While `is_normal_load` is false, known clients are renewed but none are added.
+        hits. While `is_normal_load` is false, known clients are kept but none are added.
         """
         now_s = self._now_s()
         responses = Counter(_RECORD.iter_unpack(records[: RECORDS_MAX * _RECORD.size]))
