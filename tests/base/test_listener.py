@@ -103,9 +103,9 @@ def test_budgets_leave_descriptors_for_the_node_itself(limit: int) -> None:
     kinds = evaluate(
         limit,
         limit,
-        "(share_clients(16384, share_tunnels(4096)), share_tunnels(4096), share_files(256, 8), "
-        "share_files(4096, 32), share_files(1024, 32), share_files(256, 32), "
-        "3 * share_files(1024, 64))",
+        "(cap_clients(16384, cap_tunnels(4096)), cap_tunnels(4096), cap_connections(256, 8), "
+        "cap_connections(4096, 32), cap_connections(1024, 32), cap_connections(256, 32), "
+        "3 * cap_connections(1024, 64))",
     )
     assert min(kinds) > 0
     assert limit - sum(kinds) >= min(limit // 16, 256)

@@ -16,8 +16,8 @@ from neuro.cluster.kv.limits import find_key_error
 from tests.lint.repository import ROOT
 
 REPLICATED_TEXTS = {
-    "machine/commands.py": {"not a command", "not a command of this version", "not msgpack"},
-    "machine/execution.py": {
+    "kv/commands.py": {"not a command", "not a command of this version", "not msgpack"},
+    "kv/apply.py": {
         "`{}` is a whole number, 0 or more",
         "a comparison is key, field, relation, operand",
         "a comparison needs a revision or a value",
@@ -33,7 +33,7 @@ REPLICATED_TEXTS = {
         "transaction bytes",
         "transaction items",
     },
-    "machine/leases.py": {"a lease lasts {} to {} ms", "leases"},
+    "kv/leases.py": {"a lease lasts {} to {} ms", "leases"},
     "metadata/commands.py": {
         "a secret is cut",
         "a secret without its name",
@@ -42,7 +42,7 @@ REPLICATED_TEXTS = {
         "not a command of this version",
         "records are cut",
     },
-    "metadata/machine.py": {
+    "metadata/state_machine.py": {
         "a command is cut",
         "a join is cut",
         "a join is out of range",
@@ -54,7 +54,7 @@ REPLICATED_TEXTS = {
         "nodes",
         "records are cut",
     },
-    "metadata/records.py": {"secrets"},
+    "metadata/auxiliary_tables.py": {"secrets"},
 }
 
 
@@ -65,7 +65,7 @@ def collect_error_texts(file: str) -> set[str]:
         if isinstance(node, ast.Call) and ast.unparse(node.func) in (
             "CommandRejected",
             "ValueError",
-            "invalid",
+            "make_invalid_request",
         ):
             for argument in (*node.args, *(keyword.value for keyword in node.keywords)):
                 parts = argument.values if isinstance(argument, ast.JoinedStr) else [argument]

@@ -121,7 +121,7 @@ def test_command_in_the_release_notes_installs_that_version(
     folder = latest.rename(tmp_path / "served" / "download" / "v0.1.0")
     script = (ROOT / "packaging/release/install.sh").read_text()
     (folder / "install.sh").write_text(script.replace("@RELEASES@", address))
-    line = make.tell_installing(address, "0.1.0").splitlines()[1]
+    line = make.format_install_command(address, "0.1.0").splitlines()[1]
     subprocess.run(["sh", "-c", f"{line} --to {tmp_path}"], check=True, timeout=60)
     assert (tmp_path / "neurocache").read_text() == PROGRAM
 

@@ -143,7 +143,7 @@ class PureHeaders:
         return hash(self._lines)
 
     def __repr__(self) -> str:
-        return f"Fields({list(self._lines)!r})"
+        return f"Headers({list(self._lines)!r})"
 
     def get(self, name: bytes) -> bytes | None:
         """The value of the first line of this name, or None."""

@@ -102,7 +102,7 @@ class Soak:
         times = ", ".join(f"{one:.2f} s" for one in self._first_hits_s) or "no kills"
         self._say(f"first hits: {times}; the bar is {FIRST_HIT_S_MAX:g} s")
         is_late = max(self._first_hits_s, default=0) > FIRST_HIT_S_MAX
-        assert not (self._options.judge and is_late), "a first hit came too late"
+        assert not (self._options.check and is_late), "a first hit came too late"
 
     def _start(self) -> ServedNode:
         return ServedNode(

@@ -11,7 +11,7 @@ from neuro import cluster
 from neuro.cluster.kv import CommandResult, find_key_error
 from neuro.cluster.kv.error_messages import describe_rejection, translate_reason
 
-SOURCES = ("machine/execution", "machine/commands", "metadata/commands", "metadata/machine")
+SOURCES = ("kv/apply", "kv/commands", "metadata/commands", "metadata/state_machine")
 
 
 @pytest.mark.parametrize("source", SOURCES)
@@ -21,7 +21,7 @@ def test_every_constant_reason_has_a_translation(source: str) -> None:
         str(node.args[0].value)
         for node in ast.walk(tree)
         if isinstance(node, ast.Call)
-        and ast.unparse(node.func) in ("invalid", "ValueError")
+        and ast.unparse(node.func) in ("make_invalid_request", "ValueError")
         and isinstance(node.args[0], ast.Constant)
     ]
     assert reasons

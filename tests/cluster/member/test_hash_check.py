@@ -46,7 +46,7 @@ class Case:
     def corrupt_state(self, node: NodeId) -> None:
         """Damages a member's state in memory."""
         machine = self.group.members[node].applier.machine
-        machine.spoil()  # type: ignore[attr-defined]
+        machine.corrupt_state()  # type: ignore[attr-defined]
         self.group.items(node)[0] = b"WRONG"
 
     def corrupt(self) -> list[set[NodeId]]:
