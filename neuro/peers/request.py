@@ -46,7 +46,7 @@ class PeerRequest(RequestInfo):
     """The other fields of RequestEvent as well, then what only a peer's request has."""
 
     request: int
-    fields: list[Header]
+    headers: list[Header]
     is_object_api: bool
     operation: PeerRequestKind
     position: int  # in the log of purges
@@ -97,7 +97,7 @@ def parse_peer_request(
         target=target if is_object else remove_dot_segments(target),
         authority=authority,
         key=object_key(target) if is_object else b"",
-        fields=list(fields.without_set(OWN_FIELDS)),
+        headers=list(fields.without_set(OWN_FIELDS)),
         is_object_api=is_object,
         client_address=_client_of(fields.get_single(CLIENT.lower()), address),
         scheme=b"https" if fields.get_single(SCHEME.lower()) == b"https" else b"http",
