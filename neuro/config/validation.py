@@ -32,8 +32,7 @@ _TLS_KEYS = "`cluster.tls_ca_file`, `cluster.tls_certificate_file` and `cluster.
 
 
 def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
-    """Yield a `SOURCE: PATH: message` error for each invalid combination of options or unusable
-    file.
+    """Yield a `SOURCE: PATH: message` error for each conflict of options or unusable file.
 
     Args:
         values: Value of every option, by path.
@@ -43,6 +42,41 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
     def format_error(path: str, reason: str) -> str:
         return f"{sources[path]}: {path}: {reason}"
 
+    yield from _find_address_errors(values, format_error=format_error)
+    if values["edge.proxy_protocol"] and not values["edge.trusted_proxies"]:
+        yield format_error(
+            "edge.proxy_protocol", "requires `edge.trusted_proxies`; list the load balancers there"
+        )
+    if values["edge.trust_forwarded_host"] and not values["edge.trusted_proxies"]:
+        yield format_error(
+            "edge.trust_forwarded_host", "has no effect without `edge.trusted_proxies`"
+        )
+    if values["cache.object_bytes_max"] > values["node.cache_size"]:
+        yield format_error(
+            "cache.object_bytes_max", "exceeds `node.cache_size`; reduce it or enlarge the cache"
+        )
+    for path in _WHOLE_SECONDS:
+        if values[path] % _MS_PER_S:
+            yield format_error(path, f"expected whole seconds, found {values[path]}ms")
+    origin = values["origin.url"]
+    if origin is not None and origin.rpartition("://")[2] == str(values["edge.bind"]):
+        yield format_error(
+            "origin.url",
+            f"`{origin}` is this node's own `edge.bind`, so requests would loop; use the address "
+            "of your origin server",
+        )
+    if values["cluster.shared_config"] and not values["cluster.enabled"]:
+        yield format_error("cluster.shared_config", "requires the KV store; remove `--no-cluster`")
+    if values["cluster.initial_config"] is not None and not values["cluster.shared_config"]:
+        yield format_error("cluster.initial_config", "requires `cluster.shared_config = true`")
+    if values["cluster.enabled"]:
+        yield from _find_cluster_errors(values, format_error=format_error)
+        yield from _find_etcd_errors(values, format_error=format_error)
+    yield from _find_file_errors(values, format_error=format_error)
+
+
+def _find_address_errors(values: Values, *, format_error: Any) -> Iterator[str]:
+    """Yield the errors in the addresses that the node listens on."""
     edge: Address = values["edge.bind"]
     admin: Address = values["admin.bind"]
     extra_binds = [("edge.extra_binds", address) for address in values["edge.extra_binds"]]
@@ -79,36 +113,6 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
         yield format_error(
             "admin.bind", f"`{admin}` is already used by `edge.bind`; choose another port"
         )
-    if values["edge.proxy_protocol"] and not values["edge.trusted_proxies"]:
-        yield format_error(
-            "edge.proxy_protocol", "requires `edge.trusted_proxies`; list the load balancers there"
-        )
-    if values["edge.trust_forwarded_host"] and not values["edge.trusted_proxies"]:
-        yield format_error(
-            "edge.trust_forwarded_host", "has no effect without `edge.trusted_proxies`"
-        )
-    if values["cache.object_bytes_max"] > values["node.cache_size"]:
-        yield format_error(
-            "cache.object_bytes_max", "exceeds `node.cache_size`; reduce it or enlarge the cache"
-        )
-    for path in _WHOLE_SECONDS:
-        if values[path] % _MS_PER_S:
-            yield format_error(path, f"expected whole seconds, found {values[path]}ms")
-    origin = values["origin.url"]
-    if origin is not None and origin.rpartition("://")[2] == str(edge):
-        yield format_error(
-            "origin.url",
-            f"`{origin}` is this node's own `edge.bind`, so requests would loop; use the address "
-            "of your origin server",
-        )
-    if values["cluster.shared_config"] and not values["cluster.enabled"]:
-        yield format_error("cluster.shared_config", "requires the KV store; remove `--no-cluster`")
-    if values["cluster.initial_config"] is not None and not values["cluster.shared_config"]:
-        yield format_error("cluster.initial_config", "requires `cluster.shared_config = true`")
-    if values["cluster.enabled"]:
-        yield from _find_cluster_errors(values, format_error=format_error)
-        yield from _find_etcd_errors(values, format_error=format_error)
-    yield from _find_file_errors(values, format_error=format_error)
 
 
 def _find_cluster_errors(values: Values, *, format_error: Any) -> Iterator[str]:

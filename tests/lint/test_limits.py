@@ -60,6 +60,6 @@ def test_every_python_file_has_a_module_docstring() -> None:
     silent = [
         name_of(file)
         for file in sources(".py")
-        if file.is_relative_to(ROOT / "neuro") and not file.read_text().startswith('"""')
+        if file.is_relative_to(ROOT / "neuro") and not file.read_text().startswith(('"""', 'r"""'))
     ]
     assert not silent

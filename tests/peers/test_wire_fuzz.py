@@ -55,7 +55,7 @@ def test_what_is_packed_is_read_again(
     stored = entry.stored
     assert (stored.key, stored.status, stored.body_length) == (view.key, status, length)
     assert (stored.born_s, stored.expires_s, entry.last_modified_s) == (born, expires, 77)
-    assert stored.fields.to_bytes() == view.fields
+    assert stored.fields.to_bytes() == view.headers
     assert stored.meta.to_bytes() == view.meta
 
 

@@ -245,7 +245,7 @@ async def test_clients_still_collapse_after_a_rejected_prefetch(
         assert service.prediction._fetcher.fetch(b"http://site.test/page", lambda *_: None)
         await until(lambda: origin.counts[b"/page"] == 1)
         pending = [asyncio.create_task(edge.get(b"/page", AGENT)) for _ in range(20)]
-        await until(lambda: service._flights._table._waiter_count == len(pending))
+        await until(lambda: service._collapser._table._waiter_count == len(pending))
         rejection.set()
         replies = await asyncio.gather(*pending)
     assert {reply.body for reply in replies} == {b"page"}

@@ -338,7 +338,7 @@ async def test_url_denied_to_clients_is_not_prefetched(
         assert fetcher.is_missing(KEY)
         await edge.get(b"/a")
         edge.slab.delete(KEY)
-        edge.service._flights.forget_uncacheable(KEY)  # Hit-for-miss would last 2 minutes.
+        edge.service._collapser.forget_uncacheable(KEY)  # Hit-for-miss would last 2 minutes.
         assert not fetcher.is_missing(KEY)
 
 

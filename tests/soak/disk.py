@@ -48,9 +48,7 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--kills", type=int, default=4)
     parser.add_argument("--seed", type=int, default=0, help="of files and requests (0: any)")
     parser.add_argument("--folder", default="/var/tmp", help="on a disk with space for the cache")
-    parser.add_argument(
-        "--check", dest="judge", action="store_true", help="a first hit after 5 s is a failure"
-    )
+    parser.add_argument("--check", action="store_true", help="a first hit after 5 s is a failure")
     return parser.parse_args(words)
 
 

@@ -141,32 +141,22 @@ def test_each_node_has_the_sums_of_all_access_logs(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with revision_cluster(tmp_path, 3) as group:
-        hosts = [
-            f"s{number}.test" for number in range(EAGER_SITES_MAX + 2)
-        ]  # the last are one block
+        hosts = [f"s{n}.test" for n in range(EAGER_SITES_MAX + 2)]  # The last ones share a block.
         sites = [group.origin.site(host=host) for host in (*hosts, "*.wild.test")]
         (tmp_path / "first.toml").write_text("".join(sites))
         for node in (1, 2, 3):
             own = 'initial_config = "../first.toml"\n' if node == 1 else ""
-            group.spawn(
-                node,
-                own + '[log]\naccess = true\naccess_format = "json"\naccess_file = "access.log"\n',
-            )
+            log = '[log]\naccess = true\naccess_format = "json"\naccess_file = "access.log"\n'
+            group.spawn(node, own + log)
         for running in group.nodes.values():
             running.wait_until_ready()
         group.wait_for(1)
-        chance, requested_hosts = (
-            random.Random(1),
-            (hosts[0], *hosts[-2:], "a.wild.test", "absent.test"),
-        )
+        chance = random.Random(1)
+        requested_hosts = (hosts[0], *hosts[-2:], "a.wild.test", "absent.test")
         for turn in range(120):
             path = chance.choice(("/a", "/bb", "/wrong"))
-            request(
-                group.nodes[1 + turn % 2].edge,
-                "GET",
-                path,
-                headers={"Host": chance.choice(requested_hosts)},
-            )
+            headers = {"Host": chance.choice(requested_hosts)}
+            request(group.nodes[1 + turn % 2].edge, "GET", path, headers=headers)
             if turn == 60:  # sites keep their counts where they change their places
                 assert group.push(1, "".join(reversed(sites)), "--canary", "0s") == 0
         second = group.nodes[2]
