@@ -18,7 +18,7 @@ from tests.sim.mutants.table import read_catches
 pytestmark = pytest.mark.slow
 
 FURTHER_SEED_COUNT = 80
-"""Tried where sources have shifted what a seed draws; most bugs take one or two."""
+"""Seeds to try if a source change has shifted the random draws. Most mutants need one or two."""
 every_bug = pytest.mark.parametrize(
     "mutant", MUTANTS, ids=lambda mutant: f"{mutant.line} {mutant.name}"
 )
@@ -53,7 +53,7 @@ SHRINKING = """
 from tests.sim.mutants.catalogue import MUTANTS
 from tests.sim.mutants.runner import plant_here
 
-plant_here(next(bug for bug in MUTANTS if bug.name == "a leader answers reads by itself").edits)
+plant_here(next(bug for bug in MUTANTS if bug.name == "a leader serves reads without a quorum").edits)
 
 from tests.sim.shrink import Search, describe
 

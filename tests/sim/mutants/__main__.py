@@ -21,7 +21,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.sim.mutants", description=__doc__)
     parser.add_argument("lines", nargs="*", type=int, help="lines of the list; all by default")
     parser.add_argument("--seeds", type=int, default=300, help="seeds before giving up")
-    parser.add_argument("--write", action="store_true", help="renew the table in the document")
+    parser.add_argument("--write", action="store_true", help="update the table in the document")
     arguments = parser.parse_args()
     chosen = [bug for bug in MUTANTS if not arguments.lines or bug.line in arguments.lines]
     catches = read_catches()

@@ -7,7 +7,7 @@ from tests.sim.mutants.mutant import Edit, Mutant, plant_core, plant_shell
 ELECTIONS = (
     plant_core(
         0,
-        "witnesses may be the majority",
+        "witnesses may form a quorum",
         "configuration",
         "        if len(self.witnesses) > len(self.voters) // 2:",
         "        if not self.voters:",
@@ -21,7 +21,7 @@ ELECTIONS = (
     ),
     plant_core(
         1,
-        "vote leaves before it is durable",
+        "a vote is sent before it is durable",
         "election",
         "core.send_after_persist(VoteReply(",
         "core.send(VoteReply(",
@@ -56,14 +56,14 @@ ELECTIONS = (
     ),
     plant_core(
         6,
-        "commit index goes back",
+        "commit index decreases",
         "log",
         "if index <= self.commit_index:\n            return False",
         "if index == self.commit_index:\n            return False",
     ),
     plant_core(
         7,
-        "match index goes back",
+        "match index decreases",
         "progress",
         "        if has_advanced:\n            self.match_index = match",
         "        self.match_index = match",
@@ -148,7 +148,7 @@ ELECTIONS = (
     ),
     Mutant(
         19,
-        "a removed member is listened to",
+        "a removed member can disrupt the leader",
         (
             Edit(
                 "neuro.raft.core",
@@ -164,14 +164,14 @@ ELECTIONS = (
     ),
     plant_core(
         20,
-        "no pre-vote: a cut-off member raises its term",
+        "no pre-vote: a partitioned member raises its term",
         "election",
         "    elif core.options.pre_vote:",
         "    elif not core.options.pre_vote:",
     ),
     plant_core(
         21,
-        "a deposed leader is not told of the newer term",
+        "a deposed leader is not notified of the newer term",
         "dispatch",
         "    elif isinstance(message, m.LEADER_MESSAGES):",
         "    elif message.term < 0:",
@@ -196,7 +196,7 @@ ELECTIONS = (
     ),
     Mutant(
         24,
-        "a pre-candidate still believes in the old leader",
+        "a pre-candidate keeps the old leader",
         (
             Edit(
                 "neuro.raft.election",
@@ -212,14 +212,14 @@ ELECTIONS = (
     ),
     plant_core(
         25,
-        "a leader without a quorum stays",
+        "a leader without a quorum does not step down",
         "election",
         "    if core.now - silent_since > core.options.election_timeout_ms_min:",
         "    if silent_since < 0:",
     ),
     plant_core(
         26,
-        "sending counts as hearing",
+        "sending a heartbeat counts as a response",
         "replication",
         "        commit = min(core.log.commit_index, progress.match_index)",
         "        progress.heard_ms = core.now\n"
@@ -227,14 +227,14 @@ ELECTIONS = (
     ),
     plant_core(
         27,
-        "a restarted follower waits for ever",
+        "a restarted follower never times out",
         "core",
         "        self.reset_election_deadline()\n\n    def reset",
         "        self.election_deadline_ms = 1 << 60\n\n    def reset",
     ),
     plant_core(
         28,
-        "a hung disk does not cost leadership",
+        "a leader with a stalled disk does not step down",
         "leadership_transfer",
         "    if core.is_disk_stalled():\n        resign(core)",
         "    pass",

@@ -7,7 +7,7 @@ from tests.sim.mutants.mutant import Edit, Mutant, plant_store
 FILES = (
     plant_store(
         0,
-        "what was read at start is not made durable",
+        "the log recovered at startup is not synced",
         "log.wal",
         "        file.write(found.last_offset, again + bytes(found.torn_bytes))\n        file.sync()\n",
         "        if found.torn_bytes:\n"
@@ -16,21 +16,21 @@ FILES = (
     ),
     plant_store(
         58,
-        "a second offer throws away what is verified",
+        "a second offer discards a verified snapshot",
         "log.snapshots",
         "                if digest not in self._verified:\n",
         "                if digest:\n",
     ),
     plant_store(
         59,
-        "parts of a snapshot are taken in any order",
+        "snapshot chunks are accepted out of order",
         "log.snapshots",
         'fresh = data[max(0, held - offset) :] if offset <= held else b""',
         "fresh = data",
     ),
     plant_store(
         62,
-        "an old snapshot is removed before the new one has its name",
+        "an old snapshot is removed before the new one is renamed",
         "log.snapshots",
         "            self._disk.rename(temporary, name)\n            self._disk.sync_directory()\n",
         "            for older in self._names():\n"
@@ -49,21 +49,21 @@ FILES = (
     ),
     plant_store(
         64,
-        "sectors written out of order are taken for damage",
+        "sectors written out of order are treated as corruption",
         "log.wal_format",
         "    return data_end < stop or _has_empty_sector(segment, offset, stop)",
         "    return data_end < stop",
     ),
     plant_store(
         65,
-        "a torn tail is damage",
+        "a torn tail is treated as corruption",
         "log.wal",
         "    if is_last and segment.used_bytes and is_torn(content, segment.used_bytes):",
         "    if is_last and segment.used_bytes and not rest_bytes:",
     ),
     plant_store(
         65,
-        "damage in the log is cut off like a torn tail",
+        "log corruption is truncated like a torn tail",
         "log.wal",
         "    if is_last and segment.used_bytes and is_torn(content, segment.used_bytes):",
         "    if is_last and segment.used_bytes:",
@@ -93,7 +93,7 @@ FILES = (
     ),
     plant_store(
         67,
-        "a failed sync is tried again",
+        "a failed sync is retried",
         "log.wal",
         "        self._file.sync()\n        self._record_sync(",
         "        try:\n"
@@ -115,7 +115,7 @@ FILES = (
     plant_store(
         68,
         "an alarm is never cleared",
-        "member.system_state",
+        "system_state",
         "                self.alarms.discard(alarm)",
         "                self.alarms.add(alarm)",
     ),
@@ -133,10 +133,10 @@ FILES = (
         "        if batch.previous_crc != found.previous_crc and not (is_first and offset == 0):",
         "        if batch.previous_crc < 0:",
     ),
-    # By itself nothing reaches the guard: it is planted with a bug that it guards against.
+    # Correct code never trips the check, so the mutant also adds a bug that does.
     Mutant(
         14,
-        "a stale append truncates what is committed, and nothing stops it (two bugs)",
+        "a stale append truncates committed entries unchecked (two bugs)",
         (
             Edit(
                 "neuro.raft.log",

@@ -7,24 +7,24 @@ from tests.sim.mutants.mutant import Edit, Mutant, plant_core, plant_shell
 MEMBERS = (
     plant_core(
         31,
-        "a transfer's target asks for pre-votes",
+        "a transfer target requests pre-votes",
         "leadership_transfer",
         "core.may_campaign():\n        election.start_election(core, is_transfer=True)",
         "core.may_campaign():\n        election.start_pre_vote(core)",
     ),
     plant_core(
         32,
-        "a failed transfer blocks proposals for ever",
+        "a failed transfer blocks proposals forever",
         "leadership_transfer",
         "        core.transfer_target = NO_NODE\n\n\ndef resign_if",
         "        pass\n\n\ndef resign_if",
     ),
     plant_core(
         0,
-        "asking again prolongs a transfer",
+        "a repeated request extends a transfer",
         "leadership_transfer",
-        "    if core.transfer_target == NO_NODE:\n        # Asking",
-        "    if core.transfer_target in (NO_NODE, target):\n        # Asking",
+        "    if core.transfer_target == NO_NODE:\n        # Only the first",
+        "    if core.transfer_target in (NO_NODE, target):\n        # Only the first",
     ),
     Mutant(
         33,
@@ -52,7 +52,7 @@ MEMBERS = (
     ),
     plant_core(
         36,
-        "a leader answers reads by itself",
+        "a leader serves reads without a quorum",
         "read_index",
         "    core.reads_pending.append(read)\n    core.is_round_due = True",
         "    _respond(core, read, Code.OK)",
@@ -73,7 +73,7 @@ MEMBERS = (
     ),
     plant_core(
         38,
-        "a lease is judged by the time of the last event",
+        "a lease is checked against the time of the last event",
         "node",
         "        self._set_time(now)\n        return reading.request_read(self._core)",
         "        self._is_dirty = True\n        return reading.request_read(self._core)",
@@ -106,8 +106,8 @@ MEMBERS = (
         "one acknowledgement confirms a read",
         "read_index",
         "    return quorum.quorum_value(core.log.configuration, core.acked_rounds(core.round))",
-        "    is_alone = len(core.log.configuration.voters) == 1\n"
-        "    return core.round if is_alone else max(core.acked_rounds(0).values())",
+        "    is_single = len(core.log.configuration.voters) == 1\n"
+        "    return core.round if is_single else max(core.acked_rounds(0).values())",
     ),
     plant_core(
         42,
@@ -183,9 +183,9 @@ MEMBERS = (
     ),
     plant_core(
         49,
-        "a removed leader stays",
+        "a removed leader does not step down",
         "membership",
-        "        transfer.resign(core)",
+        "        leadership_transfer.resign(core)",
         "        pass",
     ),
     plant_core(
@@ -197,7 +197,7 @@ MEMBERS = (
     ),
     plant_core(
         50,
-        "a removed id comes back",
+        "a removed id can rejoin",
         "configuration",
         "        if node in self.removed:",
         "        if node in ():",

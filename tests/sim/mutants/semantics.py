@@ -16,7 +16,7 @@ SEMANTICS = (
         73,
         "sessions are not in the snapshot",
         "kv.snapshot_codec",
-        '        (["session", *row] for row in state.sessions.encode_snapshot()),\n',
+        '        (["session", *row] for row in state.sessions.to_rows()),\n',
         "",
     ),
     plant_store(
@@ -35,7 +35,7 @@ SEMANTICS = (
     ),
     plant_store(
         77,
-        "a transaction does both of its branches",
+        "a transaction always takes its success branch",
         "kv.apply",
         "    chosen = branches[0] if succeeded else branches[1]",
         "    chosen = branches[0]",
@@ -58,7 +58,7 @@ SEMANTICS = (
     ),
     plant_store(
         79,
-        "a restored member tells its last change again",
+        "a restored member sends its last change again",
         "kv.watch",
         "        stop = min(last, self.next_revision + SCAN_COUNT_MAX - 1)\n",
         "        stop = min(last, self.next_revision + SCAN_COUNT_MAX - 1)\n"
@@ -67,14 +67,14 @@ SEMANTICS = (
     ),
     plant_store(
         80,
-        "a watch does not tell of deletes",
+        "a watch omits deletes",
         "kv.watch",
-        "for change in revision_changes if self.matches(change.key)",
-        "for change in revision_changes if self.matches(change.key) and change.record",
+        "                if self.matches(change.key)",
+        "                if self.matches(change.key) and change.record",
     ),
     plant_store(
         80,
-        "progress is told ahead of the changes",
+        "progress is reported ahead of the changes",
         "kv.watch",
         "        return WatchBatch(tuple(changes), self.next_revision - 1, self.next_revision <= last)",
         "        self.next_revision = stop + 1\n"
@@ -111,7 +111,7 @@ SEMANTICS = (
     ),
     plant_store(
         82,
-        "a lease is forgotten when it expires, its keys are not",
+        "an expired lease leaves keys behind",
         "kv.apply",
         "    state.commit([state.delete(key) for key in keys])\n",
         "    state.commit([state.delete(key) for key in keys[:1]])\n",

@@ -7,7 +7,7 @@ from tests.sim.mutants.mutant import Edit, Mutant, plant_core, plant_shell
 STORAGE = (
     plant_shell(
         51,
-        "a member with an exchanged disk votes",
+        "a member with a replaced disk votes",
         "process",
         "        self.crash()\n        self.is_wiped = True",
         "        self.crash()\n        self.disk = self._make_disk()",
@@ -98,7 +98,7 @@ STORAGE = (
     ),
     plant_core(
         74,
-        "a forwarded proposal is passed on",
+        "a forwarded proposal is forwarded again",
         "proposals",
         "        code = Code.NOT_LEADER\n    else:",
         "        code = Code.NOT_LEADER\n"
@@ -108,7 +108,7 @@ STORAGE = (
     ),
     plant_shell(
         75,
-        "an unknown outcome is reported as refused",
+        "an unknown outcome is reported as rejected",
         "client_frontend",
         "            for _, _, reply in self._waiting[index]:\n"
         '                reply("unknown", "")',
@@ -119,7 +119,7 @@ STORAGE = (
         76,
         "waiting reads are forgotten on step-down",
         "election",
-        "    reading.fail_pending(core)\n",
+        "    read_index.fail_pending(core)\n",
         "    core.reads_waiting.clear()\n    core.reads_pending.clear()\n    core.read_count = 0\n",
     ),
 )

@@ -13,7 +13,7 @@ from tests.sim.mutants.catalogue import MUTANTS, Mutant
 from tests.sim.mutants.runner import ROOT
 
 DOCUMENT = ROOT / "docs/development/internals/raft.md"
-HEAD = "| line | planted bug | seed | caught by |\n|---|---|---|---|\n"
+HEAD = "| line | mutant | seed | caught by |\n|---|---|---|---|\n"
 _ROW = re.compile(r"\| (\d+|own) \| (.+) \| (\d+|-) \| (.+) \|")
 
 Catch = tuple[int, str]
@@ -40,7 +40,7 @@ def write_catches(updates: dict[str, Catch]) -> None:
     known.sort(key=lambda mutant: (mutant.line, mutant.name))
     seeds = [catches[mutant.name][0] for mutant in known if catches[mutant.name][0]]
     summary = (
-        f"{len(seeds)} of {len(MUTANTS)} planted bugs were caught when last hunted, half of them "
+        f"{len(seeds)} of {len(MUTANTS)} mutants were caught in the last search, half of them "
         f"by seed {statistics.median_low(seeds)} or an earlier one, all by seed {max(seeds)}."
     )
     rows = [format_row(mutant, catches[mutant.name]) for mutant in known]
