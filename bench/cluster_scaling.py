@@ -215,7 +215,7 @@ def simulate(nodes: int, objects: int, command_us: float, popular: int = POPULAR
     for node, keys in lists.items():
         for _ in range(int(batch_s * BLOCK_RECORDS_MAX / DRAIN_INTERVAL_S)):
             keys.record_hits(sample(), 1, 1)
-        admitted, displaced = keys.choose()
+        admitted, displaced = keys.admit_most_hit()
         fetched = [chance.randbytes(16) for _ in range(large_count)]
         held = (*fetched, *(key for key, _ in admitted))
         fleet.change(node, held, (*large[node][:large_count], *displaced))

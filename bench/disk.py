@@ -120,9 +120,9 @@ def fill(port: int, workload: Workload) -> None:
     """
 
     def request(size: int, number: int) -> None:
-        answer = fetch(port, f"/{size}/{number}", RESPONSE_S_MAX)
-        if (answer.status, answer.body_bytes) != (200, size):
-            raise RuntimeError(f"unexpected response for /{size}/{number}: {answer}")
+        response = fetch(port, f"/{size}/{number}", RESPONSE_S_MAX)
+        if (response.status, response.body_bytes) != (200, size):
+            raise RuntimeError(f"unexpected response for /{size}/{number}: {response}")
 
     with ThreadPoolExecutor(FILLERS) as clients:
         list(clients.map(request, [workload.body_bytes] * workload.count, range(workload.count)))

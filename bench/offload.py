@@ -115,7 +115,7 @@ def measure(workload: Workload, *, is_sharing: bool) -> RunResult:
         origin = fetch_origin_stats(cluster.state.origin_port)
     total = report.total()
     return RunResult(
-        total.answered,
+        total.responses,
         total.errors,
         total.hits,
         total.bytes,

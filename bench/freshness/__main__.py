@@ -57,7 +57,7 @@ def measure_site(
         "budget": budget.simulate(NO_PREFETCH),
         "both": budget.simulate(RULE),
         "practice": explore(PPO, budget, Random(name)),
-        **{adviser.name: play(adviser, budget) for adviser in policies},
+        **{learned_policy.name: play(learned_policy, budget) for learned_policy in policies},
     }
     first = unset.window_count * 2 // 3
 
@@ -94,7 +94,7 @@ def measure_scenario(
         "ahead": scenario.simulate(NOT_STALE if one_in else RULE),
         "both": scenario.simulate(RULE),
         "practice": explore(PPO, scenario, random) if one_in else scenario.simulate(RULE),
-        **{adviser.name: play(adviser, scenario) for adviser in policies},
+        **{learned_policy.name: play(learned_policy, scenario) for learned_policy in policies},
     }
     requests = WINDOW * scenario.window_count
     return {

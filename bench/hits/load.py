@@ -173,8 +173,8 @@ class Misses:
     def _one(self, number: int) -> None:
         path = f"/1024?delay={self._delay_ms}&miss={time.monotonic_ns()}-{number}"
         try:
-            answer = fetch(self._port, path)
+            response = fetch(self._port, path)
         except (OSError, http.client.HTTPException):
             self.failed += 1
             return
-        self.failed += (answer.status, answer.body_bytes) != (200, 1024)
+        self.failed += (response.status, response.body_bytes) != (200, 1024)

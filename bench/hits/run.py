@@ -268,8 +268,8 @@ def check_targets(summaries: list[Summary]) -> list[TargetResult]:
     at = {(f.body_bytes, f.connections, f.server): f for f in summaries}
     for ours in (f for f in summaries if f.server == OURS):
         where = f"{ours.body_bytes} B x {ours.connections}"
-        is_judged = ours.connections == CHECKED_CONNECTIONS and ours.body_bytes in CEILING_SIZES
-        if ours.to_ceiling is not None and is_judged:
+        is_checked = ours.connections == CHECKED_CONNECTIONS and ours.body_bytes in CEILING_SIZES
+        if ours.to_ceiling is not None and is_checked:
             checks.append(
                 TargetResult(
                     passed=ours.to_ceiling <= CEILING_RATIO_MAX,

@@ -225,12 +225,12 @@ async def read_event_after(reader: asyncio.StreamReader, after_ns: int) -> None:
             return
 
 
-async def _settle(tasks: Iterable[Awaitable[T]], timeout_s: float, faults: list[str]) -> list[T]:
+async def _settle(tasks: Iterable[Awaitable[T]], timeout_s: float, failures: list[str]) -> list[T]:
     """Return the results of the tasks that succeed in time, and append the errors of the others."""
     timed = (asyncio.wait_for(task, timeout_s) for task in tasks)
     ends = await asyncio.gather(*timed, return_exceptions=True)
     errors = Counter(repr(end) for end in ends if isinstance(end, BaseException))
-    faults += [f"{count} clients: {text}" for text, count in errors.items()]
+    failures += [f"{count} clients: {text}" for text, count in errors.items()]
     return [end for end in ends if not isinstance(end, BaseException)]
 
 

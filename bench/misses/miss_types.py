@@ -153,13 +153,13 @@ def measure(
     unvalidated, before_us = count_unvalidated(origin), cpu_time_us(server.pid)
     load = send_requests(server, column, path, seconds, count, origin.core)
     cpu_us = cpu_time_us(server.pid) - before_us
-    connections_after, asked_after = count_nginx(origin.port)
+    connections_after, origin_requests_after = count_nginx(origin.port)
     return Run(
         server=server.name,
         column=column.name,
         load=load,
         cpu_us=cpu_us,
-        origin_requests=asked_after - origin_requests - 1,
+        origin_requests=origin_requests_after - origin_requests - 1,
         connections=connections_after - connections - 1,
         unvalidated=count_unvalidated(origin) - unvalidated,
         unstored=_count_unstored(server, column, path, load) if column.is_stored else 0,

@@ -191,18 +191,21 @@ def soak(
 ) -> tuple[list[str], list[str]]:
     """Run the soak test and return its errors. It has no performance target."""
     seed = options.seed or random.SystemRandom().randrange(1, 1 << 31)
-    liar = stack.enter_context(FaultyOrigin(seed))
-    threading.Thread(target=liar.serve_forever, args=(0.05,), daemon=True).start()
-    stack.callback(liar.shutdown)
+    faulty_origin = stack.enter_context(FaultyOrigin(seed))
+    threading.Thread(target=faulty_origin.serve_forever, args=(0.05,), daemon=True).start()
+    stack.callback(faulty_origin.shutdown)
     node = Node(
-        origin.folder.parent / "node", liar.server_address[1], (), options.core,
+        origin.folder.parent / "node", faulty_origin.server_address[1], (), options.core,
         binary=options.program, threads=options.threads, extra_args=("--purge-from", "127.0.0.1"),
         config="[edge]\nshadow_check_every = 1\n",
     )  # fmt: skip
     start(stack, node)
-    run = Soak(node.port, liar)
-    faults = run.run(0 if options.tiny else 60 * options.minutes) + liar.faults
-    print(f"seed {seed}; clients: {dict(run.outcomes)}\norigin: {dict(liar.told.most_common())}")
+    run = Soak(node.port, faulty_origin)
+    faults = run.run(0 if options.tiny else 60 * options.minutes) + faulty_origin.faults
+    print(
+        f"seed {seed}; clients: {dict(run.outcomes)}\norigin: "
+        f"{dict(faulty_origin.told.most_common())}"
+    )
     if run.outcomes["whole"] < run.outcomes["refused"] + run.outcomes["cut"]:
         faults.append("most requests failed, although few origin responses were faulty")
     try:

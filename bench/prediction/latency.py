@@ -79,7 +79,7 @@ def split_times(
         ran_before, waited_before = before.get(task, (0, 0))
         spent[task] = (ran - ran_before, waited - waited_before)
     ran_ns, waited_ns = max(times for task, times in spent.items() if task != str(pid))
-    foresees_ns = sum(
+    prediction_ns = sum(
         ran
         for task, (ran, _) in spent.items()
         if os.sched_getscheduler(int(task)) == os.SCHED_BATCH
@@ -88,7 +88,7 @@ def split_times(
         "engine_us": ran_ns / 1e3 / request_count,
         "waited_us": waited_ns / 1e3 / request_count,
         "loop_ms": spent[str(pid)][0] / 1e6 / elapsed_s,
-        "foresees_ms": foresees_ns / 1e6 / elapsed_s,
+        "foresees_ms": prediction_ns / 1e6 / elapsed_s,
     }
 
 
@@ -116,10 +116,10 @@ def measure(rounds: int, seconds: float, ttl_s: int) -> dict[str, Any]:
                 total = report.total()
                 latency = total.latency
                 # The CPU time includes the warm-up, so scale the request count to include it too.
-                spent = split_times(pid, before, total.answered * 1.25, report.elapsed_s * 1.25)
+                spent = split_times(pid, before, total.responses * 1.25, report.elapsed_s * 1.25)
                 found[name].append(
                     {
-                        "rate": total.answered / report.elapsed_s,
+                        "rate": total.responses / report.elapsed_s,
                         **spent,
                         **{
                             figure: latency.percentile_ns(percent) / 1e6
@@ -163,8 +163,8 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--json", type=Path, help="write all results to this JSON file")
     options = parser.parse_args(arguments)
     result = measure(options.rounds, options.seconds, options.ttl)
-    for name, figures in result["ratios"].items():
-        for figure, ratio in figures.items():
+    for name, stats in result["ratios"].items():
+        for figure, ratio in stats.items():
             low, high = ratio["middle_half"]
             print(f"{name:10} {figure:9} {ratio['median']:.3f} ({low:.3f} to {high:.3f}) of `off`")
     for name, spent in result["spent"].items():

@@ -115,7 +115,7 @@ class Cell:
         self.budget.record_requests(1, size_bytes, int(not is_hit))
         if outcome := self._pending_outcomes.pop(url, None):
             index, ended_s = outcome
-            self._refresh.settle(index, was_requested=now_s - ended_s <= self._lifetime_s)
+            self._refresh.record_outcome(index, was_requested=now_s - ended_s <= self._lifetime_s)
         copy = self._copies.get(url)
         if is_hit:
             self._lives[url].hits += 1
@@ -186,7 +186,7 @@ class Cell:
         """Handle the expiry of an object, or the end of the period in which reuse is tracked."""
         outcome = self._pending_outcomes.get(url)
         if outcome is not None and outcome[1] + self._lifetime_s <= expires_s:
-            self._refresh.settle(outcome[0], was_requested=False)
+            self._refresh.record_outcome(outcome[0], was_requested=False)
             del self._pending_outcomes[url]
         life = self._lives.get(url)
         if life is None or life.expires_s != expires_s:

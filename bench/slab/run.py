@@ -183,7 +183,7 @@ def summarize(results: dict[str, Any]) -> Summary:
     for run in results.get("pairs", []):
         runs[run["size_limit"], run["threads"]][run["contender"]].append(run["wall_ns_per_pair"])
     return {
-        case: {name: median(figures) for name, figures in by_name.items()}
+        case: {name: median(timings) for name, timings in by_name.items()}
         for case, by_name in sorted(runs.items())
     }
 
@@ -196,11 +196,11 @@ def metadata_bytes(lookup: dict[str, Any]) -> float:
 def check_targets(results: dict[str, Any], summary: Summary) -> list[str]:
     """Return a message for each missed target, considering only the parts that were measured."""
     faults = []
-    for (limit, threads), figures in summary.items():
-        for name, figure in figures.items():
-            if name != "slab" and figures["slab"] >= figure:
+    for (limit, threads), timings in summary.items():
+        for name, figure in timings.items():
+            if name != "slab" and timings["slab"] >= figure:
                 faults.append(
-                    f"pairs up to {limit} bytes, {threads} threads: {figures['slab']:.0f} ns, "
+                    f"pairs up to {limit} bytes, {threads} threads: {timings['slab']:.0f} ns, "
                     f"{name} {figure:.0f} ns"
                 )
     for one in results.get("lookups", [])[:1]:
@@ -249,7 +249,7 @@ def to_markdown(results: dict[str, Any], summary: Summary) -> str:
 
 
 def _pairs_table(summary: Summary) -> list[str]:
-    names = sorted({name for figures in summary.values() for name in figures}, key=_slab_first)
+    names = sorted({name for timings in summary.values() for name in timings}, key=_slab_first)
     lines = [
         "",
         "## Wall time per allocate/free pair (ns)",
@@ -264,8 +264,8 @@ def _pairs_table(summary: Summary) -> list[str]:
         f"| maximum size | threads | {' | '.join(names)} |",
         "|---" * (2 + len(names)) + "|",
     ]
-    for (limit, threads), figures in summary.items():
-        cells = " | ".join(f"{figures[name]:.0f}" for name in names)
+    for (limit, threads), timings in summary.items():
+        cells = " | ".join(f"{timings[name]:.0f}" for name in names)
         lines.append(f"| {limit // 1024} KiB | {threads} | {cells} |")
     return lines
 

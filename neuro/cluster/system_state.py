@@ -42,7 +42,7 @@ class HashCheck:
     state_hash: str
 
 
-def blocks_growth(
+def must_reject_writes(
     full: Collection[NodeId], node: NodeId, leader: NodeId, voters: Collection[NodeId]
 ) -> bool:
     """Whether writes that need disk space must be rejected because members' disks are full.
@@ -159,19 +159,19 @@ class SystemState:
             )
         self.version = max(self.version, version)
 
-    def correct_address(self, node: NodeId, address: str) -> str:
+    def resolve_address(self, node: NodeId, address: str) -> str:
         """Return a member's configured address, updated with the client address it published."""
         client = self.clients.get(node)
         if client is None:
             return address
         return format_member_address(split_member_address(address)[0], client)
 
-    def correct_addresses(self, configuration: Configuration) -> Configuration:
+    def resolve_addresses(self, configuration: Configuration) -> Configuration:
         """Return the configuration, updated with the client addresses that members published."""
         if not self.clients:
             return configuration
         known = configuration.addresses
-        corrected = tuple((node, self.correct_address(node, address)) for node, address in known)
+        corrected = tuple((node, self.resolve_address(node, address)) for node, address in known)
         return replace(configuration, addresses=corrected)
 
     def is_corrupt(self, node: NodeId) -> bool:

@@ -37,7 +37,7 @@ class PeerProber:
         self._failures: dict[int, int] = {}
         self._reached: set[int] = set()
 
-    def list_reached(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
+    def get_reachability(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
         """Return the sorted IDs of reachable peers and of unreachable peers.
 
         A peer becomes unreachable only after `FAILURES_MIN` consecutive failed probes.

@@ -241,7 +241,7 @@ class DnsService:
         # A failed member misses purges until it restarts: list it only if no other node is live.
         has_failed = self._control is not None and self._control.ended.done()
         is_ready = self._is_ready() and not has_failed
-        own = Report(self._host, self._port, is_ready, *self._prober.list_reached())
+        own = Report(self._host, self._port, is_ready, *self._prober.get_reachability())
         reports[self._node] = replace(own, challenges_revision=challenges_revision)
         reports, is_current = dict(sorted(reports.items())), self._is_cluster_reachable()
         self._reports = reports

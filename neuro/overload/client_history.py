@@ -221,7 +221,7 @@ class ClientHistory:
         self._retried.put(name, True, now_s)
         return is_first
 
-    def may_hold(self, address: str, cookie: bytes, *, should_record: bool) -> bool:
+    def may_use_cookie(self, address: str, cookie: bytes, *, should_record: bool) -> bool:
         """Whether the client at `address` may use this waiting page cookie to get priority.
 
         Only the first `HOLDERS_MAX` addresses that present a cookie may, so that a crawler cannot

@@ -204,7 +204,9 @@ class PriorityClassifier:
         cookies = dict(parse_cookies(headers))
         age_s = clients.cookies.find_age_s(cookies.get(QUEUE_COOKIE, b""))
         queue_cookie = b"" if age_s is None else cookies[QUEUE_COOKIE]
-        if queue_cookie and not clients.may_hold(address, queue_cookie, should_record=is_real):
+        if queue_cookie and not clients.may_use_cookie(
+            address, queue_cookie, should_record=is_real
+        ):
             queue_cookie = b""
         due = queue_cookie if age_s is not None and age_s >= EARLIEST_RETRY_S else b""
         has_retried = (

@@ -50,7 +50,7 @@ class PopularKeys:
         else:
             self._hits[key_hash, handle] += count
 
-    def choose(self) -> tuple[list[tuple[bytes, int]], list[bytes]]:
+    def admit_most_hit(self) -> tuple[list[tuple[bytes, int]], list[bytes]]:
         """Add the keys with the most hits since the last call to the set, evicting in LRU order.
 
         Returns:

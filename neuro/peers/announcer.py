@@ -135,7 +135,7 @@ class Announcer:
                     "cache change events dropped before they were announced",
                     extra={"count": dropped},
                 )
-                self._membership.begin_anew()
+                self._membership.register_again()
             if time.monotonic() >= sent_s + compute_batch_interval_s(len(self._metadata.nodes())):
                 sent_s = time.monotonic()
                 self._send_batch()
@@ -194,7 +194,7 @@ class Announcer:
             del self._unhashed[next(iter(self._unhashed))]
 
     def _send_batch(self) -> None:
-        admitted, displaced = self._popular.choose()
+        admitted, displaced = self._popular.admit_most_hit()
         for key in displaced:
             self._unlist(key)
         for key, handle in admitted:

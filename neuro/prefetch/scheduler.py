@@ -89,7 +89,7 @@ class PrefetchScheduler:
         self._refresh_ahead = RefreshAhead(
             self._objects, self._budget, time_scale=settings.config.time_scale
         )
-        self._refresh_ahead.is_covered = fetcher.is_covered
+        self._refresh_ahead.is_covered = fetcher.can_serve_stale_after_expiry
         self._tick_s = max(TICK_S_MIN, TICK_S / settings.config.time_scale)
         self._next = Outcomes()
         self._subresources = Outcomes()
@@ -185,7 +185,7 @@ class PrefetchScheduler:
         url = key.decode("latin-1")
         successors = await self.worker.find_successors(url)
         for successor in successors:
-            is_missing = self._fetcher.is_missing(successor["url"].encode("latin-1"))
+            is_missing = self._fetcher.needs_prefetch(successor["url"].encode("latin-1"))
             successor["state"] = "missing" if is_missing else "stored"
             successor["may_fetch"] = self.worker.pages.may_fetch(successor["url"])
         return {"url": url, "successors": successors}
@@ -282,7 +282,7 @@ class PrefetchScheduler:
 
     def _consider_successor(self, access: Access, sequences: SequencePredictor) -> None:
         url = self._fetcher.normalize(access.url)
-        if self._fetcher.is_missing(url.encode("latin-1")):
+        if self._fetcher.needs_prefetch(url.encode("latin-1")):
             probability = sequences.expect(url, access.at_s, is_document=access.is_document)
             candidate = Candidate(url, probability, access.size_bytes, "sequences")
             self._consider(access.client, candidate, self._successors)
@@ -304,7 +304,7 @@ class PrefetchScheduler:
             stored.release()
             if is_fresh:
                 return
-        if not self._fetcher.is_missing(key):
+        if not self._fetcher.needs_prefetch(key):
             return
         record = self._budget.try_admit(p, size_bytes, 0, "prefetch")
         if record is not None:

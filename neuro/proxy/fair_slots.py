@@ -47,7 +47,7 @@ class FairSlots:
         """
         return self._has_free or self._find_victim(networks_of(address), ((site, 1),)) is not None
 
-    def try_acquire(self, number: int, address: str, site: str) -> bool:
+    def try_acquire(self, slot_id: int, address: str, site: str) -> bool:
         """Acquire a slot for the client at `address`, and return whether that succeeded.
 
         If no slot is free, the newest slot of the client that holds the most is revoked, provided
@@ -66,18 +66,18 @@ class FairSlots:
             self.release(victim)
             self.dropped_count += 1
             self._drop(victim)
-        self._taken[number] = client, of_site
-        self._clients.add(number, client)
-        self._sites.add(number, of_site)
+        self._taken[slot_id] = client, of_site
+        self._clients.add(slot_id, client)
+        self._sites.add(slot_id, of_site)
         self.taken_count += 1
         return True
 
-    def release(self, number: int) -> None:
+    def release(self, slot_id: int) -> None:
         """Release the slot acquired as `slot_id`. Does nothing if it was already revoked."""
-        taken = self._taken.pop(number, None)
+        taken = self._taken.pop(slot_id, None)
         if taken is not None:
-            self._clients.remove(number, taken[0])
-            self._sites.remove(number, taken[1])
+            self._clients.remove(slot_id, taken[0])
+            self._sites.remove(slot_id, taken[1])
 
     @property
     def _has_free(self) -> bool:
@@ -108,16 +108,16 @@ class _Ranking:
             (_rank(len(self._held.get(name, ())) + 1, size) for name, size in networks), default=0
         )
 
-    def add(self, number: int, networks: Networks) -> None:
+    def add(self, slot_id: int, networks: Networks) -> None:
         for name, size in networks:
             held = self._held.setdefault(name, {})
-            held[number] = None
+            held[slot_id] = None
             self._move(name, _rank(len(held) - 1, size), _rank(len(held), size))
 
-    def remove(self, number: int, networks: Networks) -> None:
+    def remove(self, slot_id: int, networks: Networks) -> None:
         for name, size in networks:
             held = self._held[name]
-            del held[number]
+            del held[slot_id]
             self._move(name, _rank(len(held) + 1, size), _rank(len(held), size))
             if not held:
                 del self._held[name]

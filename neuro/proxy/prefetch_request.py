@@ -110,7 +110,7 @@ class PrefetchFetcher:
         )
         return key.decode("latin-1")
 
-    def is_missing(self, key: bytes) -> bool:
+    def needs_prefetch(self, key: bytes) -> bool:
         """Whether prefetching `key` would help: a client would miss, and the response is likely
         cacheable.
         """
@@ -125,7 +125,7 @@ class PrefetchFetcher:
         plan = site.stale_server.plan_stale(request, plan) or plan
         return isinstance(plan, Fetch | Revalidate) and plan.may_collapse
 
-    def is_covered(self, key: bytes) -> bool:
+    def can_serve_stale_after_expiry(self, key: bytes) -> bool:
         """Whether an object could be served stale for one more TTL after it expires.
 
         The site's staleness budget decides this. If so, no client would wait for the object even

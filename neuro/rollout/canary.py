@@ -29,7 +29,7 @@ PENDING_PURGE_FILE: Final = "in-doubt"
 ACTOR: Final = "revision rollback"
 
 
-def pair_changed(old: EdgeSettings, new: EdgeSettings) -> dict[str, Pair]:
+def diff_sites_by_host(old: EdgeSettings, new: EdgeSettings) -> dict[str, Pair]:
     """Return (old site, new site) by host name, for each host whose site settings differ.
 
     The old site is None for an added host, and the new site is None for a removed one.
@@ -86,7 +86,7 @@ def make_canary_marker(
     return mark
 
 
-def select_hosts(hosts: Collection[str]) -> list[Selector]:
+def make_host_purge_selectors(hosts: Collection[str]) -> list[Selector]:
     """Return the purge selectors that remove all cached objects of `hosts`.
 
     Returns one selector for the whole cache if a host is a wildcard, or if there are more than
@@ -125,7 +125,7 @@ class PendingPurgeList:
 
         Requests then reach the origin under the new configuration, which tests it.
         """
-        self._purger.hide_matching(select_hosts(hosts))
+        self._purger.hide_matching(make_host_purge_selectors(hosts))
 
     def schedule_purge(self) -> None:
         """Stop serving the objects of all listed hosts, and mark them for the next `purge`."""
@@ -140,7 +140,9 @@ class PendingPurgeList:
         """
         if self._is_due:
             if self._hosts:
-                await self._purger.purge_locally(select_hosts(self._hosts), actor=ACTOR)
+                await self._purger.purge_locally(
+                    make_host_purge_selectors(self._hosts), actor=ACTOR
+                )
             self.clear()
 
     def clear(self) -> None:

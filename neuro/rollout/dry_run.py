@@ -59,7 +59,7 @@ class RequestSummary(NamedTuple):
     network: str = ""
 
 
-class Change(NamedTuple):
+class HandlingChange(NamedTuple):
     """One way in which a new configuration would handle recent requests differently.
 
     A dry run also returns one row per `kind` that only reports `total`, so that the totals of
@@ -149,7 +149,9 @@ def _mask_address(address: str) -> str:
     return ":".join(address.partition("::")[0].split(":")[:3]) + "::"
 
 
-def replay(seen: Iterable[RequestSummary], old: EdgeSettings, new: EdgeSettings) -> list[Change]:
+def replay(
+    seen: Iterable[RequestSummary], old: EdgeSettings, new: EdgeSettings
+) -> list[HandlingChange]:
     """Evaluate the requests in `seen` under the `old` and `new` settings; return the differences.
 
     The most frequent difference comes first. The list ends with one row per request kind that holds
@@ -179,10 +181,10 @@ def replay(seen: Iterable[RequestSummary], old: EdgeSettings, new: EdgeSettings)
                 examples[request.kind, text] = url.decode("latin-1")
     return [
         *(
-            Change(kind, text, count, totals[kind], examples.get((kind, text), ""))
+            HandlingChange(kind, text, count, totals[kind], examples.get((kind, text), ""))
             for (kind, text), count in counts.most_common(CHANGES_MAX)
         ),
-        *(Change(kind, "", 0, total, "") for kind, total in totals.items()),
+        *(HandlingChange(kind, "", 0, total, "") for kind, total in totals.items()),
     ]
 
 

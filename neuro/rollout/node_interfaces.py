@@ -26,10 +26,10 @@ class ConfigReloader(Protocol):
     def loaded(self) -> LoadedConfig:
         """The active configuration."""
 
-    async def try_shared(self, shared: SharedText) -> Config:
+    async def preview_cluster_config(self, shared: SharedText) -> Config:
         """Merge the cluster configuration `shared` with the local settings, without applying it."""
 
-    async def put_shared(self, shared: SharedText) -> None:
+    async def apply_cluster_config(self, shared: SharedText) -> None:
         """Apply the cluster configuration `shared` to the running node."""
 
 

@@ -23,7 +23,7 @@ from neuro.rollout.dry_run import RecentRequests, replay
 from neuro.rollout.origin_check import check_new_origins
 from neuro.rollout.revision_store import RevisionStore
 from neuro.rollout.rollout import Counts, Report
-from neuro.rollout.site_samples import SiteSampler, find_changed_titles
+from neuro.rollout.site_samples import SiteSampler, find_changed_site_names
 from neuro.storage.atomic_files import replace_file
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from neuro.config.revision import SharedText
     from neuro.engine.settings import EdgeSettings
     from neuro.purge.purger import Purger
-    from neuro.rollout.dry_run import Change
+    from neuro.rollout.dry_run import HandlingChange
     from neuro.rollout.node_interfaces import ConfigReloader, EdgeSettingsFactory, RolloutEdge
     from neuro.rollout.rollout import Entry, State
     from neuro.storage import ObjectStore
@@ -66,7 +66,7 @@ class ReconcilerDependencies:
 class CheckResult:
     """The effects that a valid revision would have on this node."""
 
-    changes: list[Change]
+    changes: list[HandlingChange]
     """How recent requests would be handled differently."""
     site_titles: frozenset[str] | None
     """The affected sites; None means all."""
@@ -152,7 +152,7 @@ class Reconciler:
         parts = self._parts
         try:
             shared = await asyncio.to_thread(self._write_files, revision, name)
-            config = await self._reloader.try_shared(shared)
+            config = await self._reloader.preview_cluster_config(shared)
             await parts.https.prepare(config)
             old = await self._build_settings()
             new = await asyncio.to_thread(parts.settings_factory.make, config)
@@ -161,7 +161,7 @@ class Reconciler:
                 await check_new_origins(old, new, parts.edge.probe_origin)
             parts.edge.access.drain()
             changes = await asyncio.to_thread(replay, self._recent.gather(), old, new)
-            return CheckResult(changes, await asyncio.to_thread(find_changed_titles, old, new))
+            return CheckResult(changes, await asyncio.to_thread(find_changed_site_names, old, new))
         except OSError as error:
             raise revisions.make_config_error(str(error)) from error
 
@@ -227,7 +227,7 @@ class Reconciler:
         try:
             new, packed = await self._fetch(entry)
             hosts = await self._record_invalidated_hosts(new) if drops else []
-            await self._reloader.put_shared(new)
+            await self._reloader.apply_cluster_config(new)
         except (ConfigError, OSError) as error:
             self._failed, problem = (entry.number, self._now_s()), _describe(error)
             if problem != self.apply_error:
@@ -263,7 +263,7 @@ class Reconciler:
         number, since_s, hosts = self._dropped
         is_due = all(report.runs >= number for report in self.get_live_reports().values())
         if is_due or self._now_s() > since_s + rollout.CHECK_S:
-            selectors = canary.select_hosts(hosts)
+            selectors = canary.make_host_purge_selectors(hosts)
             await self._parts.purger.purge(selectors, is_soft=False, actor=canary.ACTOR)
             self._dropped = None
 
@@ -296,7 +296,7 @@ class Reconciler:
             return
         if (packed := self.revision_store.read_packed(entry)) is None:
             return
-        changes: list[Change] = []
+        changes: list[HandlingChange] = []
         problem = ""
         try:
             revision = await asyncio.to_thread(Revision.from_bytes, packed)
@@ -336,7 +336,7 @@ class Reconciler:
             changed = await self._pair(new)
             await self._pending_purges.add(changed)
             settings_factory.mark = canary.make_canary_marker(changed, name)
-            await self._reloader.put_shared(new)
+            await self._reloader.apply_cluster_config(new)
         except (ConfigError, OSError) as error:
             settings_factory.mark = plain
             self._pending_purges.schedule_purge()
@@ -360,12 +360,12 @@ class Reconciler:
         )
         self._parts.settings_factory.mark = lambda settings: settings
         if packed is not None and candidate is not None:
-            await self._reloader.put_shared(candidate)
+            await self._reloader.apply_cluster_config(candidate)
             self._canary_run = None
             self._pending_purges.clear()
             await self._save(candidate, packed)
             return
-        await self._reloader.put_shared(canary_run.stable)
+        await self._reloader.apply_cluster_config(canary_run.stable)
         self._canary_run = None
         self._sampler.reset_baseline()
         self._parts.purger.block_rules(canary_run.name)
@@ -419,9 +419,12 @@ class Reconciler:
         )
 
     async def _pair(self, shared: SharedText) -> dict[str, canary.Pair]:
-        old, config = await self._build_settings(), await self._reloader.try_shared(shared)
+        old, config = (
+            await self._build_settings(),
+            await self._reloader.preview_cluster_config(shared),
+        )
         make = self._parts.settings_factory.make
-        return await asyncio.to_thread(lambda: canary.pair_changed(old, make(config)))
+        return await asyncio.to_thread(lambda: canary.diff_sites_by_host(old, make(config)))
 
     async def _fetch(self, entry: Entry) -> tuple[SharedText, bytes]:
         if (packed := self.revision_store.read_packed(entry)) is None:

@@ -16,7 +16,7 @@ import msgpack
 
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.config.revision import hash_bytes
-from neuro.rollout.rollout import Counts, Entry, Report, Sample, State, Statuses
+from neuro.rollout.rollout import Counts, Entry, Report, SiteCanaryCounts, SiteResponseCounts, State
 
 if TYPE_CHECKING:
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
@@ -106,7 +106,7 @@ def _parse_report(data: bytes) -> Report:
     samples = None
     if report.samples is not None:
         samples = tuple(
-            Sample(title, Statuses(*before), Statuses(*during))
+            SiteCanaryCounts(title, SiteResponseCounts(*before), SiteResponseCounts(*during))
             for title, before, during in report.samples
         )
     texts: list[object] = [report.behind, report.fault]

@@ -61,7 +61,7 @@ class Counts(NamedTuple):
         return Counts(*(max(0, now - then) for now, then in zip(self, earlier, strict=True)))
 
 
-class Statuses(NamedTuple):
+class SiteResponseCounts(NamedTuple):
     """Response counts of a site. `failures` are 4xx and 5xx; `server_errors` are only 5xx."""
 
     requests: int = 0
@@ -69,12 +69,12 @@ class Statuses(NamedTuple):
     server_errors: int = 0
 
     @classmethod
-    def total(cls, parts: Iterable[Statuses]) -> Statuses:
+    def total(cls, parts: Iterable[SiteResponseCounts]) -> SiteResponseCounts:
         """Return the field-by-field sum of the response counts in `parts`."""
         return cls(*map(sum, zip(*parts, strict=True)))
 
 
-class Sample(NamedTuple):
+class SiteCanaryCounts(NamedTuple):
     """One site's response counts on one node, before and during the canary phase of a rollout.
 
     `title` is the name of a site that the new configuration changes, or `ALL_CHANGED` (empty) for
@@ -82,8 +82,8 @@ class Sample(NamedTuple):
     """
 
     title: str
-    before: Statuses
-    during: Statuses
+    before: SiteResponseCounts
+    during: SiteResponseCounts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -143,7 +143,7 @@ class Report:
     """Response counts in the minute before validation."""
     during: Counts = Counts()  # noqa: RUF009
     canary_elapsed_s: int = 0
-    samples: tuple[Sample, ...] | None = None
+    samples: tuple[SiteCanaryCounts, ...] | None = None
     """By changed site. None from an older build, which counts only the whole node."""
 
 
@@ -290,7 +290,11 @@ def _compare(canary: Report, others: list[Report]) -> list[_Comparison]:
     elsewhere = [{each.title: each.during for each in report.samples or ()} for report in others]
     comparisons = []
     for title, before, own in canary.samples:
-        rows = own, Statuses.total(each[title] for each in elsewhere if title in each), before
+        rows = (
+            own,
+            SiteResponseCounts.total(each[title] for each in elsewhere if title in each),
+            before,
+        )
         scope = "changed sites" if title == ALL_CHANGED else f"site {title}"
         now, peers, earlier = (Counts(row.requests, row.server_errors) for row in rows)
         comparisons.append(_Comparison(now, peers, earlier, f" ({scope}, 5xx)", True))

@@ -12,8 +12,8 @@ from dataclasses import replace
 from operator import sub
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from neuro.rollout.canary import pair_changed
-from neuro.rollout.rollout import ALL_CHANGED, Sample, Statuses
+from neuro.rollout.canary import diff_sites_by_host
+from neuro.rollout.rollout import ALL_CHANGED, SiteCanaryCounts, SiteResponseCounts
 from neuro.rules.host_routing import ENGINE_ROWS_MAX
 from neuro.telemetry.site_rollups import STATUS_2XX
 
@@ -42,14 +42,14 @@ class SiteCountSource(Protocol):
     def read_site_counts(self) -> SiteCounts: ...
 
 
-def find_changed_titles(old: EdgeSettings, new: EdgeSettings) -> frozenset[str] | None:
+def find_changed_site_names(old: EdgeSettings, new: EdgeSettings) -> frozenset[str] | None:
     """Return the names of the sites whose responses a configuration change can affect.
 
     Returns None, meaning all sites, if a node-wide setting changed or if no single site did.
     """
     if replace(old, sites=()) != replace(new, sites=()):
         return None
-    pairs = pair_changed(old, new).values()
+    pairs = diff_sites_by_host(old, new).values()
     titles = {site.title for pair in pairs for site in pair if site is not None}
     if any(before is None or after is None for before, after in pairs):
         # Requests for an added or removed host move from or to a wildcard site, or no site.
@@ -62,25 +62,27 @@ class _Reading(NamedTuple):
     counts: SiteCounts
     shed: Mapping[str, int]
 
-    def count_responses(self, title: str) -> Statuses:
+    def count_responses(self, title: str) -> SiteResponseCounts:
         """Return the responses of one site since the node started."""
         row = self.counts.rows.get(title)
         if row is None:
-            return Statuses()
+            return SiteResponseCounts()
         ok, redirects, client_errors, server_errors = self.counts.read(row)[STATUS_2XX:][:4]
         # Exclude 503s from overload protection: they do not indicate a bad revision, and this
         # revision may be the fix for the overload.
         server_errors -= self.shed.get(title, 0)
         failures = client_errors + server_errors
-        return Statuses(ok + redirects + failures, failures, server_errors)
+        return SiteResponseCounts(ok + redirects + failures, failures, server_errors)
 
-    def since(self, earlier: _Reading, titles: Collection[str] | None) -> dict[str, Statuses]:
+    def since(
+        self, earlier: _Reading, titles: Collection[str] | None
+    ) -> dict[str, SiteResponseCounts]:
         """Return the responses between the two readings, for the sites that had any."""
         found = {}
         for title in self.counts.rows if titles is None else titles:
             now, then = self.count_responses(title), earlier.count_responses(title)
             if now.requests > then.requests:
-                found[title] = Statuses(*(max(0, each) for each in map(sub, now, then)))
+                found[title] = SiteResponseCounts(*(max(0, each) for each in map(sub, now, then)))
         return found
 
 
@@ -96,7 +98,7 @@ class SiteSampler:
         self._history: deque[_Reading] = deque(maxlen=READINGS_KEPT)
         self._reading_due_s = 0.0
         self._titles: frozenset[str] | None = None
-        self._before: dict[str, Statuses] = {}
+        self._before: dict[str, SiteResponseCounts] = {}
         self._start: _Reading | None = None
 
     def tick(self, now_s: float) -> None:
@@ -133,7 +135,7 @@ class SiteSampler:
         """Start counting the responses of the canary phase from now."""
         self._start = self._read()
 
-    def sample(self) -> tuple[Sample, ...]:
+    def sample(self) -> tuple[SiteCanaryCounts, ...]:
         """Return response counts from before and during the canary phase, per selected site.
 
         Only the `SITES_MAX` sites with the most errors are listed. A last item holds the sum of all
@@ -143,9 +145,16 @@ class SiteSampler:
         named = (title for title in during if title != _NO_SITE)
         worst = heapq.nlargest(SITES_MAX, named, key=lambda title: during[title][::-1])
         return (
-            *(Sample(title, self._before.get(title, Statuses()), during[title]) for title in worst),
-            Sample(
-                ALL_CHANGED, Statuses.total(self._before.values()), Statuses.total(during.values())
+            *(
+                SiteCanaryCounts(
+                    title, self._before.get(title, SiteResponseCounts()), during[title]
+                )
+                for title in worst
+            ),
+            SiteCanaryCounts(
+                ALL_CHANGED,
+                SiteResponseCounts.total(self._before.values()),
+                SiteResponseCounts.total(during.values()),
             ),
         )
 

@@ -191,7 +191,7 @@ class EdgeService:
         """Register a callback for each site response that Python, not the engine, serves."""
         self._handler.on_response = listener
 
-    def share_content(self, parts: PeerServiceParts) -> None:
+    def enable_peer_sharing(self, parts: PeerServiceParts) -> None:
         """Enable fetching misses from peers and serving objects to them. Call before `start`."""
         self.peers = PeerService(
             parts,

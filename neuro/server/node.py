@@ -29,7 +29,7 @@ from neuro.prefetch.sessionizer import GAP_MS, SessionLimits
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.server.edge import EdgeService
 from neuro.server.edge_settings import EdgeSettingsBuilder
-from neuro.server.node_token import open_tokens
+from neuro.server.node_token import load_tokens
 from neuro.server.reload import Reloader, log_deprecated_settings
 from neuro.server.reports.capacity_monitor import CapacityMonitor
 from neuro.server.reports.object_search import search_objects
@@ -101,7 +101,7 @@ class Node:
         self._stack = contextlib.AsyncExitStack()
         self._edge: EdgeService | None = None
         self._store: ObjectStore | None = None
-        self.access_log: AccessSwitch | None = None
+        self.access_log: AccessLogController | None = None
         self.status: NodeStatus | None = None
         self.capacity_monitor: CapacityMonitor | None = None
         self.control: Control | None = None
@@ -138,7 +138,7 @@ class Node:
         directory.open()
         stack.callback(directory.close)
         self._settings_factory = EdgeSettingsBuilder(directory.read_name())
-        tokens = open_tokens(config)
+        tokens = load_tokens(config)
         create_ca_early(config)
 
         store = await self._start_store(stack)
@@ -270,7 +270,7 @@ class Node:
         pattern_recorder = self._make_pattern_recorder(plane.patterns, edge, store)
         warmer = None
         if listener is not None:
-            edge.share_content(listener.detach(control, plane))
+            edge.enable_peer_sharing(listener.detach(control, plane))
             warmer = WarmupGate(
                 self._config, edge, store, plane.metadata, control.has_peers, self._lacks_sites
             )
@@ -353,11 +353,11 @@ class Node:
             await asyncio.sleep(CONNECTIONS_POLL_S)
         return is_complete
 
-    def _start_access_log(self, edge: EdgeService) -> AccessSwitch:
+    def _start_access_log(self, edge: EdgeService) -> AccessLogController:
         log = self._config.log
         # Always consume the ring, so that an overflow really means lost records.
         edge.access.subscribe(pick=lambda _: b"")
-        switch = AccessSwitch(edge)
+        switch = AccessLogController(edge)
         try:
             switch.apply(log)
         except OSError as error:
@@ -520,7 +520,7 @@ def get_admin_names(config: Config) -> frozenset[str]:
 # a hit.
 
 
-class AccessSwitch:
+class AccessLogController:
     """Controller that starts and stops the access log at run time.
 
     Its `tap`, which streams live entries to admin API clients, stays the same when the log

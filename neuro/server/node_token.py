@@ -42,7 +42,7 @@ class NodeTokens:
     for_purges: Tokens = field(default_factory=Tokens)
 
 
-def open_tokens(config: Config) -> NodeTokens:
+def load_tokens(config: Config) -> NodeTokens:
     """Read the configured token files, generating the node's token if `--token-file` is unset.
 
     Raises:

@@ -80,7 +80,7 @@ class Reloader:
         """The active configuration."""
         return self._loaded
 
-    async def try_shared(self, shared: SharedText) -> Config:
+    async def preview_cluster_config(self, shared: SharedText) -> Config:
         """Merge the cluster configuration `shared` with the local settings, without applying it.
 
         Raises:
@@ -89,7 +89,7 @@ class Reloader:
         loaded = await asyncio.to_thread(self._loaded.with_shared, shared)
         return _merge(self._loaded.config, loaded.config)
 
-    async def put_shared(self, shared: SharedText) -> None:
+    async def apply_cluster_config(self, shared: SharedText) -> None:
         """Apply the cluster configuration `shared` to the running node.
 
         The local configuration file is not reread, because someone may be in the middle of editing

@@ -59,7 +59,7 @@ class SharedCache:
         self._warmer = warmer
         self._plane = plane
         self._control = control
-        self._wait = StartWait(self._get_problems)
+        self._wait = StartupReadinessGate(self._get_problems)
         self._pattern_recorder = pattern_recorder
         self._purges = purges
         self._announcer = Announcer(store, plane.metadata, plane.membership)
@@ -196,7 +196,7 @@ def _read_newest(
 # however long catching up takes.
 
 
-class StartWait:
+class StartupReadinessGate:
     """Readiness gate that holds a starting node until it has caught up with the cluster.
 
     If the cluster is unreachable, the gate opens after a timeout, so that the node can serve alone.

@@ -78,7 +78,7 @@ class Ranking:
 # Frequent and Top-k Elements in Data Streams" (2005).
 
 
-class Hitter(NamedTuple):
+class FrequentKey(NamedTuple):
     """One of a stream's most frequent keys, with its estimated count.
 
     The true count is between `times - error` and `times`.
@@ -111,7 +111,7 @@ class HeavyHitters:
             count, _ = self._counts.pop(least)
             self._counts[key] = (count + 1, count)
 
-    def top(self, count: int) -> list[Hitter]:
+    def top(self, count: int) -> list[FrequentKey]:
         """Return the `count` most frequent keys, in descending order."""
         ranked = sorted(self._counts.items(), key=lambda item: (-item[1][0], item[0]))
-        return [Hitter(key, *counts) for key, counts in ranked[:count]]
+        return [FrequentKey(key, *counts) for key, counts in ranked[:count]]

@@ -126,7 +126,7 @@ class Bench:
             for _, port in targets:
                 for path in self.workload.warm_paths:
                     found = fetch_until_hit(port, path, headers={"Host": HOST_HEADER})
-                    lines = [f"{name}: {value}" for name, value in found.fields.items()]
+                    lines = [f"{name}: {value}" for name, value in found.headers.items()]
                     head = "\r\n".join(["HTTP/1.1 200 OK", *lines])
                     response = f"{head}\r\n\r\n".encode("latin-1") + found.body
         except (OSError, http.client.HTTPException) as error:
@@ -156,7 +156,7 @@ class Target:
     text: str
     name: str
     operator_text: str
-    wanted: float
+    threshold: float
 
     def evaluate(self, total: dict[str, Any]) -> TargetResult:
         """Check this threshold against `total`, the aggregate results of all nodes."""
@@ -166,7 +166,7 @@ class Target:
             return TargetResult(self.text, "no responses received", passed=False)
         found = f"{value:g} ms" if is_latency else f"{value:g}"
         return TargetResult(
-            self.text, found, _COMPARE[self.operator_text](float(value), self.wanted)
+            self.text, found, _COMPARE[self.operator_text](float(value), self.threshold)
         )
 
 

@@ -27,13 +27,13 @@ class Response:
     """A complete HTTP response. Header names are lowercase."""
 
     status: int
-    fields: dict[str, str]
+    headers: dict[str, str]
     body: bytes
 
     @property
     def is_hit(self) -> bool:
         """Whether the Cache-Status header reports a cache hit."""
-        return "; hit" in self.fields.get("cache-status", "")
+        return "; hit" in self.headers.get("cache-status", "")
 
     def json(self) -> Any:
         """Parse the response body as JSON.

@@ -195,7 +195,7 @@ class CertificateStore:
         if source == OFF:
             return PreparedCertificates(config, names, ())
         stamp = _stamp(config)
-        clients = read_client_check(config)
+        clients = load_client_verification(config)
         if isinstance(source, tuple):
             return PreparedCertificates(
                 config, names, tuple(read_certificates(source)), clients, stamp
@@ -313,7 +313,7 @@ def _stamp(config: HttpsConfig) -> _Stamp:
 # -- Client certificate authentication (mutual TLS).
 
 
-def read_client_check(config: HttpsConfig) -> ClientVerification | None:
+def load_client_verification(config: HttpsConfig) -> ClientVerification | None:
     """Load the settings for verifying client certificates, or return None if that is disabled.
 
     Raises:

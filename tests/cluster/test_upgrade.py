@@ -181,7 +181,7 @@ def check_inherited(node: NodeState, pages: list[str]) -> None:
     told = []
     for page in pages:
         began_s = time.monotonic()
-        status = fetch(node.edge, page, headers={"Host": HOST}).fields["cache-status"]
+        status = fetch(node.edge, page, headers={"Host": HOST}).headers["cache-status"]
         if "detail=peer-" in status or time.monotonic() - began_s < LOOKUP_TIMEOUT_MS / 1_000:
             told.append(status)
     assert len(told) >= RARE_COUNT and all("detail=peer-" in status for status in told), told
@@ -196,7 +196,7 @@ def count_live(cluster: LocalCluster, node: NodeState) -> int:
 def check_sharing(nodes: list[NodeState], path: str) -> None:
     """The nodes get a page from each other, whatever their builds."""
     responses = [fetch(node.edge, f"{path}?bytes=900", headers={"Host": HOST}) for node in nodes]
-    told = [response.fields.get("cache-status", "") for response in responses]
+    told = [response.headers.get("cache-status", "") for response in responses]
     assert sum("detail=peer-" in status for status in told) == len(nodes) - 1, told
 
 

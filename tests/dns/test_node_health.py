@@ -92,7 +92,7 @@ async def test_peer_that_never_responded_is_unreachable() -> None:
     neighbours, dead = PeerProber(), Report(Host(2, "", ("127.0.0.1",)), reserve_port())
     for found in (((), ()), ((), (2,))):
         await neighbours.probe([dead])
-        assert neighbours.list_reached() == found
+        assert neighbours.get_reachability() == found
 
 
 def test_each_node_is_watched_by_as_many_as_it_watches() -> None:

@@ -332,7 +332,7 @@ async def run_edge(
     store = ObjectStore(slab)
     service = EdgeService(settings, store, clock=clock or SystemClock(), purge_log=purge_log)
     if peers is not None:
-        service.share_content(peers)
+        service.enable_peer_sharing(peers)
     await service.start()
     try:
         edge = Edge(service, slab)

@@ -56,7 +56,7 @@ class FakeMetadata:
         self._listeners.append(listener)
         return lambda: self._listeners.remove(listener)
 
-    def begin_anew(self) -> None:
+    def register_again(self) -> None:
         self.held.clear()
         self.epoch += 1
         for listener in self._listeners:
@@ -122,7 +122,7 @@ async def test_a_small_page_is_listed_only_for_its_hits_and_while_it_is_the_same
     listed = {hash_key(b"http://a/7"), hash_key(b"http://a/large")}
     await wait_for(lambda: set(group.held) == listed)
     assert (running.announced, group.withdrawn) == (2, 0)
-    group.begin_anew()
+    group.register_again()
     await wait_for(lambda: set(group.held) == listed)
     put(store, b"http://a/7", b"other")
     put(store, b"http://a/large", b"small now")
@@ -192,7 +192,7 @@ async def test_new_epoch_announces_everything(store: ObjectStore, group: FakeMet
     announcer = Announcer(store, group, group)
     announcer.start()
     await wait_for(lambda: len(group.held) == 1_200)
-    group.begin_anew()
+    group.register_again()
     await wait_for(lambda: len(group.held) == 1_200)
     assert announcer.scans == 2
     await announcer.stop()

@@ -177,12 +177,12 @@ def test_keys_with_most_hits_are_listed_first_and_a_full_list_changes_slowly() -
     for count, name in enumerate(names, 1):
         keys.record_hits(name, 1, count)
     first = names[: -ADMITTED_MAX - 1 : -1]
-    assert keys.choose() == ([(name, 1) for name in first], [])
+    assert keys.admit_most_hit() == ([(name, 1) for name in first], [])
     for name in (first[0], *names[:100]):
         keys.record_hits(name, 1, 1)
-    admitted, displaced = keys.choose()
+    admitted, displaced = keys.admit_most_hit()
     assert (len(admitted), displaced) == (REPLACED_MAX, first[1 : REPLACED_MAX + 1])
-    assert keys.choose() == ([], [])
+    assert keys.admit_most_hit() == ([], [])
 
 
 def test_a_cluster_of_any_size_has_few_batches() -> None:

@@ -335,11 +335,11 @@ async def test_url_denied_to_clients_is_not_prefetched(
     origin.gives(b"/a", b"no", line, status=status)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         fetcher = edge.service.prediction._fetcher
-        assert fetcher.is_missing(KEY)
+        assert fetcher.needs_prefetch(KEY)
         await edge.get(b"/a")
         edge.slab.delete(KEY)
         edge.service._collapser.forget_uncacheable(KEY)  # Hit-for-miss would last 2 minutes.
-        assert not fetcher.is_missing(KEY)
+        assert not fetcher.needs_prefetch(KEY)
 
 
 @pytest.mark.parametrize(

@@ -12,13 +12,13 @@ import pytest
 from neuro.dns.service import parse_report
 from neuro.dns.zone import node_health
 from neuro.rollout.revision_store import RevisionStore
-from neuro.rollout.rollout import Counts, Report, Sample, Statuses
+from neuro.rollout.rollout import Counts, Report, SiteCanaryCounts, SiteResponseCounts
 
 VALID = Report(
     runs=1,
     replay=(("hit", "text", 1, 2, "/"),),
     before=Counts(5, 1),
-    samples=(Sample("a", Statuses(3, 2, 1), Statuses()),),
+    samples=(SiteCanaryCounts("a", SiteResponseCounts(3, 2, 1), SiteResponseCounts()),),
 )
 
 

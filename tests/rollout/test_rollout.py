@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from neuro.rollout import rollout
-from neuro.rollout.rollout import Counts, Entry, Report, Sample, State, Statuses
+from neuro.rollout.rollout import Counts, Entry, Report, SiteCanaryCounts, SiteResponseCounts, State
 
 
 def push(state: State, size_bytes: int = 1) -> State:
@@ -113,18 +113,28 @@ def test_rollback_target_survives_any_number_of_aborted_revisions(size_bytes: in
     assert state.find(1) and state.find(2) and state.find(52)
 
 
-NONE = Statuses()
-BUSY = Statuses(50_000, 15_000, 500)
+NONE = SiteResponseCounts()
+BUSY = SiteResponseCounts(50_000, 15_000, 500)
 
 
 def check_site(
-    before: Statuses, canary: Statuses, others: Statuses, *, is_old: bool = False
+    before: SiteResponseCounts,
+    canary: SiteResponseCounts,
+    others: SiteResponseCounts,
+    *,
+    is_old: bool = False,
 ) -> int:
     """Return the stable revision after a canary phase in which a busy site was changed too."""
 
-    def report(during: Statuses) -> Report:
-        total = Sample("", Statuses.total((BUSY, before)), Statuses.total((BUSY, during)))
-        samples = (Sample("quiet", before, during), Sample("busy", BUSY, BUSY), total)
+    def report(during: SiteResponseCounts) -> Report:
+        total = SiteCanaryCounts(
+            "", SiteResponseCounts.total((BUSY, before)), SiteResponseCounts.total((BUSY, during))
+        )
+        samples = (
+            SiteCanaryCounts("quiet", before, during),
+            SiteCanaryCounts("busy", BUSY, BUSY),
+            total,
+        )
         counts = Counts(*total.during[:2])
         return Report(about=2, before=counts, during=counts, canary_elapsed_s=30, samples=samples)
 
@@ -136,36 +146,70 @@ def check_site(
 @pytest.mark.parametrize(
     ("before", "canary", "others"),
     [
-        pytest.param(Statuses(2), Statuses(15, 15, 15), Statuses(30), id="quiet site"),
-        pytest.param(NONE, Statuses(3, 3, 3), Statuses(6), id="three requests"),
-        pytest.param(Statuses(20), Statuses(8, 8, 8), NONE, id="idle peers"),
-        pytest.param(NONE, Statuses(5, 5, 5), NONE, id="new site"),
-        pytest.param(Statuses(20), Statuses(10, 10, 0), Statuses(20), id="403 for everything"),
-        pytest.param(Statuses(99, 90), Statuses(99, 99, 40), Statuses(200, 190), id="scanner"),
+        pytest.param(
+            SiteResponseCounts(2),
+            SiteResponseCounts(15, 15, 15),
+            SiteResponseCounts(30),
+            id="quiet site",
+        ),
+        pytest.param(NONE, SiteResponseCounts(3, 3, 3), SiteResponseCounts(6), id="three requests"),
+        pytest.param(SiteResponseCounts(20), SiteResponseCounts(8, 8, 8), NONE, id="idle peers"),
+        pytest.param(NONE, SiteResponseCounts(5, 5, 5), NONE, id="new site"),
+        pytest.param(
+            SiteResponseCounts(20),
+            SiteResponseCounts(10, 10, 0),
+            SiteResponseCounts(20),
+            id="403 for everything",
+        ),
+        pytest.param(
+            SiteResponseCounts(99, 90),
+            SiteResponseCounts(99, 99, 40),
+            SiteResponseCounts(200, 190),
+            id="scanner",
+        ),
     ],
 )
-def test_a_broken_site_is_rolled_back(before: Statuses, canary: Statuses, others: Statuses) -> None:
+def test_a_broken_site_is_rolled_back(
+    before: SiteResponseCounts, canary: SiteResponseCounts, others: SiteResponseCounts
+) -> None:
     assert check_site(before, canary, others) == 1
 
 
 @pytest.mark.parametrize(
     ("before", "canary", "others"),
     [
-        pytest.param(Statuses(9, 9, 9), Statuses(5, 5, 5), NONE, id="origin was down"),
-        pytest.param(Statuses(900), Statuses(5, 5, 5), Statuses(2, 2, 2), id="origin goes down"),
-        pytest.param(Statuses(50), Statuses(2, 2, 2), Statuses(50), id="two errors"),
-        pytest.param(NONE, Statuses(9, 9, 0), NONE, id="new site with a password"),
-        pytest.param(Statuses(60, 50), Statuses(30, 28), Statuses(60), id="scanner at one node"),
+        pytest.param(
+            SiteResponseCounts(9, 9, 9), SiteResponseCounts(5, 5, 5), NONE, id="origin was down"
+        ),
+        pytest.param(
+            SiteResponseCounts(900),
+            SiteResponseCounts(5, 5, 5),
+            SiteResponseCounts(2, 2, 2),
+            id="origin goes down",
+        ),
+        pytest.param(
+            SiteResponseCounts(50),
+            SiteResponseCounts(2, 2, 2),
+            SiteResponseCounts(50),
+            id="two errors",
+        ),
+        pytest.param(NONE, SiteResponseCounts(9, 9, 0), NONE, id="new site with a password"),
+        pytest.param(
+            SiteResponseCounts(60, 50),
+            SiteResponseCounts(30, 28),
+            SiteResponseCounts(60),
+            id="scanner at one node",
+        ),
     ],
 )
 def test_unrelated_errors_do_not_cause_a_rollback(
-    before: Statuses, canary: Statuses, others: Statuses
+    before: SiteResponseCounts, canary: SiteResponseCounts, others: SiteResponseCounts
 ) -> None:
     assert check_site(before, canary, others) == 2
 
 
 def test_whole_nodes_are_compared_while_one_runs_an_older_build() -> None:
-    assert check_site(NONE, Statuses(5, 5, 5), NONE, is_old=True) == 2
+    assert check_site(NONE, SiteResponseCounts(5, 5, 5), NONE, is_old=True) == 2
 
 
 def test_the_p_value_matches_the_hypergeometric_distribution() -> None:

@@ -63,7 +63,7 @@ async def test_fetch_under_rolled_back_rules_is_not_stored(
     async with run_edge(None) as edge:
         # The catch-all site is unchanged but now serves one more host.
         await edge.service.reload(
-            canary.make_canary_marker(canary.pair_changed(old, new), b"t")(new)
+            canary.make_canary_marker(canary.diff_sites_by_host(old, new), b"t")(new)
         )
         assert [(await edge.get(b"/before")).body for _ in "12"] == [b"/before"] * 2
         edge.service._storage.refused_rules = b"t"

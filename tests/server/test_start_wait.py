@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from neuro.server import shared_cache
-from neuro.server.shared_cache import StartWait
+from neuro.server.shared_cache import StartupReadinessGate
 
 
 @pytest.fixture(autouse=True)
@@ -17,7 +17,7 @@ def _short(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_wait_for_a_leaderless_cluster_times_out() -> None:
-    wait = StartWait(lambda: ["store_no_leader"])
+    wait = StartupReadinessGate(lambda: ["store_no_leader"])
     wait.start()
     async with asyncio.timeout(20):
         while not wait.is_over:
@@ -34,7 +34,7 @@ async def test_a_cluster_that_is_there_is_waited_for_until_the_node_has_caught_u
         requested += 1
         return ["store_starting"] if requested % 5 else faults
 
-    wait = StartWait(find_faults)
+    wait = StartupReadinessGate(find_faults)
     wait.start()
     async with asyncio.timeout(20):
         while requested < 50:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.cluster.kv import Ticker
 from neuro.cluster.log.disk import DiskFull
 from neuro.cluster.replica import Alarm, AlarmKind
-from neuro.cluster.system_state import blocks_growth
+from neuro.cluster.system_state import must_reject_writes
 from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import (
     EMPTY_BASE,
@@ -159,7 +159,7 @@ class Shell:
         if ready.must_sync:
             self._unsynced_since[ready.number] = self.local_now
         elif not self._writing and not self._queue and self.node is not None:
-            # Nothing of it has to be written: as `Writer.try_absorb` does.
+            # Nothing of it has to be written: as `Writer.try_skip_write` does.
             self.disk.keep_hint(ready)
             for message in ready.messages_after_persist:
                 self._send(message)
@@ -350,4 +350,4 @@ class Shell:
         full = set(self.machine.applier.control.nodes_without_space())
         if self.lacks_space:
             full.add(self.id)
-        return blocks_growth(full, self.id, self.node.leader, self.node.configuration.voters)
+        return must_reject_writes(full, self.id, self.node.leader, self.node.configuration.voters)

@@ -15,7 +15,12 @@ import torch
 from neuro.prefetch.predictors.model_card import ModelCard, ModelInvalid, read_card
 from neuro.prefetch.predictors.model_predictor import ModelPredictor
 from neuro.prefetch.predictors.onnx_inference import SPECIAL_COUNT, OnnxModel
-from neuro.train.gpt.evaluation import EvaluationResult, Hits, Score, count_hits
+from neuro.train.gpt.evaluation import (
+    EvaluationResult,
+    HitRatioComparison,
+    Score,
+    compare_hit_ratios,
+)
 from neuro.train.gpt.fitting import cut_windows, fit
 from neuro.train.gpt.model import Gpt2, GptConfig
 from neuro.train.gpt.onnx_export import write_model
@@ -131,7 +136,7 @@ def test_it_learns_what_counts_of_pairs_cannot_see() -> None:
     ],
 )
 def test_model_must_avoid_significantly_more_misses(gains: list[float], is_won: bool) -> None:
-    hits = Hits.compare([0.5] * len(gains), [0.5 + gain for gain in gains])
+    hits = HitRatioComparison.compare([0.5] * len(gains), [0.5 + gain for gain in gains])
     assert (
         EvaluationResult(1, Score(0.1, 0.1), Score(0.9, 0.9), Score(0.9, 0.9), hits).is_improvement
         == is_won
@@ -156,7 +161,7 @@ def test_a_model_that_knows_what_counting_cannot_wins_by_hits() -> None:
         for client, way in enumerate(ways[500:], 1)
         for step, page in enumerate(way)
     ]
-    assert count_hits(visits, 500, expert).lower > 0
+    assert compare_hit_ratios(visits, 500, expert).lower > 0
 
 
 @pytest.mark.parametrize("length", [1, 2, 8, 9, 10, 13, 40])

@@ -149,8 +149,8 @@ _FAILURES: Final = {
 def _describe_schedule(report: LoadReport) -> str:
     processes = "1 process" if report.workers == 1 else f"{report.workers} processes"
     base = f"{report.connections} connections, {processes}, {report.elapsed_s:.1f} s"
-    if report.rate_wanted:
-        return f"open loop at {report.rate_wanted:,.0f}/s, latency from scheduled time; {base}"
+    if report.target_rate:
+        return f"open loop at {report.target_rate:,.0f}/s, latency from scheduled time; {base}"
     return f"closed loop, latency from send time; {base}"
 
 

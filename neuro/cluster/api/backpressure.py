@@ -58,7 +58,7 @@ class Backpressure:
         self._iteration_bytes += size_bytes
         self._schedule_iteration()
 
-    def wait(self, client: SlowClient) -> None:
+    def schedule_flush(self, client: SlowClient) -> None:
         """Queue a client to send its postponed responses in a later event loop iteration."""
         self._waiting.setdefault(client)
         self._schedule_iteration()

@@ -167,7 +167,7 @@ class ApiConnection(ResponseWriter):
         except FrameError as error:
             self._write({"id": 0, "ok": False, "error": self._host.describe_error(error)}, JSON)
             self._is_ending = True
-            self._abort()
+            self._close_gracefully()
             return
         if not self._is_paused and self._transport is not None:
             self._is_paused = True
@@ -278,7 +278,7 @@ class ApiConnection(ResponseWriter):
             # Deferred, because the caller may be in the middle of applying entries.
             asyncio.get_running_loop().call_soon(self._resume)
         if self._is_ending and not self._request_count:
-            self._abort()
+            self._close_gracefully()
 
 
 def _timeout_ms(message: Message) -> int:

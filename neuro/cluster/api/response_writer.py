@@ -100,7 +100,7 @@ class ResponseWriter(asyncio.Protocol):
         """
         while self._deferred and not (self._is_write_paused or self.is_over):
             if self._backpressure.is_busy:
-                self._backpressure.wait(self)
+                self._backpressure.schedule_flush(self)
                 return
             deferred = self._deferred.popleft()
             for value in _list_pinned_values(deferred[3]):
@@ -128,7 +128,7 @@ class ResponseWriter(asyncio.Protocol):
         for value in values:
             self._backpressure.pin(value)
         if not self._is_write_paused:
-            self._backpressure.wait(self)
+            self._backpressure.schedule_flush(self)
         elif values:
             self._backpressure.mark_slow(self)
 
@@ -153,7 +153,7 @@ class ResponseWriter(asyncio.Protocol):
             self._fail(bug)
         self._release()
 
-    def _abort(self) -> None:
+    def _close_gracefully(self) -> None:
         """Close the connection after the buffered data has been sent."""
         self.is_over = True
         if self._transport is not None:
@@ -162,7 +162,7 @@ class ResponseWriter(asyncio.Protocol):
     def _fail(self, error: BaseException) -> None:
         """Log an internal error and close the connection, so the client does not wait forever."""
         _logger.error("kv request failed unexpectedly", exc_info=error)
-        self._abort()
+        self._close_gracefully()
 
     def _make_failure(self, number: int, error: NeuroCacheError) -> Message:
         return {"id": number, "ok": False, "error": self._describe_error(error)}

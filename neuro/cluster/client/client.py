@@ -156,7 +156,9 @@ class Client:
             try:
                 response = await self._attempt(attempts, message, left_s)
             except ClientError as error:
-                if attempts.share_s(left_s) == left_s and attempts.is_inconclusive(error, left_s):
+                if attempts.attempt_timeout_s(left_s) == left_s and attempts.is_inconclusive(
+                    error, left_s
+                ):
                     break
                 self._check_retry(attempts, error, is_read=is_read)
                 if self._fails_fast and attempts.is_exhausted:
@@ -172,7 +174,7 @@ class Client:
         deadline_s = asyncio.get_running_loop().time() + left_s
         is_sent = False
         try:
-            async with asyncio.timeout(attempts.share_s(left_s)) as limit:
+            async with asyncio.timeout(attempts.attempt_timeout_s(left_s)) as limit:
                 connection = await self._connect(endpoint)
                 is_local = message["op"] in _WITHOUT_LEADER or message.get("local")
                 if self._fails_fast and not is_local:
@@ -323,7 +325,7 @@ class Client:
             endpoint = attempts.endpoint
             try:
                 # Use a dedicated connection, so that a slow reader blocks no other request.
-                async with asyncio.timeout(attempts.share_s(self._timeout_ms / 1_000)):
+                async with asyncio.timeout(attempts.attempt_timeout_s(self._timeout_ms / 1_000)):
                     connection = await ClientConnection.open(endpoint, self._tls)
                 try:
                     number = connection.open_stream(

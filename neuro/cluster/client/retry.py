@@ -98,7 +98,7 @@ class Attempts:
                 return endpoint
         return self._endpoints[at % count]
 
-    def share_s(self, left_s: float) -> float:
+    def attempt_timeout_s(self, left_s: float) -> float:
         """Return the timeout of the next attempt, in seconds.
 
         The request's remaining time, `left_s`, is divided evenly among the endpoints that have not

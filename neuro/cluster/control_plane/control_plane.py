@@ -146,7 +146,7 @@ class ClusterControlPlane:
             listener(self.member.epoch)
         return self.member.on_epoch.watch(listener)
 
-    def begin_anew(self) -> None:
+    def register_again(self) -> None:
         """Drop this node's lease and register again, which withdraws all its announced objects."""
         self.member.lose_lease(self.member.epoch)
 

@@ -197,7 +197,7 @@ class JoinServer:
             )
         address = self._read_address(request)
         taken = await self._change(
-            lambda all_: all_.take(name, key, address, self._configuration, now_s)
+            lambda all_: all_.redeem(name, key, address, self._configuration, now_s)
         )
         if not found.key:
             details = {"member": taken.node, "address": taken.address, "from": host}

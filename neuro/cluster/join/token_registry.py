@@ -141,7 +141,7 @@ class TokenRegistry:
             raise JoinError(f"node {found.node} was removed from the cluster", hint=REISSUE_HINT)
         return found
 
-    def take(
+    def redeem(
         self, name: str, key: str, address: str, configuration: Configuration, now_s: int
     ) -> TokenRecord:
         """Redeem the join token `name` for the host with public key `key`, and assign a node ID.

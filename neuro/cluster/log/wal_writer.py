@@ -91,7 +91,7 @@ class WalWriter:
         self._queue.append(ready)
         self._start()
 
-    def try_absorb(self, ready: Ready) -> bool:
+    def try_skip_write(self, ready: Ready) -> bool:
         """Skip the disk write for a Raft `Ready` if it needs no sync and the writer is idle.
 
         Only its commit index can have changed, which is written with the next sync.

@@ -51,7 +51,7 @@ from neuro.cluster.replica import (
     StateMachine,
     Waiter,
 )
-from neuro.cluster.system_state import blocks_growth
+from neuro.cluster.system_state import must_reject_writes
 from neuro.cluster.transport_api import MemberTransport, SnapshotOffer, list_peers
 from neuro.errors import NeuroCacheError
 from neuro.raft import (
@@ -236,7 +236,7 @@ class Driver(Generic[ResultT]):
     def address_of(self, node: NodeId) -> str:
         """Return a node's address from the configuration or the seeds, or "" if unknown."""
         known = dict(self.node.configuration.addresses).get(node) or self.seeds.get(node, "")
-        return self.applier.control.correct_address(node, known)
+        return self.applier.control.resolve_address(node, known)
 
     def fail(self, error: BaseException) -> None:
         """Stop the member because of `error`, and fail all pending requests."""
@@ -375,7 +375,7 @@ class Driver(Generic[ResultT]):
         if self.lacks_space:
             full.add(self.node.id)
         node = self.node
-        if blocks_growth(full, node.id, node.leader, node.configuration.voters):
+        if must_reject_writes(full, node.id, node.leader, node.configuration.voters):
             raise NoSpace("too few members have free disk space", nodes=tuple(sorted(full)))
 
     # -- the pump
@@ -404,7 +404,7 @@ class Driver(Generic[ResultT]):
         if ready.leadership is not None:
             self._on_leadership(ready.leadership)
         for proposal in ready.proposals:
-            self.waiters.place(proposal, self.applier.applied_index)
+            self.waiters.record_appended(proposal, self.applier.applied_index)
         if ready.committed:
             self._apply(ready)
         for read in ready.reads:
@@ -413,7 +413,7 @@ class Driver(Generic[ResultT]):
             self.waiters.serve_reads(self.applier.applied_index)
         if ready.must_sync:
             return
-        if self.held is None and self.writer.try_absorb(ready):
+        if self.held is None and self.writer.try_skip_write(ready):
             # Nothing must be written before sending its messages and advancing the core.
             self.router.send(ready.messages_after_persist)
             self.node.advance(ready.number, self.now_ms)
@@ -427,7 +427,7 @@ class Driver(Generic[ResultT]):
                 self.vote_gate.record_applied(entry.term, self.node.term)
         for listener in self.listeners:
             listener.on_applied(self.applier.applied_index)
-        self._housekeeper.compare(due)
+        self._housekeeper.report_state_hash(due)
         if self._snapshotter.is_due():
             self._snapshotter.begin()
 

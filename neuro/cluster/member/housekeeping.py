@@ -136,7 +136,7 @@ class Housekeeper:
             if address != split_member_address(driver.address_of(node))[1]:
                 driver.propose_control(encode_client_address(node, address))
 
-    def compare(self, recorded: HashCheck | None) -> None:
+    def report_state_hash(self, recorded: HashCheck | None) -> None:
         """Propose this member's state hash if needed, so that members can detect corruption.
 
         A member reports its hash if it differs from one already reported, or while any member is

@@ -61,7 +61,7 @@ async def change_members(
         raise OutcomeUnknown(
             f"the membership change was not committed within {timeout_ms} ms"
         ) from None
-    return driver.applier.control.correct_addresses(driver.node.configuration)
+    return driver.applier.control.resolve_addresses(driver.node.configuration)
 
 
 async def transfer_leadership(driver: MemberHost, target: NodeId, timeout_ms: int) -> None:

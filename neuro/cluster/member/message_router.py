@@ -6,7 +6,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from neuro.cluster.feature_versions import FIRST_VERSION
-from neuro.cluster.member.vote_gate import withhold_round
+from neuro.cluster.member.vote_gate import clear_heartbeat_round
 from neuro.cluster.replica import ReplicaError
 from neuro.raft.messages import InstallSnapshot, Propose
 
@@ -91,7 +91,7 @@ class MessageRouter:
             if isinstance(message, InstallSnapshot):
                 self._send_snapshot(message)
         if driver.vote_gate.is_voteless:
-            messages = [withhold_round(message) for message in messages]
+            messages = [clear_heartbeat_round(message) for message in messages]
         driver.transport.send([m for m in messages if not isinstance(m, InstallSnapshot)])
 
     def _send_snapshot(self, message: InstallSnapshot) -> None:

@@ -49,7 +49,7 @@ def describe_member(driver: MemberHost, free_bytes: int) -> ReplicaStatus:
         first_index=node.first_index,
         last_index=node.last_index,
         snapshot=describe_snapshot(latest) if latest else None,
-        configuration=driver.applier.control.correct_addresses(node.configuration),
+        configuration=driver.applier.control.resolve_addresses(node.configuration),
         alarms=driver.alarms(),
         state_hash=driver.applier.machine.state_hash.hex(),
         is_removed=node.is_removed,

@@ -93,7 +93,7 @@ class VoteGate:
         member without waiting for a timeout.
         """
         if isinstance(message, Heartbeat):
-            return (deny_log(message, node),) if message.term >= node.term else ()
+            return (make_lost_log_rejection(message, node),) if message.term >= node.term else ()
         if isinstance(message, PreVote) and self.saw_new_member:
             self.saw_new_member = False
             node.campaign(now_ms)
@@ -126,7 +126,7 @@ class VoteGate:
             self.is_decided = not self._unheard
 
 
-def deny_log(heartbeat: Heartbeat, node: Node) -> AppendReply:
+def make_lost_log_rejection(heartbeat: Heartbeat, node: Node) -> AppendReply:
     """Build the append rejection that tells a leader that this member has lost log entries.
 
     It may be sent without waiting for a disk write.
@@ -143,7 +143,7 @@ def deny_log(heartbeat: Heartbeat, node: Node) -> AppendReply:
     )
 
 
-def withhold_round(message: Message) -> Message:
+def clear_heartbeat_round(message: Message) -> Message:
     """Return a successful append or heartbeat reply with its heartbeat round number set to 0.
 
     A leader counts echoed round numbers as proof that it still leads. A member that lost its disk

@@ -74,7 +74,7 @@ class Waiters(Generic[ResultT]):
         """Register the waiters of a batch of commands that was proposed to the Raft core."""
         self._proposed[request] = (is_local, futures)
 
-    def place(self, state: ProposalState, applied_index: LogIndex) -> None:
+    def record_appended(self, state: ProposalState, applied_index: LogIndex) -> None:
         """Record at which log indexes a proposed batch of commands was appended.
 
         Its waiters complete when those entries are applied, or now if they already were. They fail

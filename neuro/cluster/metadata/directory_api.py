@@ -132,7 +132,7 @@ class Membership(Protocol):
         """
         ...
 
-    def begin_anew(self) -> None:
+    def register_again(self) -> None:
         """Drop this node's lease and register again, which withdraws all its announced objects."""
         ...
 

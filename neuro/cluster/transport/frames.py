@@ -177,7 +177,7 @@ class FrameWriter:
         """Encode the reply that gives the offset at which a snapshot transfer resumes."""
         return _encoder.encode({**self._mark, "at": offset})
 
-    def part(self, offset: int, data: bytes) -> bytes:
+    def chunk(self, offset: int, data: bytes) -> bytes:
         """Encode one chunk of a snapshot file."""
         return _encoder.encode({**self._mark, "at": offset, "part": data})
 
@@ -276,7 +276,7 @@ def decode_offer(frame: Frame, member: Member, to: NodeId) -> SnapshotOffer:
     return SnapshotOffer(message, size_bytes, digest)
 
 
-def decode_part(frame: Frame, member: Member) -> tuple[int, bytes] | None:
+def decode_chunk(frame: Frame, member: Member) -> tuple[int, bytes] | None:
     """Decode a snapshot chunk into offset and bytes, or return None for the end frame.
 
     Raises:

@@ -19,10 +19,10 @@ from neuro.cluster.transport.frames import (
     Hello,
     Member,
     check_bootstrap_id,
+    decode_chunk,
     decode_hello,
     decode_messages,
     decode_offer,
-    decode_part,
     encode_rejection,
     encode_welcome,
     explain_rejection,
@@ -159,7 +159,7 @@ class Inbound:
         self._channel.write(encode_welcome(me))
 
     def _handle_chunk(self, offer: SnapshotOffer, frame: Frame, peer: Member) -> None:
-        part = decode_part(frame, peer)
+        part = decode_chunk(frame, peer)
         if self._finishing is not None:
             raise MessageMalformed(
                 "received snapshot data after the end of the transfer", reason="part"

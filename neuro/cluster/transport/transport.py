@@ -420,7 +420,7 @@ class SnapshotSender:
             data = self._source.read(offset, limits.snapshot_part_bytes)
             if not data:
                 raise TransportError("the snapshot file is truncated")
-            channel.write(hub.frame_writer.part(offset, data))
+            channel.write(hub.frame_writer.chunk(offset, data))
             offset += len(data)
             await self._wait_writable(channel, step_s)
         channel.write(hub.frame_writer.end())

@@ -335,7 +335,7 @@ class RefreshAhead:
 
     def _learn(self, tracked: TrackedObject, *, was_requested: bool) -> None:
         if tracked.cell is not None:
-            self.table.settle(tracked.cell, was_requested=was_requested)
+            self.table.record_outcome(tracked.cell, was_requested=was_requested)
             tracked.cell = None
 
     def _settle(self, tracked: TrackedObject, hits: int, now_s: float) -> None:
@@ -432,7 +432,7 @@ class RefreshTable:
         prior = hits / (hits + 1)
         return (self._requested[cell] + prior * _PRIOR_WEIGHT) / (self._seen[cell] + _PRIOR_WEIGHT)
 
-    def settle(self, cell: int, *, was_requested: bool) -> None:
+    def record_outcome(self, cell: int, *, was_requested: bool) -> None:
         """Record whether an expired object was requested again within one more TTL.
 
         `cell` is the popularity bucket (`cell_of`) that the object had at expiry.

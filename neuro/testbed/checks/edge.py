@@ -42,7 +42,7 @@ async def get_hit(run: Run, node: int, path: str) -> Response:
         CheckFailed: The node did not cache the response.
     """
     response = await asyncio.to_thread(fetch_until_hit, run.edge(node), path, headers=HOST)
-    cache_status = response.fields.get("cache-status")
+    cache_status = response.headers.get("cache-status")
     require(response.is_hit, f"node {node} did not cache {path}: {cache_status}")
     return response
 

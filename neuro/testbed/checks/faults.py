@@ -295,7 +295,7 @@ class History:
         self.unknown_count = 0
         self._values = itertools.count(1)
         self._seed = seed
-        self._count = dict.fromkeys(KEYS, 0)
+        self._operation_counts = dict.fromkeys(KEYS, 0)
         self._stop = asyncio.Event()
 
     def stop(self) -> None:
@@ -313,9 +313,9 @@ class History:
         while not self._stop.is_set():
             key = rng.choice(KEYS)
             kind = rng.choice(("read", "read", "put", "cas"))
-            if self._count[key] >= OPERATIONS_PER_KEY_MAX:
+            if self._operation_counts[key] >= OPERATIONS_PER_KEY_MAX:
                 return
-            self._count[key] += 1
+            self._operation_counts[key] += 1
             value = "" if kind == "read" else str(next(self._values))
             if kind == "cas" and not last[key]:
                 kind = "put"

@@ -116,19 +116,19 @@ class NodeStats:
     """Response, hit, byte and error counts and the latency histogram of one node under load."""
 
     node: int
-    answered: int = 0
+    responses: int = 0
     hits: int = 0
     bytes: int = 0
-    refused: int = 0
+    refused_connections: int = 0
     failed: dict[str, int] = field(default_factory=dict)
     latency: Histogram = field(default_factory=Histogram)
 
     def add(self, values: dict[str, Any]) -> None:
         """Add the statistics that one worker process reported for this node."""
-        self.answered += values["answered"]
+        self.responses += values["answered"]
         self.hits += values["hits"]
         self.bytes += values["bytes"]
-        self.refused += values["refused"]
+        self.refused_connections += values["refused"]
         for name, count in values["failed"].items():
             self.failed[name] = self.failed.get(name, 0) + count
         counts = {int(bucket): count for bucket, count in values["counts"].items()}
@@ -148,7 +148,7 @@ class LoadReport:
     description: str
     connections: int
     workers: int
-    rate_wanted: float
+    target_rate: float
     elapsed_s: float = 0.0
     unsent: int = 0
     ceiling_per_s: float = 0.0
@@ -158,10 +158,10 @@ class LoadReport:
         """Return the statistics summed over all nodes, with node ID 0."""
         combined = NodeStats(0)
         for each in self.nodes:
-            combined.answered += each.answered
+            combined.responses += each.responses
             combined.hits += each.hits
             combined.bytes += each.bytes
-            combined.refused += each.refused
+            combined.refused_connections += each.refused_connections
             for name, count in each.failed.items():
                 combined.failed[name] = combined.failed.get(name, 0) + count
             combined.latency.merge(each.latency)
@@ -177,8 +177,8 @@ class LoadReport:
             "asked_for": self.description,
             "connections": self.connections,
             "workers": self.workers,
-            "rate_wanted": self.rate_wanted or None,
-            "latency_from": "due" if self.rate_wanted else "sent",
+            "rate_wanted": self.target_rate or None,
+            "latency_from": "due" if self.target_rate else "sent",
             "elapsed_s": round(self.elapsed_s, 3),
             "generator_ceiling_per_s": round(self.ceiling_per_s),
             "total": self.describe(self.total()),
@@ -187,7 +187,7 @@ class LoadReport:
 
     def describe(self, stats: NodeStats) -> dict[str, Any]:
         """Return throughput, hit ratio, errors and latency of one node or the total, for JSON."""
-        responses, elapsed_s = stats.answered, self.elapsed_s or 1.0
+        responses, elapsed_s = stats.responses, self.elapsed_s or 1.0
         return {
             "node": stats.node or None,
             "requests": responses,
@@ -196,7 +196,7 @@ class LoadReport:
             "bytes_per_s": round(stats.bytes / elapsed_s),
             "errors": stats.errors,
             "failed": {name: count for name, count in stats.failed.items() if count},
-            "refused_connections": stats.refused,
+            "refused_connections": stats.refused_connections,
             "latency_ms": stats.latency.describe_ms(),
         }
 
@@ -270,7 +270,7 @@ def measure_max_rate(
             workers=workers,
             warm_s=MAX_RATE_DURATION_S / 10,
         )
-    return report.total().answered / max(report.elapsed_s, 1e-9)
+    return report.total().responses / max(report.elapsed_s, 1e-9)
 
 
 @contextlib.contextmanager

@@ -44,7 +44,7 @@ class Score(NamedTuple):
     hit_at_10: float
 
 
-class Hits(NamedTuple):
+class HitRatioComparison(NamedTuple):
     """Simulated cache hit ratios without (`node`) and with (`both`) the trained model.
 
     `lower` and `upper` bound the 95% confidence interval of their difference.
@@ -56,7 +56,7 @@ class Hits(NamedTuple):
     upper: float
 
     @classmethod
-    def compare(cls, node: Sequence[float], both: Sequence[float]) -> Hits:
+    def compare(cls, node: Sequence[float], both: Sequence[float]) -> HitRatioComparison:
         """Compute the mean hit ratios and the 95% confidence interval of their difference.
 
         `node` and `both` are the hit ratios of the same traffic windows without and with the
@@ -73,7 +73,7 @@ class EvaluationResult(NamedTuple):
     node: Score
     model: Score
     both: Score
-    hits: Hits
+    hits: HitRatioComparison
 
     @property
     def is_improvement(self) -> bool:
@@ -136,12 +136,14 @@ def evaluate(
             on_progress(count / len(requests) / 2)
     found = np.array(ranks or [(1_000,) * 3]).T
     node, model, both = (Score(float((row < 1).mean()), float((row < 10).mean())) for row in found)
-    hits = count_hits(seen, min(begin, LEARNED_MAX), ModelPredictor(trained))
+    hits = compare_hit_ratios(seen, min(begin, LEARNED_MAX), ModelPredictor(trained))
     on_progress(1.0)
     return EvaluationResult(len(ranks), node, model, both, hits)
 
 
-def count_hits(accesses: Sequence[Access], first: int, trained: ModelPredictor) -> Hits:
+def compare_hit_ratios(
+    accesses: Sequence[Access], first: int, trained: ModelPredictor
+) -> HitRatioComparison:
     """Simulate a prefetching cache with and without the trained model, and compare the hit ratios.
 
     Only the requests from index `first` on are scored; earlier ones warm up the cache and the
@@ -166,7 +168,7 @@ def count_hits(accesses: Sequence[Access], first: int, trained: ModelPredictor) 
         scenario = Scenario("", part, [LIFETIME_S] * count, [()] * count, {0: Conditions()})
         return [1 - window.waits / WINDOW for window in scenario.simulate()[warm:]]
 
-    return Hits.compare(simulate(baseline), simulate(with_model))
+    return HitRatioComparison.compare(simulate(baseline), simulate(with_model))
 
 
 def _rank_all(

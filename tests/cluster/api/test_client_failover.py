@@ -52,9 +52,9 @@ async def test_final_timeout_does_not_hide_the_earlier_error() -> None:
 def test_silent_member_gets_a_share_of_the_timeout_and_no_retry() -> None:
     first, second, third = (Address("h", port) for port in (1, 2, 3))
     attempts = Attempts([first, second, third], 0, is_repeatable=True)
-    assert attempts.share_s(6.0) == 2.0
+    assert attempts.attempt_timeout_s(6.0) == 2.0
     assert attempts.may_retry(MemberSilent("silent"))
-    assert attempts.share_s(4.0) == 2.0
+    assert attempts.attempt_timeout_s(4.0) == 2.0
     requested = []
     for _ in range(4):
         requested.append(attempts.endpoint)

@@ -62,18 +62,18 @@ def walk(token_record: TokenRecord, group: Configuration) -> list[Configuration]
 def test_an_id_is_never_given_twice_also_where_its_machine_never_came() -> None:
     group = change_configuration(THREE, [Change(ChangeKind.REMOVE, 3)])
     token_records = invite(group)
-    assert token_records.take("a", "key", NEW, group, 0).node == 4
+    assert token_records.redeem("a", "key", NEW, group, 0).node == 4
     assert token_records.revoke_unused(group) == 1
     token_records.add("b", TokenRecord(100), group, 0)
-    assert token_records.take("b", "other", NEW, group, 0).node == 5
+    assert token_records.redeem("b", "other", NEW, group, 0).node == 5
 
 
 def test_expired_token_is_rejected_even_for_its_redeemer() -> None:
     token_records = invite(THREE)
-    taken = token_records.take("a", "key", NEW, THREE, 100)
-    assert token_records.take("a", "key", "elsewhere:1 elsewhere:2", THREE, 100) == taken
+    taken = token_records.redeem("a", "key", NEW, THREE, 100)
+    assert token_records.redeem("a", "key", "elsewhere:1 elsewhere:2", THREE, 100) == taken
     with pytest.raises(JoinError, match="has expired"):
-        token_records.take("a", "key", NEW, THREE, 101)
+        token_records.redeem("a", "key", NEW, THREE, 101)
     assert plan_changes(taken, THREE, 100 + KEPT_S)
     assert not plan_changes(taken, THREE, 101 + KEPT_S)
 
@@ -81,8 +81,8 @@ def test_expired_token_is_rejected_even_for_its_redeemer() -> None:
 def test_a_new_machine_does_not_vote_at_once_nor_take_a_members_address() -> None:
     token_records = invite(THREE)
     with pytest.raises(JoinError, match="already used by node 2"):
-        token_records.take("a", "key", "m2:7001 m2:7002", THREE, 0)
-    (after,) = walk(token_records.take("a", "key", NEW, THREE, 0), THREE)
+        token_records.redeem("a", "key", "m2:7001 m2:7002", THREE, 0)
+    (after,) = walk(token_records.redeem("a", "key", NEW, THREE, 0), THREE)
     assert (after.voters, after.promotable) == ((1, 2, 3), (4,))
 
 
@@ -98,14 +98,14 @@ def test_a_new_machine_does_not_vote_at_once_nor_take_a_members_address() -> Non
 def test_a_machine_takes_an_old_ones_place_and_kind(
     group: Configuration, address: str, voters: list[tuple[int, ...]], witnesses: tuple[int, ...]
 ) -> None:
-    way = walk(invite(group, replaces=3).take("a", "key", address, group, 0), group)
+    way = walk(invite(group, replaces=3).redeem("a", "key", address, group, 0), group)
     assert [each.voters for each in way] == voters
     assert (way[-1].witnesses, way[-1].removed) == (witnesses, (3,))
     assert 4 in (*way[-1].voters, *way[-1].promotable)
 
 
 def test_learner_is_promoted_if_the_replaced_member_is_gone() -> None:
-    taken = invite(THREE, replaces=3).take("a", "key", NEW, THREE, 0)
+    taken = invite(THREE, replaces=3).redeem("a", "key", NEW, THREE, 0)
     group = change_configuration(walk(taken, THREE)[0], [Change(ChangeKind.REMOVE, 3)])
     assert walk(taken, group)[-1].promotable == (4,)
 
@@ -122,7 +122,7 @@ def test_maximum_of_open_tokens_fits_the_log_and_expired_ones_are_pruned() -> No
     token_records = TokenRegistry()
     for number in range(COUNT_MAX):
         token_records.add(name := f"{number:064}", TokenRecord(100), THREE, 0)
-        token_records.take(name, "k" * 66, f"{number:0260} {number:0260}", THREE, 0)
+        token_records.redeem(name, "k" * 66, f"{number:0260} {number:0260}", THREE, 0)
     assert len(token_records.to_bytes()) < SECRET_BYTES_MAX
     assert TokenRegistry.from_bytes(token_records.to_bytes()) == token_records
     with pytest.raises(JoinError, match="too many active join tokens"):

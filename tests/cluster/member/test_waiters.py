@@ -28,7 +28,7 @@ def make_waiters(count: int = 1, *, is_local: bool = True) -> tuple[Waiters[str]
 
 async def test_batch_completes_entry_by_entry() -> None:
     waiting, futures = make_waiters(3)
-    waiting.place(ProposalState(7, Code.OK, 2, 10), 9)
+    waiting.record_appended(ProposalState(7, Code.OK, 2, 10), 9)
     for index in (10, 11, 12):
         waiting.record_applied(index, 2, [f"result {index}"])
     assert [each.result() for each in futures] == [
@@ -39,7 +39,7 @@ async def test_batch_completes_entry_by_entry() -> None:
 async def test_forwarded_command_completes_if_applied_before_its_index_is_known() -> None:
     waiting, futures = make_waiters(2, is_local=False)
     waiting.record_applied(10, 2, ["early"])
-    waiting.place(ProposalState(7, Code.OK, 2, 10), 10)
+    waiting.record_appended(ProposalState(7, Code.OK, 2, 10), 10)
     assert futures[0].result().result == "early"
     waiting.record_applied(11, 2, ["later"])
     assert futures[1].result().result == "later"
@@ -48,18 +48,18 @@ async def test_forwarded_command_completes_if_applied_before_its_index_is_known(
 async def test_an_entry_of_another_term_is_certain_for_the_leader_and_unknown_for_others() -> None:
     for is_local, expected in ((True, NotLeader), (False, OutcomeUnknown)):
         waiting, futures = make_waiters(is_local=is_local)
-        waiting.place(ProposalState(7, Code.OK, 2, 10), 9)
+        waiting.record_appended(ProposalState(7, Code.OK, 2, 10), 9)
         waiting.record_applied(10, 3, ["other"])
         assert isinstance(futures[0].exception(), expected)
 
 
 async def test_lost_leadership_snapshot_and_shutdown_complete_all_waiters() -> None:
     waiting, futures = make_waiters()
-    waiting.place(ProposalState(7, Code.OK, 2, 10), 9)
+    waiting.record_appended(ProposalState(7, Code.OK, 2, 10), 9)
     waiting.lose_leadership()
     assert isinstance(futures[0].exception(), OutcomeUnknown)
     waiting, futures = make_waiters()
-    waiting.place(ProposalState(7, Code.OK, 2, 10), 9)
+    waiting.record_appended(ProposalState(7, Code.OK, 2, 10), 9)
     waiting.record_restored(9)
     assert not futures[0].done()
     waiting.record_restored(10)
@@ -88,7 +88,7 @@ async def test_a_rejected_forward_is_unknown_because_a_copy_may_still_arrive(
     code: Code, expected: type[Exception]
 ) -> None:
     waiting, futures = make_waiters(is_local=False)
-    waiting.place(ProposalState(7, code), 0)
+    waiting.record_appended(ProposalState(7, code), 0)
     assert isinstance(futures[0].exception(), expected)
 
 
@@ -113,7 +113,7 @@ async def test_reads_are_served_in_order_of_their_index_and_not_before() -> None
 async def test_a_client_that_went_away_disturbs_nothing() -> None:
     waiting, futures = make_waiters(2)
     futures[0].cancel()
-    waiting.place(ProposalState(7, Code.OK, 2, 10), 9)
+    waiting.record_appended(ProposalState(7, Code.OK, 2, 10), 9)
     waiting.record_applied(10, 2, ["a"])
     waiting.record_applied(11, 2, ["b"])
     assert futures[1].result().result == "b"
@@ -124,13 +124,13 @@ async def test_cancelled_waiters_are_released_while_nothing_is_applied() -> None
     waiting: Waiters[str] = Waiters()
     patient = future()
     waiting.add_proposal(0, False, [patient])
-    waiting.place(ProposalState(0, Code.OK, 2, 10), 9)
+    waiting.record_appended(ProposalState(0, Code.OK, 2, 10), 9)
     given_up: list[weakref.ref[asyncio.Future[Any]]] = []
     for number in range(1, 200):
         command = future()
         read: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         waiting.add_proposal(number, False, [command])
-        waiting.place(ProposalState(number, Code.OK, 2, 10 + number), 9)
+        waiting.record_appended(ProposalState(number, Code.OK, 2, 10 + number), 9)
         waiting.add_read(1_000 + number, [read])
         waiting.record_read(ReadState(1_000 + number, 10 + number), 1)
         command.cancel()

@@ -178,8 +178,8 @@ def test_probability_is_the_observed_rate() -> None:
     table, luck = RefreshTable(), random.Random(4)
     seldom, often = cell_of(1, 0), cell_of(20, 20)
     for _ in range(2_000):
-        table.settle(seldom, was_requested=luck.random() < 0.1)
-        table.settle(often, was_requested=luck.random() < 0.95)
+        table.record_outcome(seldom, was_requested=luck.random() < 0.1)
+        table.record_outcome(often, was_requested=luck.random() < 0.95)
     assert abs(table.probability(seldom) - 0.1) < 0.03
     assert abs(table.probability(often) - 0.95) < 0.03
 
@@ -187,9 +187,9 @@ def test_probability_is_the_observed_rate() -> None:
 def test_the_table_follows_a_site_that_changes() -> None:
     table, place = RefreshTable(), cell_of(5, 5)
     for _ in range(2 * SEEN_MAX):
-        table.settle(place, was_requested=True)
+        table.record_outcome(place, was_requested=True)
     for _ in range(2 * SEEN_MAX):
-        table.settle(place, was_requested=False)
+        table.record_outcome(place, was_requested=False)
     assert table.probability(place) < 0.3
 
 
