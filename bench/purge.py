@@ -19,7 +19,7 @@ from typing import Final
 
 from bench.results import PAGES
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.messages import TAGGED
+from neuro.cache.http_messages import TAGGED
 from neuro.cache.purge_rule import Selector, parse_selector
 from neuro.clock import SystemClock
 from neuro.engine.settings import EdgeSettings, ListenSettings, OriginSettings, SiteSettings

@@ -23,7 +23,7 @@ from neuro.testbed.replay import make_client_headers
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from neuro.testbed.state import NodeState
+    from neuro.testbed.cluster_state import NodeState
     from neuro.train.policy.annotated_trace import Access
 
 SAMPLE = 200

@@ -30,8 +30,7 @@ from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.cached_response import build_first_reply, build_reply
 from neuro.cache.collapse import CollapseTable, Role, Wake, WakeAction
 from neuro.cache.entry_meta import EntryMalformed, EntryMeta
-from neuro.cache.key import object_key, site_key, target_uri_keys, variant_key
-from neuro.cache.messages import (
+from neuro.cache.http_messages import (
     AUTHORIZED_OK,
     BODILESS,
     NEEDS_PYTHON,
@@ -41,7 +40,9 @@ from neuro.cache.messages import (
     OriginResponse,
     StoredResponse,
 )
-from neuro.cache.plans import (
+from neuro.cache.key import object_key, site_key, target_uri_keys, variant_key
+from neuro.cache.request_planner import on_origin_failure, plan_request, variant_keys_for
+from neuro.cache.request_plans import (
     WORDS,
     Fetch,
     Freshen,
@@ -60,7 +61,6 @@ from neuro.cache.plans import (
     StreamOnly,
     Write,
 )
-from neuro.cache.request_planner import on_origin_failure, plan_request, variant_keys_for
 from neuro.cache.response_planner import plan_response
 
 __all__ = [

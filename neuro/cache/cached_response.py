@@ -6,8 +6,8 @@ the life of a request did that.
 
 from __future__ import annotations
 
-from neuro.cache.messages import CacheRequest, StoredResponse
-from neuro.cache.plans import Reply
+from neuro.cache.http_messages import CacheRequest, StoredResponse
+from neuro.cache.request_plans import Reply
 from neuro.cache.slices.partial_content import is_part
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.validation import is_not_modified, not_modified_fields

@@ -11,9 +11,9 @@ from typing import Final
 
 from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.cached_response import build_reply
+from neuro.cache.http_messages import NEEDS_PYTHON, SOFT_PURGED, CacheRequest, StoredResponse
 from neuro.cache.key import variant_key, variant_suffix
-from neuro.cache.messages import NEEDS_PYTHON, SOFT_PURGED, CacheRequest, StoredResponse
-from neuro.cache.plans import Fetch, Outcome, PassThrough, Plan, Reject, Revalidate, Serve
+from neuro.cache.request_plans import Fetch, Outcome, PassThrough, Plan, Reject, Revalidate, Serve
 from neuro.cache.shareability import includes, is_for_one
 from neuro.cache.slices import manifest, partial_content
 from neuro.cache.variants import selecting_names

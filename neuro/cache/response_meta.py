@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.messages import (
+from neuro.cache.http_messages import (
     ANY_COOKIE,
     AUTHORIZED_OK,
     BODILESS,

@@ -12,8 +12,7 @@ from typing import Final
 from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.date_rebase import KEPT_BODY_BYTES, are_only_later
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.key import target_uri_keys, url_of
-from neuro.cache.messages import (
+from neuro.cache.http_messages import (
     NEEDS_PYTHON,
     SOFT_PURGED,
     TIME_MAX_S,
@@ -21,7 +20,9 @@ from neuro.cache.messages import (
     OriginResponse,
     StoredResponse,
 )
-from neuro.cache.plans import (
+from neuro.cache.key import target_uri_keys, url_of
+from neuro.cache.request_planner import on_origin_failure
+from neuro.cache.request_plans import (
     Fetch,
     Freshen,
     PassThrough,
@@ -33,7 +34,6 @@ from neuro.cache.plans import (
     StreamOnly,
     Write,
 )
-from neuro.cache.request_planner import on_origin_failure
 from neuro.cache.response_meta import (
     clamp_s,
     evaluate,

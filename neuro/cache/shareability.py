@@ -18,14 +18,14 @@ from typing import Final
 
 from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.messages import (
+from neuro.cache.http_messages import (
     ANY_COOKIE,
     AUTHORIZED_OK,
     CacheRequest,
     OriginResponse,
     StoredResponse,
 )
-from neuro.cache.plans import Fetch, Freshen, Revalidate, StreamOnly, Write
+from neuro.cache.request_plans import Fetch, Freshen, Revalidate, StreamOnly, Write
 from neuro.cache.variants import selecting_names
 from neuro.http.headers import Headers
 

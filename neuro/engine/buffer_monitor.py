@@ -1,4 +1,4 @@
-"""Python's part of the buffer budget, which zig/src/engine/buffer_census.zig enforces.
+"""Python's part of the buffer budget, which zig/src/engine/buffer_enforcement.zig enforces.
 
 The monitor reports the memory of streaming compressors to the engine, which cannot measure it, and
 logs a warning when the engine closes connections to stay within the budget.

@@ -175,7 +175,7 @@ class SiteSettings:
     origins: OriginsSettings | None = None  # None means that `origin` is the only origin.
     hosts: tuple[str, ...] = ()
     rules: SiteConfig | None = None  # None applies only RFC 9111. Its hosts replace `hosts`.
-    profile: str = "strict"  # Or "permissive"; see neuro.rules.profiles.
+    profile: str = "strict"  # Or "permissive"; see neuro.rules.cache_profiles.
     default_ttl_s: int = 0  # See docs/development/decisions/0011.
     negative_ttl_s: int = 0
     heuristic_percent: int = 10  # Of the time since `Last-Modified`; 0 disables the heuristic.

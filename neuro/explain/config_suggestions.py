@@ -15,7 +15,7 @@ from neuro.http.caching.cache_control import response_directives
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.cache.messages import StoredResponse
+    from neuro.cache.http_messages import StoredResponse
 
 _NO_LIFETIME: Final = ("no-explicit-freshness", "no-freshness-no-validator")
 _USUAL_STATUS: Final = 200

@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cache import CacheRequest, Fetch, PassThrough, Reject, Revalidate, Serve
+from neuro.cache.http_messages import AUTHORIZED_OK, NEEDS_PYTHON, SOFT_PURGED
 from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, has_implicit_vary, object_key, site_key
-from neuro.cache.messages import AUTHORIZED_OK, NEEDS_PYTHON, SOFT_PURGED
-from neuro.cache.plans import WORDS
+from neuro.cache.request_plans import WORDS
 from neuro.engine.request_info import RequestInfo
 from neuro.explain.config_suggestions import suggest_for_stored, suggest_for_uncacheable
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime

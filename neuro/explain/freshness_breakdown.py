@@ -1,7 +1,7 @@
 """Step-by-step breakdown of a cached response's age and TTL, for display.
 
-The totals are computed by `neuro.http.caching.freshness` and `neuro.cache.messages`. This module
-only reconstructs their terms, and a test checks that the terms add up. The Age header is not
+The totals are computed by `neuro.http.caching.freshness` and `neuro.cache.http_messages`. This
+module only reconstructs their terms, and a test checks that the terms add up. The Age header is not
 stored, so its value is derived when it affected the result.
 
 Source: RFC 9111 sections 4.2, 4.2.1 and 4.2.3; RFC 5861.
@@ -16,7 +16,7 @@ from neuro.http.caching.freshness import BY_REQUESTS, single_date_s
 
 if TYPE_CHECKING:
     from neuro.cache.cache_policy import SharedCachePolicy
-    from neuro.cache.messages import StoredResponse
+    from neuro.cache.http_messages import StoredResponse
 
 _APPARENT: Final = "max(0, response_time - date)"
 _CLOCK_SKEW: Final = "ignored as clock skew: the origin's clock is this far behind this node's"

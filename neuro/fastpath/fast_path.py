@@ -21,7 +21,7 @@ from neuro.fastpath.response_templates import ResponseUpcall, build_response_tem
 from neuro.fastpath.shadow_check import FORWARDS, STORED_DIFFERS, Report, find_difference
 from neuro.fastpath.suspensions import SUSPENSION_S, Scope, Suspensions
 from neuro.http.headers import Headers
-from neuro.proxy.session import ClientExchange
+from neuro.proxy.client_exchange import ClientExchange
 from neuro.telemetry.spans import is_tracing
 
 if TYPE_CHECKING:

@@ -22,7 +22,7 @@ from neuro.cache import (
     Write,
 )
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.plans import Fetch
+from neuro.cache.request_plans import Fetch
 from neuro.cache.response_meta import measure_terms
 from neuro.cache.shareability import RULE_FIELD
 from neuro.cache.variants import selecting_names

@@ -25,7 +25,7 @@ from neuro.cache import (
     plan_request,
 )
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.messages import SOFT_PURGED
+from neuro.cache.http_messages import SOFT_PURGED
 from neuro.engine.abi_constants import PackedReader
 from neuro.http.caching.validation import not_modified_fields, stored_etag
 from neuro.http.headers import Headers

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cache import Outcome
 from neuro.cache.cached_response import build_reply
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.messages import AUTHORIZED_OK, TIME_MAX_S, CacheRequest, StoredResponse
+from neuro.cache.http_messages import AUTHORIZED_OK, TIME_MAX_S, CacheRequest, StoredResponse
 from neuro.cache.purge_rule import PurgeInvalid
 from neuro.cluster.metadata.directory_api import PurgeRejected, PurgeUncertain
 from neuro.errors import ObjectTooLarge, SlabFull
@@ -33,7 +33,7 @@ from neuro.proxy.passthrough import relay_entry
 from neuro.proxy.response_sender import send_reply
 from neuro.proxy.synthetic_responses import send_text, text_headers
 from neuro.storage import ObjectHead
-from neuro.storage.head import SECONDS_MAX as TIME_NEVER
+from neuro.storage.object_head import SECONDS_MAX as TIME_NEVER
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from neuro.http.headers import Header
     from neuro.native import Fill, Object
     from neuro.objects.replication import ObjectCluster
-    from neuro.proxy.session import ClientExchange
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.storage import ObjectStore
 
 _log = logging.getLogger("neuro.edge")

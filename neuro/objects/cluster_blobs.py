@@ -13,13 +13,13 @@ import logging
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.cache.entry_meta import EntryMeta
+from neuro.cache.http_messages import AUTHORIZED_OK, NEEDS_PYTHON
 from neuro.cache.key import BLOB_PATH_PREFIX, object_key
-from neuro.cache.messages import AUTHORIZED_OK, NEEDS_PYTHON
 from neuro.engine.request_info import RequestInfo
 from neuro.errors import SlabError, UpstreamError
 from neuro.http.headers import Headers
 from neuro.storage import ObjectHead
-from neuro.storage.head import SECONDS_MAX as TIME_NEVER
+from neuro.storage.object_head import SECONDS_MAX as TIME_NEVER
 
 if TYPE_CHECKING:
     from collections.abc import Callable

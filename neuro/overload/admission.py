@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.engine.request_info import AnyRequest
     from neuro.overload.client_history import ClientHistory
-    from neuro.overload.rating import Priority
+    from neuro.overload.priority_class import Priority
     from neuro.rules.client_identity import Networks
     from neuro.upstream.fair_queue import FairQueue
 

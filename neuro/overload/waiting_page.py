@@ -20,7 +20,7 @@ from neuro.proxy.synthetic_responses import send_text, text_headers
 if TYPE_CHECKING:
     from neuro.errors import RequestShed
     from neuro.overload.admission import Admission
-    from neuro.proxy.session import ClientExchange
+    from neuro.proxy.client_exchange import ClientExchange
 
 REASON_QUEUED: Final = "overload-queued"
 REASON_WAITING_PAGE: Final = "overload-waiting-page"

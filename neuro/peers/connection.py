@@ -28,7 +28,7 @@ from neuro.peers.protocol import (
 )
 from neuro.peers.request import PeerRequest, PeerRequestError, parse_peer_request
 from neuro.peers.selection import PeerRequestKind
-from neuro.proxy.session import ClientExchange
+from neuro.proxy.client_exchange import ClientExchange
 from neuro.storage.async_io import is_resident
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 import msgpack
 
 from neuro.cache.entry_meta import EntryMalformed, EntryMeta
-from neuro.cache.messages import (
+from neuro.cache.http_messages import (
     ANY_COOKIE,
     AUTHORIZED_OK,
     BODILESS,
@@ -34,7 +34,7 @@ from neuro.http.headers import Headers
 from neuro.peers.selection import PeerRequestKind
 
 if TYPE_CHECKING:
-    from neuro.cache.messages import ObjectView
+    from neuro.cache.http_messages import ObjectView
 
 OPERATION_HEADER: Final = b"NeuroCache-Question"
 REQUESTER_HEADER: Final = b"NeuroCache-Asker"

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.clock import Clock
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.fill_notifier import FillNotifier
     from neuro.proxy.router import Router
-    from neuro.proxy.session import ClientExchange
     from neuro.storage import ObjectStore
 
 _log = logging.getLogger("neuro.edge")

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from neuro.cache import StorePlan
     from neuro.config.sites.schema import SiteConfig
     from neuro.prefetch.predictor_thread import PredictorThread
-    from neuro.proxy.session import ClientExchange
+    from neuro.proxy.client_exchange import ClientExchange
 
 RULES_TYPE: Final = b"application/speculationrules+json"
 RULES_TTL_S: Final = 300

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from neuro.cache.http_messages import NEEDS_PYTHON, SOFT_PURGED, VARIANTS
 from neuro.cache.key import OBJECT_PREFIX
-from neuro.cache.messages import NEEDS_PYTHON, SOFT_PURGED, VARIANTS
 from neuro.prefetch.predictors.refresh_ahead import ObjectState
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import Freshen, SlicePlan, StorePlan, Write
+from neuro.cache.http_messages import PREFETCHED
 from neuro.cache.key import url_of
-from neuro.cache.messages import PREFETCHED
 from neuro.engine.request_info import ANONYMOUS_ADDRESS, RequestInfo, peer_node_of
 from neuro.errors import UpstreamError
 from neuro.http.caching.cache_control import parse_delta_seconds

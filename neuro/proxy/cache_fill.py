@@ -27,7 +27,7 @@ from neuro.errors import (
 )
 from neuro.http.content.digest import stated_digest
 from neuro.invariants import check
-from neuro.proxy.session import ClientGone
+from neuro.proxy.client_exchange import ClientGone
 from neuro.storage.async_io import write_nowait
 from neuro.telemetry.spans import CURRENT
 
@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from neuro.cache.slices.partial_content import JoinPlan
     from neuro.http.content.ranges import Span
     from neuro.native import Fill, Object
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.lookup_result import LookupResult
-    from neuro.proxy.session import ClientExchange
     from neuro.rules.response_transform import BodySource
     from neuro.storage.async_io import Transfers
 

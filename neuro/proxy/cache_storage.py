@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cache import EntryMalformed, StoredResponse, Write, variant_key, variant_keys_for
 from neuro.cache.cache_group_index import CacheGroupIndex
+from neuro.cache.http_messages import PREFETCHED, SOFT_PURGED, TAGGED
 from neuro.cache.key import primary_of
-from neuro.cache.messages import PREFETCHED, SOFT_PURGED, TAGGED
 from neuro.cache.recent_purges import RecentPurges
 from neuro.cache.variants import needs_wider_selection, selecting_names
 from neuro.errors import InvalidHeaderError, SlabError, SlabFull
@@ -23,7 +23,7 @@ from neuro.http.caching.vary import best_language, is_language_match, is_match
 from neuro.proxy.lookup_result import LookupResult
 from neuro.storage import ObjectHead
 from neuro.storage.async_io import EARLY_BYTES
-from neuro.storage.head import SECONDS_MAX as TIME_NEVER
+from neuro.storage.object_head import SECONDS_MAX as TIME_NEVER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.errors import EngineError
+from neuro.proxy.client_exchange import ClientExchange
 from neuro.proxy.handler_runner import run_handler
-from neuro.proxy.session import ClientExchange
 
 if TYPE_CHECKING:
     from neuro.fastpath.fast_path import FastPath

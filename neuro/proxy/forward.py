@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from neuro.engine.settings import EdgeSettings
     from neuro.http.headers import Headers
     from neuro.native import RequestEvent
-    from neuro.overload.priority import PriorityClassifier
+    from neuro.overload.classification import PriorityClassifier
     from neuro.rules.response_transform import BodySource
     from neuro.rules.site_rules import SiteRules
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from neuro.cache import WORDS, Outcome
 from neuro.cache.sensitive_urls import redact_query
-from neuro.proxy.session import ClientExchange, ClientGone
+from neuro.proxy.client_exchange import ClientExchange, ClientGone
 from neuro.telemetry.spans import CURRENT, begin_request
 
 if TYPE_CHECKING:

@@ -14,9 +14,9 @@ from neuro.errors import UpstreamError
 from neuro.http.caching.validation import matches_none_match, not_modified_fields, stored_etag
 
 if TYPE_CHECKING:
-    from neuro.cache.plans import Reply
+    from neuro.cache.request_plans import Reply
     from neuro.http.headers import Headers
-    from neuro.proxy.session import ClientExchange
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.rules.response_transform import BodySource
 
 _log = logging.getLogger("neuro.edge")

@@ -49,10 +49,10 @@ if TYPE_CHECKING:
 
     from neuro.cache import Plan, SharedCachePolicy
     from neuro.clock import Clock
-    from neuro.overload.priority import PriorityClassifier
+    from neuro.overload.classification import PriorityClassifier
     from neuro.proxy.cache_fill import FillRun
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.lookup_result import LookupResult
-    from neuro.proxy.session import ClientExchange
     from neuro.proxy.slices.sender import SliceSender
     from neuro.proxy.websocket_tunnels import Tunnels
 

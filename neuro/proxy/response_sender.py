@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 from neuro.http.content.ranges import Span, make_frame
 
 if TYPE_CHECKING:
-    from neuro.cache.plans import Reply
+    from neuro.cache.request_plans import Reply
     from neuro.http.headers import Headers
-    from neuro.proxy.session import ClientExchange
+    from neuro.proxy.client_exchange import ClientExchange
 
 _BODILESS = frozenset((204, 304))
 _BOUNDARY_BYTES: Final = 16  # Random, so that content cannot be crafted to contain it.

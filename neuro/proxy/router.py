@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.clock import Clock
-    from neuro.proxy.session import ClientExchange
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.site_handler import SiteHandler
     from neuro.proxy.site_table import SiteTable
     from neuro.rules.site_rules import SiteRules

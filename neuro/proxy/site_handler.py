@@ -58,12 +58,12 @@ if TYPE_CHECKING:
     from neuro.prefetch.early_hints import SiteHints
     from neuro.proxy.background_revalidation import BackgroundRevalidator
     from neuro.proxy.cache_storage import CacheStorage
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.collapsed_requests import CollapsedRequests
     from neuro.proxy.fetch import OriginFetcher
     from neuro.proxy.forward import Forwarder
     from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.responder import Responder
-    from neuro.proxy.session import ClientExchange
     from neuro.proxy.slices.storage import SliceStore
     from neuro.proxy.websocket_tunnels import Tunnels
     from neuro.rules.response_transform import BodySource

@@ -15,6 +15,7 @@ from neuro.cache.key import OBJECT_PATH
 from neuro.config.sites.schema import SiteConfig
 from neuro.engine.settings import EdgeSettings
 from neuro.errors import ConfigError
+from neuro.rules.cache_profiles import make_rules
 from neuro.rules.host_routing import (
     ENGINE_ROWS_MAX,
     ENGINE_SITES_MAX,
@@ -23,7 +24,6 @@ from neuro.rules.host_routing import (
     encode_rows,
     encode_sites,
 )
-from neuro.rules.profiles import make_rules
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from neuro.clock import Clock
     from neuro.http.headers import Header
-    from neuro.proxy.session import ClientExchange
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.rules.site_rules import Denial, SiteRules
 
 _TIMEOUTS: Final = {

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from neuro.http.headers import Headers
     from neuro.native import Engine
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.fair_slots import FairSlots
-    from neuro.proxy.session import ClientExchange
     from neuro.upstream.response import UpstreamResponse
 
 TUNNELS_FULL: Final = "tunnels-full"

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.config.sites.site_value_types import Network
     from neuro.http.bearer import Tokens
-    from neuro.proxy.session import ClientExchange
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.purge.purger import Purger
 
 

@@ -19,15 +19,15 @@ from neuro.engine.request_info import RequestInfo
 from neuro.http.headers import Headers
 from neuro.http.proxying.ignored_cookies import parse_cookies
 from neuro.http.semantics import CACHEABLE_METHODS
+from neuro.rules.cache_profiles import make_rules
 from neuro.rules.host_routing import HostTable
 from neuro.rules.matchers import path_of
-from neuro.rules.profiles import make_rules
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from neuro.engine.settings import EdgeSettings, SiteSettings
-    from neuro.proxy.session import ClientExchange
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.rules.site_rules import SiteRules
 
 REQUESTS_MAX: Final = 1_000

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from neuro.config.revision import SharedText
     from neuro.engine.access_events import AccessFeed
     from neuro.engine.settings import EdgeSettings, OriginSettings
-    from neuro.proxy.session import ClientExchange
+    from neuro.proxy.client_exchange import ClientExchange
 
 
 class ConfigReloader(Protocol):

@@ -52,8 +52,8 @@ from neuro.proxy.synthetic_responses import text_headers
 from neuro.proxy.websocket_tunnels import Tunnels
 from neuro.purge.purge_method import PurgeMethod
 from neuro.purge.purger import Purger
+from neuro.rules.cache_profiles import make_policy
 from neuro.rules.https_redirect import HttpsRules
-from neuro.rules.profiles import make_policy
 from neuro.stale.serve_stale import SiteStaleness, StaleRegistry
 from neuro.telemetry.site_rollups import SiteCounts
 from neuro.upstream.exchange import Exchanges
@@ -74,7 +74,7 @@ if TYPE_CHECKING:
         TlsEngine,
     )
     from neuro.peers.service import PeerServiceParts
-    from neuro.proxy.session import ClientExchange
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.purge.log import LocalPurgeLog
     from neuro.rules.site_rules import SiteRules
     from neuro.storage import ObjectStore

@@ -260,7 +260,7 @@ class Node:
         listener: PeerListener | None,
     ) -> None:
         """Enable cluster-wide purges, object announcements and fetching from peers."""
-        from neuro.peers.warmup_gate import WarmupGate  # noqa: PLC0415
+        from neuro.peers.warmup_scheduler import WarmupGate  # noqa: PLC0415
         from neuro.server.shared_cache import SharedCache  # noqa: PLC0415  (as the control plane)
 
         plane, purger = control.plane, edge.purger

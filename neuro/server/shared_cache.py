@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from neuro.cluster.control_plane.control_plane import ClusterControlPlane
     from neuro.cluster.metadata.access_patterns import AccessPattern
     from neuro.cluster.service.membership_admin import Control
-    from neuro.peers.warmup_gate import WarmupGate
+    from neuro.peers.warmup_scheduler import WarmupGate
     from neuro.prefetch.pattern_collector import PatternCollector
     from neuro.purge.cluster_purge import ClusterPurges
     from neuro.storage import ObjectStore

@@ -22,6 +22,7 @@ from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.config.sections.cluster import CONTENT_PORT_OFFSET
 from neuro.testbed import ports
+from neuro.testbed.cluster_state import ClusterLocation, ClusterState, NodeState
 from neuro.testbed.errors import LocalClusterError, NotReady
 from neuro.testbed.fault_proxy import isolate, read_partition, set_partition
 from neuro.testbed.free_ports import reserve_port
@@ -33,7 +34,6 @@ from neuro.testbed.process import (
     program_environment,
     spawn,
 )
-from neuro.testbed.state import ClusterLocation, ClusterState, NodeState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

@@ -22,7 +22,7 @@ from neuro.testbed.errors import LocalClusterError, NotReady
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from neuro.testbed.state import ClusterLocation, ClusterState
+    from neuro.testbed.cluster_state import ClusterLocation, ClusterState
 
 _PARTITION_NAME: Final = "partition.json"
 _DONE_NAME: Final = "partition.done"

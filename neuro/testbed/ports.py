@@ -7,9 +7,9 @@ from typing import Final
 
 from neuro.config.sections.cluster import CONTENT_PORT_OFFSET
 from neuro.port_owner import find_port_owner
+from neuro.testbed.cluster_state import NodeState
 from neuro.testbed.errors import PortsTaken
 from neuro.testbed.free_ports import reserve_ports
-from neuro.testbed.state import NodeState
 
 EDGE_BASE: Final = 8079
 CLIENT_BASE: Final = 3000

@@ -7,7 +7,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from neuro.prefetch.predictors.log_parser import AccessLogReader
-from neuro.train.job import ProgressReporter, emit
+from neuro.train.job_reporting import ProgressReporter, emit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -31,7 +31,7 @@ from neuro.errors import (
 )
 from neuro.http.headers import Headers
 from neuro.http.semantics import is_live_stream
-from neuro.proxy.session import BodyWithheld, Signal
+from neuro.proxy.client_exchange import BodyWithheld, Signal
 from neuro.upstream.request import METHODS_WITH_CONTENT
 from neuro.upstream.response import ResponseHead, UpstreamResponse
 from neuro.upstream.slow_client import ClientWait

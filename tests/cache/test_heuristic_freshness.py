@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from neuro.cache.cache_policy import SharedCachePolicy
-from neuro.cache.messages import CacheRequest
+from neuro.cache.http_messages import CacheRequest
 from neuro.cache.response_meta import measure_freshness
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers

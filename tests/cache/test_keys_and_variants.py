@@ -28,8 +28,8 @@ from neuro.cache import (
     target_uri_keys,
     variant_key,
 )
+from neuro.cache.http_messages import PREFETCHED, TIME_MAX_S
 from neuro.cache.key import KEY_BYTES_MAX, variant_suffix
-from neuro.cache.messages import PREFETCHED, TIME_MAX_S
 from neuro.cache.variants import VariantPlacement, place_variant
 from neuro.http.headers import Headers
 from tests.cache.test_rfc9111_reuse import NOW_S, POLICY, get, store

@@ -27,8 +27,8 @@ from neuro.cache import (
     plan_response,
     variant_keys_for,
 )
+from neuro.cache.http_messages import ANY_COOKIE
 from neuro.cache.key import all_keys
-from neuro.cache.messages import ANY_COOKIE
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
 

@@ -18,7 +18,7 @@ from neuro.cache import (
     plan_request,
     plan_response,
 )
-from neuro.cache.plans import Fetch, Revalidate, StorePlan
+from neuro.cache.request_plans import Fetch, Revalidate, StorePlan
 from neuro.errors import (
     UpstreamBusy,
     UpstreamClosed,

@@ -16,7 +16,7 @@ from neuro.cache import (
     plan_request,
     plan_response,
 )
-from neuro.cache.messages import ANY_COOKIE
+from neuro.cache.http_messages import ANY_COOKIE
 from neuro.cache.shareability import FOR_ALL, RULE_FIELD
 from neuro.http.headers import Headers
 

@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 from neuro.testbed.cluster import LocalCluster, running_cluster
+from neuro.testbed.cluster_state import NodeState
 from neuro.testbed.http_client import fetch
-from neuro.testbed.state import NodeState
 from tests.nodes.balancer import HOST, Balancer, LoadResults, Page, is_hit
 from tests.nodes.node_process import wait_until
 

@@ -15,7 +15,7 @@ from neuro._core.slab import Slab
 from neuro.errors import InvalidArgument, ObjectCorrupt, SlabFull, WrongState
 from neuro.storage import ObjectStore, async_io
 from neuro.storage.async_io import is_resident
-from neuro.storage.head import ObjectHead
+from neuro.storage.object_head import ObjectHead
 from tests.disk import kernel
 from tests.disk.small_memory_slab import MEMORY_BYTES, count, noise, open_scarce, push_out
 from tests.nodes.node_process import wait_until

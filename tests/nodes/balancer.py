@@ -14,9 +14,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from neuro.testbed.cluster_state import NodeState
 from neuro.testbed.http_client import fetch, fetch_json
 from neuro.testbed.origin import make_body
-from neuro.testbed.state import NodeState
 
 PROBE_S = 0.05
 """Interval between `/readyz` checks. Nodes drain for several intervals."""

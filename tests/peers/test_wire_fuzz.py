@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.messages import TIME_MAX_S
+from neuro.cache.http_messages import TIME_MAX_S
 from neuro.http.headers import Headers
 from neuro.peers.protocol import PREFIX_BYTES, PeerFormError, pack_entry, unpack_entry
 from neuro.peers.request import PeerRequestError, parse_peer_request

@@ -22,7 +22,7 @@ from neuro.server.reports.stats_sampler import (
 )
 from neuro.server.reports.status import NodeStatus, describe_cache
 from neuro.storage import ObjectHead, ObjectStore
-from neuro.storage.head import SECONDS_MAX
+from neuro.storage.object_head import SECONDS_MAX
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
 from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS

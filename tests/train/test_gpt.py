@@ -21,9 +21,9 @@ from neuro.train.gpt.evaluation import (
     Score,
     compare_hit_ratios,
 )
-from neuro.train.gpt.fitting import cut_windows, fit
 from neuro.train.gpt.model import Gpt2, GptConfig
 from neuro.train.gpt.onnx_export import write_model
+from neuro.train.gpt.training_loop import cut_windows, fit
 from neuro.train.policy.annotated_trace import Access
 
 REFERENCE = json.loads((Path(__file__).parent / "gpt2_reference.json").read_text())

@@ -544,7 +544,7 @@ typedef struct nc_engine_options {
     uint32_t client_bytes_per_s_min; /* minimum data rate over each timeout period; 0: none */
     uint32_t proxy_protocol;         /* 1: trusted proxies send a PROXY protocol header */
     uint32_t alt_svc_port;           /* HTTP/3 port advertised in Alt-Svc; 0: the bound port */
-    uint64_t buffer_bytes_max;       /* for all connection buffers (engine/buffer_census.zig) */
+    uint64_t buffer_bytes_max;       /* for all connection buffers (engine/buffer_enforcement.zig) */
 } nc_engine_options;
 
 /*

@@ -11,7 +11,7 @@ export fn nc_abi_version() u32 {
 
 /// Slab internals, exposed for zig/test.
 pub const slab = struct {
-    pub const catalog = @import("slab/catalog.zig");
+    pub const catalog = @import("slab/object_registration.zig");
     pub const crc32c = @import("crc32c.zig");
     pub const epoch = @import("slab/epoch.zig");
     pub const eviction_list = @import("eviction/list.zig");

@@ -24,15 +24,15 @@ from typing import Final
 
 from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.key import nonce_of, primary_of, variant_key, variant_suffix
-from neuro.cache.messages import (
+from neuro.cache.http_messages import (
     NEEDS_PYTHON,
     TIME_MAX_S,
     CacheRequest,
     OriginResponse,
     StoredResponse,
 )
-from neuro.cache.plans import Fetch, Revalidate, StorePlan
+from neuro.cache.key import nonce_of, primary_of, variant_key, variant_suffix
+from neuro.cache.request_plans import Fetch, Revalidate, StorePlan
 from neuro.cache.slices.partial_content import read_part, strong_validator
 from neuro.http.content.ranges import Span, positions, range_members, select_spans
 from neuro.http.headers import Header, Headers

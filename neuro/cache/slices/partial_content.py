@@ -20,7 +20,7 @@ from neuro.http.headers import Header, Headers
 
 if TYPE_CHECKING:
     from neuro.cache.cache_policy import SharedCachePolicy
-    from neuro.cache.messages import CacheRequest, OriginResponse, StoredResponse
+    from neuro.cache.http_messages import CacheRequest, OriginResponse, StoredResponse
 
 
 @dataclass(frozen=True, slots=True)

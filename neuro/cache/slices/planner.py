@@ -12,8 +12,8 @@ from dataclasses import replace
 from typing import Final
 
 from neuro.cache.cache_policy import SharedCachePolicy
-from neuro.cache.messages import NEEDS_PYTHON, CacheRequest, OriginResponse
-from neuro.cache.plans import Fetch, Refetch, Revalidate, SlicePlan, StorePlan, StreamOnly
+from neuro.cache.http_messages import NEEDS_PYTHON, CacheRequest, OriginResponse
+from neuro.cache.request_plans import Fetch, Refetch, Revalidate, SlicePlan, StorePlan, StreamOnly
 from neuro.cache.shareability import is_for_one
 from neuro.cache.slices.manifest import continues, read_first_slices
 from neuro.cache.slices.partial_content import read_part

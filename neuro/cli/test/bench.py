@@ -17,7 +17,7 @@ from neuro.cli.output_formats import print_rows
 from neuro.cli.test.options import NameOption, ReportFormat
 from neuro.testbed.bench import Bench, TargetResult, parse_target
 from neuro.testbed.cluster import LocalCluster
-from neuro.testbed.state import select_cluster
+from neuro.testbed.cluster_state import select_cluster
 from neuro.units import format_size_rounded
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from neuro.cli.test.options import NameOption, ReportFormat, SeedOption
 from neuro.testbed.checks import edge, faults, kv_store
 from neuro.testbed.checks.runner import FAIL, PASS, SKIP, Outcome, Run, run_checks
 from neuro.testbed.cluster import LocalCluster
-from neuro.testbed.state import select_cluster
+from neuro.testbed.cluster_state import select_cluster
 
 app = App()
 

@@ -17,9 +17,9 @@ from neuro.cli.ctl.options import Output
 from neuro.cli.output_formats import print_rows
 from neuro.cli.test.options import MemoryOption, NameOption
 from neuro.testbed.cluster import LocalCluster, format_command
+from neuro.testbed.cluster_state import DEFAULT_NAME, ClusterLocation, list_clusters, select_cluster
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.monitoring.monitor import COLUMNS, describe_nodes
-from neuro.testbed.state import DEFAULT_NAME, ClusterLocation, list_clusters, select_cluster
 from neuro.units import format_size_rounded
 
 if TYPE_CHECKING:

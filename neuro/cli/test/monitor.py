@@ -12,8 +12,8 @@ from neuro.cli.output_formats import print_rows
 from neuro.cli.test.cluster import print_progress
 from neuro.cli.test.options import NameOption, ReportFormat
 from neuro.testbed.cluster import LocalCluster
+from neuro.testbed.cluster_state import select_cluster
 from neuro.testbed.monitoring.monitor import samples_path, start_monitor, stop_monitor
-from neuro.testbed.state import select_cluster
 from neuro.units import format_size_rounded
 
 _COLUMNS: Final = (

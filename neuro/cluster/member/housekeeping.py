@@ -34,7 +34,7 @@ from neuro.units import format_address, parse_address
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.member.host import MemberHost
+    from neuro.cluster.member.driver_interface import MemberHost
     from neuro.cluster.system_state import HashCheck
     from neuro.raft import NodeId
 

@@ -21,7 +21,7 @@ from neuro.cluster.transport_api import SnapshotOffer
 from neuro.invariants import check
 
 if TYPE_CHECKING:
-    from neuro.cluster.member.host import MemberHost
+    from neuro.cluster.member.driver_interface import MemberHost
 
 CORRUPT_DELAY_FACTOR: Final = 8
 """Factor by which a corrupt member delays snapshots, since a restart from the last good one may

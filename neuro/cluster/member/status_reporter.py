@@ -15,7 +15,7 @@ from neuro.raft.messages import PreVote
 
 if TYPE_CHECKING:
     from neuro.cluster.log.snapshots import StoredSnapshot
-    from neuro.cluster.member.host import MemberHost
+    from neuro.cluster.member.driver_interface import MemberHost
     from neuro.cluster.replica import Alarm
     from neuro.raft import NodeId, Term
 

@@ -26,8 +26,8 @@ from neuro.proxy.synthetic_responses import send_origin_error
 if TYPE_CHECKING:
     from neuro.cache import CacheRequest, Reply
     from neuro.clock import Clock
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.lookup_result import LookupResult
-    from neuro.proxy.session import ClientExchange
     from neuro.proxy.slices.storage import SliceStore
     from neuro.proxy.slices.stream import Flight
 

@@ -13,8 +13,8 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro.cache.entry_meta import EntryMalformed, EntryMeta
+from neuro.cache.http_messages import TIME_MAX_S
 from neuro.cache.key import primary_of, url_of
-from neuro.cache.messages import TIME_MAX_S
 from neuro.cache.slices.manifest import nonce_of_slice
 from neuro.native import VARIANTS
 

@@ -29,7 +29,7 @@ from neuro.testbed.monitoring.prometheus_grafana import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.testbed.state import ClusterLocation
+    from neuro.testbed.cluster_state import ClusterLocation
 
 SAMPLES_BYTES_MAX: Final = 32 << 20
 _SAMPLES_NAME: Final = "monitor.jsonl"

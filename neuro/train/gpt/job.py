@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.train.job import NotEnoughData, ProgressReporter, run_job
+from neuro.train.job_reporting import NotEnoughData, ProgressReporter, run_job
 from neuro.train.log_reader import read_logs
 
 if TYPE_CHECKING:
@@ -45,9 +45,9 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
     from neuro.prefetch.predictors.model_store import ModelStore  # noqa: PLC0415
     from neuro.prefetch.predictors.onnx_inference import SPECIAL_COUNT, OnnxModel  # noqa: PLC0415
     from neuro.train.gpt import dataset, evaluation  # noqa: PLC0415
-    from neuro.train.gpt.fitting import EPOCHS, fit  # noqa: PLC0415
     from neuro.train.gpt.model import GptConfig  # noqa: PLC0415
     from neuro.train.gpt.onnx_export import write_model  # noqa: PLC0415
+    from neuro.train.gpt.training_loop import EPOCHS, fit  # noqa: PLC0415
 
     torch.set_num_threads(1)
     since_s = dataset.split_by_time(history)

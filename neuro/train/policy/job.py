@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from neuro.train.job import NotEnoughData, ProgressReporter, run_job
+from neuro.train.job_reporting import NotEnoughData, ProgressReporter, run_job
 from neuro.train.log_reader import read_logs
 from neuro.tuning.core.learned_policy import path_of, read_weights
 

@@ -13,7 +13,7 @@ import pytest
 from aioquic.h3.connection import encode_frame
 
 from neuro._core.engine import ClosedEvent, RequestEvent
-from neuro.cache.messages import ANY_COOKIE
+from neuro.cache.http_messages import ANY_COOKIE
 from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.http2_client import (

@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/api.ts";
-import { completeUrl } from "../logic/complete_url.ts";
+import { completeUrl } from "../logic/absolute_url.ts";
 import type { ExplainResponse, Top } from "../logic/api_types.ts";
 import { age, bytes, clock } from "../logic/format.ts";
 import { makeHref, setQuery } from "../logic/route.ts";

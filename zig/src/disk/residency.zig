@@ -20,7 +20,7 @@ const granules = @import("residency_bitmap.zig");
 const direct_io = @import("direct_io.zig");
 const File = @import("mapped_file.zig").File;
 const IoThreads = @import("io_threads.zig").IoThreads;
-const Replacement = @import("replacement.zig").Replacement;
+const Replacement = @import("page_replacement.zig").Replacement;
 const DirectBuffer = direct_io.DirectBuffer;
 const Span = granules.Span;
 

@@ -18,7 +18,7 @@ pub const Page = struct {
     held: Atomic(u64),
     /// The last read failed, and there has been no write since.
     unreadable: Atomic(u64),
-    /// This and the following fields belong to replacement.zig.
+    /// This and the following fields belong to page_replacement.zig.
     young: Atomic(u64),
     used: Atomic(u64),
     is_queued: bool,

@@ -102,7 +102,7 @@ fn findStale(miss: *const FastMiss, request: *const Request, template: *const Re
     return object;
 }
 
-/// Build the request collapsing key. Mirrored in `CacheRequest` in neuro/cache/messages.py.
+/// Build the request collapsing key. Mirrored in `CacheRequest` in neuro/cache/http_messages.py.
 fn writeCollapseKey(miss: *const FastMiss, request: *const Request, template: *const RequestTemplate) Fallback![]const u8 {
     const key = miss.primaryKey();
     if (template.collapse_names.len == 0 and !request.has_session_cookie) return key;

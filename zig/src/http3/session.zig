@@ -23,7 +23,7 @@ const FloodBudget = @import("../http2/flood_limit.zig").FloodBudget;
 const timers_of = @import("timers.zig");
 const Endpoint = @import("endpoint.zig").Endpoint;
 const SessionMemory = @import("../net/small_allocator.zig").SessionMemory;
-const Usage = @import("../net/usage.zig").Usage;
+const Usage = @import("../net/memory_usage.zig").Usage;
 const packet_batch = @import("packet_batch.zig");
 const Id = ngtcp2.Id;
 

@@ -2,7 +2,7 @@
 //!
 //! A slab combines the arena (../arena), the index, epochs, eviction queues and counters. Reads
 //! (`find`, `touch`, `pin`, `unpin`, `chunkAt`, `objectOf`) are lock-free and may run on any
-//! thread. Fills, deletes and evictions (fill.zig, catalog.zig, maintenance/reclaim.zig) hold the
+//! thread. Fills, deletes and evictions (fill.zig, object_registration.zig, maintenance/reclaim.zig) hold the
 //! single slab lock for short steps. The slab does not parse HTTP.
 //!
 //! A reference (`ref`) is a slot's offset in 64-byte units. A handle is a reference plus a

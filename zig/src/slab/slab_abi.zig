@@ -5,7 +5,7 @@
 
 const std = @import("std");
 const bodies = @import("body_io.zig");
-const catalog = @import("catalog.zig");
+const catalog = @import("object_registration.zig");
 const crc32c = @import("../crc32c.zig");
 const fill_module = @import("fill.zig");
 const object_module = @import("../arena/object.zig");

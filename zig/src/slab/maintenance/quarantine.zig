@@ -6,7 +6,7 @@
 
 const std = @import("std");
 const bodies = @import("../body_io.zig");
-const catalog = @import("../catalog.zig");
+const catalog = @import("../object_registration.zig");
 const object_module = @import("../../arena/object.zig");
 const checksum = @import("../checksum.zig");
 const Slab = @import("../slab.zig").Slab;

@@ -17,7 +17,7 @@
 
 const std = @import("std");
 const bodies = @import("../body_io.zig");
-const catalog = @import("../catalog.zig");
+const catalog = @import("../object_registration.zig");
 const changes = @import("../change_feed.zig");
 const object_module = @import("../../arena/object.zig");
 const pages_module = @import("../../arena/pages.zig");

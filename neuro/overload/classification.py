@@ -26,7 +26,7 @@ from neuro.overload.client_history import (
     ExpiringMap,
     compute_js_check,
 )
-from neuro.overload.rating import Priority, PriorityClass
+from neuro.overload.priority_class import Priority, PriorityClass
 from neuro.overload.verified_bots import find_domains
 from neuro.rules.matchers import NetworkSet, PathSet, has_cookie, normal_path, path_of
 

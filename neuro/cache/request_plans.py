@@ -9,7 +9,7 @@ from enum import Enum, IntEnum
 from typing import Final
 
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.messages import StoredResponse
+from neuro.cache.http_messages import StoredResponse
 from neuro.cache.slices.partial_content import JoinPlan
 from neuro.http.content.ranges import Span
 from neuro.http.headers import Headers

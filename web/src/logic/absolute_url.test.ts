@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { completeUrl } from "./complete_url.ts";
+import { completeUrl } from "./absolute_url.ts";
 
 test("a missing host or scheme is taken from the most requested URLs", () => {
   const known = ["an-object", "https://www.a.test/", "http://b.test/x"];
