@@ -216,24 +216,18 @@ class PriorityClassifier:
         if has_retried and is_returning:
             priority_class, reason = PriorityClass.TRUSTED, "returning client that retried"
         elif due and cookies.get(JS_CHECK_COOKIE) == compute_js_check(due):
-            priority_class, reason = (
-                PriorityClass.RETRIED_WITH_JS,
-                "retried and passed the JavaScript check",
-            )
+            priority_class = PriorityClass.RETRIED_WITH_JS
+            reason = "retried and passed the JavaScript check"
         elif is_returning or is_verified_bot:
-            priority_class, reason = (
-                PriorityClass.RETURNING,
-                "verified search engine bot" if is_verified_bot else "returning client",
-            )
+            priority_class = PriorityClass.RETURNING
+            reason = "verified search engine bot" if is_verified_bot else "returning client"
         elif has_retried:
             priority_class, reason = PriorityClass.RETRIED, "retried"
         elif exemption:
             priority_class, reason = PriorityClass.NO_WAITING_PAGE, exemption
         else:
-            priority_class, reason = (
-                PriorityClass.NEW if is_page else PriorityClass.NON_BROWSER,
-                "new client",
-            )
+            priority_class = PriorityClass.NEW if is_page else PriorityClass.NON_BROWSER
+            reason = "new client"
         weight = 0.0 if is_continuation or not is_real else 1.0 if is_page else SUBRESOURCE_WEIGHT
         usage = clients.charge_usage(address, due, weight)
         timeout_s = _TIMEOUTS_S.get(priority_class, PAGE_S if is_page else LONGEST_S)

@@ -346,7 +346,11 @@ class SiteStaleness:
             )
 
     def record_edit(self, keys: Iterable[bytes]) -> None:
-        """Record that these cache keys were purged or modified; empty means unknown URLs."""
+        """Record a purge or modification, after which objects are revalidated, not served stale.
+
+        Args:
+            keys: The affected cache keys. Empty if they are not known, as for a purge by tag.
+        """
         names: list[int | None] = [hash(key) for key in keys]
         for name in names or [None]:
             for budget in filter(None, self._budgets):

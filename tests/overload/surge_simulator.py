@@ -105,7 +105,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
 @dataclass(slots=True, kw_only=True)
 class _Request(RequestInfo):
     request: int
-    fields: list[tuple[bytes, bytes]]
+    headers: list[tuple[bytes, bytes]]
 
 
 def _hash(key: bytes) -> tuple[int, int]:
@@ -235,7 +235,7 @@ class Simulation:
             key=key,
             client_address=address,
             request=next(self._numbers),
-            fields=list(headers),
+            headers=list(headers),
         )
         claim = Admission(node.site, facts)
         party = SlotHolder(address, is_upload=False, admission=claim)

@@ -61,7 +61,7 @@ async def test_a_second_request_leaves_a_copy_as_old_as_the_original(
         key = b"http://site.test/a"
         mine, theirs = (member.edge.slab.acquire(key) for member in (other, owner))
         try:
-            for name in ("born", "expires", "fields", "meta", "flags", "status", "last_modified"):
+            for name in ("born", "expires", "headers", "meta", "flags", "status", "last_modified"):
                 assert getattr(mine, name) == getattr(theirs, name), name
             assert mine.read() == theirs.read() == b"hello"
         finally:

@@ -121,4 +121,4 @@ def test_peer_request_is_complete_or_rejected(
     assert request.peer_node == 3
     assert request.method == b"GET"
     assert request.target.startswith(b"/")
-    assert all(not name.startswith(b"neurocache-") for name, _ in request.fields)
+    assert all(not name.startswith(b"neurocache-") for name, _ in request.headers)

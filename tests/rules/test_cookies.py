@@ -373,9 +373,9 @@ async def test_private_response_is_not_joined_while_streaming(start_edge: Any, o
     @origin.on(b"/")
     async def respond(request: Any) -> None:
         if request.get(b"cookie") is None:
-            await request.send(b"HTTP/1.1 200 OK\r\n" + HTML + b"\r\nContent-Length: 8\r\n\r\nstra")
+            await request.send(b"HTTP/1.1 200 OK\r\n" + HTML + b"\r\nContent-Length: 5\r\n\r\ngue")
             await release.wait()
-            await request.send(b"nger")
+            await request.send(b"st")
         else:
             await request.respond(b"bob's", HTML)
 

@@ -509,17 +509,17 @@ async def test_only_a_valid_signature_opens_a_signed_path(
             good + b"&nc_expires=99999999999",
             sign(b"/clip/a?q=1", expires_s=1),
             sign(b"/clip/a", "gone"),
-            b"/%66ilm/a?q=1",
+            b"/%63lip/a?q=1",
             b"//clip/a?q=1",
             b"/clip/../clip/a?q=1",
             b"/clip/x/..%2f..%2fother/a?" + prefix,
             b"/clip/x/%252e%252e/%252e%252e/other/a?" + prefix,
             b"/CLIP/a",
             b"/Clip/a?q=1",
-            b"/%2566ilm/a",
-            b"/%252566ilm/a",
+            b"/%2563lip/a",
+            b"/%252563lip/a",
             b"/x/%252e%252e/clip/a",
-            b"/x%253b/..%255cfilm/a",
+            b"/x%253b/..%255cclip/a",
         ):
             assert (await edge.get(bad)).status == 403, bad
         assert (await edge.get(b"/free")).status == 200

@@ -64,7 +64,7 @@ def too_large(size_bytes: int, bytes_max: int, offset: int) -> FrameTooLarge:
 class PureFrameDecoder(Limits):
     """Reference for `FrameDecoder` that reads complete frames from the front of one bytearray."""
 
-    fault: FrameError | None = None
+    error: FrameError | None = None
     _pending = b""
     _base = 0
 
@@ -75,37 +75,37 @@ class PureFrameDecoder(Limits):
 
     def feed(self, data: bytes | bytearray | memoryview) -> None:
         """Take bytes from the stream."""
-        if self.fault is not None:
-            raise self.fault
+        if self.error is not None:
+            raise self.error
         self._pending += bytes(data)
 
     def finish(self) -> None:
         """Say that the stream ended; a cut frame is a fault."""
-        if self.fault is not None:
-            raise self.fault
+        if self.error is not None:
+            raise self.error
         there = len(self._pending)
         if there == 0:
             return
         length = int.from_bytes(self._pending[:4], "big") if there >= HEADER_BYTES else 0
-        self.fault = FrameTruncated(
+        self.error = FrameTruncated(
             "the stream ended inside a frame",
             reason="frame_truncated",
             offset=self._base + there,
             missing_bytes=HEADER_BYTES + length - there,
         )
-        raise self.fault
+        raise self.error
 
     def __iter__(self) -> PureFrameDecoder:
         return self
 
     def __next__(self) -> tuple[dict[str, object], str]:
         """The next whole message and its encoding."""
-        if self.fault is not None:
-            raise self.fault
+        if self.error is not None:
+            raise self.error
         try:
             return self._take()
         except FrameError as fault:
-            self.fault = fault
+            self.error = fault
             raise
 
     def _take(self) -> tuple[dict[str, object], str]:

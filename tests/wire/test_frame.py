@@ -144,7 +144,7 @@ def test_decoder_stays_poisoned_after_the_first_fault(decoder_type: Any) -> None
     ):
         with pytest.raises(FrameMalformed) as caught:
             use()
-        assert caught.value is decoder.fault
+        assert caught.value is decoder.error
 
 
 @decoders

@@ -120,7 +120,9 @@ def load_identity(disk: Disk) -> Identity | None:
 
 
 def verify_identity(disk: Disk) -> Identity | None:
-    """Read the identity like `load_identity`, but also fail on repairable corruption.
+    """Read which member owns a data directory, and check that both copies of that record agree.
+
+    Returns None for a directory without an identity file.
 
     Raises:
         IdentityError: The file and its copy differ, or both are corrupt.
