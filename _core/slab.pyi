@@ -209,7 +209,7 @@ def poll_changes(slab: Slab) -> tuple[list[tuple[int, bytes, int]], int]:
 
     Returns:
         A list of (kind, key digest, handle), and the number of changes dropped since the last call.
-        The digest is that of `neuro.cluster.metadata.directory_api.hash_key`.
+        The digest is that of `neuro.cluster.metadata.control_plane_interfaces.hash_key`.
     """
 
 def purge_enforce(

@@ -29,9 +29,9 @@ from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, pack_counts
 from neuro.cluster.kv.command_result import OK
 from neuro.cluster.metadata import Op, commands, make_command
-from neuro.cluster.metadata.directory_api import hash_key
+from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.cluster.metadata.state_machine import MetadataStateMachine
-from neuro.engine.access_events import DRAIN_INTERVAL_S
+from neuro.engine.access_record_feed import DRAIN_INTERVAL_S
 from neuro.peers.announce_policy import (
     LARGE_BYTES,
     POPULAR_MAX,

@@ -22,7 +22,7 @@ _WORDS: Final = {"integer": "number", "number": "number", "string": "string", "b
 _IDENTIFIER: Final = re.compile(r"[A-Za-z_]\w*")
 
 if TYPE_CHECKING:
-    from neuro.admin.api.operation import Operation
+    from neuro.admin.api.endpoint_declaration import Operation
 
 Schema = dict[str, Any]
 

@@ -18,8 +18,15 @@ from bench.results import PAGES, save_results
 from neuro.stale.budget import PROJECTED_ONE_IN
 from neuro.train.policy.annotated_trace import HORIZONS_S, annotate
 from neuro.train.policy.evaluation import explore, play, sum_costs
-from neuro.train.policy.scenario import NO_PREFETCH, OFF, WINDOW, Conditions, Scenario, Simulation
 from neuro.train.policy.scenario_sampler import KINDS, sample_scenario
+from neuro.train.policy.scenario_simulation import (
+    NO_PREFETCH,
+    OFF,
+    WINDOW,
+    Conditions,
+    Scenario,
+    Simulation,
+)
 from neuro.tuning.core.learned_policy import load_policies, path_of, read_weights
 from neuro.tuning.core.policy_api import RULE, Action
 
@@ -27,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from neuro.train.policy.annotated_trace import Traffic
-    from neuro.train.policy.scenario import Window
+    from neuro.train.policy.scenario_simulation import Window
     from neuro.tuning.core.policy_api import ActionPolicy
 
 LIFETIME_S: Final = 300

@@ -3,7 +3,7 @@
 The simulated cache has no headers. This module therefore probes a real node to learn which variant
 each kind of client gets and whether its requests are used for prediction, and applies that to the
 trace. If a node splits its cache by browser or ignores clients with cookies, the results show it.
-`neuro.testbed.replay` assigns the browsers.
+`neuro.testbed.prefetch_replay_comparison` assigns the browsers.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from zlib import crc32
 from neuro.testbed.cluster import running_cluster
 from neuro.testbed.http_client import fetch
 from neuro.testbed.load.workload import HOST_HEADER
-from neuro.testbed.replay import make_client_headers
+from neuro.testbed.prefetch_replay_comparison import make_client_headers
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

@@ -22,15 +22,15 @@ import uvloop
 from bench.metadata.cluster import EXPIRES_AT, SIZE_BYTES, key_of
 from neuro.clock import SystemClock
 from neuro.cluster.control_plane.control_plane import ClusterControlPlane
-from neuro.cluster.control_plane.raft_log import RaftLog
+from neuro.cluster.control_plane.raft_backend import RaftLog
 from neuro.cluster.kv import CommandResult
-from neuro.cluster.log.disk import RealDisk
+from neuro.cluster.log.filesystem_interface import RealDisk
 from neuro.cluster.log.storage import BootstrapOptions
+from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.member.driver import Driver
-from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.member.tick_proposer import TickProposer
-from neuro.cluster.metadata.directory_api import Announcement
-from neuro.cluster.replica import format_member_address
+from neuro.cluster.metadata.control_plane_interfaces import Announcement
+from neuro.cluster.replica_interfaces import format_member_address
 from neuro.cluster.transport import Member, TransportSettings, make_transport
 from neuro.config.value_types import PEERS
 from neuro.raft import Configuration

@@ -25,7 +25,7 @@ from bench.metadata.cluster import EXPIRES_AT, SIZE_BYTES, ClusterResult, key_of
 from bench.results import PAGES
 from neuro.cluster.kv import Op as KeyOp
 from neuro.cluster.kv import make_payload
-from neuro.cluster.member.replicated_state import ReplicatedState
+from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import Op, commands, make_command
 
 NODES = 10

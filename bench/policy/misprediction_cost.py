@@ -27,7 +27,7 @@ from bench.prediction.next_request import client_hash
 from bench.prediction.simulated_cache import Candidate, Cell, Method
 from bench.results import PAGES, load_results, save_results
 from neuro.config import load_config
-from neuro.prefetch.predictors.predictor import Predictor
+from neuro.prefetch.predictors.online_predictor import Predictor
 from neuro.prefetch.predictors.prefetch_budget import Budgets
 from neuro.prefetch.predictors.refresh_ahead import RefreshTable
 from neuro.server.node import Node

@@ -28,7 +28,7 @@ from neuro.testbed.cluster import running_cluster
 from neuro.testbed.http_client import fetch_json, fetch_until_hit
 from neuro.testbed.load.generator import run_load
 from neuro.testbed.load.workload import HOST_HEADER, Workload
-from neuro.testbed.replay import make_client_headers
+from neuro.testbed.prefetch_replay_comparison import make_client_headers
 
 PAGES = 500
 CLIENTS = 256

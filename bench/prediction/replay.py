@@ -15,7 +15,13 @@ from pathlib import Path
 from typing import Any
 
 from bench.prediction import parameter_grid, traces
-from neuro.testbed.replay import LATE_S_MAX, ReplayOptions, plan_replay, replay, to_document
+from neuro.testbed.prefetch_replay_comparison import (
+    LATE_S_MAX,
+    ReplayOptions,
+    plan_replay,
+    replay,
+    to_document,
+)
 
 POINTS_MAX = 2.0
 """Maximum difference in hit ratio. A larger one means that the simulator or the node is wrong."""

@@ -7,7 +7,13 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, NotRequired, Protoc
 
 from starlette.responses import Response, StreamingResponse
 
-from neuro.admin.api.operation import EVENT_STREAM_TYPE, Access, Call, Operation, Parameter
+from neuro.admin.api.endpoint_declaration import (
+    EVENT_STREAM_TYPE,
+    Access,
+    Call,
+    Operation,
+    Parameter,
+)
 from neuro.admin.authorization import error_response
 from neuro.telemetry.access_log_format import AccessLine, format_json
 from neuro.telemetry.access_log_tail import PATTERN_LENGTH_MAX, TapInvalid, parse_filter

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.http.host import is_direct
+from neuro.http.hostname_classification import is_direct
 from neuro.units import Address
 
 if TYPE_CHECKING:

@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, NotRequired, P
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.api.operation import Access, Call, Operation, Parameter, describe_json_type
+from neuro.admin.api.endpoint_declaration import (
+    Access,
+    Call,
+    Operation,
+    Parameter,
+    describe_json_type,
+)
 from neuro.admin.authorization import error_response
 from neuro.errors import ConfigError, RevisionRejected
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.api.operation import Access, Call, Operation
+from neuro.admin.api.endpoint_declaration import Access, Call, Operation
 from neuro.admin.authorization import error_response
 from neuro.admin.schemas.explain import ExplainRequest, ExplainResponse, Reasons
 from neuro.explain.reasons import REASONS

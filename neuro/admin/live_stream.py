@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from starlette.responses import JSONResponse, Response, StreamingResponse
 
-from neuro.admin.api.operation import EVENT_STREAM_TYPE, Call, Operation
+from neuro.admin.api.endpoint_declaration import EVENT_STREAM_TYPE, Call, Operation
 from neuro.admin.authorization import error_response
 from neuro.admin.schemas.stats import History, LiveEvent
 

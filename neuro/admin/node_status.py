@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 
-from neuro.admin.api.operation import Access, Call, Operation, Parameter
+from neuro.admin.api.endpoint_declaration import Access, Call, Operation, Parameter
 from neuro.admin.authorization import error_response
 from neuro.admin.schemas.stats import Readiness, Reload
 from neuro.admin.schemas.status import Status

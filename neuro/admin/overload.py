@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.api.operation import Call, Operation
-from neuro.overload.schema import Overload
+from neuro.admin.api.endpoint_declaration import Call, Operation
+from neuro.overload.stats_schema import Overload
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.api.operation import Access, Call, Operation, Parameter
+from neuro.admin.api.endpoint_declaration import Access, Call, Operation, Parameter
 from neuro.admin.authorization import error_response
 from neuro.admin.schemas.explain import ExplainRequest
 from neuro.admin.schemas.prediction import (

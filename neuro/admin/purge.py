@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.api.operation import Access, Call, Operation
+from neuro.admin.api.endpoint_declaration import Access, Call, Operation
 from neuro.admin.authorization import error_response
 from neuro.admin.schemas.objects import PurgeReport, PurgeRequest
 from neuro.cache.purge_rule import PurgeInvalid
-from neuro.cluster.metadata.directory_api import PurgeRejected, PurgeUncertain
+from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
 from neuro.purge.request import BODY_BYTES_MAX
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from neuro.admin.app import NodeView, make_app
 from neuro.fd_limits import cap_connections
 from neuro.http.bearer import Tokens
-from neuro.local_node import discovery_address
+from neuro.local_node_discovery import discovery_address
 from neuro.units import Address
 
 if TYPE_CHECKING:
@@ -175,7 +175,9 @@ class AdminServer:
             await self._task
 
     async def _start_discovery(self, listener: socket.socket) -> None:
-        """Publish the path of the token file to `ctl` on this host; see `neuro.local_node`."""
+        """Publish the path of the token file to `ctl` on this host; see
+        `neuro.local_node_discovery`.
+        """
         path = os.fsencode(self._tokens.own_file)
 
         def send_path(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

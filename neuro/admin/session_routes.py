@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final, NotRequired, TypedDict
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.api.operation import Access, Call, Operation
+from neuro.admin.api.endpoint_declaration import Access, Call, Operation
 from neuro.admin.authorization import (
     error_response,
     find_session,

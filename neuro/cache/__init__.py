@@ -26,7 +26,6 @@ A request goes through these steps:
 6. Build the client's response with `build_reply`, or with `build_first_reply` for the leader.
 """
 
-from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.cached_response import build_first_reply, build_reply
 from neuro.cache.collapse import CollapseTable, Role, Wake, WakeAction
 from neuro.cache.entry_meta import EntryMalformed, EntryMeta
@@ -62,6 +61,7 @@ from neuro.cache.request_plans import (
     Write,
 )
 from neuro.cache.response_planner import plan_response
+from neuro.cache.site_cache_settings import SharedCachePolicy
 
 __all__ = [
     "AUTHORIZED_OK",

@@ -10,7 +10,7 @@ from neuro.cache.http_messages import CacheRequest, StoredResponse
 from neuro.cache.request_plans import Reply
 from neuro.cache.slices.partial_content import is_part
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.caching.validation import is_not_modified, not_modified_fields
+from neuro.http.caching.conditional_requests import is_not_modified, not_modified_fields
 from neuro.http.content.digest import OF_WHOLE_CONTENT
 from neuro.http.content.ranges import Span, Unsatisfiable, select_spans, unsatisfied_content_range
 from neuro.http.dates import format_date

@@ -65,7 +65,8 @@ class EntryMeta:
     # For a stored 206: the offset of its body in the representation, and the representation's size.
     part_offset: int = 0
     complete_length: int = 0
-    # For a slice manifest (neuro.cache.slices.manifest): the slice size and the slice keys' nonce.
+    # For a slice manifest (neuro.cache.slices.slice_layout): the slice size and the slice keys'
+    # nonce.
     slice_bytes: int = 0
     slice_nonce: int = 0
     groups: tuple[bytes, ...] = ()

@@ -9,9 +9,9 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final, Protocol
 
-from neuro.cache.date_rebase import moved_fields
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import collapse_key, has_implicit_vary
+from neuro.cache.revalidated_dates import moved_fields
 from neuro.http.caching.vary import ENCODING, selecting_values
 from neuro.http.headers import Headers
 from neuro.http.proxying.implicit_vary import IMPLICIT_VARY_NAMES

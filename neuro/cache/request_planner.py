@@ -9,22 +9,26 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.cached_response import build_reply
 from neuro.cache.http_messages import NEEDS_PYTHON, SOFT_PURGED, CacheRequest, StoredResponse
 from neuro.cache.key import variant_key, variant_suffix
 from neuro.cache.request_plans import Fetch, Outcome, PassThrough, Plan, Reject, Revalidate, Serve
 from neuro.cache.shareability import includes, is_for_one
-from neuro.cache.slices import manifest, partial_content
+from neuro.cache.site_cache_settings import SharedCachePolicy
+from neuro.cache.slices import partial_content, slice_layout
 from neuro.cache.variants import selecting_names
 from neuro.http.caching.cache_control import Directives, request_directives, response_directives
 from neuro.http.caching.cache_status import CacheStatus
+from neuro.http.caching.conditional_requests import ORIGIN_CONDITIONALS, validators_of
 from neuro.http.caching.freshness import HEURISTIC
 from neuro.http.caching.surrogate import SURROGATE_CONTROL
-from neuro.http.caching.validation import ORIGIN_CONDITIONALS, validators_of
 from neuro.http.caching.vary import fitting_values, is_language_match, is_match
 from neuro.http.headers import Header, Headers
-from neuro.http.semantics import CACHEABLE_METHODS, GATEWAY_STATUSES, SERVER_ERROR_STATUSES
+from neuro.http.methods_and_statuses import (
+    CACHEABLE_METHODS,
+    GATEWAY_STATUSES,
+    SERVER_ERROR_STATUSES,
+)
 
 CLIENT_CONDITIONALS: Final = frozenset(
     (
@@ -87,7 +91,7 @@ def plan_request(
     may_slice = may_slice and _may_collapse(request, is_uncacheable)
     may_slice = may_slice and not is_for_one(request, selecting)
     forward: bytes | None = None
-    if refuses_slices and stored is not None and manifest.is_manifest(stored):
+    if refuses_slices and stored is not None and slice_layout.is_manifest(stored):
         stored = None
     if stored is not None:
         stored, forward = _usable(request, stored, policy)
@@ -98,15 +102,15 @@ def plan_request(
         is_new = may_slice and stored is None
         plan = _fetch(request, stored, forward or b"uri-miss", is_uncacheable, may_slice=is_new)
         if is_new and b"range" in request.fields:
-            plan = manifest.as_sliced(plan, request, policy)
+            plan = slice_layout.as_sliced(plan, request, policy)
     elif partial_content.is_part(stored) and not partial_content.covers(request, stored, now_s):
         plan = _fetch_rest(request, stored, now_s, policy, is_uncacheable)
         if may_slice:
-            plan = manifest.as_sliced(plan, request, policy)
+            plan = slice_layout.as_sliced(plan, request, policy)
     else:
         plan = _plan_reuse(request, stored, now_s, directives, is_uncacheable, policy)
         if may_slice and isinstance(plan, Revalidate):
-            plan = manifest.as_sliced_again(plan, request, now_s)
+            plan = slice_layout.as_sliced_again(plan, request, now_s)
     if b"only-if-cached" in directives and not isinstance(plan, Serve):
         return Reject(504, "only-if-cached")
     return plan
@@ -253,7 +257,9 @@ def _validators(stored: StoredResponse, now_s: int, policy: SharedCachePolicy) -
     """By what the origin may confirm it; nothing where the site's rules have changed since: what
     the old ones made of it would stay for as long as the origin has nothing new. Large files
     may."""
-    is_former = stored.meta.rules_digest != policy.rules_digest and not manifest.is_manifest(stored)
+    is_former = stored.meta.rules_digest != policy.rules_digest and not slice_layout.is_manifest(
+        stored
+    )
     return [] if is_former else validators_of(stored.fields, now_s)
 
 
@@ -264,7 +270,7 @@ def _background(
     fields = request.for_all(stored.meta.vary_names).fields.without_set(CLIENT_CONDITIONALS)
     fields = fields.extend(_validators(stored, now_s, policy))
     plan = Revalidate(stored, b"GET", fields, b"stale", "stale-while-revalidate", True)
-    return manifest.with_slice(plan, 0) if manifest.is_manifest(stored) else plan
+    return slice_layout.with_slice(plan, 0) if slice_layout.is_manifest(stored) else plan
 
 
 def plan_refresh_ahead(
@@ -279,7 +285,7 @@ def plan_refresh_ahead(
     None: its origin wants to be asked each time, or it is kept in slices. A cache may validate what
     it holds whenever it likes; nothing of RFC 9111 section 4 depends on who noticed the need.
     """
-    if stored.meta.must_validate or not stored.is_fresh(now_s) or manifest.is_manifest(stored):
+    if stored.meta.must_validate or not stored.is_fresh(now_s) or slice_layout.is_manifest(stored):
         return None
     return replace(_background(request, stored, now_s, policy), reason=reason)
 

@@ -9,8 +9,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from neuro.cache.cache_policy import SharedCachePolicy
-from neuro.cache.date_rebase import KEPT_BODY_BYTES, are_only_later
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import (
     NEEDS_PYTHON,
@@ -34,7 +32,7 @@ from neuro.cache.request_plans import (
     StreamOnly,
     Write,
 )
-from neuro.cache.response_meta import (
+from neuro.cache.response_cacheability import (
     clamp_s,
     evaluate,
     facts_of,
@@ -43,6 +41,7 @@ from neuro.cache.response_meta import (
     storable_fields,
     with_ancient_age,
 )
+from neuro.cache.revalidated_dates import KEPT_BODY_BYTES, are_only_later
 from neuro.cache.shareability import (
     includes,
     is_for_all,
@@ -50,11 +49,18 @@ from neuro.cache.shareability import (
     may_guess,
     may_keep_authorized,
 )
+from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.cache.slices import partial_content
-from neuro.cache.slices.manifest import is_manifest
 from neuro.cache.slices.planner import plan_slices
+from neuro.cache.slices.slice_layout import is_manifest
 from neuro.cache.variants import place_variant, selecting_names
 from neuro.http.caching.cache_deception import is_deceptive
+from neuro.http.caching.conditional_requests import (
+    has_validator,
+    matches_head,
+    merge_fields,
+    select_for_update,
+)
 from neuro.http.caching.freshness import Freshness, single_date_s, with_date
 from neuro.http.caching.invalidation import (
     REPEAT_STATUSES,
@@ -65,23 +71,17 @@ from neuro.http.caching.invalidation import (
     same_origin_uri,
 )
 from neuro.http.caching.surrogate import SURROGATE_CONTROL, SURROGATE_KEY, TAG_FIELDS
-from neuro.http.caching.validation import (
-    has_validator,
-    matches_head,
-    merge_fields,
-    select_for_update,
-)
 from neuro.http.caching.vary import add_vary
 from neuro.http.content.ranges import parse_content_range
 from neuro.http.headers import Headers
-from neuro.http.proxying.implicit_vary import needs_implicit_vary
-from neuro.http.semantics import (
+from neuro.http.methods_and_statuses import (
     BAD_REQUEST_STATUSES,
     FORBIDDEN_STATUSES,
     SERVER_ERROR_STATUSES,
     is_live_stream,
     is_successful,
 )
+from neuro.http.proxying.implicit_vary import needs_implicit_vary
 from neuro.record_decorator import record
 
 # Describe the content of a request, which a GET has not.

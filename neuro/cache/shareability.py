@@ -16,7 +16,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import (
     ANY_COOKIE,
@@ -26,6 +25,7 @@ from neuro.cache.http_messages import (
     StoredResponse,
 )
 from neuro.cache.request_plans import Fetch, Freshen, Revalidate, StreamOnly, Write
+from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.cache.variants import selecting_names
 from neuro.http.headers import Headers
 

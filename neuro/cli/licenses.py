@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from neuro.cli import exit_codes
-from neuro.cli.app import App, fail
+from neuro.cli.typer_extensions import App, fail
 from neuro.ml_runtime_loader import find_ml_directory
 
 FILE_NAME: Final = "THIRD_PARTY_NOTICES.txt"

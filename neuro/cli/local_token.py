@@ -6,7 +6,7 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from neuro.errors import AdminRejected
-from neuro.local_node import find_local_node
+from neuro.local_node_discovery import find_local_node
 
 if TYPE_CHECKING:
     from neuro.units import Address

@@ -17,8 +17,8 @@ from typer.main import get_command
 
 import neuro
 from neuro.cli import exit_codes
-from neuro.cli.app import App, Command, Group, fail, format_examples, warn_deprecated
 from neuro.cli.error_output import escaping_output, print_error
+from neuro.cli.typer_extensions import App, Command, Group, fail, format_examples, warn_deprecated
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -61,7 +61,7 @@ class _RootGroup(Group):
     lazy = {
         "Run": {"serve": "serve", "up": "setup.up", "join": "setup.join"},
         "Operate": {
-            "ctl": "ctl.command",
+            "ctl": "ctl.subcommand_table",
             "config": "local.config",
             "doctor": "local.doctor",
             "info": "local.info",

@@ -20,8 +20,8 @@ from typer.core import TyperOption
 
 import neuro
 from neuro.cli import exit_codes
-from neuro.cli.app import App, Command, fail
 from neuro.cli.error_output import print_detail, print_error, print_warnings
+from neuro.cli.typer_extensions import App, Command, fail
 from neuro.config import EXTRA_FLAGS, OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.load import EffectiveValue
 from neuro.config.option import COMMON

@@ -15,7 +15,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from neuro.cluster.replica import ReplicaError
+from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.raft import NodeId
 
 VERSION: Final = 2

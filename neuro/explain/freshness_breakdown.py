@@ -15,8 +15,8 @@ from neuro.cache.shareability import RULE_FIELD
 from neuro.http.caching.freshness import BY_REQUESTS, single_date_s
 
 if TYPE_CHECKING:
-    from neuro.cache.cache_policy import SharedCachePolicy
     from neuro.cache.http_messages import StoredResponse
+    from neuro.cache.site_cache_settings import SharedCachePolicy
 
 _APPARENT: Final = "max(0, response_time - date)"
 _CLOCK_SKEW: Final = "ignored as clock skew: the origin's clock is this far behind this node's"

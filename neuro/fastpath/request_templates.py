@@ -16,7 +16,7 @@ from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import site_key
 from neuro.cache.request_planner import CLIENT_CONDITIONALS
 from neuro.engine.abi_constants import pack
-from neuro.engine.request_info import RequestInfo
+from neuro.engine.internal_request_info import RequestInfo
 from neuro.http.caching.vary import ENCODING
 from neuro.http.headers import Headers
 from neuro.http.proxying.implicit_vary import IMPLICIT_VARY_NAMES

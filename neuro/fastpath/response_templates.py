@@ -23,19 +23,19 @@ from neuro.cache import (
 )
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.request_plans import Fetch
-from neuro.cache.response_meta import measure_terms
+from neuro.cache.response_cacheability import measure_terms
 from neuro.cache.shareability import RULE_FIELD
 from neuro.cache.variants import selecting_names
 from neuro.engine.abi_constants import PackedReader, pack
 from neuro.fastpath.request_templates import PYTHONS, SUPPOSED, RequestKind, read_lines
+from neuro.http.caching.conditional_requests import not_modified_fields
 from neuro.http.caching.freshness import EXPIRES, HEURISTIC, Terms
 from neuro.http.caching.surrogate import TAG_FIELDS
-from neuro.http.caching.validation import not_modified_fields
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
+from neuro.http.methods_and_statuses import is_live_stream
 from neuro.http.proxying.forwarding import remove_own_hop
-from neuro.http.semantics import is_live_stream
-from neuro.rules.caching_headers import SET_COOKIE_HEADERS
+from neuro.rules.caching_header_limits import SET_COOKIE_HEADERS
 from neuro.upstream.response import HeadAlone, ResponseHead
 
 if TYPE_CHECKING:

@@ -27,7 +27,7 @@ from neuro.cache import (
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import SOFT_PURGED
 from neuro.engine.abi_constants import PackedReader
-from neuro.http.caching.validation import not_modified_fields, stored_etag
+from neuro.http.caching.conditional_requests import not_modified_fields, stored_etag
 from neuro.http.headers import Headers
 from neuro.proxy.responder import passed_status, stored_status
 from neuro.upstream.response import HeadAlone, ResponseHead

@@ -18,19 +18,19 @@ from neuro.cache.cached_response import build_reply
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import AUTHORIZED_OK, TIME_MAX_S, CacheRequest, StoredResponse
 from neuro.cache.purge_rule import PurgeInvalid
-from neuro.cluster.metadata.directory_api import PurgeRejected, PurgeUncertain
+from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
 from neuro.errors import ObjectTooLarge, SlabFull
 from neuro.http.bearer import Tokens
 from neuro.http.caching.cache_control import parse_cache_control
 from neuro.http.caching.cache_status import CacheStatus
+from neuro.http.caching.conditional_requests import stored_etag, strongly_equal, weakly_equal
 from neuro.http.caching.freshness import explicit_lifetime_s
-from neuro.http.caching.validation import stored_etag, strongly_equal, weakly_equal
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers, split_list
-from neuro.http.host import is_direct
+from neuro.http.hostname_classification import is_direct
 from neuro.http.proxying.forwarding import is_client_claim
+from neuro.proxy.cached_response_sender import send_reply
 from neuro.proxy.passthrough import relay_entry
-from neuro.proxy.response_sender import send_reply
 from neuro.proxy.synthetic_responses import send_text, text_headers
 from neuro.storage import ObjectHead
 from neuro.storage.object_head import SECONDS_MAX as TIME_NEVER
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from neuro.engine.settings import ObjectApiSettings
     from neuro.http.headers import Header
     from neuro.native import Fill, Object
-    from neuro.objects.replication import ObjectCluster
+    from neuro.objects.cluster_operations import ObjectCluster
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.storage import ObjectStore
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final, cast
 
-from neuro.engine.request_info import is_background_request, peer_node_of
+from neuro.engine.internal_request_info import is_background_request, peer_node_of
 from neuro.http.headers import Headers
 from neuro.http.proxying.ignored_cookies import parse_cookies
 from neuro.http.proxying.implicit_vary import GROUPS
@@ -33,7 +33,7 @@ from neuro.rules.matchers import NetworkSet, PathSet, has_cookie, normal_path, p
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.engine.request_info import AnyRequest
+    from neuro.engine.internal_request_info import AnyRequest
     from neuro.native import RequestEvent
     from neuro.overload.admission import AdmissionController
     from neuro.overload.client_history import ClientHistory

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from neuro.overload.schema import OriginOverload
+from neuro.overload.stats_schema import OriginOverload
 from neuro.telemetry.metrics import ORIGINS_MAX
 from neuro.telemetry.site_metrics import OTHER
 from neuro.telemetry.stat_fields import export_labeled_stats

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from neuro import native
 from neuro.cache.key import OBJECT_PREFIX
-from neuro.cluster.metadata.directory_api import Announcement, hash_key
+from neuro.cluster.metadata.control_plane_interfaces import Announcement, hash_key
 from neuro.errors import NativeError, SlabError
 from neuro.peers.announce_policy import LARGE_BYTES, PopularKeys, compute_batch_interval_s
 from neuro.tasks import keep_running
@@ -29,7 +29,7 @@ from neuro.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.cluster.metadata.directory_api import Membership, Metadata
+    from neuro.cluster.metadata.control_plane_interfaces import Membership, Metadata
     from neuro.native import Object
     from neuro.storage import ObjectStore
 

@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cache import Outcome
 from neuro.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
-from neuro.cluster.metadata.directory_api import hash_key
-from neuro.engine.access_events import RECORD_BYTES
+from neuro.cluster.metadata.control_plane_interfaces import hash_key
+from neuro.engine.access_record_feed import RECORD_BYTES
 from neuro.proxy.fetch_result import Filling
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from neuro.cluster.metadata.directory_api import Metadata
+    from neuro.cluster.metadata.control_plane_interfaces import Metadata
     from neuro.peers.client import PeerClient
     from neuro.proxy.fetch_result import FetchResult
     from neuro.proxy.prefetch_request import PrefetchFetcher

@@ -20,13 +20,13 @@ from neuro.cache import Fetch
 from neuro.cache.key import has_implicit_vary, primary_of
 from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.cache.shareability import includes
-from neuro.cache.slices.manifest import is_manifest
-from neuro.cluster.metadata.directory_api import hash_key
-from neuro.engine.request_info import is_background_request, peer_node_of
+from neuro.cache.slices.slice_layout import is_manifest
+from neuro.cluster.metadata.control_plane_interfaces import hash_key
+from neuro.engine.internal_request_info import is_background_request, peer_node_of
 from neuro.errors import UpstreamError, UpstreamTimeout
 from neuro.http.caching.vary import is_match
 from neuro.http.proxying.hop_by_hop import remove_hop_by_hop
-from neuro.peers.body import PeerBody, read_entry
+from neuro.peers.inbound_request import encode_peer_target, is_lookup
 from neuro.peers.pool import SILENT_MS, Peer, PeerPool
 from neuro.peers.protocol import (
     CLIENT,
@@ -44,7 +44,7 @@ from neuro.peers.protocol import (
     ResponseKind,
     parse_hash,
 )
-from neuro.peers.request import encode_peer_target, is_lookup
+from neuro.peers.response_body_reader import PeerBody, read_entry
 from neuro.peers.selection import (
     PeerRequestKind,
     PreviousOwnerFallback,
@@ -62,7 +62,7 @@ if TYPE_CHECKING:
 
     from neuro.cache import CacheRequest, Revalidate
     from neuro.clock import Clock
-    from neuro.cluster.metadata.directory_api import CacheEntry, ControlPlane
+    from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, ControlPlane
     from neuro.http.headers import Headers
     from neuro.native import RequestEvent
     from neuro.rules.rate_limit import InFlight

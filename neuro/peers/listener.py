@@ -15,15 +15,15 @@ from neuro.cluster.pki.ca import CertificateError, is_witness, read_identity
 from neuro.errors import StartError
 from neuro.listener import describe_bind_error
 from neuro.peers.client import PeerSettings
-from neuro.peers.request import PeerRequestError
+from neuro.peers.inbound_request import PeerRequestError
 from neuro.peers.service import PeerServiceParts
 from neuro.units import format_address
 
 if TYPE_CHECKING:
     import asyncio
 
-    from neuro.cluster.metadata.directory_api import ControlPlane
-    from neuro.cluster.pki.trust_store import TrustStore
+    from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
+    from neuro.cluster.pki.revocation_and_rotation import TrustStore
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
 

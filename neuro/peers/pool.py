@@ -37,7 +37,9 @@ OPEN_MS: Final = 2_000
 """About a lease: a dead node is left out by then."""
 SILENT_MS: Final = 2_500
 """Without any word of a peer it is dead, paused or cut off: one that waits for an origin says so
-(`WORKING_S` of neuro.peers.connection). Longer than a wait for a connection and a busy loop."""
+(`WORKING_S` of neuro.peers.inbound_connection). Longer than a wait for a connection and a busy
+loop.
+"""
 
 # A node answers at once or has died; only a fetch for others takes as long as an origin may.
 _TIMEOUTS: Final = UpstreamTimeouts(

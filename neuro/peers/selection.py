@@ -58,7 +58,7 @@ class CopyDecision(Enum):
 class SharingRules:
     """Thresholds for querying peers and for storing local copies of their objects.
 
-    Counts are this node's recent requests for the key (`neuro.peers.popularity`).
+    Counts are this node's recent requests for the key (`neuro.peers.popularity_sketch`).
     """
 
     copy_bytes_max: int = 50 * MIB  # Larger objects are copied only if popular.

@@ -17,9 +17,9 @@ from neuro.cache.key import site_key
 from neuro.fd_limits import cap_connections
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.listener import Listener
-from neuro.peers.connection import PeerConnection
+from neuro.peers.inbound_connection import PeerConnection
+from neuro.peers.inbound_request import PeerRequest
 from neuro.peers.protocol import ResponseKind
-from neuro.peers.request import PeerRequest
 from neuro.peers.selection import PeerRequestKind
 from neuro.proxy.handler_runner import run_handler
 from neuro.proxy.synthetic_responses import send_denial, send_text, text_headers

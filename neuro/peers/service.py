@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from neuro.peers.client import PeerClient
-from neuro.peers.fetch import PeerFetcher
-from neuro.peers.popularity import Popularity
+from neuro.peers.popularity_sketch import Popularity
+from neuro.peers.response_handler import PeerFetcher
 from neuro.peers.server import PeerServer
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from neuro.cache import SharedCachePolicy
     from neuro.clock import Clock
-    from neuro.cluster.metadata.directory_api import ControlPlane
+    from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
     from neuro.peers.client import PeerSettings
     from neuro.proxy.collapsed_requests import CollapsedRequests
     from neuro.proxy.fill_notifier import FillNotifier

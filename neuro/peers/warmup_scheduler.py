@@ -15,9 +15,9 @@ from neuro.peers.cache_warming import RecentHits, warm_up
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.cluster.metadata.directory_api import Metadata
+    from neuro.cluster.metadata.control_plane_interfaces import Metadata
     from neuro.config import Config
-    from neuro.engine.access_events import AccessFeed
+    from neuro.engine.access_record_feed import AccessFeed
     from neuro.peers.service import PeerService
     from neuro.proxy.prefetch_request import PrefetchFetcher
     from neuro.storage import ObjectStore

@@ -13,14 +13,14 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro import native
-from neuro.engine.access_events import RECORD
+from neuro.engine.access_record_feed import RECORD
 from neuro.prefetch.sessionizer import REASONS, Access, Sessionizer, SessionLimits
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.cluster.metadata.access_patterns import Patterns
-    from neuro.engine.access_events import AccessFeed
+    from neuro.engine.access_record_feed import AccessFeed
     from neuro.storage import ObjectStore
 
 TICK_S: Final = 1.0

@@ -20,18 +20,18 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro import native
-from neuro.engine.access_events import RECORD
+from neuro.engine.access_record_feed import RECORD
 from neuro.prefetch.pattern_collector import ClientSampler
 from neuro.prefetch.predictors.model_predictor import ActiveModel
 from neuro.prefetch.predictors.model_store import ModelStore
-from neuro.prefetch.predictors.predictor import CANDIDATES_MAX, Predictor, PredictorOptions
+from neuro.prefetch.predictors.online_predictor import CANDIDATES_MAX, Predictor, PredictorOptions
 from neuro.prefetch.url_tracker import UrlTracker
 
 if TYPE_CHECKING:
-    from neuro.engine.access_events import AccessFeed
+    from neuro.engine.access_record_feed import AccessFeed
     from neuro.engine.settings import PredictionSettings
     from neuro.native import Slab
-    from neuro.prefetch.predictors.predictor import Candidate
+    from neuro.prefetch.predictors.online_predictor import Candidate
 
 RECORDS_MAX: Final = 128
 """Records per tick: 512 per second, about 4% of a core. Busier sites are sampled by client;

@@ -19,7 +19,7 @@ from neuro import native
 from neuro.cache.key import both_schemes, primary_of
 from neuro.prefetch.early_hints import HintCounts
 from neuro.prefetch.predictor_thread import PredictorThread
-from neuro.prefetch.predictors.predictor import Candidate
+from neuro.prefetch.predictors.online_predictor import Candidate
 from neuro.prefetch.predictors.prefetch_budget import Budgets, Outcomes, PrefetchBudget
 from neuro.prefetch.predictors.prefetch_queue import PrefetchQueue, PrefetchRequest
 from neuro.prefetch.predictors.refresh_ahead import RefreshAhead
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.clock import Clock
-    from neuro.engine.access_events import AccessFeed
+    from neuro.engine.access_record_feed import AccessFeed
     from neuro.engine.settings import PredictionSettings, PrefetchParameters
     from neuro.prefetch.predictor_thread import Access
     from neuro.prefetch.predictors.prefetch_budget import Ledger, PrefetchRecord

@@ -3,7 +3,8 @@
 This module does no I/O: records, the time and secrets are passed in. All of these privacy filters
 apply, although each would suffice for most sites:
 
-- The engine marks the request as anonymous (zig/src/proxy/access_flags.zig), and the response is
+- The engine marks the request as anonymous (zig/src/proxy/prefetch_training_flags.zig), and the
+response is
   cached.
 - The URL shows no sign of secrets or personal data (`sensitive_urls`) and is not excluded.
 - Several different clients requested the URL that day, which rules out personal links.

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cache.key import primary_of
 from neuro.cache.sensitive_urls import find_secret
 from neuro.http.headers import Headers
-from neuro.prefetch.predictors.predictor import CLIENTS_MIN
+from neuro.prefetch.predictors.online_predictor import CLIENTS_MIN
 from neuro.prefetch.predictors.sequential_prefetch import SequencePredictor, read_manifest
 from neuro.prefetch.predictors.subresources import HTML_BYTES_MAX, find_next, find_subresources
 from neuro.rules.compress import decode_start

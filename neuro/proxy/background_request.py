@@ -1,8 +1,8 @@
 """Origin requests for which no client waits: prefetches and background revalidations.
 
 The response will be served to all clients, so neither this host nor the triggering client may
-influence it. The request is therefore an anonymous GET (see `neuro.engine.request_info`) without
-credentials or cookies, except those that select the variant. Prefetches are marked with
+influence it. The request is therefore an anonymous GET (see `neuro.engine.internal_request_info`)
+without credentials or cookies, except those that select the variant. Prefetches are marked with
 `NeuroCache-Purpose`, not `Sec-Purpose`, which could make the origin respond differently.
 
 A response is accepted only if it has the status that clients got. An origin or its firewall may
@@ -18,16 +18,16 @@ from typing import TYPE_CHECKING, Final
 from neuro.cache import Freshen, SlicePlan, StorePlan, Write
 from neuro.cache.http_messages import PREFETCHED
 from neuro.cache.key import url_of
-from neuro.engine.request_info import ANONYMOUS_ADDRESS, RequestInfo, peer_node_of
+from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS, RequestInfo, peer_node_of
 from neuro.errors import UpstreamError
 from neuro.http.caching.cache_control import parse_delta_seconds
-from neuro.rules.key_selection import find_keyed_cookies
+from neuro.rules.cache_key_components import find_keyed_cookies
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from neuro.cache import Fetch, ResponsePlan, Revalidate
-    from neuro.engine.request_info import AnyRequest
+    from neuro.engine.internal_request_info import AnyRequest
     from neuro.http.headers import Headers
     from neuro.rules.response_transform import BodySource
 
@@ -41,7 +41,7 @@ _CLIENT_SOFTWARE_HEADERS: Final = frozenset(
 _FORWARDING_HEADERS: Final = frozenset(
     (b"host", b"via", b"cdn-loop", b"x-forwarded-host", b"x-forwarded-proto")
 )
-# Request IDs of the engine start at 1, and those of peers at 2**62 (neuro.peers.request).
+# Request IDs of the engine start at 1, and those of peers at 2**62 (neuro.peers.inbound_request).
 _request_ids = itertools.count(1 << 61)
 
 

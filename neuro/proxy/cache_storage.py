@@ -17,8 +17,8 @@ from neuro.cache.key import primary_of
 from neuro.cache.recent_purges import RecentPurges
 from neuro.cache.variants import needs_wider_selection, selecting_names
 from neuro.errors import InvalidHeaderError, SlabError, SlabFull
+from neuro.http.caching.conditional_requests import stored_etag
 from neuro.http.caching.invalidation import origin_of
-from neuro.http.caching.validation import stored_etag
 from neuro.http.caching.vary import best_language, is_language_match, is_match
 from neuro.proxy.lookup_result import LookupResult
 from neuro.storage import ObjectHead
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from neuro.native import Fill, Object
     from neuro.proxy.cache_fill import FillRun
     from neuro.proxy.decision_log import DecisionLog
-    from neuro.proxy.origin_cost import OriginCosts
+    from neuro.proxy.url_origin_stats import OriginCosts
     from neuro.storage import ObjectStore
 
 _log = logging.getLogger("neuro.edge")

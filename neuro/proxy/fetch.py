@@ -22,11 +22,11 @@ from neuro.cache import (
     StreamOnly,
 )
 from neuro.cache.slices.planner import plan_refetch, refuses_slices
-from neuro.engine.request_info import is_background_request
+from neuro.engine.internal_request_info import is_background_request
 from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError
 from neuro.peers.client import PeerPlain, may_query_peers
-from neuro.peers.fetch import Copying, Relaying
-from neuro.peers.request import is_lookup
+from neuro.peers.inbound_request import is_lookup
+from neuro.peers.response_handler import Copying, Relaying
 from neuro.proxy.background_request import (
     BackgroundFetchRejected,
     accept_background_response,
@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from neuro.engine.settings import EdgeLimits
     from neuro.http.headers import Header, Headers
     from neuro.native import RequestEvent
-    from neuro.peers.fetch import PeerFetcher
+    from neuro.peers.response_handler import PeerFetcher
     from neuro.prefetch.early_hints import SiteHints
     from neuro.proxy.cache_storage import CacheStorage
     from neuro.proxy.collapsed_requests import CollapsedRequests

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cache import CacheRequest
 from neuro.cache.key import has_implicit_vary
-from neuro.engine.request_info import ANONYMOUS_ADDRESS
+from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.http.caching.surrogate import capability_line
 from neuro.http.caching.vary import selecting_values
 from neuro.http.dates import format_date
@@ -20,15 +20,15 @@ from neuro.http.proxying.forwarding import (
     name_client_side,
     origin_request_fields,
 )
-from neuro.http.proxying.header_classes import ADDRESSES, unkeyed_names
 from neuro.http.proxying.implicit_vary import normalize_feed_reader
+from neuro.http.proxying.request_header_classification import ADDRESSES, unkeyed_names
 from neuro.overload.admission import Admission
 from neuro.upstream.request import METHODS_WITH_CONTENT, UPGRADE, UpstreamRequest
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from neuro.engine.request_info import AnyRequest
+    from neuro.engine.internal_request_info import AnyRequest
     from neuro.engine.settings import EdgeSettings
     from neuro.http.headers import Headers
     from neuro.native import RequestEvent

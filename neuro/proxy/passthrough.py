@@ -11,7 +11,11 @@ import logging
 from typing import TYPE_CHECKING
 
 from neuro.errors import UpstreamError
-from neuro.http.caching.validation import matches_none_match, not_modified_fields, stored_etag
+from neuro.http.caching.conditional_requests import (
+    matches_none_match,
+    not_modified_fields,
+    stored_etag,
+)
 
 if TYPE_CHECKING:
     from neuro.cache.request_plans import Reply

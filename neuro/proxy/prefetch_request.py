@@ -19,9 +19,9 @@ from neuro.errors import InvalidHeaderError
 from neuro.http.caching.vary import AS_BROWSERS, ENCODING
 from neuro.http.dot_segments import remove_dot_segments
 from neuro.http.headers import Headers
-from neuro.http.proxying.header_classes import identifies_client
+from neuro.http.proxying.request_header_classification import identifies_client
 from neuro.proxy.background_request import PURPOSE, BackgroundRequest, make_prefetch_request
-from neuro.rules.key_selection import is_stand_in
+from neuro.rules.cache_key_components import is_stand_in
 
 if TYPE_CHECKING:
     from collections.abc import Callable

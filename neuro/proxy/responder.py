@@ -24,7 +24,8 @@ from neuro.errors import RequestShed, UpstreamBusy, UpstreamError, UpstreamTimeo
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.headers import Headers
 from neuro.overload.waiting_page import REASON_QUEUED, send_shed_response
-from neuro.peers.request import is_lookup, peer_operation
+from neuro.peers.inbound_request import is_lookup, peer_operation
+from neuro.proxy.cached_response_sender import send_reply
 from neuro.proxy.fetch_result import (
     Denied,
     Failed,
@@ -40,7 +41,6 @@ from neuro.proxy.fetch_result import (
     Switched,
 )
 from neuro.proxy.passthrough import pass_response, relay_entry
-from neuro.proxy.response_sender import send_reply
 from neuro.proxy.synthetic_responses import send_denial, send_origin_error, send_rejection
 from neuro.proxy.websocket_tunnels import TUNNELS_FULL
 

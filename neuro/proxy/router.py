@@ -26,7 +26,7 @@ from neuro.http.proxying.proxy_status import (
     PROXY_STATUS,
     proxy_status,
 )
-from neuro.peers.request import peer_operation
+from neuro.peers.inbound_request import peer_operation
 from neuro.proxy.synthetic_responses import count_request, send_denial, send_text, text_headers
 from neuro.rules.https_redirect import NO_HTTPS_RULES
 from neuro.rules.site_rules import Denial

@@ -31,7 +31,7 @@ from neuro.http.caching.invalidation import find_current_etag
 from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding import remove_own_hop
 from neuro.http.proxying.implicit_vary import is_browser_prefetch
-from neuro.peers.request import is_lookup, peer_operation
+from neuro.peers.inbound_request import is_lookup, peer_operation
 from neuro.proxy.fetch_result import (
     Denied,
     Failed,
@@ -43,7 +43,7 @@ from neuro.proxy.fetch_result import (
     Switched,
     Waited,
 )
-from neuro.proxy.slices.source import SliceChanged
+from neuro.proxy.slices.origin_fetcher import SliceChanged
 from neuro.proxy.synthetic_responses import count_request, send_origin_error
 from neuro.proxy.websocket_tunnels import TUNNELS_FULL
 from neuro.upstream.request import UPGRADE

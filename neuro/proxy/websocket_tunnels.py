@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from neuro.http.headers import Headers
     from neuro.native import Engine
     from neuro.proxy.client_exchange import ClientExchange
-    from neuro.proxy.fair_slots import FairSlots
+    from neuro.proxy.fair_concurrency_limit import FairSlots
     from neuro.upstream.response import UpstreamResponse
 
 TUNNELS_FULL: Final = "tunnels-full"

@@ -21,7 +21,7 @@ from neuro.tasks import keep_running
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.metadata.directory_api import PurgeProgress, SharedPurgeLog
+    from neuro.cluster.metadata.control_plane_interfaces import PurgeProgress, SharedPurgeLog
     from neuro.purge.log import LocalPurgeLog, PurgeJob
 
 _log = logging.getLogger("neuro.edge")

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 from neuro.cache import Outcome
 from neuro.cache.purge_rule import PurgeInvalid
-from neuro.cluster.metadata.directory_api import PurgeRejected, PurgeUncertain
+from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.proxying.header_classes import is_proxy_header
+from neuro.http.proxying.request_header_classification import is_proxy_header
 from neuro.proxy.synthetic_responses import send_text, text_headers
 from neuro.purge.purger import PurgeBusy
 from neuro.purge.request import parse_method

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.clock import Clock
-    from neuro.cluster.metadata.directory_api import PurgeProgress, SharedPurgeLog
+    from neuro.cluster.metadata.control_plane_interfaces import PurgeProgress, SharedPurgeLog
     from neuro.proxy.cache_storage import CacheStorage
     from neuro.proxy.collapsed_requests import CollapsedRequests
     from neuro.purge.log import LocalPurgeLog

@@ -26,9 +26,9 @@ from neuro.config.revision import (
     read_saved_revision,
 )
 from neuro.errors import ConfigError, NeuroCacheError, RevisionRejected
-from neuro.rollout import rollout
+from neuro.rollout import state_machine
 from neuro.rollout.reconciler import Reconciler, ReconcilerDependencies
-from neuro.rollout.rollout import Entry, State
+from neuro.rollout.state_machine import Entry, State
 from neuro.tasks import keep_running
 from neuro.tls.service import is_cluster_traffic_private
 
@@ -121,7 +121,7 @@ class RevisionCommands:
         return {
             "stable": state.stable,
             "next": state.next,
-            "step": "canary" if state.step == rollout.CANARY else state.step,
+            "step": "canary" if state.step == state_machine.CANARY else state.step,
             "canary_node": state.canary_node,
             "canary_elapsed_s": canary_report.canary_elapsed_s if canary_report else 0,
             "revisions": [_describe_entry(entry, state) for entry in reversed(state.entries)],
@@ -172,7 +172,7 @@ class RevisionCommands:
             complete_files, request["text"], request["files"], stable
         )
         packed = await asyncio.to_thread(self._pack, revision)
-        canary_s = request.get("canary_s", rollout.CANARY_S)
+        canary_s = request.get("canary_s", state_machine.CANARY_S)
         result = await self.reconciler.check(revision, request["name"], probes_origins=canary_s > 0)
         lines = await asyncio.to_thread(diff_revisions, stable, revision)
         response = {"number": 0, "lines": lines, "replay": summarize_replay(result.changes)}
@@ -189,7 +189,7 @@ class RevisionCommands:
         """Abort the rollout of revision `number`, which must still be in progress."""
         version, state = await self._read_current()
         while number and state.next == number:
-            if await self._swap(version, rollout.end(state, "stopped by an operator")):
+            if await self._swap(version, state_machine.end(state, "stopped by an operator")):
                 _log.warning("rollout stopped", extra={"by": by, "revision": number})
                 return {"number": number, "lines": [], "replay": []}
             version, state = self._revision_store.read()
@@ -241,16 +241,17 @@ class RevisionCommands:
                 "certificates for the nodes with `neurocache ctl ca`"
             )
         packed = revision.to_bytes()
-        if len(packed) > rollout.PACKED_BYTES_MAX:
+        if len(packed) > state_machine.PACKED_BYTES_MAX:
             raise make_config_error(
                 f"the revision is too large: {len(packed) >> 10} KiB compressed, including its "
-                f"files; the limit is {rollout.PACKED_BYTES_MAX >> 10} KiB: reference fewer or "
+                f"files; the limit is {state_machine.PACKED_BYTES_MAX >> 10} KiB: reference "
+                "fewer or "
                 "smaller files"
             )
         return packed
 
     async def _begin(self, version: int, state: State, entry: Entry, packed: bytes) -> int:
-        begun = rollout.begin(state, entry)
+        begun = state_machine.begin(state, entry)
         if not await self._swap(version, begun):
             raise await self._explain_conflict(self._revision_store.read()[1], state.stable)
         try:
@@ -262,7 +263,7 @@ class RevisionCommands:
             )
             version, state = self._revision_store.read()
             if state.next == begun.next:
-                await self._swap(version, rollout.end(state, text))
+                await self._swap(version, state_machine.end(state, text))
             raise make_config_error(text) from error
         except NeuroCacheError as error:
             raise _make_unconfirmed_error(error) from error

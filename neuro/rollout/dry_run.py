@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.cache import Outcome
 from neuro.cache.key import SITE_PREFIXES, primary_of, site_key, url_of
-from neuro.engine.request_info import RequestInfo
+from neuro.engine.internal_request_info import RequestInfo
 from neuro.http.headers import Headers
+from neuro.http.methods_and_statuses import CACHEABLE_METHODS
 from neuro.http.proxying.ignored_cookies import parse_cookies
-from neuro.http.semantics import CACHEABLE_METHODS
 from neuro.rules.cache_profiles import make_rules
 from neuro.rules.host_routing import HostTable
 from neuro.rules.matchers import path_of

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol
 
-from neuro.rollout.site_samples import SiteCountSource
+from neuro.rollout.canary_response_counts import SiteCountSource
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.config import Config, LoadedConfig
     from neuro.config.revision import SharedText
-    from neuro.engine.access_events import AccessFeed
+    from neuro.engine.access_record_feed import AccessFeed
     from neuro.engine.settings import EdgeSettings, OriginSettings
     from neuro.proxy.client_exchange import ClientExchange
 

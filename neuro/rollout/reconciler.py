@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING, Final
 from neuro.config import revision as revisions
 from neuro.config.revision import Revision
 from neuro.errors import ConfigError, NeuroCacheError
-from neuro.rollout import canary, rollout
+from neuro.rollout import canary_cache_isolation, state_machine
+from neuro.rollout.canary_response_counts import SiteSampler, find_changed_site_names
 from neuro.rollout.dry_run import RecentRequests, replay
 from neuro.rollout.origin_check import check_new_origins
 from neuro.rollout.revision_store import RevisionStore
-from neuro.rollout.rollout import Counts, Report
-from neuro.rollout.site_samples import SiteSampler, find_changed_site_names
+from neuro.rollout.state_machine import Counts, Report
 from neuro.storage.atomic_files import replace_file
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from neuro.purge.purger import Purger
     from neuro.rollout.dry_run import HandlingChange
     from neuro.rollout.node_interfaces import ConfigReloader, EdgeSettingsFactory, RolloutEdge
-    from neuro.rollout.rollout import Entry, State
+    from neuro.rollout.state_machine import Entry, State
     from neuro.storage import ObjectStore
     from neuro.tls.service import HttpsService
 
@@ -90,7 +90,9 @@ class Reconciler:
         self._directory = node.data_dir / revisions.DIRECTORY_NAME
         self._directory.mkdir(mode=0o700, exist_ok=True)
         self.revision_store = RevisionStore(parts.plane.secrets)
-        self._pending_purges = canary.PendingPurgeList(self._directory, parts.purger)
+        self._pending_purges = canary_cache_isolation.PendingPurgeList(
+            self._directory, parts.purger
+        )
         self._recent = RecentRequests(parts.store.find_key)
         self._now_s = asyncio.get_running_loop().time
         self._counts: deque[Counts] = deque([Counts()], maxlen=BASELINE_INTERVALS + 1)
@@ -247,7 +249,11 @@ class Reconciler:
         """
         changed = await self._pair(new)
         hosts = await asyncio.to_thread(
-            lambda: [host for host, pair in changed.items() if canary.invalidates_cache(*pair)]
+            lambda: [
+                host
+                for host, pair in changed.items()
+                if canary_cache_isolation.invalidates_cache(*pair)
+            ]
         )
         if hosts:
             await self._pending_purges.add(hosts)
@@ -262,9 +268,11 @@ class Reconciler:
             return
         number, since_s, hosts = self._dropped
         is_due = all(report.runs >= number for report in self.get_live_reports().values())
-        if is_due or self._now_s() > since_s + rollout.CHECK_S:
-            selectors = canary.make_host_purge_selectors(hosts)
-            await self._parts.purger.purge(selectors, is_soft=False, actor=canary.ACTOR)
+        if is_due or self._now_s() > since_s + state_machine.CHECK_S:
+            selectors = canary_cache_isolation.make_host_purge_selectors(hosts)
+            await self._parts.purger.purge(
+                selectors, is_soft=False, actor=canary_cache_isolation.ACTOR
+            )
             self._dropped = None
 
     async def _save(self, shared: SharedText, packed: bytes) -> None:
@@ -335,7 +343,7 @@ class Reconciler:
             new, _ = await self._fetch(entry)
             changed = await self._pair(new)
             await self._pending_purges.add(changed)
-            settings_factory.mark = canary.make_canary_marker(changed, name)
+            settings_factory.mark = canary_cache_isolation.make_canary_marker(changed, name)
             await self._reloader.apply_cluster_config(new)
         except (ConfigError, OSError) as error:
             settings_factory.mark = plain
@@ -343,7 +351,11 @@ class Reconciler:
             self._report = replace(self._report, fault=_describe(error))
             return
         self._pending_purges.hide(
-            [host for host, pair in changed.items() if canary.changes_origin_requests(*pair)]
+            [
+                host
+                for host, pair in changed.items()
+                if canary_cache_isolation.changes_origin_requests(*pair)
+            ]
         )
         self._canary_run = _CanaryRun(entry.number, name, stable)
         _log.info("canary started", extra={"revision": entry.number})
@@ -379,7 +391,7 @@ class Reconciler:
         """Update the response counts once a second at most, or each report would cause another."""
         now_s = self._now_s()
         self._sampler.tick(now_s)
-        is_watching = state.step == rollout.CANARY and self._report.about == state.next
+        is_watching = state.step == state_machine.CANARY and self._report.about == state.next
         if is_watching and (self._watched is None or self._watched[0] != state.next):
             self._watched = state.next, now_s, self._read_counts()
             self._sampler.start()
@@ -403,8 +415,8 @@ class Reconciler:
         knows_all = (
             self._parts.plane.own is not None or len(self.revision_store.read_reports()) == 1
         )
-        if knows_all or age_s > rollout.CHECK_S:
-            after = rollout.advance(state, self.get_live_reports(), age_s)
+        if knows_all or age_s > state_machine.CHECK_S:
+            after = state_machine.advance(state, self.get_live_reports(), age_s)
             if after != state:
                 await self.revision_store.swap(version, after)
 
@@ -418,13 +430,15 @@ class Reconciler:
             self._parts.settings_factory.make, self._reloader.loaded.config
         )
 
-    async def _pair(self, shared: SharedText) -> dict[str, canary.Pair]:
+    async def _pair(self, shared: SharedText) -> dict[str, canary_cache_isolation.Pair]:
         old, config = (
             await self._build_settings(),
             await self._reloader.preview_cluster_config(shared),
         )
         make = self._parts.settings_factory.make
-        return await asyncio.to_thread(lambda: canary.diff_sites_by_host(old, make(config)))
+        return await asyncio.to_thread(
+            lambda: canary_cache_isolation.diff_sites_by_host(old, make(config))
+        )
 
     async def _fetch(self, entry: Entry) -> tuple[SharedText, bytes]:
         if (packed := self.revision_store.read_packed(entry)) is None:

@@ -16,7 +16,14 @@ import msgpack
 
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.config.revision import hash_bytes
-from neuro.rollout.rollout import Counts, Entry, Report, SiteCanaryCounts, SiteResponseCounts, State
+from neuro.rollout.state_machine import (
+    Counts,
+    Entry,
+    Report,
+    SiteCanaryCounts,
+    SiteResponseCounts,
+    State,
+)
 
 if TYPE_CHECKING:
     from neuro.cluster.control_plane.secret_store import ClusterSecrets

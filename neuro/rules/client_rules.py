@@ -16,7 +16,7 @@ from neuro.config.secret import read_secret
 from neuro.config.sites.client_rules import PASSWORD_BYTES_MIN
 from neuro.config.sites.site_value_types import Rate
 from neuro.http.proxying.name_patterns import NamePatterns
-from neuro.rules.client_identity import networks_of
+from neuro.rules.client_network_grouping import networks_of
 from neuro.rules.matchers import NetworkSet, PathSet, normal_path, path_of
 from neuro.rules.rate_limit import EVERYBODY, RateLimit
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.config.sites.client_rules import ClientRule
-    from neuro.engine.request_info import AnyRequest
+    from neuro.engine.internal_request_info import AnyRequest
     from neuro.http.headers import Headers
 
 BURST: Final = 10

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.http.caching.vary import add_vary
 from neuro.http.headers import is_token
+from neuro.http.methods_and_statuses import GATEWAY_STATUSES
 from neuro.http.proxying.name_patterns import is_listed
-from neuro.http.semantics import GATEWAY_STATUSES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 _FORMAT_VERSION: Final = 4
 ENGINE_SITES_MAX: Final = 4_096  # site_count_max in zig/src/rules/sites.zig
-ENGINE_ROWS_MAX: Final = 16_384  # row_count in zig/src/shared/site_counts.zig
+ENGINE_ROWS_MAX: Final = 16_384  # row_count in zig/src/shared/site_response_counters.zig
 # The bits of Flag in zig/src/rules/sites.zig.
 ALWAYS_PYTHON: Final = 1
 PYTHON_WITH_COOKIE: Final = 2

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from neuro.cache.key import QueryRules
-    from neuro.engine.request_info import AnyRequest
+    from neuro.engine.internal_request_info import AnyRequest
     from neuro.http.headers import Headers
 
 _HSTS: Final = b"Strict-Transport-Security"

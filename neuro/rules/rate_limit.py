@@ -1,7 +1,7 @@
 """How much a client may ask: rates by a leaky bucket, and requests in flight.
 
 Owns the buckets and their bound. Never: which requests count, what a refusal says, or who is one
-client (client_identity.py).
+client (client_network_grouping.py).
 
 A bucket is one number: the moment at which it would be empty (the "theoretical arrival time" of the
 generic cell rate algorithm). A bucket whose moment has passed is empty and can be forgotten, so the
@@ -13,13 +13,13 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
-from neuro.rules.client_identity import ClientCounts, networks_of
+from neuro.rules.client_network_grouping import ClientCounts, networks_of
 from neuro.rules.matchers import NetworkSet
 
 if TYPE_CHECKING:
     from neuro.config.sites.rules import LimitsConfig
     from neuro.config.sites.site_value_types import Rate
-    from neuro.rules.client_identity import Networks
+    from neuro.rules.client_network_grouping import Networks
 
 CLIENTS_MAX: Final = 65_536
 """Buckets kept; beyond, the client seen longest ago begins anew."""

@@ -31,7 +31,8 @@ from neuro.http.proxying.name_patterns import NamePatterns, is_listed
 from neuro.record_decorator import record
 from neuro.rules import host_routing as rules_hosts
 from neuro.rules import signed_urls as rules_signed
-from neuro.rules.caching_headers import (
+from neuro.rules.cache_key_components import COOKIE_PREFIX, Selection, make_query
+from neuro.rules.caching_header_limits import (
     CACHING_HEADERS,
     SET_COOKIE_HEADERS,
     Scope,
@@ -49,7 +50,6 @@ from neuro.rules.compress import updated_fields as updated_encoded_fields
 from neuro.rules.cors_and_error_pages import Cors, Page, read_pages
 from neuro.rules.header_rules import Edits
 from neuro.rules.https_redirect import NO_HTTPS_RULES, HttpsRules
-from neuro.rules.key_selection import COOKIE_PREFIX, Selection, make_query
 from neuro.rules.matchers import (
     NetworkSet,
     PathPattern,
@@ -77,7 +77,7 @@ if TYPE_CHECKING:
     )
     from neuro.config.sites.rules import BypassRule
     from neuro.config.sites.schema import SiteConfig
-    from neuro.engine.request_info import AnyRequest
+    from neuro.engine.internal_request_info import AnyRequest
     from neuro.http.headers import Header, Headers
     from neuro.native import RequestEvent
 

@@ -16,7 +16,7 @@ from neuro.config.sites.rules import TtlRule
 from neuro.http.caching.cache_control import DEFAULT_TARGETS, Directives, response_directives
 from neuro.http.caching.cache_deception import is_deceptive
 from neuro.http.caching.freshness import WINDOWS, explicit_lifetime_s
-from neuro.http.semantics import CONTENT_STATUSES, HEURISTIC_STATUSES
+from neuro.http.methods_and_statuses import CONTENT_STATUSES, HEURISTIC_STATUSES
 from neuro.rules.matchers import PathSet, is_status, path_of
 
 if TYPE_CHECKING:

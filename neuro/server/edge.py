@@ -17,15 +17,15 @@ from neuro.cache import CollapseTable
 from neuro.cache.key import SITE_PREFIX, normalize_prefix, site_key, target_of_key
 from neuro.cache.purge_rule import Selector, SelectorKind
 from neuro.engine.abi_constants import Control
-from neuro.engine.access_events import AccessFeed
+from neuro.engine.access_record_feed import AccessFeed
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.buffer_monitor import BufferMonitor
-from neuro.explain.evaluator import Explainer
-from neuro.fastpath.fast_path import FastPath
+from neuro.explain.request_dry_run import Explainer
+from neuro.fastpath.engine_event_handler import FastPath
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.objects.api import ObjectApi
-from neuro.objects.cluster_blobs import ClusterBlobs
-from neuro.objects.replication import PeerObjects
+from neuro.objects.cluster_operations import PeerObjects
+from neuro.objects.content_addressed_files import ClusterBlobs
 from neuro.overload.admission_registry import AdmissionRegistry
 from neuro.peers.service import PeerService
 from neuro.prefetch.early_hints import SiteHints
@@ -34,21 +34,21 @@ from neuro.proxy.background_revalidation import BackgroundRevalidator
 from neuro.proxy.cache_storage import CacheStorage
 from neuro.proxy.collapsed_requests import CollapsedRequests
 from neuro.proxy.decision_log import DecisionLog
-from neuro.proxy.dispatcher import POLL_COUNT_MAX, Dispatcher
-from neuro.proxy.fair_slots import FairSlots
+from neuro.proxy.engine_event_dispatcher import POLL_COUNT_MAX, Dispatcher
+from neuro.proxy.fair_concurrency_limit import FairSlots
 from neuro.proxy.fetch import OriginFetcher
 from neuro.proxy.fill_notifier import FillNotifier
 from neuro.proxy.forward import Forwarder
-from neuro.proxy.origin_cost import OriginCosts
 from neuro.proxy.prefetch_request import PrefetchFetcher
 from neuro.proxy.responder import Responder
 from neuro.proxy.router import Router
 from neuro.proxy.site_handler import SiteHandler
 from neuro.proxy.site_table import SiteTable
+from neuro.proxy.slices.origin_fetcher import SliceSource
 from neuro.proxy.slices.sender import SliceSender
-from neuro.proxy.slices.source import SliceSource
 from neuro.proxy.slices.storage import SliceStore
 from neuro.proxy.synthetic_responses import text_headers
+from neuro.proxy.url_origin_stats import OriginCosts
 from neuro.proxy.websocket_tunnels import Tunnels
 from neuro.purge.purge_method import PurgeMethod
 from neuro.purge.purger import Purger
@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.clock import Clock
-    from neuro.engine.access_events import AccessSubscription
+    from neuro.engine.access_record_feed import AccessSubscription
     from neuro.engine.settings import (
         EdgeSettings,
         OriginSettings,

@@ -40,8 +40,8 @@ _CACHED_RESULTS_MAX = 3
 BREAKER_FAILURES = 5  # Default for sites with several origins, where failover is possible.
 _ACCESS_RING_COUNT = 65_536
 _SMALL_RING_COUNT = 16_384
-"""Ring size without an access log. It covers one read by neuro.engine.access_events, and is small
-enough to stay in the CPU cache while hits are served.
+"""Ring size without an access log. It covers one read by neuro.engine.access_record_feed, and is
+small enough to stay in the CPU cache while hits are served.
 """
 _ACCESS_TEXT_BYTES = 16 << 20
 """Buffer size for 250 ms of access log text at 200,000 requests/s. Untouched pages use no memory,

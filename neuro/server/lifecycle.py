@@ -24,7 +24,7 @@ import uvloop
 from neuro.config.sections.https import AUTO
 from neuro.errors import NeuroCacheError
 from neuro.server.node import Node
-from neuro.telemetry.logs import LogPipe, start_logs
+from neuro.telemetry.logging_setup import LogPipe, start_logs
 from neuro.telemetry.span_export import SpanExporter
 from neuro.telemetry.spans import tracing
 from neuro.tls.internal_ca import get_local_ca_path

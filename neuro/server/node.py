@@ -31,11 +31,11 @@ from neuro.server.edge import EdgeService
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from neuro.server.node_token import load_tokens
 from neuro.server.reload import Reloader, log_deprecated_settings
+from neuro.server.reports.admin_api_backend import NodeStatus
 from neuro.server.reports.capacity_monitor import CapacityMonitor
 from neuro.server.reports.object_search import search_objects
 from neuro.server.reports.site_analytics import SiteAnalytics
 from neuro.server.reports.stats_sampler import StatsSampler
-from neuro.server.reports.status import NodeStatus
 from neuro.server.startup_resources import (
     DataDirectory,
     RestoreLogger,
@@ -72,7 +72,7 @@ if TYPE_CHECKING:
     from neuro.engine.settings import EdgeSettings
     from neuro.peers.listener import PeerListener
     from neuro.rollout.commands import RevisionCommands
-    from neuro.server.shared_cache import SharedCache
+    from neuro.server.cache_sharing_service import SharedCache
 
 _log = logging.getLogger("neuro.server")
 
@@ -261,7 +261,7 @@ class Node:
     ) -> None:
         """Enable cluster-wide purges, object announcements and fetching from peers."""
         from neuro.peers.warmup_scheduler import WarmupGate  # noqa: PLC0415
-        from neuro.server.shared_cache import SharedCache  # noqa: PLC0415  (as the control plane)
+        from neuro.server.cache_sharing_service import SharedCache  # noqa: PLC0415  (as the control plane)
 
         plane, purger = control.plane, edge.purger
         if plane is None or purger is None:

@@ -22,8 +22,8 @@ from neuro.cache.request_planner import (
     plan_stale_hit,
     variant_keys_for,
 )
-from neuro.engine.access_events import RECORD, RECORD_BYTES
-from neuro.engine.request_info import is_background_request, peer_node_of
+from neuro.engine.access_record_feed import RECORD, RECORD_BYTES
+from neuro.engine.internal_request_info import is_background_request, peer_node_of
 from neuro.errors import InvalidHeaderError
 from neuro.proxy.background_request import BackgroundFetchRejected
 from neuro.proxy.fetch_result import Failed, Filling, Freshened, Streaming
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from neuro.cache.purge_rule import Purge
     from neuro.clock import Clock
     from neuro.config.sites.schema import SiteConfig
-    from neuro.engine.access_events import AccessFeed, AccessSubscription
+    from neuro.engine.access_record_feed import AccessFeed, AccessSubscription
     from neuro.native import Object, RequestEvent, Slab
     from neuro.proxy.background_revalidation import BackgroundRevalidator
     from neuro.proxy.fetch_result import FetchResult

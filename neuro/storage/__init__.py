@@ -8,7 +8,7 @@ bodies without blocking the event loop. `purge_journal` and `atomic_files` provi
 from __future__ import annotations
 
 from neuro.storage.object_head import ObjectHead, RenderedHead
-from neuro.storage.objects import ObjectStore, StoredObject
+from neuro.storage.object_store import ObjectStore, StoredObject
 from neuro.storage.purge_journal import PurgeJournal, PurgeRecord
 from neuro.storage.restore_status import RestoreStatus
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from neuro.errors import InvalidArgument
-from neuro.http.caching.validation import not_modified_fields, stored_etag
+from neuro.http.caching.conditional_requests import not_modified_fields, stored_etag
 from neuro.http.headers import Header, Headers
 from neuro.native import NEEDS_PYTHON
 from neuro.record_decorator import record

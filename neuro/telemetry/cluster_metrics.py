@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from neuro.telemetry.kv_schema import (
+from neuro.telemetry.kv_stats_schema import (
     Member,
     Store,
     StoreCounts,

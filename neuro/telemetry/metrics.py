@@ -26,7 +26,7 @@ from neuro.telemetry.metric_families import (
     labeled_counter,
     power_buckets,
 )
-from neuro.telemetry.node_schema import Cache, Edge, Origin, SizeClass, Slab
+from neuro.telemetry.node_stats_schema import Cache, Edge, Origin, SizeClass, Slab
 from neuro.telemetry.site_metrics import OTHER
 from neuro.telemetry.stat_fields import export_labeled_stats, export_stats
 

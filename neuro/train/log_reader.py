@@ -6,14 +6,14 @@ import itertools
 import re
 from typing import TYPE_CHECKING, Final
 
-from neuro.prefetch.predictors.log_parser import AccessLogReader
+from neuro.prefetch.predictors.access_log_parser import AccessLogReader
 from neuro.train.job_reporting import ProgressReporter, emit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
-    from neuro.prefetch.predictors.log_parser import AccessRecord
+    from neuro.prefetch.predictors.access_log_parser import AccessRecord
 
 STATUSES: Final = frozenset((200, 206, 304))
 """Statuses of the cacheable responses that are used for training."""

@@ -30,11 +30,11 @@ from neuro.errors import (
     UpstreamTimeout,
 )
 from neuro.http.headers import Headers
-from neuro.http.semantics import is_live_stream
+from neuro.http.methods_and_statuses import is_live_stream
 from neuro.proxy.client_exchange import BodyWithheld, Signal
 from neuro.upstream.request import METHODS_WITH_CONTENT
 from neuro.upstream.response import ResponseHead, UpstreamResponse
-from neuro.upstream.slow_client import ClientWait
+from neuro.upstream.slow_client_timeout import ClientWait
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable

@@ -2,7 +2,8 @@
 
 A client may hold a fixed multiple of the slots that are still free. A single client therefore gets
 most slots but never all, and each share shrinks as clients are added. Part of the slots is reserved
-for requests without a body. `neuro.rules.client_identity` defines what counts as one client.
+for requests without a body. `neuro.rules.client_network_grouping` defines what counts as one
+client.
 
 While the origin is overloaded, this is also the admission queue of `neuro.overload`: a request must
 also fit the concurrency limit, and is served by priority. Under normal load, all priorities are
@@ -20,14 +21,14 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
 from neuro.record_decorator import record
-from neuro.rules.client_identity import ClientCounts, networks_of
+from neuro.rules.client_network_grouping import ClientCounts, networks_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.rules.client_identity import Networks
+    from neuro.rules.client_network_grouping import Networks
     from neuro.rules.rate_limit import InFlight
-    from neuro.upstream.admission_control import AdmissionControl, AdmissionState
+    from neuro.upstream.admission_interfaces import AdmissionControl, AdmissionState
 
 FREE_MULTIPLE: Final = 4
 """With this factor, a single client can hold 4/5 of the slots."""

@@ -23,7 +23,7 @@ from neuro.upstream.tracing import trace_fetch
 if TYPE_CHECKING:
     from neuro.engine.settings import OriginSettings
     from neuro.native import Connection, RequestEvent
-    from neuro.upstream.admission_control import AdmissionControl
+    from neuro.upstream.admission_interfaces import AdmissionControl
     from neuro.upstream.exchange import Begun, Exchange, Exchanges
     from neuro.upstream.request import UpstreamRequest
     from neuro.upstream.response import UpstreamResponse

@@ -6,8 +6,8 @@ import re
 from pathlib import Path
 
 from neuro import errors
+from neuro.explain.cache_status_docs import ORIGIN_ERRORS, OTHER_DETAILS, render_page
 from neuro.explain.reasons import REASONS
-from neuro.explain.reference import ORIGIN_ERRORS, OTHER_DETAILS, render_page
 
 ROOT = Path(__file__).parents[2]
 
@@ -21,7 +21,7 @@ def find_in_sources(directory: str, files: str, pattern: str) -> set[str]:
 
 def test_the_page_is_up_to_date() -> None:
     page = "docs/reference/cache-status.md"
-    hint = f"run: python -m neuro.explain.reference > {page}"
+    hint = f"run: python -m neuro.explain.cache_status_docs > {page}"
     assert (ROOT / page).read_text(encoding="utf-8") == render_page(), hint
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.http_messages import CacheRequest
-from neuro.cache.response_meta import measure_freshness
+from neuro.cache.response_cacheability import measure_freshness
+from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
 

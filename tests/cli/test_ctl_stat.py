@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from neuro.cli.ctl.stat import make_rows, parse_metrics
+from neuro.cli.ctl.metric_rates import make_rows, parse_metrics
 
 BEFORE = """\
 # HELP neurocache_http_requests_total Heads

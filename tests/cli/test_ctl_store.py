@@ -13,8 +13,8 @@ from neuro.cli import exit_codes
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.kv import KvStateMachine, Op, make_payload
 from neuro.cluster.pki.ca import issue_node, make_server_context
-from neuro.cluster.replica import Alarm, AlarmKind
-from neuro.cluster.replica import OutcomeUnknown as ReplicaOutcomeUnknown
+from neuro.cluster.replica_interfaces import Alarm, AlarmKind
+from neuro.cluster.replica_interfaces import OutcomeUnknown as ReplicaOutcomeUnknown
 from neuro.raft import PeerStatus, ProgressState
 from neuro.raft.configuration import leave_joint
 from tests.cli.store_terminal import RunningCluster, Terminal

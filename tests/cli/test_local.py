@@ -18,7 +18,7 @@ from neuro.cli.local import doctor_checks
 from neuro.cli.local.config import render_file
 from neuro.cli.local.doctor import Redactor
 from neuro.cli.local.doctor_checks import check_certificates, check_https
-from neuro.cli.local.recipes import RECIPES
+from neuro.cli.local.site_config_templates import RECIPES
 from neuro.cli.main import main
 from neuro.config import OPTIONS, load_config
 from tests.certificate_files import issue, write

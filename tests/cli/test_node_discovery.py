@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli import exit_codes
-from neuro.cli.ctl.node_discovery import find_tls_files
+from neuro.cli.ctl.target_node import find_tls_files
 from neuro.cluster.pki.ca import init_ca, issue_client, issue_node
 from tests.cli.store_terminal import Terminal
 from tests.nodes.node_process import served, wait_until

@@ -12,7 +12,7 @@ import pytest
 from typer.core import TyperGroup
 
 from neuro.cli.main import SUMMARIES, main, render_completion
-from neuro.cli.reference import render_reference, walk
+from neuro.cli.reference_docs import render_reference, walk
 from tests.cli.parsing import parse_context, unwrap
 from tests.programs import find_program
 
@@ -33,7 +33,7 @@ _neurocache_completion
 
 
 def test_the_reference_page_is_current() -> None:
-    hint = "run: python -m neuro.cli.reference > docs/reference/cli.md"
+    hint = "run: python -m neuro.cli.reference_docs > docs/reference/cli.md"
     assert PAGE.read_text(encoding="utf-8") == render_reference(), hint
 
 

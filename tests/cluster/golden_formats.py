@@ -23,7 +23,7 @@ from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.cluster.kv import commands as keys
 from neuro.cluster.log import snapshot_format, wal_format
-from neuro.cluster.member.replicated_state import ReplicatedState
+from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import commands as metadata
 from neuro.cluster.transport import codec, frames
 from neuro.cluster.transport_api import SnapshotOffer

@@ -10,7 +10,7 @@ import asyncio
 import sys
 from pathlib import Path
 
-from neuro.cluster.log.disk import RealDisk
+from neuro.cluster.log.filesystem_interface import RealDisk
 from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.driver import Driver
 from neuro.cluster.member.settings import DriverSettings

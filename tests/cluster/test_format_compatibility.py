@@ -21,7 +21,7 @@ from neuro.cluster.kv.state import State
 from neuro.cluster.log import snapshot_format, wal_format
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt, SnapshotReader
 from neuro.cluster.log.wal_format import SegmentHead, WalCorrupt
-from neuro.cluster.member.replicated_state import ReplicatedState
+from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import commands as metadata_commands
 from neuro.cluster.transport import frames
 from neuro.cluster.transport.channel import MessageMalformed
@@ -133,7 +133,7 @@ def test_a_state_of_another_form_is_rejected(monkeypatch: pytest.MonkeyPatch) ->
 def test_metadata_of_another_version_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     state = ReplicatedState()
     state.apply(1, 1, metadata_commands.make_command(metadata_commands.Op.JOIN, 1, 0, b"a:1"))
-    monkeypatch.setattr("neuro.cluster.member.replicated_state.HEAD_VERSION", NEXT)
+    monkeypatch.setattr("neuro.cluster.member.combined_state_machine.HEAD_VERSION", NEXT)
     chunks = list(state.snapshot())
     monkeypatch.undo()
     with pytest.raises(ValueError, match="unsupported metadata version"):

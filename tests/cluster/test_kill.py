@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 from random import Random
 
-from neuro.cluster.log import recovery
-from neuro.cluster.log.disk import RealDisk
+from neuro.cluster.log import offline_recovery
+from neuro.cluster.log.filesystem_interface import RealDisk
 
 ROOT = Path(__file__).resolve().parents[2]
 LIVES = 6
@@ -51,7 +51,7 @@ def test_what_was_acknowledged_before_a_kill_is_there_after_it(tmp_path: Path) -
         assert acknowledged
         promised |= set(remembered) | set(acknowledged)
     disk = RealDisk(directory)
-    report = recovery.verify(disk)
+    report = offline_recovery.verify(disk)
     disk.close()
     assert report.last_index >= len(promised)
     assert report.snapshot_index > 1

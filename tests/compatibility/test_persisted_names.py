@@ -22,12 +22,12 @@ from neuro.cluster.etcd.key_layout import Head
 from neuro.cluster.join.join_protocol import encode_request
 from neuro.cluster.join.join_token import derive_token_id
 from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
-from neuro.cluster.log.identity import Identity
+from neuro.cluster.log.member_identity_file import Identity
 from neuro.config import load_config
 from neuro.peers import protocol
 from neuro.prefetch.model_sync import KnownModel
 from neuro.prefetch.predictors.model_card import ModelCard, write_card
-from neuro.rollout import rollout
+from neuro.rollout import state_machine
 from neuro.rollout.revision_store import RevisionStore
 from neuro.rules.config_hash import digest_rules
 from neuro.server.edge_settings import make_edge_settings
@@ -59,10 +59,10 @@ CONSTANTS = {
     "server.reports.site_analytics:PREFIX": "count/",
     "rollout.revision_store:_PARTS": "config/part/",
     "prefetch.model_sync:_KNOWN": "models/known/",  # dialect: ok
-    "prefetch.erasure:_NAME": "models/forgotten",
+    "prefetch.learned_data_erasure:_NAME": "models/forgotten",
     # Files in the data directory
     "overload.admission_registry:FILE_NAME": "quiet",
-    "rollout.canary:PENDING_PURGE_FILE": "in-doubt",  # dialect: ok
+    "rollout.canary_cache_isolation:PENDING_PURGE_FILE": "in-doubt",  # dialect: ok
     "tuning.service:TRAINED_NAME": "adviser.json",  # dialect: ok
     "tuning.online_learning:NAME": "learned",
     "server.reports.stats_sampler:FILE_NAME": "history",
@@ -70,8 +70,8 @@ CONSTANTS = {
     "cluster.service.raft_control_plane:DIRECTORY_NAME": "raft",
     "tls.internal_ca:DIRECTORY_NAME": "https/authority",
     "cluster.secrets.local_store:DIRECTORY_NAME": "https/vault",
-    "cluster.log.identity:NAME": "identity.json",
-    "cluster.log.identity:COPY_NAME": "identity-copy.json",
+    "cluster.log.member_identity_file:NAME": "identity.json",
+    "cluster.log.member_identity_file:COPY_NAME": "identity-copy.json",
     "cluster.log.membership_record:FILE_NAME": "members.json",
     "config.revision:DIRECTORY_NAME": "config",
     "config.revision:SAVED_FILE_NAME": "revision",
@@ -144,7 +144,7 @@ async def test_rollout_state_round_trips_with_its_stored_keys() -> None:
     store.values.clear()
     await RevisionStore(store).swap(version, state)
     assert store.values == {"config/state": stored}
-    assert (rollout.CHECK, rollout.CANARY) == ("check", "taste")  # dialect: ok
+    assert (state_machine.CHECK, state_machine.CANARY) == ("check", "taste")  # dialect: ok
 
 
 async def test_node_report_round_trips_with_its_stored_keys() -> None:

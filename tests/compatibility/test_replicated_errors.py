@@ -54,7 +54,7 @@ REPLICATED_TEXTS = {
         "nodes",
         "records are cut",
     },
-    "metadata/auxiliary_tables.py": {"secrets"},
+    "metadata/purge_pattern_secret_tables.py": {"secrets"},
 }
 
 

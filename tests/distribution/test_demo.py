@@ -11,7 +11,7 @@ import pytest
 import smoke
 
 import processes
-from neuro.cli.local.recipes import RECIPES
+from neuro.cli.local.site_config_templates import RECIPES
 from tests.lint.repository import ROOT
 from tests.nodes.program import find_single_binary
 from tests.ports import reserve_ports

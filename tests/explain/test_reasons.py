@@ -126,7 +126,7 @@ def reasons_in(source: str) -> set[str]:
     return found - {""}
 
 
-@pytest.mark.parametrize("book", [*BOOKS, "http/caching/validation.py"])
+@pytest.mark.parametrize("book", [*BOOKS, "http/caching/conditional_requests.py"])
 def test_every_returned_reason_is_in_the_catalog(book: str) -> None:
     found = reasons_in((ROOT / book).read_text(encoding="utf-8"))
     assert found, "the test looks past the reasons"

@@ -198,7 +198,7 @@ async def test_a_mismatch_suspends_only_what_it_affects_and_only_for_a_time(
 ) -> None:
     origin.gives(b"/a", b"hello", NO_STORE)
     monkeypatch.setattr(
-        "neuro.fastpath.fast_path.find_difference",
+        "neuro.fastpath.engine_event_handler.find_difference",
         lambda _site, facts, _report: difference if facts.target == b"/a?odd" else None,
     )
     with pytest.raises(AssertionError, match="the engine and the rules differ"):

@@ -8,13 +8,13 @@ import pytest
 
 from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding import is_client_claim
-from neuro.http.proxying.header_classes import (
+from neuro.http.proxying.ignored_cookies import IgnoredCookies, parse_cookies
+from neuro.http.proxying.request_header_classification import (
     is_ignored_header,
     is_internal,
     is_proxy_header,
     unkeyed_names,
 )
-from neuro.http.proxying.ignored_cookies import IgnoredCookies, parse_cookies
 
 CLIENTS = {
     "Chrome, navigation": "Host Connection Cache-Control sec-ch-ua sec-ch-ua-mobile "

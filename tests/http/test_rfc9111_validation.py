@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.http.caching.invalidation import invalidated_uris, same_origin_uri
-from neuro.http.caching.validation import (
+from neuro.http.caching.conditional_requests import (
     is_not_modified,
     matches_head,
     matches_none_match,
@@ -14,6 +13,7 @@ from neuro.http.caching.validation import (
     select_for_update,
     validators_of,
 )
+from neuro.http.caching.invalidation import invalidated_uris, same_origin_uri
 from neuro.http.caching.vary import is_match, parse_vary, selecting_values
 from neuro.http.content.ranges import Span, Unsatisfiable, if_range_holds, select_span
 from neuro.http.dates import format_date

@@ -87,7 +87,7 @@ def test_imports_point_downward() -> None:
         ("proxy/hit.zig", "read_while_write.zig", True),
         ("slab/maintenance/reclaim.zig", "../slab.zig", True),
         ("slab/maintenance/thread.zig", "../../sys.zig", True),
-        ("proxy/hit.zig", "../downstream/worker.zig", False),
+        ("proxy/hit.zig", "../downstream/thread_state.zig", False),
         ("proxy/hit.zig", "../tls/channel.zig", False),
         ("http/request.zig", "../rules/sites.zig", False),
         ("slab/slab.zig", "../http/date.zig", False),

@@ -15,7 +15,7 @@ from typing import Any
 
 from neuro import native
 from neuro.cache.rendezvous_hash import rank_nodes
-from neuro.cluster.metadata.directory_api import CacheEntry, NodeInfo, hash_key
+from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, NodeInfo, hash_key
 from neuro.peers.client import PeerSettings
 from neuro.peers.selection import SharingRules
 from neuro.peers.service import PeerServiceParts

@@ -8,7 +8,12 @@ from collections.abc import AsyncIterator, Callable, Iterator
 
 import pytest
 
-from neuro.cluster.metadata.directory_api import Announcement, CacheEntry, NodeInfo, hash_key
+from neuro.cluster.metadata.control_plane_interfaces import (
+    Announcement,
+    CacheEntry,
+    NodeInfo,
+    hash_key,
+)
 from neuro.peers import announcer as announcer_module
 from neuro.peers.announcer import Announcer
 from neuro.storage import ObjectHead, ObjectStore

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.trust_store import TrustStore
+from neuro.cluster.pki.revocation_and_rotation import TrustStore
 from neuro.peers.listener import identify_node
 from neuro.peers.selection import SharingRules
 from tests.nodes.peer_cluster import run_cluster

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from neuro.cache.key import variant_key
 from neuro.cache.rendezvous_hash import rank_nodes
-from neuro.cluster.metadata.directory_api import KEY_HASH_BYTES, hash_key
-from neuro.peers.popularity import Popularity
+from neuro.cluster.metadata.control_plane_interfaces import KEY_HASH_BYTES, hash_key
+from neuro.peers.popularity_sketch import Popularity
 from neuro.peers.selection import (
     MIB,
     CopyDecision,

@@ -11,7 +11,7 @@ import pytest
 from neuro.cache import Outcome
 from neuro.cache.key import variant_key
 from neuro.cli.main import main
-from neuro.cluster.metadata.directory_api import CacheEntry, hash_key
+from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, hash_key
 from neuro.peers.cache_warming import KEYS_MAX, RecentHits, choose_keys
 from tests.nodes.node_process import ServedNode, request, served, wait_until
 from tests.nodes.recording_origin import RecordingOrigin, build_response

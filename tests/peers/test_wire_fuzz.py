@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import TIME_MAX_S
 from neuro.http.headers import Headers
+from neuro.peers.inbound_request import PeerRequestError, parse_peer_request
 from neuro.peers.protocol import PREFIX_BYTES, PeerFormError, pack_entry, unpack_entry
-from neuro.peers.request import PeerRequestError, parse_peer_request
 
 NOW_S = 1_700_000_000
 NEVER = TIME_MAX_S + 1

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from neuro.cluster.metadata.access_patterns import AccessPattern
-from neuro.engine.access_events import AccessFeed
+from neuro.engine.access_record_feed import AccessFeed
 from neuro.prefetch import pattern_collector as watch_module
 from neuro.prefetch.pattern_collector import RECORDS_MAX, PatternCollector, PatternSettings
 from neuro.prefetch.sessionizer import SessionLimits

@@ -19,7 +19,7 @@ from neuro.prefetch import predictor_thread as forecast
 from neuro.prefetch.early_hints import HintCounts, SiteHints
 from neuro.prefetch.predictor_thread import HORIZON_S_MIN, PredictorThread
 from neuro.prefetch.predictors import prefetch_budget
-from neuro.prefetch.predictors.predictor import Candidate
+from neuro.prefetch.predictors.online_predictor import Candidate
 from tests.prefetch.test_refresh_ahead import OWN
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ import numpy as np
 
 from neuro.prefetch.predictors.model_card import ModelCard
 from neuro.prefetch.predictors.model_store import ModelStore
-from neuro.prefetch.predictors.predictor import Candidate
+from neuro.prefetch.predictors.online_predictor import Candidate
 from neuro.train.gpt.model import GptConfig
 from neuro.train.gpt.onnx_export import write_model
 from neuro.train.gpt.training_loop import fit

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from neuro.engine.settings import EdgeLimits
-from neuro.proxy.dispatcher import (
+from neuro.proxy.engine_event_dispatcher import (
     BATCH_SIZE_MAX,
     BUSY_BATCH_SIZE_MAX,
     ITERATION_TARGET_S,

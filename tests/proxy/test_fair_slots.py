@@ -6,7 +6,7 @@ import itertools
 import random
 from collections import Counter
 
-from neuro.proxy.fair_slots import FairSlots
+from neuro.proxy.fair_concurrency_limit import FairSlots
 
 ONE, OTHER = "a.test", "b.test"
 

@@ -12,7 +12,7 @@ import pytest
 from neuro.dns.service import parse_report
 from neuro.dns.zone import node_health
 from neuro.rollout.revision_store import RevisionStore
-from neuro.rollout.rollout import Counts, Report, SiteCanaryCounts, SiteResponseCounts
+from neuro.rollout.state_machine import Counts, Report, SiteCanaryCounts, SiteResponseCounts
 
 VALID = Report(
     runs=1,

@@ -7,16 +7,25 @@ from dataclasses import replace
 
 import pytest
 
-from neuro.rollout import rollout
-from neuro.rollout.rollout import Counts, Entry, Report, SiteCanaryCounts, SiteResponseCounts, State
+from neuro.rollout import state_machine
+from neuro.rollout.state_machine import (
+    Counts,
+    Entry,
+    Report,
+    SiteCanaryCounts,
+    SiteResponseCounts,
+    State,
+)
 
 
 def push(state: State, size_bytes: int = 1) -> State:
-    entry = Entry(digest="", size_bytes=size_bytes, canary_s=rollout.CANARY_S, before=state.stable)
-    return rollout.begin(state, entry)
+    entry = Entry(
+        digest="", size_bytes=size_bytes, canary_s=state_machine.CANARY_S, before=state.stable
+    )
+    return state_machine.begin(state, entry)
 
 
-FIRST = rollout.end(push(State()), "", is_accepted=True)
+FIRST = state_machine.end(push(State()), "", is_accepted=True)
 
 
 def run(
@@ -34,7 +43,7 @@ def run(
 
     live = {node: Report(runs=1, about=2, before=count(node, 60, 0.0)) for node in rates}
     for now_s in range(200):
-        after = rollout.advance(state, live, now_s - since_s)
+        after = state_machine.advance(state, live, now_s - since_s)
         if not after.next:
             return after, now_s
         since_s, state = (since_s if after == state else now_s), after
@@ -63,9 +72,9 @@ def test_neither_chance_nor_a_scanner_nor_a_sick_origin_is_blamed_on_it(
 
 
 def test_an_origin_that_goes_down_meanwhile_fails_all_alike() -> None:
-    state = replace(push(FIRST), step=rollout.CANARY, canary_node=1)
+    state = replace(push(FIRST), step=state_machine.CANARY, canary_node=1)
     report = Report(about=2, before=Counts(3_000, 0), during=Counts(500, 500), canary_elapsed_s=10)
-    assert rollout.advance(state, {1: report, 2: report}, 10) == state
+    assert state_machine.advance(state, {1: report, 2: report}, 10) == state
 
 
 def test_canary_is_compared_with_its_history_if_others_are_idle() -> None:
@@ -83,33 +92,33 @@ def test_no_traffic_is_called_neither_good_nor_bad() -> None:
 
 
 def test_silent_node_is_awaited_until_a_timeout() -> None:
-    state, late_s = push(FIRST), rollout.CHECK_S + 1
+    state, late_s = push(FIRST), state_machine.CHECK_S + 1
     live = {1: Report(about=2), 2: Report(about=1, fault="of the revision before")}
-    assert rollout.advance(state, live, 1) == state
-    assert rollout.advance(state, live, late_s).stable == 2
-    unheard = rollout.advance(state, {1: Report()}, late_s)
+    assert state_machine.advance(state, live, 1) == state
+    assert state_machine.advance(state, live, late_s).stable == 2
+    unheard = state_machine.advance(state, {1: Report()}, late_s)
     assert (unheard.stable, unheard.next) == (1, 0)
 
 
 def test_dead_or_hung_canary_aborts_the_revision() -> None:
     state, good = (
-        replace(push(FIRST), step=rollout.CANARY, canary_node=1),
+        replace(push(FIRST), step=state_machine.CANARY, canary_node=1),
         Report(about=2, canary_elapsed_s=99),
     )
     hangs = {1: Report(about=2), 2: good}
-    assert rollout.advance(state, hangs, rollout.CANARY_S + 1) == state
+    assert state_machine.advance(state, hangs, state_machine.CANARY_S + 1) == state
     for live, age_s in (({2: good}, 1), (hangs, 99)):
-        after = rollout.advance(state, live, age_s)
+        after = state_machine.advance(state, live, age_s)
         assert (after.stable, after.next) == (1, 0)
 
 
-@pytest.mark.parametrize("size_bytes", [1, rollout.PACKED_BYTES_MAX])
+@pytest.mark.parametrize("size_bytes", [1, state_machine.PACKED_BYTES_MAX])
 def test_rollback_target_survives_any_number_of_aborted_revisions(size_bytes: int) -> None:
-    state = rollout.end(push(FIRST, size_bytes), "", is_accepted=True)
+    state = state_machine.end(push(FIRST, size_bytes), "", is_accepted=True)
     for _ in range(50):
-        state = rollout.end(push(state, size_bytes), "no")
-        assert len(state.entries) <= rollout.KEPT_COUNT_MAX
-        assert sum(entry.size_bytes for entry in state.entries) <= rollout.KEPT_BYTES_MAX
+        state = state_machine.end(push(state, size_bytes), "no")
+        assert len(state.entries) <= state_machine.KEPT_COUNT_MAX
+        assert sum(entry.size_bytes for entry in state.entries) <= state_machine.KEPT_BYTES_MAX
     assert state.find(1) and state.find(2) and state.find(52)
 
 
@@ -138,9 +147,9 @@ def check_site(
         counts = Counts(*total.during[:2])
         return Report(about=2, before=counts, during=counts, canary_elapsed_s=30, samples=samples)
 
-    state = replace(push(FIRST), step=rollout.CANARY, canary_node=1)
+    state = replace(push(FIRST), step=state_machine.CANARY, canary_node=1)
     other = replace(report(others), samples=None) if is_old else report(others)
-    return rollout.advance(state, {1: report(canary), 2: other}, 30).stable
+    return state_machine.advance(state, {1: report(canary), 2: other}, 30).stable
 
 
 @pytest.mark.parametrize(
@@ -213,4 +222,4 @@ def test_whole_nodes_are_compared_while_one_runs_an_older_build() -> None:
 
 
 def test_the_p_value_matches_the_hypergeometric_distribution() -> None:
-    assert rollout.compute_p_value(Counts(4, 3), Counts(4, 1)) == pytest.approx(17 / 70)
+    assert state_machine.compute_p_value(Counts(4, 3), Counts(4, 1)) == pytest.approx(17 / 70)

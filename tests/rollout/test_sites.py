@@ -11,7 +11,7 @@ from neuro.config import load_config
 from neuro.config.revision import Revision
 from neuro.engine.settings import EdgeSettings
 from neuro.proxy.site_table import EAGER_SITES_MAX
-from neuro.rollout import canary
+from neuro.rollout import canary_cache_isolation
 from neuro.rollout.commands import summarize_replay
 from neuro.rollout.dry_run import RecentRequests, replay
 from neuro.rules.host_routing import ENGINE_SITES_MAX
@@ -63,7 +63,9 @@ async def test_fetch_under_rolled_back_rules_is_not_stored(
     async with run_edge(None) as edge:
         # The catch-all site is unchanged but now serves one more host.
         await edge.service.reload(
-            canary.make_canary_marker(canary.diff_sites_by_host(old, new), b"t")(new)
+            canary_cache_isolation.make_canary_marker(
+                canary_cache_isolation.diff_sites_by_host(old, new), b"t"
+            )(new)
         )
         assert [(await edge.get(b"/before")).body for _ in "12"] == [b"/before"] * 2
         edge.service._storage.refused_rules = b"t"

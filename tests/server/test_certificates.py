@@ -12,7 +12,7 @@ import pytest
 from neuro.cluster.pki.ca import CertificateError
 from neuro.cluster.service import cert_expiry
 from neuro.cluster.service.cert_expiry import ExpiryWarner, describe_expiry
-from neuro.cluster.service.member_certificates import CertificateWatch
+from neuro.cluster.service.peer_tls_contexts import CertificateWatch
 from tests.certificate_files import issue, write
 
 START = datetime(2026, 1, 1, tzinfo=UTC)

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.clock import BootClock
-from neuro.cluster.log.disk import RealDisk
-from neuro.cluster.log.identity import make_bootstrap_id
+from neuro.cluster.log.filesystem_interface import RealDisk
+from neuro.cluster.log.member_identity_file import make_bootstrap_id
 from neuro.cluster.log.membership_record import MembershipRecord
-from neuro.cluster.log.recovery import force_new
-from neuro.cluster.replica import ReplicaTimeout
+from neuro.cluster.log.offline_recovery import force_new
+from neuro.cluster.replica_interfaces import ReplicaTimeout
 from neuro.cluster.service.raft_control_plane import RaftControlPlane
 from neuro.config import load_config
 from neuro.errors import StartError

@@ -12,7 +12,7 @@ from neuro.engine.background_tasks import BackgroundTasks
 from neuro.server.node import Node
 from neuro.server.reports.alerts import FAILURE_S, evaluate_alerts
 from neuro.tasks import keep_running
-from neuro.telemetry.logs import start_logs
+from neuro.telemetry.logging_setup import start_logs
 
 
 async def fail() -> None:

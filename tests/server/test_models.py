@@ -10,7 +10,7 @@ import pytest
 
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.cluster.secrets.local_store import LocalSecretStore
-from neuro.prefetch.erasure import ErasureSync
+from neuro.prefetch.learned_data_erasure import ErasureSync
 from neuro.prefetch.model_sync import MODELS_MAX, KnownModel, ModelRegistry, ModelSync
 from neuro.prefetch.predictors.model_card import ModelInvalid, hash_model
 from neuro.prefetch.predictors.model_store import ModelStore

@@ -6,14 +6,14 @@ import asyncio
 
 import pytest
 
-from neuro.server import shared_cache
-from neuro.server.shared_cache import StartupReadinessGate
+from neuro.server import cache_sharing_service
+from neuro.server.cache_sharing_service import StartupReadinessGate
 
 
 @pytest.fixture(autouse=True)
 def _short(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shared_cache, "POLL_S", 0.001)
-    monkeypatch.setattr(shared_cache, "CLUSTER_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(cache_sharing_service, "POLL_S", 0.001)
+    monkeypatch.setattr(cache_sharing_service, "CLUSTER_TIMEOUT_S", 0.01)
 
 
 async def test_wait_for_a_leaderless_cluster_times_out() -> None:

@@ -6,10 +6,11 @@ import struct
 from pathlib import Path
 from typing import Any
 
-from neuro.cluster.service.member_certificates import RENEW_HINT
+from neuro.cluster.service.peer_tls_contexts import RENEW_HINT
 from neuro.config import Config, load_config
 from neuro.http.headers import Headers
 from neuro.server.reload import Reloader
+from neuro.server.reports.admin_api_backend import NodeStatus, describe_cache
 from neuro.server.reports.alerts import evaluate_alerts
 from neuro.server.reports.object_search import ROWS_MAX, search_objects
 from neuro.server.reports.stats_sampler import (
@@ -20,7 +21,6 @@ from neuro.server.reports.stats_sampler import (
     StatsSampler,
     TopTraffic,
 )
-from neuro.server.reports.status import NodeStatus, describe_cache
 from neuro.storage import ObjectHead, ObjectStore
 from neuro.storage.object_head import SECONDS_MAX
 from neuro.telemetry.loop_lag import LoopLag

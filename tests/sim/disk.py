@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from neuro.cluster.log import wal_format
-from neuro.cluster.log.disk import DiskFull
+from neuro.cluster.log.filesystem_interface import DiskFull
 from neuro.cluster.log.storage import InitialState
 from neuro.cluster.log.wal import WalFailed
 from neuro.cluster.transport_api import SnapshotOffer

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from neuro.cluster.kv import CommandResult, Op
 from neuro.cluster.kv.commands import Command, parse_payload
-from neuro.cluster.replica import CONTROL_MARK
+from neuro.cluster.replica_interfaces import CONTROL_MARK
 from neuro.raft import Entry, EntryKind
 from tests.cluster.kv.reference_machine import NaiveMachine, Rows
 from tests.sim.global_state import GlobalState, require

@@ -11,10 +11,10 @@ from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
+from neuro.cluster.alarm_version_state import encode_alarm
 from neuro.cluster.kv import Ticker
-from neuro.cluster.log.disk import DiskFull
+from neuro.cluster.log.filesystem_interface import DiskFull
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
-from neuro.cluster.system_state import encode_alarm
 from neuro.invariants import check
 from neuro.raft import LogStore, Message, Node, RaftError
 from neuro.raft.messages import InstallSnapshot

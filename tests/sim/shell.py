@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.cluster.alarm_version_state import must_reject_writes
 from neuro.cluster.kv import Ticker
-from neuro.cluster.log.disk import DiskFull
-from neuro.cluster.replica import Alarm, AlarmKind
-from neuro.cluster.system_state import must_reject_writes
+from neuro.cluster.log.filesystem_interface import DiskFull
+from neuro.cluster.replica_interfaces import Alarm, AlarmKind
 from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import (
     EMPTY_BASE,

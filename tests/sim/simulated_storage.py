@@ -14,8 +14,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 from unittest.mock import patch
 
-from neuro.cluster.log.disk import DiskFull
-from neuro.cluster.log.identity import IdentityError
+from neuro.cluster.log.filesystem_interface import DiskFull
+from neuro.cluster.log.member_identity_file import IdentityError
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
 from neuro.cluster.log.storage import BootstrapOptions, InitialState, Storage
 from neuro.cluster.log.wal import segment_name, segment_sequences

@@ -17,7 +17,7 @@ from neuro._core.slab import (
     poll_changes,
     watch_changes,
 )
-from neuro.cluster.metadata.directory_api import hash_key
+from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.errors import InvalidArgument, SlabFull
 from tests.slab.slab_driver import MIB, begin, body_of, put, read
 

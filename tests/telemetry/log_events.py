@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from neuro.telemetry import logs
+from neuro.telemetry import logging_setup
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -43,7 +43,7 @@ COMPONENTS = {
         "neuro/cluster/join/",
         "neuro/cluster/pki/",
         "neuro/peers/",
-        "neuro/server/shared_cache.py",
+        "neuro/server/cache_sharing_service.py",
     ),
     "Raft and the KV store": ("neuro/cluster/",),
     "GeoDNS": ("neuro/dns/",),
@@ -109,7 +109,7 @@ Set the lowest level to write with `--log-level` (`log.level`). The default is `
 ## Rate limit
 
 Clients and peers can trigger some events at any rate. These loggers therefore write each event at
-most {logs.REPEATED_MAX} times in {logs.REPEATED_S:.0f} s: {", ".join(f"`{name}`" for name in logs.RATE_LIMITED_LOGGERS)}.
+most {logging_setup.REPEATED_MAX} times in {logging_setup.REPEATED_S:.0f} s: {", ".join(f"`{name}`" for name in logging_setup.RATE_LIMITED_LOGGERS)}.
 If the event occurs again in the next interval, its first record has the field `suppressed`. The
 limit is off at the levels `debug` and `trace`.
 """

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.telemetry import logs
-from neuro.telemetry.logs import (
+from neuro.telemetry import logging_setup
+from neuro.telemetry.logging_setup import (
     REPEATED_MAX,
     REPEATED_S,
     TRACE,
@@ -33,7 +33,9 @@ def _restored_levels() -> Iterator[None]:
     own.setLevel(levels[1])
 
 
-def write(level: str = "info", log_format: str = "json") -> tuple[io.StringIO, logs.LogPipe]:
+def write(
+    level: str = "info", log_format: str = "json"
+) -> tuple[io.StringIO, logging_setup.LogPipe]:
     stream = io.StringIO()
     return stream, start_logs(level, log_format, node_id=7, stream=stream)
 
@@ -112,7 +114,7 @@ def test_json_lines_stay_single_lines() -> None:
 
 
 def test_a_slow_stream_loses_lines_and_never_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(logs, "QUEUE_RECORDS_MAX", 4)
+    monkeypatch.setattr(logging_setup, "QUEUE_RECORDS_MAX", 4)
     gate = threading.Event()
 
     class Stuck(io.StringIO):

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from neuro.cluster.replica import AlarmKind
+from neuro.cluster.replica_interfaces import AlarmKind
 from neuro.cluster.service.cert_expiry import describe_expiry
 from neuro.raft import Role
 from neuro.telemetry.cluster_metrics import ALARMS, ROLES, peer_metrics, store_metrics

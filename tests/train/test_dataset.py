@@ -6,7 +6,7 @@ import pytest
 
 pytest.importorskip("numpy", reason="the extra `train` is not installed")
 
-from neuro.prefetch.predictors.log_parser import AccessRecord
+from neuro.prefetch.predictors.access_log_parser import AccessRecord
 from neuro.prefetch.predictors.onnx_inference import OTHER
 from neuro.train.gpt.dataset import (
     HistoryReader,

@@ -16,7 +16,7 @@ pytest.importorskip("torch", reason="the extra `train` is not installed")
 import numpy as np
 import torch
 
-from neuro.prefetch.predictors.log_parser import AccessRecord
+from neuro.prefetch.predictors.access_log_parser import AccessRecord
 from neuro.train.policy import fine_tune, job, log_dataset
 from neuro.train.policy.synthetic_sites import draw_visits
 from neuro.train.policy.weights_io import read_network, write_network

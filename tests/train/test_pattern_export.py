@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from neuro.cli import admin_client
-from neuro.cli.ctl import training
-from neuro.prefetch.predictors.log_parser import AccessLogReader
+from neuro.cli.ctl import training_subprocess
+from neuro.prefetch.predictors.access_log_parser import AccessLogReader
 from neuro.units import Address
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ def make_session(number: int) -> dict[str, Any]:
 def test_all_sessions_are_read_once_while_new_ones_come(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    kept = [make_session(number) for number in range(training.SESSIONS_AT_ONCE * 2 + 7)]
+    kept = [make_session(number) for number in range(training_subprocess.SESSIONS_AT_ONCE * 2 + 7)]
     total = len(kept)
 
     def fake_request(_admin: Any, path: str, **_: Any) -> dict[str, Any]:
@@ -37,7 +37,7 @@ def test_all_sessions_are_read_once_while_new_ones_come(
 
     monkeypatch.setattr(admin_client, "request_json", fake_request)
     log = tmp_path / "visits"
-    training.write_sessions(admin_client.AdminClient(Address("127.0.0.1", 1), 1), log)
+    training_subprocess.write_sessions(admin_client.AdminClient(Address("127.0.0.1", 1), 1), log)
     with log.open("rb") as stream:
         reader = AccessLogReader(stream)
         records = list(reader)

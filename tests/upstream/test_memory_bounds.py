@@ -29,7 +29,7 @@ def one_body(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("neuro.upstream.pool.BODIES_MAX", 1)
     monkeypatch.setattr("neuro.upstream.pool.BODY_WAITERS_MAX", 1)
     monkeypatch.setattr("neuro.upstream.pool.PREEMPT_INTERVAL_S", 0.01)
-    monkeypatch.setattr("neuro.upstream.slow_client.DAWDLE_S", 0.0)
+    monkeypatch.setattr("neuro.upstream.slow_client_timeout.DAWDLE_S", 0.0)
 
 
 async def test_long_bodies_take_turns_and_short_ones_pass_them(origin: Any) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 from playwright.async_api import expect
 
-from neuro.admin.inspection import TOP_COUNT
+from neuro.admin.cache_inspection_routes import TOP_COUNT
 from neuro.cli.main import main
 from tests.nodes.node_process import DEADLINE_S, ServedNode, request, served
 from tests.rollout.cluster_fixture import running_origin

@@ -19,10 +19,10 @@ pub const slab = struct {
     pub const eviction_settings = @import("eviction/settings.zig");
     pub const fill = @import("slab/fill.zig");
     pub const index = @import("slab/index.zig");
-    pub const memory = @import("memory.zig");
+    pub const memory = @import("anonymous_mappings.zig");
     pub const arena = @import("arena/arena.zig");
-    pub const object = @import("arena/object.zig");
-    pub const pages = @import("arena/pages.zig");
+    pub const object = @import("arena/object_layout.zig");
+    pub const pages = @import("arena/slot_allocator.zig");
     pub const purge = @import("slab/purge.zig");
     pub const relocation = @import("slab/maintenance/relocation.zig");
     pub const size_class = @import("size_class.zig");
@@ -49,7 +49,7 @@ pub const engine = struct {
 };
 
 comptime {
-    _ = @import("static_libraries.zig");
+    _ = @import("stderr_symbol_shim.zig");
     // Race tests and the slab benchmark skip the exports, which take a minute to compile.
     const is_bench = builtin.output_mode == .Exe and !builtin.is_test;
     if (!builtin.sanitize_thread and !is_bench) {

@@ -23,7 +23,7 @@ from typing import (
 from starlette.responses import JSONResponse, Response
 
 import neuro
-from neuro.admin.api.operation import Access, Call, Error, Operation, Parameter
+from neuro.admin.api.endpoint_declaration import Access, Call, Error, Operation, Parameter
 from neuro.admin.authorization import ACTION_HEADER
 
 if TYPE_CHECKING:

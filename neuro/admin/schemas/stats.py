@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
-from neuro.admin.schemas.policy import Policy
 from neuro.admin.schemas.prediction import Prediction
 from neuro.admin.schemas.status import Status
-from neuro.overload.schema import Overload
+from neuro.admin.schemas.tuning import Policy
+from neuro.overload.stats_schema import Overload
 
 Point = list[float]
 

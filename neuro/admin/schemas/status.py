@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
-from neuro.telemetry.kv_schema import Store
-from neuro.telemetry.node_schema import Cache, Edge, Origin, Slab
+from neuro.telemetry.kv_stats_schema import Store
+from neuro.telemetry.node_stats_schema import Cache, Edge, Origin, Slab
 
 Certificate = TypedDict(
     "Certificate",

@@ -12,15 +12,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from neuro.http.caching.conditional_requests import merge_fields, stored_etag
 from neuro.http.caching.freshness import single_date_s
-from neuro.http.caching.validation import merge_fields, stored_etag
 from neuro.http.content.digest import OF_WHOLE_CONTENT
 from neuro.http.content.ranges import Span, Unsatisfiable, parse_content_range, select_spans
 from neuro.http.headers import Header, Headers
 
 if TYPE_CHECKING:
-    from neuro.cache.cache_policy import SharedCachePolicy
     from neuro.cache.http_messages import CacheRequest, OriginResponse, StoredResponse
+    from neuro.cache.site_cache_settings import SharedCachePolicy
 
 
 @dataclass(frozen=True, slots=True)

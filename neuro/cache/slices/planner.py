@@ -1,8 +1,8 @@
 """What becomes of a response that may be kept in slices.
 
 Owns the step from an origin's head to a SlicePlan, or to the question that is asked instead. Never:
-the arithmetic (manifest.py), whether the response may be stored at all (response_planner.py judges
-it as the whole response that it stands for).
+the arithmetic (slice_layout.py), whether the response may be stored at all (response_planner.py
+judges it as the whole response that it stands for).
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.http_messages import NEEDS_PYTHON, CacheRequest, OriginResponse
 from neuro.cache.request_plans import Fetch, Refetch, Revalidate, SlicePlan, StorePlan, StreamOnly
 from neuro.cache.shareability import is_for_one
-from neuro.cache.slices.manifest import continues, read_first_slices
+from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.cache.slices.partial_content import read_part
+from neuro.cache.slices.slice_layout import continues, read_first_slices
 from neuro.http.content.ranges import Unsatisfiable, parse_ranges, select_span
 from neuro.http.headers import Headers
 

@@ -1,1 +1,1 @@
-"""`neurocache ctl`: one module per group of subcommands, all registered in command.py."""
+"""`neurocache ctl`: one module per group of subcommands, all registered in subcommand_table.py."""

@@ -10,10 +10,10 @@ from typing import Annotated, Literal
 
 import typer
 
-from neuro.cli.app import App, require_one_of
+from neuro.cli.argument_parsers import whole_number
 from neuro.cli.ctl.options import Output
 from neuro.cli.output_formats import print_one, print_rows
-from neuro.cli.parsers import whole_number
+from neuro.cli.typer_extensions import App, require_one_of
 
 Directory = Annotated[Path, typer.Argument(metavar="DIRECTORY", help="Directory of the CA.")]
 NodeId = Annotated[
@@ -119,16 +119,16 @@ def revoke(
     This adds them to the revocation list in DIRECTORY. It takes effect on the nodes that you copy
     the list to.
     """
-    from neuro.cluster.pki import trust_store
+    from neuro.cluster.pki import revocation_and_rotation
     from neuro.cluster.pki.ca import Identity, IdentityKind
 
     require_one_of({"--node": node, "--client": client, "--certificate": certificate})
     if certificate is not None:
-        serials = trust_store.revoke_file(directory, certificate)
+        serials = revocation_and_rotation.revoke_file(directory, certificate)
     elif client is not None:
-        serials = trust_store.revoke(directory, Identity(IdentityKind.CLIENT, client))
+        serials = revocation_and_rotation.revoke(directory, Identity(IdentityKind.CLIENT, client))
     else:
-        serials = trust_store.revoke(directory, Identity(IdentityKind.NODE, str(node)))
-    file = directory / trust_store.REVOKED_NAME
+        serials = revocation_and_rotation.revoke(directory, Identity(IdentityKind.NODE, str(node)))
+    file = directory / revocation_and_rotation.REVOKED_NAME
     rows = [{"serial": f"{serial:x}", "file": str(file)} for serial in serials]
     print_rows(output, ("serial", "file"), rows)

@@ -9,12 +9,12 @@ from urllib.parse import quote, urlsplit
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.app import App, fail
+from neuro.cli.argument_parsers import duration, duration_ms
 from neuro.cli.ctl import config_revisions
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_detail, print_error, print_warnings
 from neuro.cli.output_formats import print_json, print_rows
-from neuro.cli.parsers import duration, duration_ms
+from neuro.cli.typer_extensions import App, fail
 from neuro.errors import ConfigError
 
 _OK: Final = 200

@@ -7,9 +7,9 @@ from typing import Annotated, Any, Final
 import typer
 
 from neuro.cli.admin_client import AdminClient
-from neuro.cli.app import App
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import escape, print_json
+from neuro.cli.typer_extensions import App
 
 PATH: Final = "/api/v1/explain"
 _PLACEMENT: Final = "Put these lines before the site's other rules."

@@ -10,12 +10,12 @@ from typing import Annotated, Any, Final
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.app import App, require_one_of
-from neuro.cli.ctl.cluster_options import Cluster, ClusterOptions
+from neuro.cli.argument_parsers import duration_ms, whole_number
+from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import JsonOption, Output, OutputOption, choose_output
 from neuro.cli.error_output import print_error
 from neuro.cli.output_formats import print_one, print_rows
-from neuro.cli.parsers import duration_ms, whole_number
+from neuro.cli.typer_extensions import App, require_one_of
 from neuro.cluster.protocol.errors import ClientError, InvalidRequest, KeyNotFound
 from neuro.cluster.protocol.json_bytes import parse_bytes
 from neuro.cluster.protocol.request_limits import check_value

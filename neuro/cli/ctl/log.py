@@ -8,11 +8,11 @@ from urllib.parse import urlencode
 import typer
 
 from neuro.cli.admin_client import AdminClient
-from neuro.cli.app import App, Shared
+from neuro.cli.argument_parsers import whole_number
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_error
 from neuro.cli.output_formats import escape
-from neuro.cli.parsers import whole_number
+from neuro.cli.typer_extensions import App, Shared
 
 PATH: Final = "/api/v1/log"
 RENAMED_FILTERS: Final = {"--word": "--cache-status"}

@@ -15,10 +15,9 @@ import typer
 
 from neuro.cli import exit_codes
 from neuro.cli.admin_client import AdminClient, Document
-from neuro.cli.app import App, fail
 from neuro.cli.ctl import predict
 from neuro.cli.ctl.options import Node, Output
-from neuro.cli.ctl.training import (
+from neuro.cli.ctl.training_subprocess import (
     NICE_DEFAULT,
     LogsArgument,
     NiceOption,
@@ -28,6 +27,7 @@ from neuro.cli.ctl.training import (
 )
 from neuro.cli.error_output import print_detail
 from neuro.cli.output_formats import print_one, print_rows
+from neuro.cli.typer_extensions import App, fail
 from neuro.errors import AdminError
 from neuro.units import format_size_rounded
 

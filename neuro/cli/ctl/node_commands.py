@@ -6,11 +6,11 @@ from urllib.parse import urlencode
 
 import typer
 
-from neuro.cli.app import App
 from neuro.cli.ctl.log import check_site
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_detail
 from neuro.cli.output_formats import escape, print_json, print_one, print_rows
+from neuro.cli.typer_extensions import App
 from neuro.units import format_size_rounded
 
 app = App()

@@ -8,11 +8,11 @@ from typing import Annotated, Final, Literal
 
 import typer
 
-from neuro.cli import parsers
+from neuro.cli import argument_parsers
 from neuro.cli.admin_client import AdminClient
-from neuro.cli.app import Shared
-from neuro.cli.ctl.node_discovery import DEFAULT_ADMIN, find_admin_address
-from neuro.cli.parsers import duration, duration_ms
+from neuro.cli.argument_parsers import duration, duration_ms
+from neuro.cli.ctl.target_node import DEFAULT_ADMIN, find_admin_address
+from neuro.cli.typer_extensions import Shared
 from neuro.units import Address
 
 ADMIN_PORT_BASE: Final = 9_000
@@ -25,7 +25,7 @@ AdminOption = Annotated[
     typer.Option(
         "--admin",
         metavar="HOST:PORT",
-        parser=parsers.address,
+        parser=argument_parsers.address,
         envvar="NEUROCACHE_ADMIN",
         help=f"Admin address of the node. Default: from the configuration, or {DEFAULT_ADMIN}.",
         rich_help_panel=CONNECTION,

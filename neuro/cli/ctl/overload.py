@@ -4,9 +4,9 @@ import time
 from collections.abc import Iterator
 from typing import Any, Final
 
-from neuro.cli.app import App
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json
+from neuro.cli.typer_extensions import App
 
 PATH: Final = "/api/v1/overload"
 _DAY_S: Final = 86_400

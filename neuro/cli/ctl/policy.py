@@ -11,10 +11,9 @@ from typing import Annotated, Any, Final
 import typer
 
 from neuro.cli.admin_client import AdminClient, Document
-from neuro.cli.app import App
 from neuro.cli.ctl.explain import uses_cluster_config
 from neuro.cli.ctl.options import Node, Output
-from neuro.cli.ctl.training import (
+from neuro.cli.ctl.training_subprocess import (
     NICE_DEFAULT,
     LogsArgument,
     NiceOption,
@@ -24,6 +23,7 @@ from neuro.cli.ctl.training import (
 )
 from neuro.cli.error_output import print_detail
 from neuro.cli.output_formats import print_json
+from neuro.cli.typer_extensions import App
 from neuro.errors import AdminError, UnitError
 from neuro.units import format_size_rounded, parse_size_bytes
 

@@ -8,9 +8,9 @@ from typing import Annotated, Any, Final
 import typer
 
 from neuro.cli.admin_client import AdminClient, Document
-from neuro.cli.app import App
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json, print_rows
+from neuro.cli.typer_extensions import App
 from neuro.errors import AdminError
 from neuro.units import format_size_rounded
 

@@ -5,9 +5,9 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from neuro.cli.app import App, fail
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json
+from neuro.cli.typer_extensions import App, fail
 
 PATH: Final = "/api/v1/purge"
 

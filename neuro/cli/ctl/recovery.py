@@ -17,19 +17,19 @@ from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, Final
 
 import typer
 
-from neuro.cli.app import App, fail
+from neuro.cli.argument_parsers import whole_number
 from neuro.cli.ctl import status
-from neuro.cli.ctl.cluster_options import Cluster, ClusterOptions
+from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Output
 from neuro.cli.output_formats import escape, print_one, print_rows
-from neuro.cli.parsers import whole_number
+from neuro.cli.typer_extensions import App, fail
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.protocol.json_bytes import parse_bytes
 from neuro.errors import NeuroCacheError
 from neuro.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from neuro.cluster.log.disk import RealDisk
+    from neuro.cluster.log.filesystem_interface import RealDisk
 
 DUMPED: Final = ("file", "offset", "kind", "index", "term", "size_bytes", "preview")
 VERIFIED: Final = (
@@ -140,13 +140,13 @@ def restore(
 
     DIRECTORY must be empty or not exist.
     """
-    from neuro.cluster.log import recovery
+    from neuro.cluster.log import offline_recovery
 
     if node == 0:
         fail("invalid `--node`: expected an ID of 1 or more, got 0")
     try:
         with closing(_open_disk(directory, must_exist=False)) as disk:
-            index = recovery.restore(disk, file, cluster_id, node, address)
+            index = offline_recovery.restore(disk, file, cluster_id, node, address)
             _purge_all(directory)
     except OSError as error:
         raise NeuroCacheError(f"cannot restore `{file}`: {error}") from error
@@ -160,10 +160,10 @@ def restore(
 @wal.command("dump", examples=["ctl wal dump data/raft -o table"])
 def dump(*, directory: Directory, output: Output) -> None:
     """Print every record of the log, in order."""
-    from neuro.cluster.log import recovery
+    from neuro.cluster.log import offline_recovery
 
     def read_rows(disk: "RealDisk") -> Iterator[dict[str, Any]]:
-        for record in recovery.dump(disk):
+        for record in offline_recovery.dump(disk):
             row = {name: getattr(record, name) for name in DUMPED}
             # The other formats escape bytes themselves.
             yield row | {"preview": escape(record.preview)} if output.startswith("json") else row
@@ -178,10 +178,10 @@ def verify(*, directory: Directory, output: Output) -> None:
 
     If there is any, print its position and exit with code 1.
     """
-    from neuro.cluster.log import recovery
+    from neuro.cluster.log import offline_recovery
 
     with closing(_open_disk(directory)) as disk:
-        found = recovery.verify(disk)
+        found = offline_recovery.verify(disk)
     print_one(output, VERIFIED, {name: getattr(found, name) for name in VERIFIED})
 
 
@@ -203,19 +203,19 @@ def force_new(
     Writes that only the other members had are lost, and those members can never rejoin. The node's
     cache is purged, because the node may have missed purges.
     """
-    from neuro.cluster.log import recovery
+    from neuro.cluster.log import offline_recovery
 
     if not is_confirmed:
         fail("this discards all writes that only other members have", "add `--yes` to confirm")
     with closing(_open_disk(directory)) as disk:
-        configuration = recovery.force_new(disk, cluster_id, address)
+        configuration = offline_recovery.force_new(disk, cluster_id, address)
         _purge_all(directory)
     row = {"cluster_id": cluster_id, "node": configuration.voters[0]}
     print_one(output, ("cluster_id", "node"), row)
 
 
 def _open_disk(directory: Path, *, must_exist: bool = True) -> "RealDisk":
-    from neuro.cluster.log.disk import RealDisk
+    from neuro.cluster.log.filesystem_interface import RealDisk
 
     if must_exist and not directory.is_dir():
         raise ClientError(f"`{directory}` is not a directory")

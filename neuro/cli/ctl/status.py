@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.app import App
-from neuro.cli.ctl.cluster_options import Cluster, ClusterOptions
+from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import AdminOption, NodeIdOption, Output, TokenFileOption, connect_node
 from neuro.cli.error_output import print_warnings
 from neuro.cli.output_formats import print_json, print_rows
+from neuro.cli.typer_extensions import App
 from neuro.cluster.protocol.errors import ClientError
 from neuro.units import Address, format_size_rounded, parse_address
 

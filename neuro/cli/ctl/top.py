@@ -16,12 +16,12 @@ from urllib.parse import urlencode
 import typer
 
 from neuro.cli.admin_client import AdminClient
-from neuro.cli.app import App, fail
+from neuro.cli.argument_parsers import duration, duration_ms, whole_number
 from neuro.cli.ctl.log import RENAMED_FILTERS, Filters, follow_log
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import unescaped
 from neuro.cli.output_formats import escape, print_json, print_rows
-from neuro.cli.parsers import duration, duration_ms, whole_number
+from neuro.cli.typer_extensions import App, fail
 from neuro.telemetry.top_k import HeavyHitters
 from neuro.units import format_size_rounded
 
@@ -33,7 +33,7 @@ _MS_PER_S: Final = 1_000
 _LISTS: Final = ("urls", "hosts", "statuses", "misses")
 _HITS: Final = ("HIT", "STALE", "PREFETCHED")
 _LOOKUPS: Final = (*_HITS, "MISS", "REVALIDATED", "COLLAPSED")
-"""The denominator of the hit ratio, as in neuro.server.reports.status."""
+"""The denominator of the hit ratio, as in neuro.server.reports.admin_api_backend."""
 _DEFAULT_INTERVAL_MS: Final = duration("2s")
 
 app = App()

@@ -1,7 +1,7 @@
 """`neurocache config init | show | validate`: create, display and check a configuration file.
 
 The comments in a generated file come from the schema, so they cannot become outdated. The sites for
-`--for` are in recipes.py.
+`--for` are in site_config_templates.py.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.app import App, fail
 from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load, load_running
-from neuro.cli.local.recipes import RECIPES
+from neuro.cli.local.site_config_templates import RECIPES
 from neuro.cli.serve import render_effective
+from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.cache_sizing import choose_memory_bytes, read_memory_limit_bytes
 from neuro.config.option import COMMON_PATHS

@@ -19,7 +19,7 @@ from neuro.cli.serve import read_flags
 from neuro.config import OPTIONS, LoadedConfig, load_config
 from neuro.config.deprecated import REMOVED_KEYS
 from neuro.errors import AdminError, ConfigError
-from neuro.local_node import find_local_node
+from neuro.local_node_discovery import find_local_node
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -21,10 +21,10 @@ import typer
 import neuro
 from neuro.cli import exit_codes
 from neuro.cli.admin_client import fetch
-from neuro.cli.app import App, fail
 from neuro.cli.error_output import unescaped
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load_running
 from neuro.cli.local.doctor_checks import CheckResult, run_checks
+from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS
 from neuro.config.sites.site_loader import SITES_KEY, hide_credentials
 from neuro.errors import AdminError, ConfigError

@@ -12,9 +12,9 @@ import typer
 
 import neuro
 from neuro.cli import exit_codes
-from neuro.cli.app import App
 from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load_running
+from neuro.cli.typer_extensions import App
 from neuro.config.cache_sizing import choose_memory_bytes, describe_sizes, read_memory_limit_bytes
 from neuro.config_paths import default_files
 from neuro.errors import ConfigError

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.app import fail
 from neuro.cli.error_output import print_detail, print_error, print_warnings
 from neuro.cli.serve import read_flags
+from neuro.cli.typer_extensions import fail
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.config import OPTIONS, Config, load_config
 from neuro.config.aliases import Diagnostics

@@ -18,12 +18,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cli import exit_codes
-from neuro.cli.app import App, fail
 from neuro.cli.ctl.join_tokens import format_expiry
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS
 from neuro.cli.setup import install_layout as homes
 from neuro.cli.setup.install_layout import PORT, PORT_COUNT, AddressOption, Home, PortOption
-from neuro.cli.setup.service import Service, Status, stop_idle_node
+from neuro.cli.setup.service_launcher import Service, Status, stop_idle_node
+from neuro.cli.typer_extensions import App, fail
 from neuro.cluster.join.join_protocol import JoinResponse, NoResponse, encode_request, send_request
 from neuro.cluster.join.join_token import (
     PREFIX,

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from neuro.cli.app import App, fail
 from neuro.cli.ctl.join_tokens import create_token, format_expiry
 from neuro.cli.error_output import print_warnings
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS
@@ -28,7 +27,8 @@ from neuro.cli.setup.install_layout import (
     Settings,
     quote,
 )
-from neuro.cli.setup.service import Service, stop_idle_node
+from neuro.cli.setup.service_launcher import Service, stop_idle_node
+from neuro.cli.typer_extensions import App, fail
 from neuro.cluster.client.blocking import BlockingClient
 from neuro.cluster.join.join_server import MEMBER_DAYS
 from neuro.cluster.log.membership_record import MembershipRecord

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.app import App, fail
 from neuro.cli.output_formats import print_rows
 from neuro.cli.test.options import NameOption, ReportFormat
+from neuro.cli.typer_extensions import App, fail
 from neuro.testbed.bench import Bench, TargetResult, parse_target
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.cluster_state import select_cluster

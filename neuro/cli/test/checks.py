@@ -10,9 +10,9 @@ from typing import Annotated
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.app import App
 from neuro.cli.test.cluster import print_progress
 from neuro.cli.test.options import NameOption, ReportFormat, SeedOption
+from neuro.cli.typer_extensions import App
 from neuro.testbed.checks import edge, faults, kv_store
 from neuro.testbed.checks.runner import FAIL, PASS, SKIP, Outcome, Run, run_checks
 from neuro.testbed.cluster import LocalCluster

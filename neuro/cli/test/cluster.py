@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.app import App, fail
 from neuro.cli.ctl.options import Output
 from neuro.cli.output_formats import print_rows
 from neuro.cli.test.options import MemoryOption, NameOption
+from neuro.cli.typer_extensions import App, fail
 from neuro.testbed.cluster import LocalCluster, format_command
 from neuro.testbed.cluster_state import DEFAULT_NAME, ClusterLocation, list_clusters, select_cluster
 from neuro.testbed.errors import LocalClusterError

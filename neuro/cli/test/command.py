@@ -5,7 +5,7 @@ from typing import Any, Final
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.app import App, Group, fail, format_examples
+from neuro.cli.typer_extensions import App, Group, fail, format_examples
 from neuro.errors import NeuroCacheError
 
 _PANELS: Final = {
@@ -56,6 +56,6 @@ test = app.group(
 )
 def role(args: list[str]) -> None:
     """Run an internal helper process, such as the demo origin or a load generator."""
-    from neuro.testbed.subprocess_roles import run_role  # noqa: PLC0415 (slow import)
+    from neuro.testbed.helper_entry_points import run_role  # noqa: PLC0415 (slow import)
 
     raise typer.Exit(run_role(args))

@@ -7,10 +7,10 @@ from typing import Annotated, Any, Final, Literal
 
 import typer
 
-from neuro.cli.app import App
 from neuro.cli.output_formats import print_rows
 from neuro.cli.test.cluster import print_progress
 from neuro.cli.test.options import NameOption, ReportFormat
+from neuro.cli.typer_extensions import App
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.cluster_state import select_cluster
 from neuro.testbed.monitoring.monitor import samples_path, start_monitor, stop_monitor

@@ -13,13 +13,19 @@ from typing import Annotated, Any, Final
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.app import App
+from neuro.cli.argument_parsers import duration, duration_ms
 from neuro.cli.output_formats import print_rows
-from neuro.cli.parsers import duration, duration_ms
 from neuro.cli.test.bench import showing_progress
 from neuro.cli.test.cluster import print_progress
 from neuro.cli.test.options import MemoryOption, ReportFormat
-from neuro.testbed.replay import LATE_S_MAX, ReplayOptions, plan_replay, replay, to_document
+from neuro.cli.typer_extensions import App
+from neuro.testbed.prefetch_replay_comparison import (
+    LATE_S_MAX,
+    ReplayOptions,
+    plan_replay,
+    replay,
+    to_document,
+)
 from neuro.units import format_duration_ms, format_size_rounded
 
 _COLUMNS: Final = (

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
-    from neuro.cluster.api.stream import Streams
+    from neuro.cluster.api.watch_snapshot_streams import Streams
     from neuro.cluster.kv import CommandResult
-    from neuro.cluster.replica import Applied, Replica
+    from neuro.cluster.replica_interfaces import Applied, Replica
 
 REQUEST_COUNT_MAX: Final = 256
 """Concurrent requests per connection. Further requests stay in the socket buffer."""

@@ -15,7 +15,7 @@ from neuro.cluster.kv.limits import TXN_ITEM_COUNT_MAX
 from neuro.cluster.kv.state_machine import PAGE_COUNT_MAX
 from neuro.cluster.protocol.errors import InvalidKey, InvalidRequest, make_client_error
 from neuro.cluster.protocol.json_bytes import parse_bytes
-from neuro.cluster.replica import Replica, ReplicaStatus, split_member_address
+from neuro.cluster.replica_interfaces import Replica, ReplicaStatus, split_member_address
 from neuro.config.sections.node import NODE_ID_MAX
 from neuro.errors import UnitError
 from neuro.raft import Change, ChangeKind, Configuration

@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Final, cast
 from neuro.cluster.api.backpressure import Backpressure
 from neuro.cluster.api.connection import ApiConnection
 from neuro.cluster.api.handlers import Message, RequestHandlers
-from neuro.cluster.api.stream import Streams
+from neuro.cluster.api.watch_snapshot_streams import Streams
 from neuro.cluster.member.membership_changes import NotCaughtUp
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.protocol.request_limits import REQUEST_BYTES_MAX
-from neuro.cluster.replica import OutcomeUnknown, ReplicaError, split_member_address
+from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaError, split_member_address
 from neuro.errors import FrameError, NeuroCacheError
 from neuro.fd_limits import cap_connections
 from neuro.framing import FrameDecoder, FrameEncoder
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     import ssl
 
     from neuro.cluster.kv import CommandResult, KvStateMachine
-    from neuro.cluster.pki.trust_store import TrustStore
-    from neuro.cluster.replica import Replica
+    from neuro.cluster.pki.revocation_and_rotation import TrustStore
+    from neuro.cluster.replica_interfaces import Replica
     from neuro.listener import PlaintextHandler
 
 CONNECTION_COUNT_MAX: Final = 4_096

@@ -18,7 +18,7 @@ from neuro.cluster.control_plane.replicated_log import LeaseLost
 from neuro.cluster.control_plane.secret_store import ClusterSecrets
 from neuro.cluster.metadata import Op, commands
 from neuro.cluster.metadata.access_patterns import PatternsInvalid, pack_patterns, read_patterns
-from neuro.cluster.metadata.directory_api import NodeInfo
+from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
 from neuro.errors import NeuroCacheError
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from neuro.cluster.control_plane.replicated_log import ReplicatedLog
     from neuro.cluster.metadata import NodeRecord
     from neuro.cluster.metadata.access_patterns import AccessPattern
-    from neuro.cluster.metadata.directory_api import Announcement, CacheEntry
+    from neuro.cluster.metadata.control_plane_interfaces import Announcement, CacheEntry
     from neuro.cluster.metadata.node_registry import NodeRegistry
 
 _log = logging.getLogger("neuro.cluster")

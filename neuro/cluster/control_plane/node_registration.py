@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 from neuro.cluster.control_plane.change_listeners import Signal
 from neuro.cluster.control_plane.replicated_log import LeaseLost
 from neuro.cluster.metadata.commands import COUNTED, DIRECTORY_ENTRY
-from neuro.cluster.metadata.directory_api import LOAD_MAX
+from neuro.cluster.metadata.control_plane_interfaces import LOAD_MAX
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
 
-    from neuro.cluster.metadata.directory_api import Announcement
+    from neuro.cluster.metadata.control_plane_interfaces import Announcement
 
 _log = logging.getLogger("neuro.cluster")
 PENDING_MAX: Final = 131_072

@@ -17,13 +17,13 @@ from neuro.cache.purge_rule import Purge, PurgeInvalid
 from neuro.cluster.control_plane.change_listeners import Signal
 from neuro.cluster.control_plane.replicated_log import CommandRejected, LogUnavailable
 from neuro.cluster.metadata import Op, commands
-from neuro.cluster.metadata.directory_api import (
+from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeProgress,
     PurgeRejected,
     PurgeUncertain,
     Replay,
 )
-from neuro.cluster.replica import OutcomeUnknown
+from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from neuro.cluster.kv import command_result as codes
 from neuro.cluster.kv.error_messages import describe_rejection
-from neuro.cluster.replica import ReplicaError
+from neuro.cluster.replica_interfaces import ReplicaError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

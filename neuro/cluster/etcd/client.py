@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import h11
 
 from neuro.cluster.control_plane.replicated_log import LogUnavailable
-from neuro.cluster.replica import OutcomeUnknown, ReplicaError
+from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaError
 
 if TYPE_CHECKING:
     import ssl

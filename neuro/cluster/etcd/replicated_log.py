@@ -28,7 +28,7 @@ from neuro.cluster.etcd.key_layout import Head, KeyLayout, end_of
 from neuro.cluster.etcd.snapshots import has_lease, is_unchanged, load_state, put
 from neuro.cluster.feature_versions import FIRST_VERSION, MembersTooOld, get_required_version
 from neuro.cluster.metadata import MetadataStateMachine, Op, commands, make_command
-from neuro.cluster.replica import OutcomeUnknown
+from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
 

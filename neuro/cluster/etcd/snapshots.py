@@ -19,8 +19,8 @@ import msgpack
 from neuro.cluster.etcd.client import encode_base64
 from neuro.cluster.etcd.key_layout import EtcdStateWrong, end_of
 from neuro.cluster.metadata import MetadataStateMachine
-from neuro.cluster.metadata.auxiliary_tables import PatternTable, SecretTable
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
+from neuro.cluster.metadata.purge_pattern_secret_tables import PatternTable, SecretTable
 from neuro.cluster.metadata.snapshot_chunks import gather_shards, load_chunk
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running

@@ -37,7 +37,7 @@ from neuro.cluster.pki import ca
 from neuro.cluster.pki.cert_renewal import reissue
 from neuro.cluster.protocol.errors import InvalidRequest
 from neuro.cluster.protocol.permissions import ClientRole
-from neuro.cluster.replica import format_member_address, split_member_address
+from neuro.cluster.replica_interfaces import format_member_address, split_member_address
 from neuro.errors import NeuroCacheError, UnitError
 from neuro.units import parse_address
 
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.join.join_protocol import JoinRequest
     from neuro.cluster.member.driver import Driver
-    from neuro.cluster.pki.trust_store import TrustStore
+    from neuro.cluster.pki.revocation_and_rotation import TrustStore
     from neuro.raft import Configuration
 
 CA_SECRET: Final = "enrolment/authority"  # noqa: S105 (a key name)

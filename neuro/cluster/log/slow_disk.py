@@ -13,10 +13,10 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.log.disk import RealDisk
+from neuro.cluster.log.filesystem_interface import RealDisk
 
 if TYPE_CHECKING:
-    from neuro.cluster.log.disk import Disk, DiskFile
+    from neuro.cluster.log.filesystem_interface import Disk, DiskFile
 
 VARIABLE: Final = "NEUROCACHE_DISK_DELAY_FILE"
 DELAY_US_MAX: Final = 10_000_000

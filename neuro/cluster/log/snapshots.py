@@ -14,7 +14,8 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Final
 
-from neuro.cluster.log.disk import SYNC_CHUNK_BYTES, Disk, DiskFile, DiskFull
+from neuro.cluster.alarm_version_state import WITHHELD, verify_snapshot_fields
+from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, Disk, DiskFile, DiskFull
 from neuro.cluster.log.snapshot_format import (
     CHUNK_BYTES_MAX,
     SnapshotCorrupt,
@@ -22,7 +23,6 @@ from neuro.cluster.log.snapshot_format import (
     SnapshotReader,
     encode_snapshot,
 )
-from neuro.cluster.system_state import WITHHELD, verify_snapshot_fields
 from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import SnapshotMeta
 from neuro.raft.messages import InstallSnapshot

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from neuro.cluster.log.disk import Disk
-from neuro.cluster.log.identity import (
+from neuro.cluster.log.filesystem_interface import Disk
+from neuro.cluster.log.member_identity_file import (
     Identity,
     IdentityError,
     WrongMember,

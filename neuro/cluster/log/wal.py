@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from neuro.cluster.log.disk import Disk, DiskFile, DiskFull
+from neuro.cluster.log.filesystem_interface import Disk, DiskFile, DiskFull
 from neuro.cluster.log.wal_format import (
     HEADER_BYTES,
     Base,

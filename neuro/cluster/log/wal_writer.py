@@ -17,7 +17,7 @@ from threading import Thread
 from typing import Final
 
 from neuro import native
-from neuro.cluster.log.disk import DiskFull
+from neuro.cluster.log.filesystem_interface import DiskFull
 from neuro.cluster.log.storage import Storage
 from neuro.cluster.log.wal_format import Base, Record, Reset
 from neuro.cluster.transport_api import SnapshotOffer

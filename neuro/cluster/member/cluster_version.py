@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from neuro.cluster.alarm_version_state import SystemState, encode_version, encode_versions
 from neuro.cluster.feature_versions import (
     FIRST_VERSION,
     BuildTooOld,
     MembersTooOld,
     get_required_version,
 )
-from neuro.cluster.replica import CONTROL_MARK, ReplicaError
-from neuro.cluster.system_state import SystemState, encode_version, encode_versions
+from neuro.cluster.replica_interfaces import CONTROL_MARK, ReplicaError
 from neuro.raft import Busy, Role
 
 if TYPE_CHECKING:

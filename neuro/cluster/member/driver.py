@@ -17,7 +17,8 @@ from dataclasses import replace
 from typing import Generic, TypeVar
 
 from neuro.clock import Clock, SystemClock
-from neuro.cluster.log.disk import Disk
+from neuro.cluster.alarm_version_state import must_reject_writes
+from neuro.cluster.log.filesystem_interface import Disk
 from neuro.cluster.log.snapshots import StoredSnapshot
 from neuro.cluster.log.storage import BootstrapOptions, InitialState, Storage
 from neuro.cluster.log.wal import SEGMENT_BYTES
@@ -25,6 +26,7 @@ from neuro.cluster.log.wal_writer import WalWriter
 from neuro.cluster.member.applier import Applier
 from neuro.cluster.member.cluster_version import ClusterVersion
 from neuro.cluster.member.deadline_timer import DeadlineTimer
+from neuro.cluster.member.disk_loss_guard import VoteGate
 from neuro.cluster.member.housekeeping import Housekeeper
 from neuro.cluster.member.membership_changes import change_members, transfer_leadership
 from neuro.cluster.member.message_router import MessageRouter
@@ -32,9 +34,8 @@ from neuro.cluster.member.pending_requests import Intake, PendingRequests
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.snapshotter import Snapshotter
 from neuro.cluster.member.status_reporter import describe_member, describe_snapshot
-from neuro.cluster.member.vote_gate import VoteGate
 from neuro.cluster.member.waiters import Conditions, Waiters
-from neuro.cluster.replica import (
+from neuro.cluster.replica_interfaces import (
     REPLICA_TIMEOUT_MS,
     Alarm,
     AlarmKind,
@@ -51,7 +52,6 @@ from neuro.cluster.replica import (
     StateMachine,
     Waiter,
 )
-from neuro.cluster.system_state import must_reject_writes
 from neuro.cluster.transport_api import MemberTransport, SnapshotOffer, list_peers
 from neuro.errors import NeuroCacheError
 from neuro.raft import (

@@ -11,20 +11,20 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from neuro.cluster.alarm_version_state import (
+    encode_alarm,
+    encode_client_address,
+    encode_hash,
+    encode_hash_request,
+)
 from neuro.cluster.member.membership_changes import list_caught_up_peers
 from neuro.cluster.member.status_reporter import StatusReporter
-from neuro.cluster.replica import (
+from neuro.cluster.replica_interfaces import (
     Alarm,
     AlarmKind,
     OutcomeUnknown,
     StateCorrupt,
     split_member_address,
-)
-from neuro.cluster.system_state import (
-    encode_alarm,
-    encode_client_address,
-    encode_hash,
-    encode_hash_request,
 )
 from neuro.config.value_types import CLIENT_PORT_BASE
 from neuro.errors import UnitError
@@ -34,8 +34,8 @@ from neuro.units import format_address, parse_address
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from neuro.cluster.alarm_version_state import HashCheck
     from neuro.cluster.member.driver_interface import MemberHost
-    from neuro.cluster.system_state import HashCheck
     from neuro.raft import NodeId
 
 RECLAIM_PAUSE_MS = 10_000

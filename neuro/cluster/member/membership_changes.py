@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from neuro.cluster.replica import OutcomeUnknown, ReplicaTimeout
+from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaTimeout
 from neuro.raft import (
     Change,
     ChangeKind,

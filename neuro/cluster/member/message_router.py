@@ -6,8 +6,8 @@ import logging
 from typing import TYPE_CHECKING
 
 from neuro.cluster.feature_versions import FIRST_VERSION
-from neuro.cluster.member.vote_gate import clear_heartbeat_round
-from neuro.cluster.replica import ReplicaError
+from neuro.cluster.member.disk_loss_guard import clear_heartbeat_round
+from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.raft.messages import InstallSnapshot, Propose
 
 if TYPE_CHECKING:

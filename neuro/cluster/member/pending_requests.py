@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 from neuro.cluster.member.waiters import Waiters
-from neuro.cluster.replica import Applied, OutcomeUnknown, ReplicaTimeout, Waiter
+from neuro.cluster.replica_interfaces import Applied, OutcomeUnknown, ReplicaTimeout, Waiter
 from neuro.errors import NeuroCacheError
 from neuro.raft import Busy, LogIndex, Node, RaftError, Role
 

@@ -12,11 +12,11 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.log.disk import SYNC_CHUNK_BYTES, DiskFull
+from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, DiskFull
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
 from neuro.cluster.log.snapshots import StoredSnapshot
 from neuro.cluster.member.housekeeping import RECLAIM_PAUSE_MS
-from neuro.cluster.replica import NoSpace, ReplicaError, ReplicaStopped, StateCorrupt
+from neuro.cluster.replica_interfaces import NoSpace, ReplicaError, ReplicaStopped, StateCorrupt
 from neuro.cluster.transport_api import SnapshotOffer
 from neuro.invariants import check
 

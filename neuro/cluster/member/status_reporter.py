@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.replica import AlarmKind, DiskStatus, ReplicaStatus, SnapshotInfo
+from neuro.cluster.replica_interfaces import AlarmKind, DiskStatus, ReplicaStatus, SnapshotInfo
 from neuro.cluster.transport_api import list_peers
 from neuro.raft import NO_NODE, Role
 from neuro.raft.messages import PreVote
@@ -16,7 +16,7 @@ from neuro.raft.messages import PreVote
 if TYPE_CHECKING:
     from neuro.cluster.log.snapshots import StoredSnapshot
     from neuro.cluster.member.driver_interface import MemberHost
-    from neuro.cluster.replica import Alarm
+    from neuro.cluster.replica_interfaces import Alarm
     from neuro.raft import NodeId, Term
 
 LEADERLESS_ROUND_COUNT: Final = 5

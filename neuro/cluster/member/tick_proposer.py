@@ -17,7 +17,7 @@ from neuro.errors import NeuroCacheError
 if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.cluster.kv import CommandResult
-    from neuro.cluster.replica import Replica
+    from neuro.cluster.replica_interfaces import Replica
 
 POLL_S: Final = 0.1
 """Polling interval in seconds, which is the precision of the ticks."""

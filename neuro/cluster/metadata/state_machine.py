@@ -16,10 +16,10 @@ from neuro.cache.purge_rule import MESSAGE_BYTES_MAX
 from neuro.cluster.kv import command_result as codes
 from neuro.cluster.kv.command_result import CommandRejected, CommandResult
 from neuro.cluster.metadata import commands, limits
-from neuro.cluster.metadata.auxiliary_tables import PatternTable, PurgeTable, SecretTable
 from neuro.cluster.metadata.commands import Command, Op
-from neuro.cluster.metadata.directory_api import LOAD_MAX, CacheEntry
+from neuro.cluster.metadata.control_plane_interfaces import LOAD_MAX, CacheEntry
 from neuro.cluster.metadata.node_registry import SHARD_COUNT, NodeRecord, NodeRegistry
+from neuro.cluster.metadata.purge_pattern_secret_tables import PatternTable, PurgeTable, SecretTable
 
 CHAIN_START: Final = bytes(16)
 _NOTHING: Final[dict[str, Any]] = {}

@@ -28,7 +28,12 @@ from neuro.cluster.pki.ca import (
     read_identity,
     start_certificate,
 )
-from neuro.cluster.pki.trust_store import REVOKED_NAME, has_signed, read_certificate, read_revoked
+from neuro.cluster.pki.revocation_and_rotation import (
+    REVOKED_NAME,
+    has_signed,
+    read_certificate,
+    read_revoked,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

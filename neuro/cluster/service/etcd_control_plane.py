@@ -19,7 +19,7 @@ from neuro.cluster.etcd.client import EtcdAccess, EtcdClient
 from neuro.cluster.etcd.replicated_log import EtcdLog
 from neuro.cluster.etcd.snapshots import EtcdMaintenance
 from neuro.cluster.pki.ca import CertificateError, make_server_context
-from neuro.cluster.service.member_certificates import (
+from neuro.cluster.service.peer_tls_contexts import (
     CertificateWatch,
     ContentTls,
     find_tls_files,

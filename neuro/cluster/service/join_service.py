@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from neuro.cluster.join.cert_renewer import run_renewal_loop
 from neuro.cluster.join.join_protocol import MARK
 from neuro.cluster.join.join_server import POLL_S, JoinServer
-from neuro.cluster.replica import ReplicaError
+from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.raft import RaftError
 from neuro.tasks import keep_running
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.member.driver import Driver
     from neuro.cluster.pki.ca import TlsFiles
-    from neuro.cluster.pki.trust_store import TrustStore
+    from neuro.cluster.pki.revocation_and_rotation import TrustStore
     from neuro.cluster.transport import MemberTransport
     from neuro.config.sections.cluster import ClusterConfig
 

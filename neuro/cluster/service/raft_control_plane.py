@@ -16,20 +16,20 @@ from neuro.clock import BootClock, SystemClock
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.client.client import Client
 from neuro.cluster.control_plane.control_plane import ClusterControlPlane
-from neuro.cluster.control_plane.raft_log import RaftLog
+from neuro.cluster.control_plane.raft_backend import RaftLog
 from neuro.cluster.feature_versions import get_supported_version
-from neuro.cluster.log.disk import DiskFull
-from neuro.cluster.log.identity import WrongMember, load_identity, make_bootstrap_id
+from neuro.cluster.log.filesystem_interface import DiskFull
+from neuro.cluster.log.member_identity_file import WrongMember, load_identity, make_bootstrap_id
 from neuro.cluster.log.slow_disk import open_disk
 from neuro.cluster.log.storage import BootstrapOptions
+from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.member.driver import COMMIT_DELAY_MS, Driver
-from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.tick_proposer import TickProposer
 from neuro.cluster.pki.ca import CertificateError, make_server_context
-from neuro.cluster.replica import format_member_address
+from neuro.cluster.replica_interfaces import format_member_address
 from neuro.cluster.service.join_service import JoinService
-from neuro.cluster.service.member_certificates import (
+from neuro.cluster.service.peer_tls_contexts import (
     MANAGED_RENEW_HINT,
     RENEW_HINT,
     ContentTls,
@@ -49,9 +49,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.cluster.kv import CommandResult
-    from neuro.cluster.log.disk import Disk
+    from neuro.cluster.log.filesystem_interface import Disk
     from neuro.cluster.pki.ca import TlsFiles
-    from neuro.cluster.service.member_certificates import CertificateWatch
+    from neuro.cluster.service.peer_tls_contexts import CertificateWatch
     from neuro.cluster.transport import MemberTransport
     from neuro.config import Config
     from neuro.raft import NodeId

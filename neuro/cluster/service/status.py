@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.replica import split_member_address
+from neuro.cluster.replica_interfaces import split_member_address
 from neuro.raft import Role
 
 if TYPE_CHECKING:
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from neuro.cluster.api.server import ClientApi
     from neuro.cluster.kv import CommandResult, KvStateMachine
     from neuro.cluster.member.driver import Driver
-    from neuro.cluster.replica import ReplicaStatus
+    from neuro.cluster.replica_interfaces import ReplicaStatus
     from neuro.cluster.transport import MemberTransport
     from neuro.raft import LogIndex, NodeId, Term
 

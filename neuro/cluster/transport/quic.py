@@ -33,7 +33,7 @@ from neuro.cluster.pki.ca import (
     make_server_context,
     read_identity,
 )
-from neuro.cluster.pki.trust_store import TrustStore
+from neuro.cluster.pki.revocation_and_rotation import TrustStore
 from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
 from neuro.cluster.transport.settings import TransportSettings
 from neuro.invariants import check

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, cast
 
-from neuro.cluster.replica import split_member_address
+from neuro.cluster.replica_interfaces import split_member_address
 from neuro.cluster.transport.channel import Channel, ChannelFactory, PeerRejected, TransportError
 from neuro.cluster.transport.frames import (
     ChannelType,

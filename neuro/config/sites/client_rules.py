@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from neuro.config.option import option
 from neuro.config.secret import read_secret
-from neuro.config.sites.patterns import AGENT_PATTERN, COOKIE_PATTERN, PATH_PATTERN
 from neuro.config.sites.site_value_types import NETWORK, RATE, Network, Rate, array
+from neuro.config.sites.wildcard_values import AGENT_PATTERN, COOKIE_PATTERN, PATH_PATTERN
 from neuro.config.value_types import choice
 from neuro.errors import ConfigError
 

@@ -15,16 +15,6 @@ from pathlib import Path
 from neuro.config.option import option, tables
 from neuro.config.secret import read_secret
 from neuro.config.sites.client_rules import check_password_file
-from neuro.config.sites.patterns import (
-    ALLOWED_HEADER_PATTERN,
-    CONSTANT_VALUE,
-    COOKIE_PATTERN,
-    EXACT_HEADER,
-    HEADER_PATTERN,
-    PATH_PATTERN,
-    find_reference_error,
-    find_variable_error,
-)
 from neuro.config.sites.site_value_types import (
     CORS_ORIGIN,
     MEDIA_TYPE,
@@ -37,6 +27,16 @@ from neuro.config.sites.site_value_types import (
     StatusRange,
     array,
     mapping,
+)
+from neuro.config.sites.wildcard_values import (
+    ALLOWED_HEADER_PATTERN,
+    CONSTANT_VALUE,
+    COOKIE_PATTERN,
+    EXACT_HEADER,
+    HEADER_PATTERN,
+    PATH_PATTERN,
+    find_reference_error,
+    find_variable_error,
 )
 from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, ONE_IN, PATH, choice
 from neuro.errors import ConfigError

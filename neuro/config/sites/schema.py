@@ -19,13 +19,6 @@ from neuro.config.sites.origins import (
     RetryConfig,
     TimeoutsConfig,
 )
-from neuro.config.sites.patterns import (
-    ALLOWED_COOKIE_PATTERN,
-    ALLOWED_HEADER_PATTERN,
-    COOKIE_PATTERN,
-    EXACT_HEADER,
-    PARAMETER_PATTERN,
-)
 from neuro.config.sites.rules import (
     DAY_MS,
     YEAR_MS,
@@ -44,6 +37,13 @@ from neuro.config.sites.rules import (
     TtlRule,
 )
 from neuro.config.sites.site_value_types import HOST_PATTERN, ORIGIN, OriginEntry, array
+from neuro.config.sites.wildcard_values import (
+    ALLOWED_COOKIE_PATTERN,
+    ALLOWED_HEADER_PATTERN,
+    COOKIE_PATTERN,
+    EXACT_HEADER,
+    PARAMETER_PATTERN,
+)
 from neuro.config.value_types import (
     BOOLEAN,
     DURATION,

@@ -22,7 +22,7 @@ from neuro.http.caching.cache_control import (
 )
 from neuro.http.dates import format_date, parse_date_s
 from neuro.http.headers import Headers
-from neuro.http.semantics import HEURISTIC_STATUSES
+from neuro.http.methods_and_statuses import HEURISTIC_STATUSES
 from neuro.record_decorator import record
 
 EXPIRES: Final = "expires"

@@ -11,9 +11,9 @@ from urllib.parse import urljoin, urlsplit
 from neuro.errors import HttpSyntaxError
 from neuro.http import structured_fields
 from neuro.http.caching.cache_deception import STATIC_SUFFIXES
-from neuro.http.caching.validation import stored_etag
+from neuro.http.caching.conditional_requests import stored_etag
 from neuro.http.headers import Headers, is_header_value
-from neuro.http.semantics import is_non_error, is_safe, is_successful
+from neuro.http.methods_and_statuses import is_non_error, is_safe, is_successful
 
 REPEAT_STATUSES: Final = frozenset((301, 307, 308))
 """Redirects that send the request elsewhere instead of reporting its result."""

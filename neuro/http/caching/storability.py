@@ -18,7 +18,7 @@ from neuro.http.caching.cache_control import (
 )
 from neuro.http.caching.vary import parse_vary
 from neuro.http.headers import Headers
-from neuro.http.semantics import (
+from neuro.http.methods_and_statuses import (
     BAD_REQUEST_STATUSES,
     FORBIDDEN_STATUSES,
     HEURISTIC_STATUSES,

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from neuro.http.caching.conditional_requests import stored_etag, strongly_equal
 from neuro.http.caching.freshness import single_date_s
-from neuro.http.caching.validation import stored_etag, strongly_equal
 from neuro.http.dates import parse_date_s
 from neuro.http.headers import Headers, split_list
 from neuro.record_decorator import record

@@ -15,7 +15,9 @@ from urllib.parse import urlsplit
 from neuro.http.caching.cache_control import parse_delta_seconds
 from neuro.http.caching.freshness import with_date
 from neuro.http.headers import Headers
-from neuro.http.proxying.header_classes import (
+from neuro.http.proxying.hop_by_hop import HOP_BY_HOP, PROXY_FIELDS, remove_hop_by_hop
+from neuro.http.proxying.ignored_cookies import without_own_cookies
+from neuro.http.proxying.request_header_classification import (
     ADDRESSES,
     HOSTS,
     PORTS,
@@ -25,8 +27,6 @@ from neuro.http.proxying.header_classes import (
     is_mount_header,
     is_proxy_header,
 )
-from neuro.http.proxying.hop_by_hop import HOP_BY_HOP, PROXY_FIELDS, remove_hop_by_hop
-from neuro.http.proxying.ignored_cookies import without_own_cookies
 from neuro.record_decorator import record
 
 _TRACES: Final = frozenset((b"cdn-loop", b"via"))

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from neuro.prefetch.predictors.model_card import ModelInvalid
+from neuro.prefetch.predictors.online_predictor import Candidate
 from neuro.prefetch.predictors.onnx_inference import OTHER, OnnxModel
-from neuro.prefetch.predictors.predictor import Candidate
 
 if TYPE_CHECKING:
     from neuro.prefetch.predictors.model_store import ModelStore

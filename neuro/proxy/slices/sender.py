@@ -13,14 +13,14 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import Outcome, build_reply
-from neuro.cache.slices.manifest import is_manifest, pieces_of
+from neuro.cache.slices.slice_layout import is_manifest, pieces_of
 from neuro.errors import NeuroCacheError, UpstreamError
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.content.ranges import Span
-from neuro.peers.request import is_lookup, peer_operation
+from neuro.peers.inbound_request import is_lookup, peer_operation
 from neuro.proxy.cache_fill import FillRun
-from neuro.proxy.response_sender import frame_reply, send_reply
-from neuro.proxy.slices.source import SliceChanged, SliceJob
+from neuro.proxy.cached_response_sender import frame_reply, send_reply
+from neuro.proxy.slices.origin_fetcher import SliceChanged, SliceJob
 from neuro.proxy.synthetic_responses import send_origin_error
 
 if TYPE_CHECKING:
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.lookup_result import LookupResult
+    from neuro.proxy.slices.response_splitter import Flight
     from neuro.proxy.slices.storage import SliceStore
-    from neuro.proxy.slices.stream import Flight
 
 _log = logging.getLogger("neuro.edge")
 

@@ -2,8 +2,8 @@
 
 Owns: one fetch for each slice at a time, however many want it; the manifest's beginning and its end
 when an origin turns out to have another version. Never: which slices an answer needs
-(sender.py), who is asked for them (source.py), what an origin's answer means
-(neuro.cache.slices.manifest).
+(sender.py), who is asked for them (origin_fetcher.py), what an origin's answer means
+(neuro.cache.slices.slice_layout).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import primary_of
-from neuro.cache.slices.manifest import (
+from neuro.cache.slices.slice_layout import (
     SliceCheck,
     UnsliceableKeys,
     slice_key,
@@ -23,8 +23,15 @@ from neuro.cache.slices.manifest import (
 from neuro.errors import NeuroCacheError, SlabError, UpstreamBusy
 from neuro.http.content.ranges import Span
 from neuro.proxy.cache_fill import UNREAD_S_MAX, FillRun
-from neuro.proxy.slices.source import SliceChanged, SliceJob, SliceSource
-from neuro.proxy.slices.stream import SKIP_BYTES_MAX, CutBody, Flight, NoFill, SliceStream, Want
+from neuro.proxy.slices.origin_fetcher import SliceChanged, SliceJob, SliceSource
+from neuro.proxy.slices.response_splitter import (
+    SKIP_BYTES_MAX,
+    CutBody,
+    Flight,
+    NoFill,
+    SliceStream,
+    Want,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from neuro.cache.entry_meta import EntryMalformed, EntryMeta
 from neuro.cache.http_messages import TIME_MAX_S
 from neuro.cache.key import primary_of, url_of
-from neuro.cache.slices.manifest import nonce_of_slice
+from neuro.cache.slices.slice_layout import nonce_of_slice
 from neuro.native import VARIANTS
 
 if TYPE_CHECKING:

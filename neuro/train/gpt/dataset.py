@@ -19,7 +19,7 @@ from neuro.train.log_reader import STATUSES
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from neuro.prefetch.predictors.log_parser import AccessRecord
+    from neuro.prefetch.predictors.access_log_parser import AccessRecord
 
 REQUESTS_MAX: Final = 1_000_000
 """Most recent requests used. Sites change, and 1 million take about 10 minutes on one core."""

@@ -2,7 +2,7 @@
 
 Each request of the last day is predicted from those before it, while the online predictor keeps
 learning as it does in a node. The deciding metric is the hit ratio of a simulated prefetching cache
-under equal budgets (`neuro.train.policy.scenario`). Top-k accuracy is only reported.
+under equal budgets (`neuro.train.policy.scenario_simulation`). Top-k accuracy is only reported.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import numpy as np
 
 from neuro.prefetch.predictors.model_predictor import ModelPredictor
+from neuro.prefetch.predictors.online_predictor import Predictor
 from neuro.prefetch.predictors.onnx_inference import OTHER, SPECIAL_COUNT
-from neuro.prefetch.predictors.predictor import Predictor
 from neuro.train.log_reader import is_page
 from neuro.train.policy.annotated_trace import Access, Traffic, annotate
-from neuro.train.policy.scenario import WINDOW, Conditions, Scenario
+from neuro.train.policy.scenario_simulation import WINDOW, Conditions, Scenario
 from neuro.tuning.core.switchback import find_bounds
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
-from neuro.prefetch.predictors.predictor import (
+from neuro.prefetch.predictors.online_predictor import (
     CANDIDATES_MAX,
     CLIENTS_MIN,
     Predictor,

@@ -16,7 +16,7 @@ from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.train.policy.scenario import Scenario
+    from neuro.train.policy.scenario_simulation import Scenario
 
 
 class PolicyEnvironment(gymnasium.Env[np.ndarray, np.ndarray]):

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 
-from neuro.train.policy.scenario import Simulation
+from neuro.train.policy.scenario_simulation import Simulation
 from neuro.tuning.core.policy_api import RULE, Action
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.train.policy.scenario import Scenario
+    from neuro.train.policy.scenario_simulation import Scenario
 
 OBSERVATION_MAX: Final = 10.0
 

@@ -9,14 +9,14 @@ import statistics
 from random import Random
 from typing import TYPE_CHECKING
 
-from neuro.train.policy.scenario import OFF, Simulation
+from neuro.train.policy.scenario_simulation import OFF, Simulation
 from neuro.tuning.core.exploration import Exploration
 from neuro.tuning.core.policy_api import RULE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from neuro.train.policy.scenario import Scenario, Window
+    from neuro.train.policy.scenario_simulation import Scenario, Window
     from neuro.tuning.core.learned_policy import LearnedPolicy
     from neuro.tuning.core.policy_api import ActionPolicy
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.train.policy.annotated_trace import Access, Traffic
-    from neuro.train.policy.scenario import Scenario
+    from neuro.train.policy.scenario_simulation import Scenario
     from neuro.tuning.core.learned_policy import LearnedPolicy
 
 STEPS: Final = 6_000

@@ -14,7 +14,7 @@ from neuro.train.policy.annotated_trace import Access, Traffic
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from neuro.prefetch.predictors.log_parser import AccessRecord
+    from neuro.prefetch.predictors.access_log_parser import AccessRecord
 
 REQUESTS_MAX: Final = 20_000
 """The latest ones of longer logs: what the predictor foresees in some 10 seconds."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.stale.budget import CODE, PAGE
 from neuro.train.policy.annotated_trace import HORIZONS_S, Request, Traffic
-from neuro.train.policy.scenario import OFF, WINDOW, Conditions, Scenario
+from neuro.train.policy.scenario_simulation import OFF, WINDOW, Conditions, Scenario
 from neuro.tuning.core.presets import ORIGIN_COSTS
 
 if TYPE_CHECKING:

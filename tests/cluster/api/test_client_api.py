@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.api import stream as api_stream
+from neuro.cluster.api import watch_snapshot_streams as api_stream
 from neuro.cluster.api.handlers import RequestHandlers
 from neuro.cluster.api.server import ClientApi
-from neuro.cluster.api.stream import Streams
+from neuro.cluster.api.watch_snapshot_streams import Streams
 from neuro.cluster.client.client import Client
 from neuro.cluster.kv import Op, make_payload
 from neuro.cluster.pki.ca import (
@@ -38,8 +38,8 @@ from neuro.cluster.protocol.errors import (
     RequestTimeout,
 )
 from neuro.cluster.protocol.json_bytes import make_json_ready, parse_bytes
-from neuro.cluster.replica import Alarm, AlarmKind, StateCorrupt
-from neuro.cluster.replica import OutcomeUnknown as ReplicaOutcomeUnknown
+from neuro.cluster.replica_interfaces import Alarm, AlarmKind, StateCorrupt
+from neuro.cluster.replica_interfaces import OutcomeUnknown as ReplicaOutcomeUnknown
 from neuro.raft import Busy
 from neuro.raft import NotLeader as RaftNotLeader
 from tests.cluster.api.api_harness import serve

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.api import stream as api_stream
-from neuro.cluster.api.stream import make_events
+from neuro.cluster.api import watch_snapshot_streams as api_stream
+from neuro.cluster.api.watch_snapshot_streams import make_events
 from neuro.cluster.client import client
 from neuro.cluster.client.client import Client
 from neuro.cluster.client.retry import Attempts, MemberSilent, WatchCursor

@@ -10,7 +10,7 @@ import pytest
 
 from neuro.cluster.api.handlers import RequestHandlers
 from neuro.cluster.api.server import ClientApi, reject_clients
-from neuro.cluster.api.stream import Streams
+from neuro.cluster.api.watch_snapshot_streams import Streams
 from neuro.cluster.client.blocking import BlockingClient
 from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca

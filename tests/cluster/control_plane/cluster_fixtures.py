@@ -18,20 +18,20 @@ import pytest
 from neuro.clock import SystemClock
 from neuro.cluster.control_plane.control_plane import ClusterControlPlane
 from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, NodeRegistration
-from neuro.cluster.control_plane.raft_log import RaftLog
+from neuro.cluster.control_plane.raft_backend import RaftLog
 from neuro.cluster.control_plane.secret_store import ClusterSecrets
 from neuro.cluster.etcd.client import EtcdAccess, EtcdClient
 from neuro.cluster.etcd.replicated_log import EtcdLog
 from neuro.cluster.etcd.snapshots import LOG_BYTES_MIN, EtcdMaintenance
 from neuro.cluster.kv import CommandResult
-from neuro.cluster.log.disk import RealDisk
+from neuro.cluster.log.filesystem_interface import RealDisk
 from neuro.cluster.log.storage import BootstrapOptions
+from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.member.driver import Driver
-from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.tick_proposer import TickProposer
 from neuro.cluster.metadata.access_patterns import Patterns
-from neuro.cluster.metadata.directory_api import ControlPlane
+from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
 from neuro.raft import Configuration
 from neuro.units import parse_address
 from tests.cluster.member.in_memory_cluster import FAST, MemoryTransport, Network

@@ -1,4 +1,4 @@
-"""Contract tests of `neuro.cluster.metadata.directory_api`, run on every control plane."""
+"""Contract tests of `neuro.cluster.metadata.control_plane_interfaces`, run on every control plane."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ from pathlib import Path
 import pytest
 
 from neuro.cache.purge_rule import Purge, Selector, SelectorKind
-from neuro.cluster.control_plane.raft_log import RaftLog
+from neuro.cluster.control_plane.raft_backend import RaftLog
 from neuro.cluster.control_plane.secret_store import ClusterSecrets
 from neuro.cluster.kv import Op as KeyOp
 from neuro.cluster.kv import make_payload
 from neuro.cluster.kv.command_result import CommandRejected
-from neuro.cluster.member.replicated_state import ReplicatedState
+from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import Op, commands, limits, make_command
 from neuro.cluster.metadata.access_patterns import BATCH_BYTES_MAX, AccessPattern, Patterns
-from neuro.cluster.metadata.auxiliary_tables import ANY_REVISION, SecretTable
 from neuro.cluster.metadata.commands import pack_secret
-from neuro.cluster.metadata.directory_api import (
+from neuro.cluster.metadata.control_plane_interfaces import (
     Announcement,
     PurgeRejected,
     PurgeUncertain,
     hash_key,
 )
+from neuro.cluster.metadata.purge_pattern_secret_tables import ANY_REVISION, SecretTable
 from neuro.tls.acme_challenges import ChallengeResponses
 from neuro.tls.acme_client import ChallengeResponse
 from tests.cluster.control_plane import cluster_fixtures

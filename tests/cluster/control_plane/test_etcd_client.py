@@ -21,7 +21,7 @@ from neuro.cluster.etcd.client import (
 from neuro.cluster.etcd.key_layout import end_of
 from neuro.cluster.etcd.replicated_log import EtcdLog
 from neuro.cluster.pki.ca import init_ca, issue_client, issue_node
-from neuro.cluster.replica import OutcomeUnknown
+from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.config.secret import Secret
 from neuro.units import Address, parse_address
 from tests.nodes.etcd_server import EtcdServer

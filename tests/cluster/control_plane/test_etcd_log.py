@@ -21,7 +21,7 @@ from neuro.cluster.etcd.snapshots import load_state, put, store_state
 from neuro.cluster.feature_versions import FIRST_VERSIONS, HEAD_BYTES, VERSION
 from neuro.cluster.metadata import MetadataStateMachine, Op, make_command
 from neuro.cluster.metadata.commands import pack_secret
-from neuro.cluster.metadata.directory_api import PurgeRejected, hash_key
+from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, hash_key
 from neuro.units import parse_address
 from tests.cluster.control_plane.cluster_fixtures import EtcdCluster
 from tests.cluster.control_plane.test_control_plane import (

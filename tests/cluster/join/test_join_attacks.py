@@ -27,9 +27,9 @@ from neuro.cluster.join.join_server import POLL_S, TOKENS_SECRET
 from neuro.cluster.join.join_token import JoinError, JoinToken, derive_token_id, generate_secret
 from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
 from neuro.cluster.metadata import Op, commands, make_command
-from neuro.cluster.metadata.auxiliary_tables import ANY_REVISION
+from neuro.cluster.metadata.purge_pattern_secret_tables import ANY_REVISION
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.trust_store import read_certificate
+from neuro.cluster.pki.revocation_and_rotation import read_certificate
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.service.raft_control_plane import RaftControlPlane
 from neuro.cluster.transport.codec import encode_message
@@ -44,8 +44,8 @@ from neuro.cluster.transport.frames import (
     encode_welcome,
 )
 from neuro.config import load_config
+from neuro.peers.inbound_request import PeerRequestError
 from neuro.peers.listener import identify_node
-from neuro.peers.request import PeerRequestError
 from neuro.raft import Change, ChangeKind
 from neuro.raft.messages import Propose
 from neuro.units import Address, parse_address

@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from neuro.cluster.kv import Op, limits, make_payload
-from neuro.cluster.member.replicated_state import ReplicatedState
+from neuro.cluster.member.combined_state_machine import ReplicatedState
 
 VALUE = b"\1" * (limits.VALUE_BYTES_MAX - 1)
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from neuro.cluster.kv import Op as KeyOp
 from neuro.cluster.kv import make_payload
-from neuro.cluster.member.replicated_state import ReplicatedState
+from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import commands
 from neuro.cluster.metadata.commands import Op, make_command, pack_changes
 from neuro.native import MetadataTable

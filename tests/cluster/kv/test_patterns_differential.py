@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from neuro.cluster.kv import Op as KeyOp
 from neuro.cluster.kv import make_payload
-from neuro.cluster.member import replicated_state
-from neuro.cluster.member.replicated_state import ReplicatedState
-from neuro.cluster.metadata import Op, auxiliary_tables, commands, make_command
+from neuro.cluster.member import combined_state_machine
+from neuro.cluster.member.combined_state_machine import ReplicatedState
+from neuro.cluster.metadata import Op, commands, make_command, purge_pattern_secret_tables
 from neuro.cluster.metadata.limits import PATTERNS_BATCH_BYTES_MAX
 
 COUNT_MAX, BYTES_MAX, AGE_S_MAX = 5, 100, 50
@@ -20,9 +20,9 @@ STEPS = st.lists(st.tuples(st.integers(0, 200), st.binary(min_size=1, max_size=6
 @pytest.fixture(autouse=True, scope="module")
 def _small_limits() -> object:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(auxiliary_tables, "PATTERNS_COUNT_MAX", COUNT_MAX)
-        patch.setattr(auxiliary_tables, "PATTERNS_BYTES_MAX", BYTES_MAX)
-        patch.setattr(auxiliary_tables, "PATTERNS_AGE_S_MAX", AGE_S_MAX)
+        patch.setattr(purge_pattern_secret_tables, "PATTERNS_COUNT_MAX", COUNT_MAX)
+        patch.setattr(purge_pattern_secret_tables, "PATTERNS_BYTES_MAX", BYTES_MAX)
+        patch.setattr(purge_pattern_secret_tables, "PATTERNS_AGE_S_MAX", AGE_S_MAX)
         yield
 
 
@@ -80,7 +80,7 @@ def test_snapshot_from_before_there_were_patterns_is_read() -> None:
 def test_patterns_of_another_version_are_rejected_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
     state = ReplicatedState()
     state.apply(1, 1, share(1, b"first"))
-    monkeypatch.setattr(replicated_state, "PATTERNS_VERSION", 2)
+    monkeypatch.setattr(combined_state_machine, "PATTERNS_VERSION", 2)
     data = b"".join(state.snapshot())
     monkeypatch.undo()
     with pytest.raises(ValueError, match="unsupported access pattern version"):

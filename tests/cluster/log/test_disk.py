@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.log.disk import SYNC_CHUNK_BYTES, Disk, RealDisk, replace_file
+from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, Disk, RealDisk, replace_file
 from neuro.cluster.log.slow_disk import VARIABLE, SlowDisk, open_disk
 from neuro.errors import StartError
 from tests.cluster.log.fault_disk import FaultDisk

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.log.disk import SYNC_CHUNK_BYTES, DiskFile, DiskFull, RealDisk
+from neuro.cluster.alarm_version_state import WITHHELD
+from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, DiskFile, DiskFull, RealDisk
 from neuro.cluster.log.snapshot_format import CHUNK_BYTES_MAX, SnapshotCorrupt
 from neuro.cluster.log.snapshots import SnapshotStore, StoredSnapshot
-from neuro.cluster.system_state import WITHHELD
 from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import Configuration, SnapshotMeta
 from neuro.raft.messages import InstallSnapshot

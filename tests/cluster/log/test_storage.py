@@ -8,15 +8,15 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.log import recovery
-from neuro.cluster.log.disk import RealDisk, replace_file
-from neuro.cluster.log.identity import IdentityError, load_identity, save_identity
+from neuro.cluster.alarm_version_state import WITHHELD
+from neuro.cluster.log import offline_recovery
+from neuro.cluster.log.filesystem_interface import RealDisk, replace_file
+from neuro.cluster.log.member_identity_file import IdentityError, load_identity, save_identity
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
 from neuro.cluster.log.snapshots import SnapshotStore
 from neuro.cluster.log.storage import BootstrapOptions, InitialState, Storage
 from neuro.cluster.log.wal import segment_name
 from neuro.cluster.log.wal_format import Base, Reset, WalCorrupt
-from neuro.cluster.system_state import WITHHELD
 from neuro.raft import (
     EMPTY_BASE,
     Configuration,
@@ -245,7 +245,7 @@ def used_disk() -> FaultDisk:
 
 
 def test_dump_lists_every_record() -> None:
-    lines = list(recovery.dump(used_disk()))
+    lines = list(offline_recovery.dump(used_disk()))
     assert [line.kind for line in lines] == [
         "segment",
         "command",
@@ -259,7 +259,7 @@ def test_dump_lists_every_record() -> None:
 
 def test_verify_reads_everything_and_finds_damage_in_any_file() -> None:
     disk = used_disk()
-    report = recovery.verify(disk)
+    report = offline_recovery.verify(disk)
     assert (report.first_index, report.last_index, report.snapshot_index) == (4, 4, 3)
     assert report.snapshot_bytes == 5
     for name in disk.names():
@@ -267,10 +267,10 @@ def test_verify_reads_everything_and_finds_damage_in_any_file() -> None:
         middle = len(content.rstrip(b"\0")) // 2
         content[middle] ^= 1
         with pytest.raises((WalCorrupt, SnapshotCorrupt, IdentityError)):
-            recovery.verify(disk)
+            offline_recovery.verify(disk)
         content[middle] ^= 1
-    with pytest.raises(recovery.NotUsable):
-        recovery.verify(FaultDisk())
+    with pytest.raises(offline_recovery.NotUsable):
+        offline_recovery.verify(FaultDisk())
 
 
 @pytest.mark.parametrize("prefix", ["wal-0", "snapshot-"])
@@ -278,14 +278,14 @@ def test_missing_files_are_named_by_a_start_and_by_verify(prefix: str) -> None:
     disk = used_disk()
     for name in [name for name in disk.names() if name.startswith(prefix)]:
         disk.remove(name)
-    for read in (recovery.verify, open_storage):
+    for read in (offline_recovery.verify, open_storage):
         with pytest.raises((WalCorrupt, IdentityError), match="missing"):
             read(disk)
 
 
 def test_force_new_leaves_one_voter_and_removes_the_others_forever() -> None:
     disk = used_disk()
-    configuration = recovery.force_new(disk, "rescued")
+    configuration = offline_recovery.force_new(disk, "rescued")
     assert configuration.voters == (1,)
     assert configuration.removed == (2, 3)
     with pytest.raises(IdentityError):
@@ -296,8 +296,8 @@ def test_force_new_leaves_one_voter_and_removes_the_others_forever() -> None:
     assert Configuration.from_bytes(opened.entries[-1].data) == configuration
     assert opened.hard_state == HardState(3, 1, 5)
     assert not storage.identity.is_voteless
-    with pytest.raises(recovery.NotUsable, match="cluster ID"):
-        recovery.force_new(disk, "rescued")
+    with pytest.raises(offline_recovery.NotUsable, match="cluster ID"):
+        offline_recovery.force_new(disk, "rescued")
 
 
 def test_force_new_can_be_repeated_after_a_crash_at_any_moment() -> None:
@@ -308,13 +308,13 @@ def test_force_new_can_be_repeated_after_a_crash_at_any_moment() -> None:
         disk.settle()
         disk.operation_count, disk.fail_at = 0, failing
         try:
-            recovery.force_new(disk, "rescued")
+            offline_recovery.force_new(disk, "rescued")
             is_cut_short = False
         except OSError:
             disk.lose_power(Random(failing))
             # Refused where all of it was durable before the crash.
-            with suppress(recovery.NotUsable):
-                recovery.force_new(disk, "rescued")
+            with suppress(offline_recovery.NotUsable):
+                offline_recovery.force_new(disk, "rescued")
         disk.fail_at = 0
         storage, opened = open_storage(disk, BootstrapOptions("rescued", 1, INITIAL_MEMBERS, list))
         assert [each.index for each in opened.entries] == [4, 5]
@@ -331,9 +331,9 @@ def test_a_backup_begins_a_new_cluster(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     backup.write_bytes(b"".join(store.read_file(store.latest)))
     disk = RealDisk(tmp_path / "data")
-    assert recovery.restore(disk, backup, "restored", 7, "host:1") == 3
-    with pytest.raises(recovery.NotUsable):
-        recovery.restore(disk, backup, "restored", 7)
+    assert offline_recovery.restore(disk, backup, "restored", 7, "host:1") == 3
+    with pytest.raises(offline_recovery.NotUsable):
+        offline_recovery.restore(disk, backup, "restored", 7)
     storage, opened = Storage.open(disk, BootstrapOptions("restored", 7, None, list))
     assert opened.base.configuration.voters == (7,)
     assert opened.base.configuration.removed == (1, 2, 3)
@@ -351,7 +351,7 @@ def test_a_corrupt_backup_is_rejected_before_anything_is_written(tmp_path: Path)
     backup.write_bytes(content)
     disk = FaultDisk()
     with pytest.raises(SnapshotCorrupt):
-        recovery.restore(disk, backup, "restored", 7)
+        offline_recovery.restore(disk, backup, "restored", 7)
     assert disk.names() == []
 
 
@@ -359,9 +359,9 @@ def test_a_witness_is_neither_rescued_nor_a_backup(tmp_path: Path) -> None:
     disk = used_disk()
     store = SnapshotStore(disk)
     stored = store.write(SnapshotMeta(4, 2, INITIAL_MEMBERS), WITHHELD, ())
-    with pytest.raises(recovery.NotUsable, match="witness"):
-        recovery.force_new(disk, "rescued")
+    with pytest.raises(offline_recovery.NotUsable, match="witness"):
+        offline_recovery.force_new(disk, "rescued")
     backup = tmp_path / "backup"
     backup.write_bytes(b"".join(store.read_file(stored)))
-    with pytest.raises(recovery.NotUsable, match="witness"):
-        recovery.restore(FaultDisk(), backup, "restored", 7)
+    with pytest.raises(offline_recovery.NotUsable, match="witness"):
+        offline_recovery.restore(FaultDisk(), backup, "restored", 7)

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.log.disk import DiskFull
+from neuro.cluster.log.filesystem_interface import DiskFull
 from neuro.cluster.log.wal import (
     SPARE_NAME,
     Recovered,

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.log.disk import RealDisk
+from neuro.cluster.log.filesystem_interface import RealDisk
 from neuro.cluster.log.storage import BootstrapOptions, Storage
 from neuro.cluster.log.wal import Wal, WalFailed
 from neuro.cluster.log.wal_format import Base, Record

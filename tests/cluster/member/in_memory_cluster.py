@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from neuro.cluster.feature_versions import VERSION
-from neuro.cluster.log.disk import Disk
+from neuro.cluster.log.filesystem_interface import Disk
 from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.driver import Driver
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.replica import ReplicaError
+from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.cluster.transport_api import MemberReceiver, SnapshotSource
 from neuro.raft import Configuration, LogIndex, Message, NodeId, Options, Term
 from tests.waiting import wait_for

@@ -1,4 +1,4 @@
-"""Fake of `neuro.cluster.replica.Replica` without disk or network.
+"""Fake of `neuro.cluster.replica_interfaces.Replica` without disk or network.
 
 Every member applies every proposal immediately. Tests inject the failures.
 """
@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import TypeVar
 
 from neuro.cluster.kv import CommandResult, KvStateMachine
-from neuro.cluster.replica import (
+from neuro.cluster.replica_interfaces import (
     REPLICA_TIMEOUT_MS,
     Alarm,
     Applied,

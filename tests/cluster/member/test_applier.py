@@ -8,7 +8,7 @@ import pytest
 
 from neuro.cluster.kv import Op, make_payload
 from neuro.cluster.member.applier import Applier
-from neuro.cluster.member.replicated_state import ReplicatedState
+from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.raft import Entry, EntryKind
 
 

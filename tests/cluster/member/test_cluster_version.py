@@ -21,7 +21,7 @@ from neuro.cluster.feature_versions import (
 )
 from neuro.cluster.kv import commands as key_commands
 from neuro.cluster.metadata import commands as metadata_commands
-from neuro.cluster.replica import OutcomeUnknown
+from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.errors import NeuroCacheError
 from neuro.raft import Busy, Change, ChangeKind, NodeId
 from tests.cluster.log.fault_disk import FaultDisk

@@ -8,8 +8,9 @@ from random import Random
 
 import pytest
 
+from neuro.cluster.alarm_version_state import SystemState
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.replica import (
+from neuro.cluster.replica_interfaces import (
     Alarm,
     AlarmKind,
     NoSpace,
@@ -17,7 +18,6 @@ from neuro.cluster.replica import (
     ReplicaStopped,
     StateCorrupt,
 )
-from neuro.cluster.system_state import SystemState
 from neuro.raft import Change, ChangeKind, NodeId, NotLeader, Role
 from tests.cluster.log.fault_disk import FaultDisk
 from tests.cluster.member.in_memory_cluster import InMemoryCluster

@@ -9,9 +9,9 @@ from unittest.mock import patch
 
 import pytest
 
-from neuro.cluster.log.disk import Disk
+from neuro.cluster.log.filesystem_interface import Disk
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.replica import OutcomeUnknown, ReplicaError
+from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaError
 from neuro.errors import NeuroCacheError
 from neuro.invariants import check
 from neuro.raft import NodeId, Options

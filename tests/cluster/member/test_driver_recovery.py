@@ -11,10 +11,10 @@ from typing import ClassVar
 
 import pytest
 
-from neuro.cluster.log.disk import SYNC_CHUNK_BYTES
-from neuro.cluster.log.recovery import force_new
+from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES
+from neuro.cluster.log.offline_recovery import force_new
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.replica import Alarm, AlarmKind, NoSpace, StateCorrupt
+from neuro.cluster.replica_interfaces import Alarm, AlarmKind, NoSpace, StateCorrupt
 from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import Change, ChangeKind, LogIndex, Message, NodeId, SnapshotMeta, Term
 from neuro.raft.messages import AppendReply, InstallSnapshot

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from neuro.cluster.alarm_version_state import HashCheck, SystemState, encode_alarm, encode_hash
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.replica import CONTROL_MARK, Alarm, AlarmKind, StateCorrupt
-from neuro.cluster.system_state import HashCheck, SystemState, encode_alarm, encode_hash
+from neuro.cluster.replica_interfaces import CONTROL_MARK, Alarm, AlarmKind, StateCorrupt
 from neuro.errors import NeuroCacheError
 from neuro.raft import Change, ChangeKind, Configuration, InvalidTransfer, NodeId
 from tests.cluster.log.fault_disk import FaultDisk

@@ -9,8 +9,8 @@ from random import Random
 import pytest
 
 from neuro.cluster.client.client import Client
-from neuro.cluster.log.identity import new_identity
-from neuro.cluster.member.vote_gate import VoteGate
+from neuro.cluster.log.member_identity_file import new_identity
+from neuro.cluster.member.disk_loss_guard import VoteGate
 from neuro.cluster.protocol.errors import InvalidRequest
 from neuro.raft import (
     Change,

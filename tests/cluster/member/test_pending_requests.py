@@ -15,7 +15,7 @@ from neuro.cluster.member.pending_requests import (
     split_batches,
 )
 from neuro.cluster.member.waiters import Waiters
-from neuro.cluster.replica import OutcomeUnknown, ReplicaTimeout
+from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaTimeout
 from neuro.raft import Busy, NotLeader
 from tests.raft.raft_group import Cluster
 

@@ -16,13 +16,13 @@ from neuro.clock import SystemClock
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.client.client import Client
 from neuro.cluster.kv import CommandResult, KvStateMachine, Op, make_payload
-from neuro.cluster.log.disk import RealDisk
+from neuro.cluster.log.filesystem_interface import RealDisk
 from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.driver import Driver
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.tick_proposer import TickProposer
 from neuro.cluster.protocol.errors import KeyNotFound
-from neuro.cluster.replica import Replica
+from neuro.cluster.replica_interfaces import Replica
 from neuro.raft import Change, ChangeKind, Configuration, InvalidTransfer, Role
 from tests.cluster.member.in_memory_cluster import FAST, MemoryTransport, Network
 from tests.cluster.member.memory_replica import MemoryCluster

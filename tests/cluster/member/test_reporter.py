@@ -13,7 +13,7 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.status_reporter import StatusReporter
 from neuro.cluster.member.tick_proposer import TickProposer
-from neuro.cluster.replica import Alarm, AlarmKind
+from neuro.cluster.replica_interfaces import Alarm, AlarmKind
 from neuro.raft import Change, ChangeKind, NodeId
 from tests.cluster.api.api_harness import Cluster, serve
 from tests.cluster.log.fault_disk import FaultDisk

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from neuro.cluster.member.waiters import Waiters
-from neuro.cluster.replica import Applied, OutcomeUnknown, ReplicaStopped
+from neuro.cluster.replica_interfaces import Applied, OutcomeUnknown, ReplicaStopped
 from neuro.raft import Code, NotLeader, PayloadTooLarge, ProposalState, ReadState
 
 Future = asyncio.Future[Applied[str]]

@@ -9,7 +9,7 @@ import socket
 import pytest
 import uvloop
 
-from neuro.cluster.replica import format_member_address
+from neuro.cluster.replica_interfaces import format_member_address
 from neuro.cluster.transport import DialState
 from neuro.raft import Entry, EntryKind, Message
 from neuro.raft import messages as kinds

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cluster.feature_versions import VERSION
 from neuro.cluster.pki import ca
-from neuro.cluster.pki import trust_store as trust
+from neuro.cluster.pki import revocation_and_rotation as trust
 from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind, TlsFiles
 from neuro.cluster.protocol.permissions import ClientRole
 from neuro.cluster.transport import (

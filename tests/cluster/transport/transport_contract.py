@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from neuro.cluster.feature_versions import BuildTooOld
-from neuro.cluster.replica import ReplicaError
+from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.cluster.transport import MemberTransport
 from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import Configuration, Message, NodeId, SnapshotMeta, Term

@@ -8,7 +8,7 @@ import json
 
 import pytest
 
-from neuro.prefetch.predictors.log_parser import (
+from neuro.prefetch.predictors.access_log_parser import (
     LINE_BYTES_MAX,
     AccessLogReader,
     AccessRecord,

@@ -8,7 +8,7 @@ import io
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from neuro.prefetch.predictors.log_parser import TIME_MAX_S, URL_LENGTH_MAX, AccessLogReader
+from neuro.prefetch.predictors.access_log_parser import TIME_MAX_S, URL_LENGTH_MAX, AccessLogReader
 
 GOOD = b'::1 - - [10/Oct/2000:13:55:36 -0700] "GET /a HTTP/1.1" 200 5 "-" "x"'
 JSON = b'{"ts":971211336.5,"client":"::1","method":"GET","target":"/a","status":200,"bytes":5}'

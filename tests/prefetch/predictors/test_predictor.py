@@ -8,7 +8,7 @@ from array import array
 import pytest
 
 from neuro.native import INPUT_COUNT, WEIGHT_COUNT, run_weights
-from neuro.prefetch.predictors.predictor import Predictor, PredictorOptions
+from neuro.prefetch.predictors.online_predictor import Predictor, PredictorOptions
 
 SMALL = PredictorOptions(urls_max=64, clients_max=8, contexts_max=64, samples_max=32)
 HOUR_S = 3600.0

@@ -15,7 +15,7 @@ import pytest_asyncio
 
 from neuro.config.sites.origins import BreakerConfig
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
-from neuro.proxy.slices import sender, stream
+from neuro.proxy.slices import response_splitter, sender
 from tests.nodes.edge import CALM, Origin
 from tests.proxy.slices.test_slices import MIB, SLICE, Video
 
@@ -131,7 +131,7 @@ async def test_several_clients_of_two_servers_at_once_get_complete_files(
 async def test_response_waits_for_a_slow_client(
     origin: Any, edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stream, "LINGER_S", 0.0)
+    monkeypatch.setattr(response_splitter, "LINGER_S", 0.0)
     videos = Video(origin, 200 * SLICE), OtherVideo(origin, 200 * SLICE)
     responders = round_robin(origin, *videos)
     slow = await edge.connect(limit=4_096)

@@ -18,7 +18,7 @@ from neuro.cache import (
 )
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import primary_of
-from neuro.cache.slices.manifest import (
+from neuro.cache.slices.slice_layout import (
     SliceCheck,
     UnsliceableKeys,
     check_slice,

@@ -1,5 +1,5 @@
 // Graph of the next two requests that clients make after a URL. Line width shows the probability.
-// The table in next_pages.tsx has the same data for the first step.
+// The table in predicted_urls.tsx has the same data for the first step.
 
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/api.ts";

@@ -4,7 +4,7 @@ import type { Site } from "../logic/api_types.ts";
 import { age } from "../logic/format.ts";
 import { useTop } from "./site_selector.tsx";
 import { Table } from "./table.tsx";
-import { Url } from "./url.tsx";
+import { Url } from "./url_link.tsx";
 
 export function RecentMisses({ site }: { site: Site | null }) {
   const { data, errorText } = useTop(site, 5000);

@@ -9,7 +9,7 @@ import { makeHref, setQuery } from "../logic/route.ts";
 import { quote } from "../logic/shell_quote.ts";
 import { Command } from "../components/cli_command.tsx";
 import { RecentMisses } from "../components/recent_misses.tsx";
-import { NextRequests } from "../components/next_pages.tsx";
+import { NextRequests } from "../components/predicted_urls.tsx";
 import { listPlainHosts, topPath } from "../components/site_selector.tsx";
 import { Table } from "../components/table.tsx";
 import { CacheStatus } from "../components/cache_status_badge.tsx";

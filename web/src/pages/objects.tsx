@@ -10,7 +10,7 @@ import { AgeHeatmap } from "../components/age_heatmap.tsx";
 import { Command } from "../components/cli_command.tsx";
 import { SlabMap } from "../components/slab_map.tsx";
 import { RatioBar, Table } from "../components/table.tsx";
-import { Url } from "../components/url.tsx";
+import { Url } from "../components/url_link.tsx";
 import type { PageProps } from "./index.ts";
 
 const DEBOUNCE_MS = 300;

@@ -12,7 +12,7 @@ import { OverloadStatus } from "../components/overload.tsx";
 import { useTop } from "../components/site_selector.tsx";
 import { TrafficSummary, useAnalytics } from "../components/site_analytics.tsx";
 import { RatioBar, Table } from "../components/table.tsx";
-import { Url } from "../components/url.tsx";
+import { Url } from "../components/url_link.tsx";
 import type { PageProps } from "./index.ts";
 
 const RANGE_LABELS: Record<Range, string> = { "5m": "5 minutes", "1h": "hour", "24h": "day" };

@@ -8,7 +8,7 @@ import { makeHref } from "../logic/route.ts";
 import { ratio } from "../logic/series.ts";
 import { Command } from "../components/cli_command.tsx";
 import { Graph } from "../components/navigation_graph.tsx";
-import { NextRequests } from "../components/next_pages.tsx";
+import { NextRequests } from "../components/predicted_urls.tsx";
 import { useTop } from "../components/site_selector.tsx";
 import { RatioBar, Table } from "../components/table.tsx";
 import { formatPolicyName } from "./learning.tsx";

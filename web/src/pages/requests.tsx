@@ -9,7 +9,7 @@ import type { Row } from "../logic/access_log.ts";
 import { makeHref, setQuery } from "../logic/route.ts";
 import { quote } from "../logic/shell_quote.ts";
 import { Command } from "../components/cli_command.tsx";
-import { Url } from "../components/url.tsx";
+import { Url } from "../components/url_link.tsx";
 import { CacheStatus } from "../components/cache_status_badge.tsx";
 import type { PageProps } from "./index.ts";
 

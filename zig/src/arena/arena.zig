@@ -5,9 +5,9 @@
 //! is truncated first, so that none of its old contents can reappear.
 
 const std = @import("std");
-const memory = @import("../memory.zig");
+const memory = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
-const journal = @import("journal.zig");
+const journal = @import("removal_journal.zig");
 const superblock = @import("superblock.zig");
 const Span = @import("../disk/residency_bitmap.zig").Span;
 const Residency = @import("../disk/residency.zig").Residency;

@@ -1,11 +1,11 @@
 //! Page state transitions: from the free pool to a size class, through draining, and back.
 //!
 //! Everything here requires the slab lock, while other threads keep allocating and freeing slots
-//! lock-free through pages.zig.
+//! lock-free through slot_allocator.zig.
 
 const std = @import("std");
 const size_class = @import("../size_class.zig");
-const pages_module = @import("pages.zig");
+const pages_module = @import("slot_allocator.zig");
 const Pages = pages_module.Pages;
 const Placement = pages_module.Placement;
 const geometry = pages_module.geometry;

@@ -4,7 +4,7 @@
 //! slots.
 
 const size_class = @import("../size_class.zig");
-const pages_module = @import("pages.zig");
+const pages_module = @import("slot_allocator.zig");
 const Pages = pages_module.Pages;
 
 /// Rebuild the pool from unassigned pages, before any other use. Extent pages get their class

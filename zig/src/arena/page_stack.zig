@@ -1,12 +1,12 @@
 //! Lock-free intrusive stack of pages (Treiber stack).
 //!
 //! The head holds a page number and a version tag, which prevents ABA. The caller ensures that a
-//! page is in at most one stack per link field (see pages.zig).
+//! page is in at most one stack per link field (see slot_allocator.zig).
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const Page = @import("pages.zig").Page;
-const none = @import("pages.zig").none;
+const Page = @import("slot_allocator.zig").Page;
+const none = @import("slot_allocator.zig").none;
 
 const Head = packed struct(u64) { index: u32, tag: u32 };
 const Link = enum { next, next_emptied };

@@ -6,7 +6,7 @@
 const std = @import("std");
 const crc32c = @import("../crc32c.zig");
 const size_class = @import("../size_class.zig");
-const Object = @import("object.zig").Object;
+const Object = @import("object_layout.zig").Object;
 const monotonic_clock = @import("../monotonic_clock.zig");
 const c = std.c;
 

@@ -7,7 +7,7 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const linux = std.os.linux;
-const memory = @import("../memory.zig");
+const memory = @import("../anonymous_mappings.zig");
 const Mutex = @import("../threads.zig").Mutex;
 
 pub const buffer_bytes = 1 << 20;

@@ -12,7 +12,7 @@
 //! system call, except those that queue a read.
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../memory.zig");
+const memory = @import("../anonymous_mappings.zig");
 const sys = @import("../sys.zig");
 const threads = @import("../threads.zig");
 const size_class = @import("../size_class.zig");

@@ -3,7 +3,7 @@
 //! A slab page has 64 granules, so each per-page set is one word.
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../memory.zig");
+const memory = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
 
 pub const bytes = size_class.granule_bytes;

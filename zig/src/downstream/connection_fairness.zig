@@ -6,7 +6,7 @@
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const remote_address = @import("../net/remote_address.zig");
-const RecordPool = @import("record_pool.zig").RecordPool;
+const RecordPool = @import("object_pool.zig").RecordPool;
 const LoopContext = @import("../proxy/loop_context.zig").LoopContext;
 
 /// Minimum time between scans, each of which visits every connection.

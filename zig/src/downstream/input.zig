@@ -12,7 +12,7 @@ const output = @import("output.zig");
 const pipeline = @import("pipeline.zig");
 const Input = @import("../net/buffers.zig").Input;
 const Socket = @import("socket.zig").Socket;
-const Worker = @import("worker.zig").Worker;
+const Worker = @import("thread_state.zig").Worker;
 
 /// An incomplete message head is parsed again after a new line ending or this many new bytes.
 const reparse_bytes = 256;

@@ -8,8 +8,8 @@ const teardown = @import("teardown.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/transport_link.zig").Link;
 const Socket = @import("socket.zig").Socket;
-const Stream = @import("session.zig").Stream;
-const Worker = @import("worker.zig").Worker;
+const Stream = @import("multiplexed_session.zig").Stream;
+const Worker = @import("thread_state.zig").Worker;
 
 /// Start a window of `window_ms` in which the client must read or send data.
 pub fn begin(worker: *Worker, link: *Link, window_ms: u64) void {

@@ -5,7 +5,7 @@
 //! buffer, which saves the system call that would return EAGAIN.
 
 const sys = @import("../sys.zig");
-const accounting = @import("../proxy/accounting.zig");
+const accounting = @import("../proxy/request_logging.zig");
 const events = @import("../proxy/events.zig");
 const body_source = @import("../proxy/body_source.zig");
 const request_body = @import("request_body.zig");
@@ -14,7 +14,7 @@ const min_data_rate = @import("min_data_rate.zig");
 const pipeline = @import("pipeline.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Socket = @import("socket.zig").Socket;
-const Worker = @import("worker.zig").Worker;
+const Worker = @import("thread_state.zig").Worker;
 
 /// Bytes that one connection may send per event loop iteration before it yields to the others.
 pub const iteration_bytes_max = 2 << 20;

@@ -7,7 +7,7 @@ const request_of = @import("../http/request.zig");
 const hit = @import("../proxy/hit.zig");
 const request_body = @import("request_body.zig");
 const Socket = @import("socket.zig").Socket;
-const Worker = @import("worker.zig").Worker;
+const Worker = @import("thread_state.zig").Worker;
 
 /// Parse and serve requests until one has to wait or the batch is full. Returns whether any request
 /// was consumed, in which case there may be output to send.

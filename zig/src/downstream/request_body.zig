@@ -13,8 +13,8 @@ const hit = @import("../proxy/hit.zig");
 const teardown = @import("teardown.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Socket = @import("socket.zig").Socket;
-const Stream = @import("session.zig").Stream;
-const Worker = @import("worker.zig").Worker;
+const Stream = @import("multiplexed_session.zig").Stream;
+const Worker = @import("thread_state.zig").Worker;
 
 /// Return how many bytes to read next. With Content-Length, reads never extend into the next
 /// request.

@@ -5,10 +5,10 @@
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const Channel = @import("../tls/channel.zig").Channel;
-const Descriptor = @import("../net/descriptor.zig").Descriptor;
+const Descriptor = @import("../net/metered_socket.zig").Descriptor;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/transport_link.zig").Link;
-const BaseSession = @import("session.zig").BaseSession;
+const BaseSession = @import("multiplexed_session.zig").BaseSession;
 const Peer = @import("../net/remote_address.zig").Peer;
 const Usage = @import("../net/memory_usage.zig").Usage;
 

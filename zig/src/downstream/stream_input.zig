@@ -10,16 +10,16 @@ const types = @import("../shared/abi_types.zig");
 const hit = @import("../proxy/hit.zig");
 const request_parser = @import("../http/request_parser.zig");
 const request_of = @import("../http/request.zig");
-const session_of = @import("session.zig");
+const session_of = @import("multiplexed_session.zig");
 const request_body = @import("request_body.zig");
 const teardown = @import("teardown.zig");
 const stream_output = @import("stream_output.zig");
 const tunnel = @import("tunnel.zig");
 const HeadBuilder = @import("../http/header_list.zig").HeadBuilder;
 const Input = @import("../net/buffers.zig").Input;
-const BaseSession = @import("session.zig").BaseSession;
-const Stream = @import("session.zig").Stream;
-const Worker = @import("worker.zig").Worker;
+const BaseSession = @import("multiplexed_session.zig").BaseSession;
+const Stream = @import("multiplexed_session.zig").Stream;
+const Worker = @import("thread_state.zig").Worker;
 
 /// Allocate a stream and its exchange, evicting another if necessary. Returns null if no slot is
 /// available.

@@ -3,16 +3,16 @@
 //! It converts response heads to header lists and supplies body bytes on demand. The session does
 //! the framing, flow control and sending.
 
-const accounting = @import("../proxy/accounting.zig");
+const accounting = @import("../proxy/request_logging.zig");
 const events = @import("../proxy/events.zig");
 const body_source = @import("../proxy/body_source.zig");
 const header_list = @import("../http/header_list.zig");
-const session_of = @import("session.zig");
+const session_of = @import("multiplexed_session.zig");
 const teardown = @import("teardown.zig");
 const min_data_rate = @import("min_data_rate.zig");
 const tunnel = @import("tunnel.zig");
-const Stream = @import("session.zig").Stream;
-const Worker = @import("worker.zig").Worker;
+const Stream = @import("multiplexed_session.zig").Stream;
+const Worker = @import("thread_state.zig").Worker;
 
 /// Advance a stream after any event: submit new response headers, and wake its session if a body
 /// follows.

@@ -5,13 +5,13 @@
 
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
-const accounting = @import("../proxy/accounting.zig");
+const accounting = @import("../proxy/request_logging.zig");
 const events = @import("../proxy/events.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/transport_link.zig").Link;
 const Socket = @import("socket.zig").Socket;
-const Stream = @import("session.zig").Stream;
-const Worker = @import("worker.zig").Worker;
+const Stream = @import("multiplexed_session.zig").Stream;
+const Worker = @import("thread_state.zig").Worker;
 
 /// Limits of a lingering close: the time without input, and the total time.
 const linger_silence_ms = 2_000;

@@ -9,7 +9,7 @@
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const head_writer = @import("../proxy/head_writer.zig");
-const session_of = @import("session.zig");
+const session_of = @import("multiplexed_session.zig");
 const teardown = @import("teardown.zig");
 const Command = @import("../shared/command.zig").Command;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
@@ -17,8 +17,8 @@ const Pending = @import("../net/buffers.zig").Pending;
 const Pipe = @import("../net/tunnel_state.zig").Pipe;
 const Side = @import("../net/tunnel_state.zig").Side;
 const Socket = @import("socket.zig").Socket;
-const Stream = @import("session.zig").Stream;
-const Worker = @import("worker.zig").Worker;
+const Stream = @import("multiplexed_session.zig").Stream;
+const Worker = @import("thread_state.zig").Worker;
 
 /// Tag bit in epoll data, set on an (aligned) exchange pointer to denote the tunnel's origin
 /// socket.

@@ -4,7 +4,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const site_counts = @import("../shared/site_counts.zig");
+const site_counts = @import("../shared/site_response_counters.zig");
 const types = @import("../shared/abi_types.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Engine = @import("core.zig").Engine;

@@ -12,7 +12,7 @@ const teardown = @import("../downstream/teardown.zig");
 const Listeners = @import("listeners.zig").Listeners;
 const Fairness = @import("../downstream/connection_fairness.zig").Fairness;
 const Socket = @import("../downstream/socket.zig").Socket;
-const Worker = @import("../downstream/worker.zig").Worker;
+const Worker = @import("../downstream/thread_state.zig").Worker;
 
 const accepts_per_iteration_max = 64;
 const accept_pause_ms = 100;

@@ -5,12 +5,12 @@
 const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/events.zig");
 const hit = @import("../proxy/hit.zig");
-const commands = @import("../downstream/commands.zig");
+const commands = @import("../downstream/response_commands.zig");
 const teardown = @import("../downstream/teardown.zig");
 const min_data_rate = @import("../downstream/min_data_rate.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Session = @import("../http2/session.zig").Session;
-const Worker = @import("../downstream/worker.zig").Worker;
+const Worker = @import("../downstream/thread_state.zig").Worker;
 
 pub fn scan(worker: *Worker) void {
     const now_ms = worker.loop.now_ms;

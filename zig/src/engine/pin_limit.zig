@@ -10,9 +10,9 @@
 const std = @import("std");
 const min_data_rate = @import("../downstream/min_data_rate.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
-const Stream = @import("../downstream/session.zig").Stream;
+const Stream = @import("../downstream/multiplexed_session.zig").Stream;
 const Thread = @import("thread.zig").Thread;
-const Worker = @import("../downstream/worker.zig").Worker;
+const Worker = @import("../downstream/thread_state.zig").Worker;
 
 /// Unread responses on all threads together may pin at most 1/4 of the slab.
 const slab_share = 4;

@@ -12,7 +12,7 @@ const pipeline = @import("../downstream/pipeline.zig");
 const http2 = @import("../http2/session.zig");
 const Channel = @import("../tls/channel.zig").Channel;
 const Socket = @import("../downstream/socket.zig").Socket;
-const Worker = @import("../downstream/worker.zig").Worker;
+const Worker = @import("../downstream/thread_state.zig").Worker;
 
 /// Read from a socket whose protocol is not yet known, and advance detection or the TLS handshake.
 pub fn receive(worker: *Worker, socket: *Socket) void {

@@ -16,7 +16,7 @@
 //! 2017.
 
 const std = @import("std");
-const memory = @import("../memory.zig");
+const memory = @import("../anonymous_mappings.zig");
 const eviction = @import("settings.zig");
 const Knobs = @import("gdsf.zig").Knobs;
 const Simulator = @import("simulator.zig").Simulator;

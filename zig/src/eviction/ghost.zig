@@ -7,7 +7,7 @@
 //! Source: Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023, section 4.
 
 const std = @import("std");
-const memory = @import("../memory.zig");
+const memory = @import("../anonymous_mappings.zig");
 
 const Entry = extern struct { hash: u64, bytes: u64 };
 

@@ -8,7 +8,7 @@
 //! new ones, in the old eviction order and with their frequencies.
 
 const std = @import("std");
-const memory = @import("../memory.zig");
+const memory = @import("../anonymous_mappings.zig");
 const eviction_settings = @import("settings.zig");
 const lists = @import("list.zig");
 const fifo = @import("fifo.zig");

@@ -6,7 +6,7 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../memory.zig");
+const memory = @import("../anonymous_mappings.zig");
 const lists = @import("list.zig");
 const eviction = @import("settings.zig");
 const Policy = @import("policy.zig").Policy;

@@ -9,8 +9,8 @@ const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const response_parser = @import("../http/response_parser.zig");
 const conditional = @import("../http/conditional.zig");
-const object_of = @import("../arena/object.zig");
-const bodies = @import("../slab/body_io.zig");
+const object_of = @import("../arena/object_layout.zig");
+const bodies = @import("../slab/body_disk_reads.zig");
 const catalog = @import("../slab/object_registration.zig");
 const fill = @import("../slab/fill.zig");
 const date_rebase = @import("../proxy/date_rebase.zig");
@@ -33,7 +33,7 @@ const buffer_timeout_ms = 20;
 /// Largest body that is buffered. Larger ones should allow read-while-write.
 const buffered_bytes_max = 262144;
 /// Larger bodies are not copied when a 304 changes only their dates. Mirrored in
-/// neuro/cache/date_rebase.py.
+/// neuro/cache/revalidated_dates.py.
 const copied_body_bytes_max = 65536;
 
 /// A response's template, with the freshness and the decision computed from it.

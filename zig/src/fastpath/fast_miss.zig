@@ -9,7 +9,7 @@ const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const request_of = @import("../http/request.zig");
 const events = @import("../proxy/events.zig");
-const commands = @import("../downstream/commands.zig");
+const commands = @import("../downstream/response_commands.zig");
 const python = @import("../upstream/python_fetch.zig");
 const template_cache = @import("template_cache.zig");
 const Command = @import("../shared/command.zig").Command;
@@ -18,12 +18,12 @@ const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
 const LockKey = @import("../shared/cache_lock.zig").Key;
-const Object = @import("../arena/object.zig").Object;
+const Object = @import("../arena/object_layout.zig").Object;
 const Origin = @import("../upstream/origin.zig").Origin;
 const Site = @import("../rules/sites.zig").Site;
 const Text = @import("../proxy/head_writer.zig").Text;
 const LoopContext = @import("../proxy/loop_context.zig").LoopContext;
-const Worker = @import("../downstream/worker.zig").Worker;
+const Worker = @import("../downstream/thread_state.zig").Worker;
 
 const allocator = std.heap.c_allocator;
 

@@ -10,7 +10,7 @@ const Fallback = fast_miss.Fallback;
 const Command = @import("../shared/command.zig").Command;
 const FastMiss = fast_miss.FastMiss;
 const Timestamps = @import("response_template.zig").Timestamps;
-const Object = @import("../arena/object.zig").Object;
+const Object = @import("../arena/object_layout.zig").Object;
 const SiteFlag = @import("../rules/sites.zig").Flag;
 const Text = @import("../proxy/head_writer.zig").Text;
 

@@ -95,7 +95,7 @@ fn withoutWeakness(etag: []const u8) []const u8 {
 }
 
 /// The members of If-None-Match, compared weakly with the stored entity-tag. Malformed members match nothing, and "*"
-/// matches only as the sole member. Must agree with `matches_none_match` in neuro/http/caching/validation.py on any input.
+/// matches only as the sole member. Must agree with `matches_none_match` in neuro/http/caching/conditional_requests.py on any input.
 const EntityTagList = struct {
     /// Valid, or empty if the response has none.
     etag: []const u8,

@@ -1,6 +1,6 @@
 //! An HTTP/2 server connection, built on libnghttp2.
 //!
-//! It connects a socket to the streams of downstream/session.zig and manages the connection's
+//! It connects a socket to the streams of downstream/multiplexed_session.zig and manages the connection's
 //! deadlines. The library schedules streams according to RFC 9218.
 //!
 //! The library's read and write calls are not reentrant. Callbacks therefore only submit frames,
@@ -14,12 +14,12 @@ const teardown = @import("../downstream/teardown.zig");
 const stream_input = @import("../downstream/stream_input.zig");
 const output = @import("../downstream/output.zig");
 const min_data_rate = @import("../downstream/min_data_rate.zig");
-const edge = @import("../downstream/session.zig");
+const edge = @import("../downstream/multiplexed_session.zig");
 const HeadBuilder = @import("../http/header_list.zig").HeadBuilder;
 const Pair = @import("../http/header_list.zig").Pair;
 const FloodBudget = @import("flood_limit.zig").FloodBudget;
 const SessionMemory = @import("../net/small_allocator.zig").SessionMemory;
-const Worker = @import("../downstream/worker.zig").Worker;
+const Worker = @import("../downstream/thread_state.zig").Worker;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Stream = edge.Stream;
 const BaseSession = edge.BaseSession;

@@ -18,7 +18,7 @@ const syscalls = @import("syscalls.zig");
 const Timers = @import("timers.zig").Timers;
 const Session = @import("session.zig").Session;
 const HeadBuilder = @import("../http/header_list.zig").HeadBuilder;
-const Worker = @import("../downstream/worker.zig").Worker;
+const Worker = @import("../downstream/thread_state.zig").Worker;
 const Id = ngtcp2.Id;
 
 const memory = std.heap.c_allocator;

@@ -14,11 +14,11 @@ const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
 const send_buffer = @import("send_buffer.zig");
 const early_data = @import("early_data.zig");
-const Lines = @import("header_count.zig").Lines;
+const Lines = @import("dropped_header_check.zig").Lines;
 const session_of = @import("session.zig");
 const HeadBuilder = @import("../http/header_list.zig").HeadBuilder;
 const Session = session_of.Session;
-const Stream = @import("../downstream/session.zig").Stream;
+const Stream = @import("../downstream/multiplexed_session.zig").Stream;
 
 const memory = std.heap.c_allocator;
 const Any = ?*anyopaque;

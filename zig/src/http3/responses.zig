@@ -1,10 +1,10 @@
-//! HTTP/3 response path: implements the stream operations of downstream/session.zig.
+//! HTTP/3 response path: implements the stream operations of downstream/multiplexed_session.zig.
 //!
 //! libnghttp3 pulls body bytes when it can send, and they are copied into send_buffer.zig until
 //! acknowledged.
 
 const stream_output = @import("../downstream/stream_output.zig");
-const edge = @import("../downstream/session.zig");
+const edge = @import("../downstream/multiplexed_session.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
 const requests = @import("requests.zig");

@@ -9,7 +9,7 @@
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
-const edge = @import("../downstream/session.zig");
+const edge = @import("../downstream/multiplexed_session.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
 const gnutls = @import("gnutls.zig");

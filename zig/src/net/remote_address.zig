@@ -15,7 +15,7 @@ pub const Client = struct {
     address: Address = .{},
     hash: u64 = 0,
     /// Browser or bot, as the first request on the connection indicates; see
-    /// proxy/access_flags.zig.
+    /// proxy/prefetch_training_flags.zig.
     kind: Kind = .unknown,
 
     pub const Kind = enum(u8) { unknown, browser, bot };

@@ -47,7 +47,7 @@ pub const Exchange = struct {
     /// The peer, or the client named by a trusted proxy; see client_identity.zig.
     client: peer_of.Client = .{},
     is_relayed: bool = false,
-    /// The site's row in shared/site_counts.zig.
+    /// The site's row in shared/site_response_counters.zig.
     row: u16 = 0,
     decoder: body.Decoder = .{},
     credit: u64 = 0,

@@ -7,18 +7,18 @@
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
-const object_of = @import("../arena/object.zig");
-const bodies = @import("../slab/body_io.zig");
+const object_of = @import("../arena/object_layout.zig");
+const bodies = @import("../slab/body_disk_reads.zig");
 const request_of = @import("../http/request.zig");
 const client_identity = @import("client_identity.zig");
 const conditional = @import("../http/conditional.zig");
 const dot_segments = @import("../http/dot_segments.zig");
-const accounting = @import("accounting.zig");
+const accounting = @import("request_logging.zig");
 const browser_prefetch = @import("browser_prefetch.zig");
 const shareability = @import("shareability.zig");
 const read_while_write = @import("read_while_write.zig");
 const date_rebase = @import("date_rebase.zig");
-const quarantine = @import("../slab/maintenance/quarantine.zig");
+const quarantine = @import("../slab/maintenance/corruption_check.zig");
 const variant = @import("variant.zig");
 const body = @import("../http/body.zig");
 const events = @import("events.zig");
@@ -33,7 +33,7 @@ const Hash = object_of.Hash;
 const Writer = head_writer.Writer;
 const Site = @import("../rules/sites.zig").Site;
 const SiteFlag = @import("../rules/sites.zig").Flag;
-const access_flags = @import("access_flags.zig");
+const access_flags = @import("prefetch_training_flags.zig");
 
 /// Bodies up to this size are copied after their headers, so that pipelined hits need one send.
 const copied_body_bytes_max = 16384;

@@ -10,7 +10,7 @@ const steady = @import("../monotonic_clock.zig");
 const date = @import("../http/date.zig");
 const types = @import("../shared/abi_types.zig");
 const queue_of = @import("../shared/queue.zig");
-const site_counts = @import("../shared/site_counts.zig");
+const site_counts = @import("../shared/site_response_counters.zig");
 const sites_of = @import("../rules/sites.zig");
 const access_log_ring = @import("../shared/access_log_ring.zig");
 const Link = @import("../net/transport_link.zig").Link;
@@ -21,7 +21,7 @@ const Slab = @import("../slab/slab.zig").Slab;
 const out_bytes = 131072;
 const batch_count_max = 64;
 
-/// Access record of a response in progress; accounting.zig records it when the response ends.
+/// Access record of a response in progress; request_logging.zig records it when the response ends.
 pub const Account = struct {
     access: types.Access = .{},
     started_us: u64 = 0,

@@ -4,8 +4,8 @@
 
 const types = @import("../shared/abi_types.zig");
 const shareability = @import("shareability.zig");
-const object_of = @import("../arena/object.zig");
-const access_flags = @import("access_flags.zig");
+const object_of = @import("../arena/object_layout.zig");
+const access_flags = @import("prefetch_training_flags.zig");
 const head_writer = @import("head_writer.zig");
 const Site = @import("../rules/sites.zig").Site;
 const SiteFlag = @import("../rules/sites.zig").Flag;

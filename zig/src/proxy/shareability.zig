@@ -5,7 +5,7 @@
 //! neuro/cache/shareability.py sets the two object flags, and rules/ignored_cookies.zig identifies
 //! session cookies.
 
-const object_of = @import("../arena/object.zig");
+const object_of = @import("../arena/object_layout.zig");
 const Object = object_of.Object;
 const Request = @import("../http/request.zig").Request;
 

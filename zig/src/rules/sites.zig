@@ -16,7 +16,7 @@ const Network = @import("../net/remote_address.zig").Network;
 const Request = @import("../http/request.zig").Request;
 const IgnoredCookies = @import("ignored_cookies.zig").IgnoredCookies;
 const Reader = @import("../shared/packed_reader.zig").Reader;
-const row_count = @import("../shared/site_counts.zig").row_count;
+const row_count = @import("../shared/site_response_counters.zig").row_count;
 
 /// Version of the table that Python serializes. The layout is: version, access log sampling,
 /// trusted networks, site count, sites. Optionally, a list of hosts follows, each prefixed with its

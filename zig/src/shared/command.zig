@@ -1,7 +1,7 @@
 //! Commands from Python to an engine thread, one malloc'd queue node per call.
 //!
 //! A node holds a copy of its data, with space for chunk framing on both sides.
-//! downstream/commands.zig executes commands.
+//! downstream/response_commands.zig executes commands.
 
 const std = @import("std");
 const sys = @import("../sys.zig");

@@ -5,8 +5,8 @@
 //! until `watch` is called.
 
 const std = @import("std");
-const memory = @import("../memory.zig");
-const object_module = @import("../arena/object.zig");
+const memory = @import("../anonymous_mappings.zig");
+const object_module = @import("../arena/object_layout.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = object_module.Object;
 const Blake2b128 = std.crypto.hash.blake2.Blake2b128;
@@ -25,7 +25,7 @@ pub const Change = extern struct {
 };
 
 /// Return the BLAKE2b digest of a key. Unlike the index hash, which uses a per-arena secret, it is
-/// the same on all nodes. Mirrored by `hash_key` in neuro/cluster/metadata/directory_api.py.
+/// the same on all nodes. Mirrored by `hash_key` in neuro/cluster/metadata/control_plane_interfaces.py.
 pub fn digestOf(key: []const u8) [16]u8 {
     var out: [16]u8 = undefined;
     Blake2b128.hash(key, &out, .{ .context = "nc-cache-key\x00\x00\x00\x00".* });

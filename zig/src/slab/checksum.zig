@@ -9,8 +9,8 @@
 
 const std = @import("std");
 const crc32c = @import("../crc32c.zig");
-const object_module = @import("../arena/object.zig");
-const pages_module = @import("../arena/pages.zig");
+const object_module = @import("../arena/object_layout.zig");
+const pages_module = @import("../arena/slot_allocator.zig");
 const size_class = @import("../size_class.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = object_module.Object;

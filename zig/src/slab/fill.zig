@@ -9,9 +9,9 @@
 
 const std = @import("std");
 const size_class = @import("../size_class.zig");
-const object_module = @import("../arena/object.zig");
+const object_module = @import("../arena/object_layout.zig");
 const space = @import("maintenance/reclaim.zig");
-const bodies = @import("body_io.zig");
+const bodies = @import("body_disk_reads.zig");
 const catalog = @import("object_registration.zig");
 const crc32c = @import("../crc32c.zig");
 const checksum = @import("checksum.zig");

@@ -20,7 +20,7 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../memory.zig");
+const memory = @import("../anonymous_mappings.zig");
 
 pub const entries_per_bucket = 8;
 /// The initial table is sized for an arena full of 16 KiB objects.

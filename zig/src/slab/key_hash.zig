@@ -7,7 +7,7 @@
 //! requires a new cache file schema.
 
 const std = @import("std");
-const Hash = @import("../arena/object.zig").Hash;
+const Hash = @import("../arena/object_layout.zig").Hash;
 
 const State = struct {
     v0: u64,

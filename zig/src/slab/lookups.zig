@@ -4,7 +4,7 @@
 
 const std = @import("std");
 const key_hash = @import("key_hash.zig");
-const object_module = @import("../arena/object.zig");
+const object_module = @import("../arena/object_layout.zig");
 const Object = object_module.Object;
 const Slab = @import("slab.zig").Slab;
 

@@ -12,10 +12,10 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../memory.zig");
+const memory = @import("../anonymous_mappings.zig");
 const catalog = @import("object_registration.zig");
-const object_module = @import("../arena/object.zig");
-const pages_module = @import("../arena/pages.zig");
+const object_module = @import("../arena/object_layout.zig");
+const pages_module = @import("../arena/slot_allocator.zig");
 const checksum = @import("checksum.zig");
 const size_class = @import("../size_class.zig");
 const space = @import("maintenance/reclaim.zig");

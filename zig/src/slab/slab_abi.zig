@@ -4,12 +4,12 @@
 //! being reused.
 
 const std = @import("std");
-const bodies = @import("body_io.zig");
+const bodies = @import("body_disk_reads.zig");
 const catalog = @import("object_registration.zig");
 const crc32c = @import("../crc32c.zig");
 const fill_module = @import("fill.zig");
-const object_module = @import("../arena/object.zig");
-const quarantine = @import("maintenance/quarantine.zig");
+const object_module = @import("../arena/object_layout.zig");
+const quarantine = @import("maintenance/corruption_check.zig");
 const size_class = @import("../size_class.zig");
 const slab_module = @import("slab.zig");
 const space = @import("maintenance/reclaim.zig");

@@ -6,7 +6,7 @@ const std = @import("std");
 const Atomic = std.atomic.Value;
 const size_class = @import("../size_class.zig");
 const Slab = @import("slab.zig").Slab;
-const Object = @import("../arena/object.zig").Object;
+const Object = @import("../arena/object_layout.zig").Object;
 
 pub const Counter = struct {
     value: Atomic(u64) = .init(0),

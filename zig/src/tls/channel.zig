@@ -12,7 +12,7 @@ const types = @import("../shared/abi_types.zig");
 const callbacks = @import("callbacks.zig");
 const openssl = @import("openssl.zig");
 const credentials_of = @import("credentials.zig");
-const Descriptor = @import("../net/descriptor.zig").Descriptor;
+const Descriptor = @import("../net/metered_socket.zig").Descriptor;
 const Received = sys.Received;
 const Pending = @import("../net/buffers.zig").Pending;
 

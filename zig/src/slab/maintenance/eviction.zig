@@ -9,15 +9,15 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../../memory.zig");
+const memory = @import("../../anonymous_mappings.zig");
 const size_class = @import("../../size_class.zig");
-const pages_module = @import("../../arena/pages.zig");
+const pages_module = @import("../../arena/slot_allocator.zig");
 const lists = @import("../../eviction/list.zig");
 const policy = @import("../../eviction/policy.zig");
 const eviction_settings = @import("../../eviction/settings.zig");
 const Tuner = @import("../../eviction/adaptive.zig").Tuner;
 const Slab = @import("../slab.zig").Slab;
-const Object = @import("../../arena/object.zig").Object;
+const Object = @import("../../arena/object_layout.zig").Object;
 
 pub const Settings = eviction_settings.Settings;
 

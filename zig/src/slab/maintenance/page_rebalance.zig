@@ -5,10 +5,10 @@
 
 const std = @import("std");
 const size_class = @import("../../size_class.zig");
-const pages_module = @import("../../arena/pages.zig");
+const pages_module = @import("../../arena/slot_allocator.zig");
 const relocation = @import("relocation.zig");
 const Slab = @import("../slab.zig").Slab;
-const Object = @import("../../arena/object.zig").Object;
+const Object = @import("../../arena/object_layout.zig").Object;
 
 /// Search limits for a page to move: eviction candidates, then arena pages, and donor classes.
 const candidates_max = 64;

@@ -10,13 +10,13 @@
 
 const std = @import("std");
 const size_class = @import("../../size_class.zig");
-const pages_module = @import("../../arena/pages.zig");
+const pages_module = @import("../../arena/slot_allocator.zig");
 const catalog = @import("../object_registration.zig");
 const page_move = @import("page_rebalance.zig");
 const relocation = @import("relocation.zig");
 const Slab = @import("../slab.zig").Slab;
-const Object = @import("../../arena/object.zig").Object;
-const TableHeader = @import("../../arena/object.zig").TableHeader;
+const Object = @import("../../arena/object_layout.zig").Object;
+const TableHeader = @import("../../arena/object_layout.zig").TableHeader;
 
 /// Backoff while waiting for readers: yields, then sleeps, about 20 ms in total.
 const waits_max = 200;

@@ -10,11 +10,11 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../../memory.zig");
+const memory = @import("../../anonymous_mappings.zig");
 const size_class = @import("../../size_class.zig");
-const object_module = @import("../../arena/object.zig");
-const pages_module = @import("../../arena/pages.zig");
-const quarantine = @import("quarantine.zig");
+const object_module = @import("../../arena/object_layout.zig");
+const pages_module = @import("../../arena/slot_allocator.zig");
+const quarantine = @import("corruption_check.zig");
 const catalog = @import("../object_registration.zig");
 const reopen = @import("../../arena/page_recovery.zig");
 const checksum = @import("../checksum.zig");

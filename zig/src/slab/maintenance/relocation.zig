@@ -16,12 +16,12 @@
 //! until the old head has no readers.
 
 const std = @import("std");
-const bodies = @import("../body_io.zig");
+const bodies = @import("../body_disk_reads.zig");
 const catalog = @import("../object_registration.zig");
 const changes = @import("../change_feed.zig");
-const object_module = @import("../../arena/object.zig");
-const pages_module = @import("../../arena/pages.zig");
-const quarantine = @import("quarantine.zig");
+const object_module = @import("../../arena/object_layout.zig");
+const pages_module = @import("../../arena/slot_allocator.zig");
+const quarantine = @import("corruption_check.zig");
 const checksum = @import("../checksum.zig");
 const size_class = @import("../../size_class.zig");
 const space = @import("reclaim.zig");

@@ -1,7 +1,7 @@
 //! C ABI of the cache simulator and the eviction settings; see include/neurocache.h.
 
 const std = @import("std");
-const memory = @import("../../memory.zig");
+const memory = @import("../../anonymous_mappings.zig");
 const eviction = @import("../../eviction/settings.zig");
 const simulator = @import("../../eviction/simulator.zig");
 const Status = @import("../slab_abi.zig").Status;

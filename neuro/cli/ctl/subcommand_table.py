@@ -1,0 +1,213 @@
+"""`neurocache ctl`: the table of subcommands, and the exit code and fix for each kind of error."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Any, Final
+
+from neuro.cli import exit_codes
+from neuro.cli.admin_client import MissingField
+from neuro.cli.error_output import escaping_output
+from neuro.cli.typer_extensions import App, Group, fail, format_examples
+from neuro.errors import AdminError, AdminRejected, AdminTimeout, AdminUnreachable, NeuroCacheError
+
+_PANELS: Final = {
+    "Cache": {
+        "purge": "ctl.purge",
+        "explain": "ctl.explain",
+        "objects": "ctl.node_commands",
+        "top": "ctl.top",
+        "log": "ctl.log",
+        "stat": "ctl.metric_rates",
+        "overload": "ctl.overload",
+        "dashboard": "ctl.node_commands",
+        "sign-url": "ctl.config",
+    },
+    "Cluster": {
+        "status": "ctl.status",
+        "health": "ctl.status",
+        "drain": "ctl.node_commands",
+        "cluster": "ctl.recovery",
+        "members": "ctl.members",
+        "join-token": "ctl.join_tokens",
+        "alarm": "ctl.members",
+        "ca": "ctl.ca",
+    },
+    "Configuration": {"config": "ctl.config"},
+    "Prediction": {
+        "predict": "ctl.predict",
+        "policy": "ctl.policy",
+        "model": "ctl.model",
+        "patterns": "ctl.node_commands",
+    },
+    "Key-value store": dict.fromkeys(
+        ("put", "get", "del", "cas", "txn", "scan", "watch", "compact", "lease"), "ctl.kv"
+    ),
+    "Recovery": {"snapshot": "ctl.recovery", "wal": "ctl.recovery"},
+}
+_EXAMPLES: Final = (
+    "ctl status",
+    "ctl status --admin 127.0.0.1:9002 --json",
+    "ctl purge --tag article-42 --soft",
+    "ctl explain http://example.org/logo.png",
+    "ctl config reload --dry-run",
+    "ctl put config/color blue",
+    "ctl --endpoints 127.0.0.1:3001 get config/color",
+)
+_STORE_FAILURES: Final = {
+    "not_found": (exit_codes.NOT_FOUND, ""),
+    "lease_not_found": (exit_codes.NOT_FOUND, "neurocache ctl lease list"),
+    "compare_failed": (exit_codes.COMPARE_FAILED, "neurocache ctl get KEY -o json"),
+    "compacted": (
+        exit_codes.FAILED,
+        "read the current state with `neurocache ctl scan`, then continue from that revision",
+    ),
+    "members_too_old": (exit_codes.FAILED, "neurocache ctl members list"),
+    "change_invalid": (exit_codes.FAILED, "neurocache ctl members list"),
+    "not_caught_up": (exit_codes.TIMEOUT, ""),
+    "transfer_invalid": (exit_codes.FAILED, "neurocache ctl members list"),
+    "no_space": (
+        exit_codes.FAILED,
+        "run `neurocache ctl alarm`, then free some space; `del` still works",
+    ),
+    "forbidden": (exit_codes.FAILED, "neurocache ctl ca issue DIR --client NAME --role ROLE"),
+    "no_store": (exit_codes.FAILED, "neurocache ctl status"),
+    "invalid_key": (exit_codes.USAGE, ""),
+    "invalid_request": (exit_codes.USAGE, "neurocache ctl --help"),
+    "cluster_unreachable": (
+        exit_codes.UNREACHABLE,
+        "pass the members' client addresses with `--endpoints HOST:PORT,...`",
+    ),
+    "tls_missing": (
+        exit_codes.UNREACHABLE,
+        "`--tls CA,CERT,KEY`, and the port of `--client-bind` (3000 + the node ID)",
+    ),
+    "tls_unwanted": (
+        exit_codes.UNREACHABLE,
+        "omit `--tls` and $NEUROCACHE_TLS*, or use the client port (3000 + the node ID)",
+    ),
+    "node_untrusted": (
+        exit_codes.UNREACHABLE,
+        "`--tls` with the `ca.pem` of this cluster, and a host name from the node's certificate",
+    ),
+    "certificate_refused": (
+        exit_codes.UNREACHABLE,
+        "a certificate of this cluster: `neurocache ctl ca issue DIR --client NAME`",
+    ),
+    "member_removed": (exit_codes.UNREACHABLE, "select other members with `--endpoints`"),
+    "member_silent": (exit_codes.UNREACHABLE, "select another member with `--endpoints`"),
+    "connection_lost": (exit_codes.UNREACHABLE, "select another member with `--endpoints`"),
+    "no_leader": (
+        exit_codes.TIMEOUT,
+        "start the missing members: a majority must be running and connected (quorum)",
+    ),
+    "not_leader": (exit_codes.UNHEALTHY, "neurocache ctl health --endpoints HOST:PORT,..."),
+    "request_timeout": (
+        exit_codes.TIMEOUT,
+        "select other members with `--endpoints`, or wait longer with `--timeout 30s`",
+    ),
+    "outcome_unknown": (
+        exit_codes.UNKNOWN,
+        "check before you retry: the command may have been applied",
+    ),
+}
+"""Error code of the key-value store -> exit code and suggested fix."""
+
+
+class _CtlGroup(Group):
+    lazy = _PANELS
+    aliases = {"prefetch": "predict"}
+    deprecated_aliases = {
+        "line": "overload",
+        "members invite": "join-token create",  # dialect: ok
+        "members uninvite": "join-token revoke",  # dialect: ok
+        # Spellings of etcdctl and redis-cli that earlier versions accepted.
+        "member": "members",
+        "endpoint status": "status --cluster",
+        "endpoint health": "health --cluster",
+        "move-leader": "members transfer",
+        "alarm list": "alarm",
+        "compaction": "compact",
+        "lease timetolive": "lease show",
+        "lease keep-alive": "lease keepalive",
+        "set": "put",
+        "delete": "del",
+        "rm": "del",
+        "ls": "scan --keys",
+        "keys": "scan --keys",
+        "ping": "health",
+        "info": "status",
+        "monitor": "log",
+        "reload": "config reload",
+        "validate": "config validate",
+    }
+    renamed = {
+        "-w": "--output",
+        "--write-out": "--output",
+        "--format": "--output",
+        "--command-timeout": "--timeout",
+        "--rev": "--revision",
+        "--keys-only": "--keys",
+        "-n": "--limit",
+        "--members": "--cluster",
+        "--url": "--admin",
+        "--cacert": "--tls-ca",
+        "--cert": "--tls-cert",
+        "--key": "--tls-key",
+    }
+
+    def invoke(self, ctx: Any) -> None:
+        try:
+            super().invoke(ctx)
+        except BrokenPipeError:
+            raise
+        except MissingField as error:
+            fail(
+                f"the node accepted the request, but its response has no field `{error.args[0]}`",
+                "use `ctl` of the same version as the node",
+                exit_codes.FAILED,
+            )
+        except (OSError, NeuroCacheError) as error:
+            with escaping_output():
+                fail(*_explain(error))
+
+
+app = App()
+app.group(
+    "ctl",
+    "Inspect and control a running node or cluster.\n\n"
+    "Connection and output options (`--admin`, `--endpoints`, `--json`, ...) work before or after "
+    "the subcommand. The help of each subcommand lists them.",
+    cls=_CtlGroup,
+    epilog=format_examples(_EXAMPLES),
+)
+
+
+def _explain(error: OSError | NeuroCacheError) -> tuple[str, str, int]:
+    """Return the message, the suggested fix and the exit code for an error."""
+    if isinstance(error, OSError):
+        return _describe_file_error(error), "", exit_codes.FAILED
+    if isinstance(error, AdminUnreachable):
+        hint = "start a node with `neurocache serve`, or select one with `--admin` or `--config`"
+        code = exit_codes.UNREACHABLE
+    elif isinstance(error, AdminTimeout):
+        code, hint = exit_codes.TIMEOUT, "wait longer with `--timeout 30s`"
+    elif isinstance(error, AdminRejected):
+        code, hint = exit_codes.USAGE if error.is_usage_error else exit_codes.FAILED, error.hint
+    elif isinstance(error, AdminError):
+        code, hint = exit_codes.FAILED, "pass the node's admin address with `--admin HOST:PORT`"
+    else:
+        known = getattr(error, "remote_code", "") or error.code
+        code, hint = _STORE_FAILURES.get(known, (exit_codes.FAILED, ""))
+    return error.message, hint or getattr(error, "hint", ""), code
+
+
+def _describe_file_error(error: OSError) -> str:
+    """Describe an I/O error. One without a file name comes from writing to stdout."""
+    reason = error.strerror or str(error)
+    if error.filename is not None:
+        return f"cannot access `{error.filename}`: {reason}"
+    # Otherwise, flushing the rest of the buffer would fail again at exit.
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    return f"cannot write the output: {reason}"

@@ -1,0 +1,238 @@
+"""Offline tools for a stopped member's data directory: dump, verify, force-new and restore.
+
+The directory lock prevents them from running next to a live member. `force_new` and `restore`
+change the membership without consensus, so both use a new cluster ID that keeps the old members
+out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from neuro.cluster.alarm_version_state import WITHHELD
+from neuro.cluster.log.filesystem_interface import Disk
+from neuro.cluster.log.member_identity_file import (
+    IdentityError,
+    load_identity,
+    make_bootstrap_id,
+    new_identity,
+    save_identity,
+    verify_identity,
+)
+from neuro.cluster.log.snapshot_format import SnapshotHead, SnapshotReader
+from neuro.cluster.log.snapshots import SnapshotStore
+from neuro.cluster.log.storage import needs_reset
+from neuro.cluster.log.wal import Recovered, Wal, recover, segment_sequences, walk
+from neuro.cluster.log.wal_format import Base, Record, Reset, SegmentHead
+from neuro.errors import NeuroCacheError
+from neuro.raft import (
+    Configuration,
+    Entry,
+    EntryKind,
+    HardState,
+    LogIndex,
+    NodeId,
+    SnapshotMeta,
+    Term,
+)
+
+PREVIEW_BYTES = 64
+
+
+class NotUsable(NeuroCacheError):
+    """The data directory does not contain what the operation requires."""
+
+    code = "directory_unusable"
+
+
+@dataclass(frozen=True, slots=True)
+class DumpLine:
+    """One WAL record formatted for display. `preview` is the start of its data."""
+
+    file: str
+    offset: int
+    kind: str
+    index: LogIndex
+    term: Term
+    size_bytes: int
+    preview: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class VerifyResult:
+    """Summary of a data directory that passed verification."""
+
+    cluster_id: str
+    node: NodeId
+    segment_count: int
+    first_index: LogIndex
+    last_index: LogIndex
+    hard_state: HardState
+    torn_bytes: int
+    snapshot_index: LogIndex
+    snapshot_bytes: int
+
+
+def dump(disk: Disk) -> Iterator[DumpLine]:
+    """Yield a printable summary of every WAL record, in order.
+
+    Raises:
+        WalCorrupt: Corruption was reached, after yielding all records before it.
+    """
+    found = Recovered()
+    for segment, batch in walk(disk, found):
+        for record in batch.records:
+            yield _describe(segment.name, batch.offset, record)
+
+
+def verify(disk: Disk) -> VerifyResult:
+    """Check every byte of a member's identity, WAL and snapshot, and return a summary.
+
+    Raises:
+        IdentityError, WalCorrupt, SnapshotCorrupt: The first corruption, with file and offset.
+        NotUsable: The directory contains no member data.
+    """
+    identity = verify_identity(disk)
+    if identity is None:
+        raise NotUsable("the directory contains no Raft member data")
+    found = recover(disk)
+    if found.disk_id != identity.disk_id:
+        raise IdentityError("the Raft log and `identity.json` come from different data directories")
+    snapshots = SnapshotStore(disk)
+    latest = snapshots.latest
+    needs_reset(found, latest)
+    raw_bytes = sum(len(chunk) for chunk in snapshots.read(latest)) if latest else 0
+    return VerifyResult(
+        cluster_id=identity.cluster_id,
+        node=identity.node,
+        segment_count=len(found.segments),
+        first_index=found.base.index + 1,
+        last_index=found.entries[-1].index if found.entries else found.base.index,
+        hard_state=found.hard_state,
+        torn_bytes=found.torn_bytes,
+        snapshot_index=latest.meta.index if latest else 0,
+        snapshot_bytes=raw_bytes,
+    )
+
+
+def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
+    """Make a stopped member the only voter of a new cluster that keeps its entire log.
+
+    Use this after a permanent loss of quorum. Uncommitted entries become committed, and
+    acknowledged entries that only the lost members held are lost. All other members are removed
+    permanently and must rejoin with empty directories and new IDs.
+
+    Args:
+        cluster_id: Must differ from the old ID. It may be reused to retry after a crash.
+
+    Raises:
+        NotUsable: The directory has no complete member data, or the cluster ID is unchanged.
+        WalCorrupt, OSError: Nothing was changed, or the operation can be retried.
+    """
+    identity = load_identity(disk)
+    if identity is None or not identity.is_complete:
+        raise NotUsable("the directory contains no Raft member data")
+    wal, found = Wal.open(disk)
+    with closing(wal):
+        old = _configuration_of(found)
+        latest = SnapshotStore(disk).latest
+        _check_holds_data(latest.head if latest is not None else None, found.entries)
+        others = {*old.members(), *old.learners_next, *old.removed} - {identity.node}
+        addresses = address or dict(old.addresses).get(identity.node, "")
+        configuration = Configuration(
+            voters=(identity.node,),
+            removed=tuple(sorted(others)),
+            addresses=((identity.node, addresses),) if addresses else (),
+            group=make_bootstrap_id(cluster_id, (identity.node,)),
+        )
+        last, last_term = found.base.index, found.base.term
+        if found.entries:
+            last, last_term = found.entries[-1].index, found.entries[-1].term
+        term = max(found.hard_state.term, last_term) + 1
+        # Only an attempt interrupted by a crash leaves the identity ahead of its log.
+        if cluster_id == identity.cluster_id and identity.vote_floor != term:
+            raise NotUsable(
+                f"the directory already has the cluster ID `{cluster_id}`: choose a different ID "
+                "for the new cluster"
+            )
+        entry = Entry(last + 1, term, EntryKind.CONFIGURATION, configuration.to_bytes())
+        # Write the new ID first. Otherwise a crash could leave two clusters with the same ID.
+        save_identity(
+            disk, replace(identity, cluster_id=cluster_id, is_voteless=False, vote_floor=term)
+        )
+        wal.commit([entry, HardState(term, identity.node, last + 1)])
+    return configuration
+
+
+def restore(disk: Disk, backup: Path, cluster_id: str, node: NodeId, address: str = "") -> LogIndex:
+    """Create a single-member cluster from a snapshot file, and return its log index.
+
+    Raises:
+        NotUsable: The directory is not empty, or the snapshot is from a witness.
+        SnapshotCorrupt: The file is corrupt. The directory is still empty.
+        OSError, DiskFull: The disk failed. Empty the directory and try again.
+    """
+    if load_identity(disk) is not None or segment_sequences(disk):
+        raise NotUsable("the directory is not empty")
+    with backup.open("rb") as file:
+
+        def read(offset: int, size_bytes: int) -> bytes:
+            file.seek(offset)
+            return file.read(size_bytes)
+
+        checked = SnapshotReader(str(backup), read)
+        head = checked.read_head()
+        _check_holds_data(head)
+        for _ in checked.read_chunks():
+            pass
+        old = head.meta.configuration
+        others = {*old.members(), *old.learners_next, *old.removed} - {node}
+        configuration = Configuration(
+            voters=(node,),
+            removed=tuple(sorted(others)),
+            addresses=((node, address),) if address else (),
+            group=make_bootstrap_id(cluster_id, (node,)),
+        )
+        meta = SnapshotMeta(head.meta.index, head.meta.term, configuration)
+        identity = new_identity(cluster_id, node, is_voteless=False)
+        save_identity(disk, identity)
+        again = SnapshotReader(str(backup), read)
+        again.read_head()
+        SnapshotStore(disk).write(meta, {}, again.read_chunks())
+    Wal.create(disk, identity.disk_id, meta).close()
+    save_identity(disk, replace(identity, is_complete=True))
+    return meta.index
+
+
+def _check_holds_data(head: SnapshotHead | None, entries: Sequence[Entry] = ()) -> None:
+    is_withheld = head is not None and head.control == WITHHELD
+    if is_withheld or any(entry.kind is EntryKind.WITHHELD for entry in entries):
+        raise NotUsable(
+            "this is a witness's copy, which contains no data: use that of another member"
+        )
+
+
+def _configuration_of(found: Recovered) -> Configuration:
+    for entry in reversed(found.entries):
+        if entry.kind is EntryKind.CONFIGURATION:
+            return Configuration.from_bytes(entry.data)
+    return found.base.configuration
+
+
+def _describe(file: str, offset: int, record: Record) -> DumpLine:
+    if isinstance(record, Entry):
+        kind = record.kind.name.lower()
+        data = record.data
+        return DumpLine(
+            file, offset, kind, record.index, record.term, len(data), data[:PREVIEW_BYTES]
+        )
+    if isinstance(record, HardState):
+        preview = f"vote={record.vote} commit={record.commit}".encode()
+        return DumpLine(file, offset, "hard_state", record.commit, record.term, 0, preview)
+    kinds = {Base: "base", Reset: "reset", SegmentHead: "segment"}
+    meta = record.base
+    preview = f"voters={list(meta.configuration.voters)}".encode()
+    return DumpLine(file, offset, kinds[type(record)], meta.index, meta.term, 0, preview)

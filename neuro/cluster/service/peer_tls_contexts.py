@@ -1,0 +1,176 @@
+"""A node's cluster certificates: TLS contexts for peer traffic, and hot reloading of the files.
+
+If new files cannot be loaded, the previous certificate stays in use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cluster.pki.ca import (
+    CertificateError,
+    TlsFiles,
+    make_client_context,
+    make_server_context,
+    reload,
+)
+from neuro.cluster.pki.cert_renewal import read_validity_periods
+from neuro.cluster.pki.revocation_and_rotation import TrustStore, get_revocation_path
+from neuro.cluster.service.cert_expiry import ExpiryWarner, describe_expiry
+from neuro.tasks import keep_running
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Callable, Sequence
+    from pathlib import Path
+
+    from neuro.config import Config
+
+POLL_S = 10.0
+RENEW_HINT: Final = "neurocache ctl ca renew ./ca"
+MANAGED_RENEW_HINT: Final = (
+    "renewal is automatic; search the log for `member certificate renewal failed`"
+)
+_log = logging.getLogger("neuro.server")
+_Stamp = tuple[tuple[int, int, int], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ContentTls:
+    """Server and client TLS contexts for object transfers between nodes."""
+
+    server: ssl.SSLContext
+    client: ssl.SSLContext
+    trust: TrustStore
+    files: TlsFiles
+
+    @classmethod
+    def make(cls, files: TlsFiles) -> ContentTls:
+        """Build the TLS contexts and the trust store from certificate files.
+
+        Raises:
+            CertificateError: A file cannot be loaded.
+        """
+        return cls(make_server_context(files), make_client_context(files), TrustStore(files), files)
+
+
+def find_tls_files(config: Config) -> TlsFiles | None:
+    """Return the paths of the node's cluster certificates, or None if not all are configured."""
+    cluster = config.cluster
+    files = (cluster.tls_ca_file, cluster.tls_certificate_file, cluster.tls_key_file)
+    found: list[Path] = [file for file in files if file is not None]
+    return TlsFiles(*found) if len(found) == len(files) else None
+
+
+def watch_certificates(
+    files: TlsFiles,
+    contexts: Sequence[ssl.SSLContext],
+    others: Sequence[Callable[[], None]] = (),
+    fix: str = RENEW_HINT,
+) -> CertificateWatch:
+    """Start and return a watcher that reloads TLS certificates when their files change.
+
+    Args:
+        contexts: TLS contexts to load the new files into.
+        others: Additional callbacks to run on each change.
+        fix: Command that renews the certificates, shown in expiry warnings.
+    """
+    reloads: list[Callable[[], None]] = [partial(reload, context, files) for context in contexts]
+    reloads += others
+    watch = CertificateWatch(
+        (files.ca, files.certificate, files.key),
+        reloads,
+        optional=(get_revocation_path(files.ca),),
+        fix=fix,
+    )
+    watch.start()
+    return watch
+
+
+class CertificateWatch:
+    """Polls certificate files, runs reload callbacks when they change, and warns before expiry."""
+
+    def __init__(
+        self,
+        files: Sequence[Path],
+        reloads: Sequence[Callable[[], None]],
+        poll_s: float = POLL_S,
+        *,
+        optional: Sequence[Path] = (),
+        fix: str = "",
+    ) -> None:
+        """Create the watcher without starting it.
+
+        Args:
+            optional: Files that are watched but may be missing.
+            fix: Command that renews the certificates, shown in expiry warnings.
+        """
+        self._files = files
+        self._optional = optional
+        self._reloads = reloads
+        self._poll_s = poll_s
+        self._fix = fix
+        self._seen = self._stamp()
+        self._validity_periods = read_validity_periods(files)
+        self._warning = ExpiryWarner()  # Expiry would disconnect all nodes at once.
+        self._last_error = ""  # Why the newest files could not be loaded.
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Start polling the certificate files."""
+        self._task = keep_running(self._run, "watch certificates")
+
+    async def close(self) -> None:
+        """Stop polling the certificate files."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    def describe(self) -> list[dict[str, Any]]:
+        """Return the expiry status of each certificate file, for the status document."""
+        now = datetime.now(UTC)
+        return [
+            {"file": str(file), **describe_expiry(begin, end, now), "fix": self._fix}
+            for file, (begin, end) in self._validity_periods.items()
+        ]
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(self._poll_s)
+            stamp = self._stamp()
+            if stamp and stamp != self._seen and self._reload():
+                self._seen = stamp
+                self._validity_periods = read_validity_periods(self._files)
+            self._warning.check(self.describe)
+
+    def _reload(self) -> bool:
+        """Run the reload callbacks and return whether they succeeded.
+
+        Failures are retried: key and certificate may be replaced separately, and a file may become
+        readable without changing.
+        """
+        try:
+            for reload in self._reloads:
+                reload()
+        except CertificateError as error:
+            if error.message != self._last_error:
+                _log.warning("cluster certificate reload failed", extra={"reason": error.message})
+            self._last_error = error.message
+            return False
+        self._last_error = ""
+        _log.info("cluster certificates reloaded")
+        return True
+
+    def _stamp(self) -> _Stamp:
+        """Return a fingerprint of the files' metadata, or () if a required file is missing."""
+        try:
+            stats = [file.stat() for file in self._files]
+            stats += [file.stat() for file in self._optional if file.exists()]
+        except OSError:
+            return ()
+        return tuple((stat.st_mtime_ns, stat.st_ino, stat.st_size) for stat in stats)

@@ -1,0 +1,352 @@
+"""Dry run of a request: the cache state of a URL and how the node would serve it now.
+
+The decision comes from the same calls that serve real requests (`neuro.proxy.site_handler`).
+`reasons` supplies the rule texts and `freshness_breakdown` the age calculation. A dry run fetches
+nothing and does not count against any limit.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cache import CacheRequest, Fetch, PassThrough, Reject, Revalidate, Serve
+from neuro.cache.http_messages import AUTHORIZED_OK, NEEDS_PYTHON, SOFT_PURGED
+from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, has_implicit_vary, object_key, site_key
+from neuro.cache.request_plans import WORDS
+from neuro.engine.internal_request_info import RequestInfo
+from neuro.explain.config_suggestions import suggest_for_stored, suggest_for_uncacheable
+from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
+from neuro.explain.reasons import get_rule
+from neuro.http.caching.vary import selecting_values
+from neuro.http.dot_segments import remove_dot_segments
+from neuro.http.headers import Headers
+from neuro.http.methods_and_statuses import CACHEABLE_METHODS
+from neuro.http.proxying.implicit_vary import needs_implicit_vary
+from neuro.proxy.explain_request import ExplainQuery
+from neuro.rules.matchers import normal_path, path_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from neuro.cache import Plan, StoredResponse
+    from neuro.clock import Clock
+    from neuro.proxy.cache_storage import CacheStorage
+    from neuro.proxy.collapsed_requests import CollapsedRequests
+    from neuro.proxy.decision_log import Decision
+    from neuro.proxy.lookup_result import LookupResult
+    from neuro.proxy.site_handler import SiteHandler
+    from neuro.proxy.site_table import SiteTable
+
+SCHEMA_VERSION: Final = 2
+_STORABILITY_STATUSES: Final = ("STORED", "NOT-STORED", "FRESHENED")
+_FORWARDED: Final = ("MISS", "REVALIDATE", "BYPASS")
+_FLAGS: Final = (
+    (AUTHORIZED_OK, "can be served to requests with an Authorization header"),
+    (NEEDS_PYTHON, "served by Python, not by the edge engine"),
+)
+
+
+class Explainer:
+    """Builder of `ctl explain` reports, which show how this node would handle a request.
+
+    The optional `find_peers` callback maps a primary cache key to the names of the nodes that have
+    the object. It is None if the nodes do not share objects.
+    """
+
+    def __init__(
+        self,
+        get_sites: Callable[[], SiteTable],
+        storage: CacheStorage,
+        collapser: CollapsedRequests,
+        clock: Clock,
+    ) -> None:
+        self._get_sites = get_sites
+        self._storage = storage
+        self._collapser = collapser
+        self._clock = clock
+        self.find_peers: Callable[[bytes], Sequence[str]] | None = None
+        self.knows_schemes = False  # False: no TLS or trusted proxy, so always HTTP.
+
+    def explain(self, query: ExplainQuery) -> dict[str, Any]:
+        """Simulate a request and return a JSON report of its key, cached object and decision.
+
+        Bytes from the wire are decoded as Latin-1.
+        """
+        now_s = self._clock.wall_s()
+        document: dict[str, Any] = {"schema_version": SCHEMA_VERSION, "now": now_s}
+        if self._get_sites().is_object_api(query.authority, query.target):
+            return document | self._explain_object(query, now_s)
+        site = self._get_sites().find(query.authority)
+        if site is None:
+            return document | {
+                "site": None,
+                "decision": _describe_decision("ERROR", "unknown-host"),
+            }
+        scheme = query.scheme if self.knows_schemes else b"http"
+        info = RequestInfo(
+            method=query.method,
+            target=remove_dot_segments(query.target),
+            authority=query.authority,
+            key=site_key(
+                query.authority,
+                query.target,
+                site.rules.query,
+                scheme=scheme,
+                has_implicit_vary=query.method in CACHEABLE_METHODS
+                and needs_implicit_vary(query.headers, site.rules.vary_names),
+            ),
+            client_address=query.client_address,
+            scheme=scheme,
+        )
+        headers = site.rules.without_password(query.headers)
+        request = site.request_origin(info, headers)
+        found, plan = site.look_up(request)
+        plan = site.stale_server.plan_stale(request, plan) or plan
+        try:
+            decision = self._decide(site, info, query.headers, request, plan)
+            needs_origin = decision["cache_status"] in _FORWARDED and "status" not in decision
+            return (
+                document
+                | {"site": _describe_site(site, info, query.headers, found)}
+                | {"key": _describe_key(site, info, request, found)}
+                | {"stored": _describe_stored(found, now_s)}
+                | {"freshness": _describe_freshness(site, found, now_s)}
+                | {"decision": decision}
+                | {"overload": site.line.explain(info, query.headers) if needs_origin else None}
+                | {
+                    "request_headers": [
+                        [_text(name), _text(value)] for name, value in query.headers
+                    ]
+                }
+                | {"advice": self._suggest(info, request, found)}
+                | self._describe_state(request, found)
+            )
+        finally:
+            if found is not None:
+                found.release()
+
+    def _decide(
+        self,
+        site: SiteHandler,
+        info: RequestInfo,
+        headers: Headers,
+        request: CacheRequest,
+        plan: Plan,
+    ) -> dict[str, Any]:
+        """Return the cache decision, applying checks in the router's and site handler's order."""
+        if info.method in (b"CONNECT", b"TRACE"):
+            return _describe_decision("ERROR", "method")
+        denial = site.rules.is_network_allowed(info)
+        denial = denial or site.rules.find_denial(info, headers, self._clock.wall_s())
+        is_bypassed = site.rules.bypasses(info, site.rules.without_password(headers))
+        if is_bypassed or not isinstance(plan, Serve):
+            denial = denial or site.rules.refuse_named(info, headers, is_miss=True)
+        if denial is not None:
+            cache_status = "ERROR" if denial.text else "BYPASS"
+            return _describe_decision(cache_status, denial.reason) | {"status": denial.status}
+        if is_bypassed:
+            return _describe_decision("BYPASS", "rule")
+        if isinstance(plan, Serve):
+            decision = _describe_decision(WORDS[plan.outcome].decode("ascii"), plan.reason)
+            refresh = "a request triggers a background revalidation" if plan.refresh else None
+            return decision | {"status": plan.reply.status, "then": refresh}
+        if isinstance(plan, Reject):
+            return _describe_decision("ERROR", plan.reason) | {"status": plan.status}
+        if isinstance(plan, PassThrough):
+            return _describe_decision("BYPASS", plan.reason)
+        is_joined = plan.may_collapse and self._collapser.waiting(request.flight_key) is not None
+        cache_status = "REVALIDATE" if isinstance(plan, Revalidate) else "MISS"
+        decision = _describe_decision("COLLAPSED" if is_joined else cache_status, plan.reason)
+        return decision | {"forward": plan.forward.decode("ascii"), "then": _describe_fetch(plan)}
+
+    def _suggest(
+        self, info: RequestInfo, request: CacheRequest, found: LookupResult | None
+    ) -> dict[str, Any] | None:
+        path, suggestion = _text(path_of(info.target)), None
+        storability_events = [
+            event
+            for event in self._storage.decisions.get(request.key)
+            if event.cache_status in _STORABILITY_STATUSES
+        ]
+        if found is not None and not found.stored.meta.is_marker:
+            suggestion = suggest_for_stored(path, found.stored)
+        elif storability_events:
+            unkeyed = [_text(name) for name in sorted(request.unkeyed)]
+            suggestion = suggest_for_uncacheable(
+                path, storability_events[-1].reason, storability_events[-1].status, unkeyed
+            )
+        return None if suggestion is None else suggestion._asdict()
+
+    def _describe_state(self, request: CacheRequest, found: LookupResult | None) -> dict[str, Any]:
+        key, collapse_key = request.key, request.flight_key
+        events = self._storage.decisions.get(key)
+        storability_events = [
+            event for event in events if event.cache_status in _STORABILITY_STATUSES
+        ]
+        filled = [event for event in events if event.cache_status == "STORED"]
+        stored = None if found is None or found.stored.meta.is_marker else found.stored
+        tags = () if stored is None else stored.meta.tags
+        peers = None
+        if self.find_peers is not None:
+            peers = list(self.find_peers(key))
+        return {
+            "filled_from": filled[-1].origin if filled and stored is not None else None,
+            "storability": _describe_event(storability_events[-1]) if storability_events else None,
+            "purge": {
+                "is_soft_purged": stored is not None and bool(stored.flags & SOFT_PURGED),
+                "recent": [
+                    {"at": purge.at_s, "soft": purge.is_soft, "by": purge.actor}
+                    for purge in self._storage.purges_of_late
+                    if purge.matches(key, tags)
+                ],
+            },
+            "uncacheable_for_s": self._collapser.uncacheable_for_ms(collapse_key) / 1_000,
+            "fetch": {
+                "is_fetching": self._collapser.waiting(collapse_key) is not None,
+                "waiting": self._collapser.waiting(collapse_key) or 0,
+                "filling": self._storage.run_count(key),
+            },
+            "holders": {"this_node": stored is not None, "peers": peers},
+            "events": [_describe_event(event) for event in events],
+        }
+
+    def _explain_object(self, query: ExplainQuery, now_s: int) -> dict[str, Any]:
+        request = CacheRequest(query.method, object_key(query.target), Headers())
+        found = self._storage.find(request)
+        try:
+            is_there = found is not None and found.stored.is_fresh(now_s)
+            return {
+                "site": None,
+                "key": {"primary": _text(request.key), "made_of": "the path after /cache/"},
+                "stored": _describe_stored(found, now_s),
+                "decision": _describe_decision("OBJECT", "object-api")
+                | {"status": 200 if is_there else 404},
+                **self._describe_state(request, found),
+            }
+        finally:
+            if found is not None:
+                found.release()
+
+
+def _text(data: bytes) -> str:
+    return data.decode("latin-1")
+
+
+def _describe_decision(cache_status: str, reason: str) -> dict[str, Any]:
+    rule = get_rule(reason)
+    return {
+        "cache_status": cache_status,
+        "reason": rule.word,
+        "source": rule.source,
+        "explanation": rule.text,
+    }
+
+
+def _describe_event(event: Decision) -> dict[str, Any]:
+    rule = get_rule(event.reason)
+    return {
+        "at_ms": event.at_ms,
+        "cache_status": event.cache_status,
+        "reason": event.reason,
+        "source": rule.source,
+        "explanation": rule.text,
+        "status": event.status or None,
+        "origin": event.origin or None,
+    }
+
+
+def _describe_fetch(plan: Fetch | Revalidate) -> str:
+    names = ("if-none-match", "if-modified-since", "range", "if-range")
+    sent = [name for name in names if name.encode("ascii") in plan.fields]
+    conditions = f" with {', '.join(sent)}" if sent else ""
+    others = "are collapsed" if plan.may_collapse else "are not collapsed"
+    return f"the request is sent to the origin{conditions}; concurrent requests {others}"
+
+
+def _describe_site(
+    site: SiteHandler, info: RequestInfo, headers: Headers, found: LookupResult | None
+) -> dict[str, Any]:
+    rules = site.rules
+    stored = None if found is None or found.stored.meta.is_marker else found.stored
+    path = path_of(info.target)
+    return {
+        "title": rules.title,
+        "hosts": list(rules.hosts),
+        "origin_target": _text(rules.origin_target(info, is_cached=True)),
+        "rules": rules.name_matches(path, normal_path(path), headers, stored),
+    }
+
+
+def _describe_key(
+    site: SiteHandler, info: RequestInfo, request: CacheRequest, found: LookupResult | None
+) -> dict[str, Any]:
+    parameters = site.rules.query.classify_parameters(info.target)
+    marker = None if found is None else found.marker
+    stored = None if found is None else found.stored
+    names = marker.meta.vary_names if marker is not None else ()
+    if stored is not None and not stored.meta.is_marker:
+        names = stored.meta.vary_names
+    ours = dict.fromkeys(site.policy.selecting_names, "site.key")
+    if has_implicit_vary(request.key):
+        ours |= dict.fromkeys(site.policy.implicit_vary_names, "implicit Vary")
+    values = selecting_values(names, request.fields)
+    return {
+        "primary": _text(request.key),
+        "has_implicit_vary": has_implicit_vary(request.key),
+        "parameters_kept": [_text(part) for part, is_kept in parameters if is_kept],
+        "parameters_dropped": [_text(part) for part, is_kept in parameters if not is_kept],
+        "selected_by": [
+            {
+                "name": _text(name),
+                "value": None if value is None else _text(value),
+                "because": ours.get(name, "Vary"),
+            }
+            for name, value in zip(names, values, strict=True)
+        ],
+        "variants_known": len(marker.meta.variants) if marker is not None else 0,
+        "unkeyed": [_text(name) for name in sorted(request.unkeyed.difference(names))],
+    }
+
+
+def _describe_stored(found: LookupResult | None, now_s: int) -> dict[str, Any] | None:
+    if found is None or found.stored.meta.is_marker:
+        return None
+    stored: StoredResponse = found.stored
+    meta = stored.meta
+    return {
+        "key": _text(stored.key),
+        "is_variant": not stored.key.startswith((*SITE_PREFIXES, OBJECT_PREFIX)),
+        "is_filling": found.is_filling,
+        "status": stored.status,
+        "bytes": stored.body_length,
+        "part_of": meta.complete_length or None,
+        "age_s": stored.age_s(now_s),
+        "filled_at": meta.response_time_s,
+        "content_hash": meta.content_hash.hex() or None,
+        "validators": {
+            name: _text(stored.fields.get(name.encode("ascii")) or b"") or None
+            for name in ("etag", "last-modified")
+        },
+        "tags": [_text(tag) for tag in meta.tags],
+        "groups": [_text(group) for group in meta.groups],
+        "flags": [text for bit, text in _FLAGS if stored.flags & bit],
+        "headers": [[_text(name), _text(value)] for name, value in stored.fields],
+        "cache_control": {
+            name: _text(value)
+            for name in ("cache-control", "cdn-cache-control", "expires", "vary")
+            if (value := stored.fields.combined(name.encode("ascii"))) is not None
+        },
+    }
+
+
+def _describe_freshness(
+    site: SiteHandler, found: LookupResult | None, now_s: int
+) -> dict[str, Any] | None:
+    if found is None or found.stored.meta.is_marker:
+        return None
+    stored = found.stored
+    lines = explain_age(stored, now_s) + explain_lifetime(stored, now_s, site.policy)
+    return {
+        "is_fresh": stored.is_fresh(now_s) and not stored.meta.must_validate,
+        "lines": [line._asdict() for line in lines],
+    }

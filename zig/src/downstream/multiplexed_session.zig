@@ -1,0 +1,153 @@
+//! Session and stream state shared by HTTP/2 and HTTP/3.
+//!
+//! Each protocol implements `Operations` and handles its own frames, packets and flow control.
+//! Stream data passes through stream_input.zig and stream_output.zig.
+//!
+//! Nothing here sends. Each session with pending output is flushed once, at the end of the event
+//! loop iteration.
+
+const Exchange = @import("../proxy/exchange.zig").Exchange;
+const Link = @import("../net/transport_link.zig").Link;
+const Pair = @import("../http/header_list.zig").Pair;
+const Peer = @import("../net/remote_address.zig").Peer;
+const Worker = @import("thread_state.zig").Worker;
+
+/// Stream receive windows, before and after a reader starts to consume the request body. They bound
+/// the memory held by uncredited bytes. The connection window is replenished on arrival, so a
+/// stalled upload blocks only its own stream.
+pub const window_bytes = 65535;
+pub const reading_window_bytes = 1 << 19;
+/// Uploads per thread that get the large window, 64 MiB in total. Others are slower at high
+/// latency.
+const wide_max = 128;
+
+pub const Reset = enum { internal, refused, cancelled };
+
+/// The interface that a protocol provides to its streams. Each function may be called from within
+/// the session's own callbacks.
+pub const Operations = struct {
+    /// Submit interim (1xx) or final response headers; the first pair is `:status`. The bytes are
+    /// valid only during the call. If `is_end` is set, no body follows and the stream record is
+    /// freed afterward.
+    respond: *const fn (*BaseSession, *Stream, status: u16, pairs: []const Pair, is_end: bool) void,
+    /// Signal that `pull` has data to return.
+    wake: *const fn (*BaseSession, *Stream) void,
+    /// Reset the stream. The stream record is freed after this returns.
+    reset: *const fn (*BaseSession, *Stream, Reset) void,
+    /// Extend the stream's receive window by this many bytes.
+    credit: *const fn (*BaseSession, *Stream, usize) void,
+    /// Enlarge the stream's receive window to `reading_window_bytes`.
+    widen: *const fn (*BaseSession, *Stream) void,
+    /// Send pending output. Called at the end of an iteration in which `scheduleFlush` was called.
+    flush: *const fn (*BaseSession) void,
+    /// Free the session and all its streams because its TCP socket has closed. Null for HTTP/3.
+    destroy: ?*const fn (*BaseSession) void = null,
+};
+
+/// The result of a session's request for more response body bytes.
+pub const PullResult = union(enum) {
+    /// This many bytes were copied, and more may follow.
+    bytes: usize,
+    /// These bytes end the body. The stream record has been freed.
+    last: usize,
+    /// No bytes are available yet; `wake` will be called.
+    waiting,
+    /// The body cannot be completed. The stream record has been freed.
+    failed,
+};
+
+/// The protocol-independent part of a session, to which its streams point.
+pub const BaseSession = struct {
+    operations: *const Operations,
+    worker: *Worker,
+    peer: Peer,
+    streams: ?*Stream = null,
+    stream_count: u32 = 0,
+    /// Body bytes transferred on all streams, in both directions; see min_data_rate.zig.
+    moved: u64 = 0,
+    is_due: bool = false,
+    next_due: ?*BaseSession = null,
+
+    pub fn scheduleFlush(self: *BaseSession) void {
+        if (self.is_due) return;
+        self.is_due = true;
+        self.next_due = self.worker.due;
+        self.worker.due = self;
+    }
+
+    /// Remove the session from the flush list. Must be called before the session is freed.
+    pub fn cancelFlush(self: *BaseSession) void {
+        if (!self.is_due) return;
+        self.is_due = false;
+        var slot = &self.worker.due;
+        while (slot.*) |one| : (slot = &one.next_due) if (one == self) {
+            slot.* = self.next_due;
+            return;
+        };
+    }
+};
+
+/// Flush one session that is due, at the end of an event loop iteration. Returns false if none is due.
+pub fn flushNext(worker: *Worker) bool {
+    const parent = worker.due orelse return false;
+    worker.due = parent.next_due;
+    parent.is_due = false;
+    parent.operations.flush(parent);
+    return true;
+}
+
+/// An HTTP/2 or HTTP/3 stream, which carries one exchange.
+pub const Stream = struct {
+    /// Null while the record is free.
+    parent: ?*BaseSession = null,
+    id: i64 = 0,
+    /// Protocol-specific state that the session keeps for this stream.
+    attachment: ?*anyopaque = null,
+    exchange: *Exchange = undefined,
+    link: Link = .{ .carrier = .stream },
+    /// Links the session's streams, or the pool's free list.
+    next: ?*Stream = null,
+    previous: ?*Stream = null,
+    /// Received body bytes that have not yet been returned to the flow control window.
+    uncredited: u32 = 0,
+    /// Whether the final response headers have been submitted, so that the body may follow.
+    has_head: bool = false,
+    /// Whether the stream has the large receive window.
+    is_wide: bool = false,
+
+    /// Return the stream that contains `link`, or null if the link belongs to a socket.
+    pub fn of(link: *Link) ?*Stream {
+        return if (link.carrier == .stream) @fieldParentPtr("link", link) else null;
+    }
+
+    pub fn clear(self: *Stream) void {
+        self.* = .{};
+    }
+
+    pub fn isOpen(self: *const Stream) bool {
+        return self.parent != null;
+    }
+
+    /// Return the peer that holds this stream, or null if the record is free.
+    pub fn holder(self: *const Stream) ?*const Peer {
+        return &(self.parent orelse return null).peer;
+    }
+
+    /// Return `count` consumed body bytes to the client's flow control window.
+    pub fn credit(self: *Stream, count: usize) void {
+        const parent = self.parent.?;
+        self.uncredited -= @intCast(count);
+        if (count == 0) return;
+        const worker = parent.worker;
+        const may_widen = worker.wide_count < wide_max and !worker.loop.shared.buffer_budget.isUnderPressure();
+        if (!self.is_wide and self.exchange.isBodyOpen() and may_widen) {
+            // The body has a reader, so enlarge the window to keep latency from limiting the
+            // upload.
+            self.is_wide = true;
+            worker.wide_count += 1;
+            parent.operations.widen(parent, self);
+        }
+        parent.operations.credit(parent, self, count);
+        parent.scheduleFlush();
+    }
+};

@@ -1,0 +1,95 @@
+//! Per-thread state for serving clients: sockets, streams, exchanges, buffers and the loop context.
+//!
+//! Each thread has its own copy of everything, so a cache hit touches no memory that another thread
+//! writes, except in the slab. The event loop is in engine/thread.zig.
+
+const sys = @import("../sys.zig");
+const types = @import("../shared/abi_types.zig");
+const request_parser = @import("../http/request_parser.zig");
+const channel_of = @import("../tls/channel.zig");
+const Blocks = @import("../net/small_allocator.zig").Blocks;
+const Buffers = @import("../net/buffers.zig").Buffers;
+const Exchange = @import("../proxy/exchange.zig").Exchange;
+const FillWaiters = @import("../proxy/fill_waiters.zig").FillWaiters;
+const Pair = @import("../http/header_list.zig").Pair;
+const BaseSession = @import("multiplexed_session.zig").BaseSession;
+const Request = @import("../http/request.zig").Request;
+const Fairness = @import("connection_fairness.zig").Fairness;
+const Shared = @import("../shared/shared_state.zig").Shared;
+const Slab = @import("../slab/slab.zig").Slab;
+const Socket = @import("socket.zig").Socket;
+const Stream = @import("multiplexed_session.zig").Stream;
+const RecordPool = @import("object_pool.zig").RecordPool;
+const LoopContext = @import("../proxy/loop_context.zig").LoopContext;
+
+const inbox_bytes = 65536;
+/// Minimum number of stream slots, even if the connection limit is lower.
+const streams_min = 4096;
+
+pub const Worker = struct {
+    /// The part of the worker that the proxy layer uses.
+    loop: LoopContext,
+    options: types.Options,
+    limits: request_parser.Limits,
+    epoll: i32 = -1,
+
+    sockets: RecordPool(Socket) = .{},
+    streams: RecordPool(Stream) = .{},
+    exchanges: RecordPool(Exchange) = .{},
+    followers: FillWaiters = .{},
+    buffers: Buffers = .{},
+    blocks: Blocks = .{},
+    /// Receive buffer shared by all of this thread's clients.
+    inbox: []u8 = &.{},
+
+    /// Sessions to flush at the end of the event loop iteration.
+    due: ?*BaseSession = null,
+    stream_count: u32 = 0,
+    /// Number of uploads that have the large receive window.
+    wide_count: u32 = 0,
+    stream_fairness: Fairness(Stream) = .{},
+
+    /// Scratch space for the request being parsed and for a stream's response headers.
+    request: Request = .{},
+    headers: [request_parser.header_count_ceiling]request_parser.Header = undefined,
+    pairs: [request_parser.header_count_ceiling]Pair = undefined,
+    tls: channel_of.ThreadState,
+
+    /// Initialize the worker in place. It must not be moved afterward.
+    pub fn init(self: *Worker, slab: *Slab, shared: *Shared, number: u32) error{ System, NoMemory }!void {
+        const options = &shared.options;
+        self.* = .{
+            .loop = .{ .slab = slab, .shared = shared, .number = number },
+            .tls = .{ .stats = &self.loop.stats },
+            .options = options.*,
+            .limits = .{
+                .request_line_bytes_max = options.request_line_bytes_max,
+                .header_bytes_max = options.header_bytes_max,
+                .field_count_max = options.field_count_max,
+            },
+        };
+        self.epoll = sys.createEpoll();
+        if (self.epoll < 0) return error.System;
+        errdefer self.deinit();
+        const streams_max = @min(@max(options.connections_max, streams_min), types.connections_limit - options.connections_max);
+        try self.sockets.init(options.connections_max);
+        try self.streams.init(streams_max);
+        try self.exchanges.init(options.connections_max + streams_max);
+        self.buffers.large_bytes = @max(inbox_bytes, self.limits.headBytesMax() + channel_of.receive_bytes);
+        const raw = sys.malloc(self.buffers.large_bytes) orelse return error.NoMemory;
+        self.inbox = @as([*]u8, @ptrCast(raw))[0..self.buffers.large_bytes];
+        try self.loop.makeRings();
+    }
+
+    /// Free the worker's memory. All clients must already be closed.
+    pub fn deinit(self: *Worker) void {
+        self.sockets.deinit();
+        self.streams.deinit();
+        self.exchanges.deinit();
+        self.buffers.deinit();
+        self.blocks.deinit();
+        if (self.inbox.len > 0) sys.free(self.inbox.ptr);
+        self.loop.freeRings();
+        _ = sys.close(self.epoll);
+    }
+};

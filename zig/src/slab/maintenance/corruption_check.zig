@@ -1,0 +1,120 @@
+//! Verifies objects before they are served, and removes corrupt ones from the index.
+//!
+//! Nothing is repaired: the next request misses and refetches the object. Up to a limit, the slots
+//! of corrupt objects are not reused until the next restart, because faulty memory or disk may fail
+//! again.
+
+const std = @import("std");
+const bodies = @import("../body_disk_reads.zig");
+const catalog = @import("../object_registration.zig");
+const object_module = @import("../../arena/object_layout.zig");
+const checksum = @import("../checksum.zig");
+const Slab = @import("../slab.zig").Slab;
+const Object = object_module.Object;
+
+/// Bodies up to this size are verified on request. Only the maintenance thread verifies longer
+/// ones.
+const inline_bytes_max = 1 << 20;
+/// Bodies up to this size are verified on every hit. The engine copies them, so it reads them
+/// anyway.
+const always_bytes_max = 16 * 1024;
+/// One in this many hits verifies a longer body, so that corruption is not served for long.
+const spot_check_interval = 32;
+/// Maximum quarantined bytes. Beyond it, the slots of corrupt objects are freed normally.
+const withheld_bytes_max = 16 << 20;
+
+/// Whether a body is small enough to be verified by the first request for it. A longer one is
+/// served before verification unless there is reason to suspect it.
+pub fn isShort(object: *const Object) bool {
+    return object.bodyLength() <= inline_bytes_max;
+}
+
+pub const Decision = enum {
+    servable,
+    /// The body must be read from disk and verified before it is served.
+    needs_load,
+    /// The body is corrupt, or is unverified and too long to verify here.
+    rejected,
+};
+
+/// Decide whether a hit may be served. Lock-free and nonblocking. `hit_count` selects the hits to
+/// spot-check. A corrupt object is only marked here, and is removed by `admit`.
+pub fn classify(slab: *Slab, object: *Object, hit_count: u64) Decision {
+    const length = object.bodyLength();
+    const marks = object.marks.load(.monotonic);
+    if (marks & object_module.mark_damaged != 0) return .rejected;
+    const is_unverified = marks & object_module.mark_unverified != 0;
+    if (!isShort(object)) return if (is_unverified) .rejected else .servable;
+    if (!is_unverified and length > always_bytes_max and hit_count % spot_check_interval != 0) return .servable;
+    if (object.hasExtents() and !bodies.isInMemory(slab, object)) return if (is_unverified) .needs_load else .servable;
+    if (!checksum.isBodyIntact(slab, object)) {
+        object.markDamaged();
+        return .rejected;
+    }
+    if (is_unverified) markVerified(slab, object);
+    return .servable;
+}
+
+/// Whether the engine may serve this hit. If not, the request falls back to Python.
+pub fn isServable(slab: *Slab, object: *Object, hit_count: u64) bool {
+    return classify(slab, object, hit_count) == .servable;
+}
+
+/// Whether a pinned object may be returned from a lookup; removes it if it is corrupt. An object
+/// that needs a disk read is admitted, and its reader verifies it first.
+pub fn admit(slab: *Slab, object: *Object) bool {
+    if (classify(slab, object, slab.counters.lookups.get()) != .rejected) return true;
+    if (object.isDamaged()) removeCorruptBody(slab, object);
+    return false;
+}
+
+/// Verify the entire body of a pinned object. If it is corrupt, remove it and return false.
+pub fn verify(slab: *Slab, object: *Object) bool {
+    if (!checksum.isBodyIntact(slab, object)) {
+        removeCorruptBody(slab, object);
+        return false;
+    }
+    if (object.isUnverified()) markVerified(slab, object);
+    return true;
+}
+
+fn markVerified(slab: *Slab, object: *Object) void {
+    const marks = object.marks.fetchAnd(~object_module.mark_unverified, .release);
+    if (marks & object_module.mark_unverified != 0) slab.counters.objects_verified.add(1);
+}
+
+/// Verify the header and body of a pinned object. Used by the scrubber.
+pub fn verifyObject(slab: *Slab, object: *Object) bool {
+    const class = slab.pages.classOf(slab.refOf(object));
+    slab.lock();
+    const is_intact = checksum.isHeaderIntact(slab, object, class);
+    if (!is_intact) removeCorruptHeader(slab, object);
+    slab.unlock();
+    return is_intact and verify(slab, object);
+}
+
+/// Remove an object with a corrupt body. Its header is intact, so it is unlinked normally.
+pub fn removeCorruptBody(slab: *Slab, object: *Object) void {
+    object.markDamaged();
+    slab.lock();
+    defer slab.unlock();
+    if (!object.isIndexed()) return;
+    slab.counters.objects_corrupt.add(1);
+    const length = object.bodyLength() + object.headLength();
+    if (slab.counters.bytes_withheld.get() + length <= withheld_bytes_max) {
+        slab.counters.bytes_withheld.add(length);
+        _ = object.marks.fetchOr(object_module.mark_quarantined, .monotonic);
+    }
+    catalog.unlink(slab, object);
+}
+
+/// Remove an object with a corrupt header. Its links cannot be trusted, so it is only dropped from
+/// the index and pinned until the next restart. Requires the slab lock.
+pub fn removeCorruptHeader(slab: *Slab, object: *Object) void {
+    if (!object.isIndexed()) return;
+    slab.counters.objects_corrupt.add(1);
+    _ = object.marks.fetchAnd(~object_module.mark_indexed, .monotonic);
+    _ = object.marks.fetchOr(object_module.mark_quarantined, .monotonic);
+    slab.pin(object);
+    slab.index.forget(slab.refOf(object));
+}
