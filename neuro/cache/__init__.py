@@ -1,8 +1,9 @@
 """HTTP caching decisions without I/O, built on the RFC rules in `neuro.http`.
 
 The functions take a request, a cached response and the time, and return a plan that `neuro.proxy`
-executes. `key` builds cache keys, `cache_policy` holds a site's settings, `entry_meta` is the
-stored metadata, and `purge_rule` and `recent_purges` match purges. `slices` handles large objects.
+executes. `key` builds cache keys, `site_cache_settings` holds a site's settings, `entry_meta` is
+the stored metadata, and `purge_rule` and `recent_purges` match purges. `slices` handles large
+objects.
 
 A request goes through these steps:
 

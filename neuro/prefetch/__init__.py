@@ -3,6 +3,6 @@
 `scheduler` runs the main loop. It takes candidates from `predictor_thread`, `url_tracker` and
 `refresh_candidates`; the algorithms and budgets are in `predictors`. `pattern_collector` and
 `sessionizer` gather anonymized access patterns for training, `model_sync` distributes trained
-models, and `erasure` replicates requests to forget URLs. `early_hints` passes predictions to
-browsers.
+models, and `learned_data_erasure` replicates requests to forget URLs. `early_hints` passes
+predictions to browsers.
 """

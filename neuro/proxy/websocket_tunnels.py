@@ -1,8 +1,8 @@
 """Setup of WebSocket tunnels after the origin has accepted an upgrade.
 
-The engine relays the bytes (zig/src/downstream/tunnel.zig), and `fair_slots` limits the number of
-tunnels. Traffic to a TLS origin also passes through the event loop, because the engine's tunnel
-does not implement TLS.
+The engine relays the bytes (zig/src/downstream/tunnel.zig), and `fair_concurrency_limit` limits the
+number of tunnels. Traffic to a TLS origin also passes through the event loop, because the engine's
+tunnel does not implement TLS.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ these classes, so their names and docstrings are visible to users. A string in `
 a field. Run `python build/admin_api.py` after a change.
 
 The modules follow the endpoints: `status`, `stats`, `objects`, `explain`, `prediction` and
-`policy`. Schemas that also declare Prometheus metrics are in `neuro.telemetry.node_stats_schema`,
+`tuning`. Schemas that also declare Prometheus metrics are in `neuro.telemetry.node_stats_schema`,
 `neuro.telemetry.kv_stats_schema` and `neuro.overload.stats_schema`.
 
 Unless a field says otherwise, durations are in seconds and timestamp strings are in RFC 3339

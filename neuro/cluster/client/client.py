@@ -105,7 +105,7 @@ class Client:
         """Run a KV API operation without a session, retrying only when that is safe.
 
         Raises:
-            ClientError: See `neuro.cluster.client.errors`.
+            ClientError: See `neuro.cluster.protocol.errors`.
         """
         return await self._run({"op": op, **arguments}, is_repeatable=op in READS)
 
@@ -114,7 +114,7 @@ class Client:
 
         Raises:
             OutcomeUnknown: The call timed out or the session expired after the write was sent.
-            ClientError: See `neuro.cluster.client.errors`.
+            ClientError: See `neuro.cluster.protocol.errors`.
         """
         async with self._write_slots:
             session = self._session or await self._open_session(0)

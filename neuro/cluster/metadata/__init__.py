@@ -1,8 +1,9 @@
 """Replicated cache metadata: the object directory, node registry, purges and secrets.
 
-`directory_api` defines the interfaces that the cache uses. `state_machine` applies the `commands`
-to `node_registry`, `auxiliary_tables` and the native directory. It is deterministic: it uses no
-clock, I/O or randomness, so equal logs give byte-identical state on every member.
+`control_plane_interfaces` defines the interfaces that the cache uses. `state_machine` applies the
+`commands` to `node_registry`, `purge_pattern_secret_tables` and the native directory. It is
+deterministic: it uses no clock, I/O or randomness, so equal logs give byte-identical state on every
+member.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 """Public key infrastructure for mutual TLS within a cluster.
 
 `ca` creates the certificate authority (CA) and issues certificates, `cert_renewal` extends them,
-and `trust_store` handles revocation and CA rotation.
+and `revocation_and_rotation` handles revocation and CA rotation.
 """

@@ -2,6 +2,6 @@
 
 `controller` sets the `knobs` once per traffic window, from the `presets`, `origin_slowdown` and a
 `learned_policy`. `reward` measures the benefit of prefetching, `switchback` compares policies on
-live traffic, `exploration` collects training data, and `guardrail` suspends prefetching while it
-does harm.
+live traffic, `exploration` collects training data, and `prefetch_guardrail` suspends prefetching
+while it does harm.
 """
