@@ -22,7 +22,7 @@ _PANELS: Final = {
         "stat": "ctl.metric_rates",
         "overload": "ctl.overload",
         "dashboard": "ctl.node_commands",
-        "sign-url": "ctl.config",
+        "sign-url": "ctl.sign_url",
     },
     "Cluster": {
         "status": "ctl.status",
