@@ -112,7 +112,7 @@ cdef class _Credentials:
 
 include "parts/engine_events.pxi"
 include "parts/engine_origins.pxi"
-include "parts/engine_access_records.pxi"
+include "parts/engine_access_filter.pxi"
 
 
 cdef bint is_present(nc_status status, str operation) except -1:

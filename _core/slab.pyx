@@ -365,7 +365,7 @@ cdef class Slab:
 
 
 include "parts/slab_objects.pxi"
-include "parts/slab_policy.pxi"
+include "parts/slab_eviction_policy.pxi"
 
 # -- Purges. neuro.cache.purge_rule defines and packs the rules.
 

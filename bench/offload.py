@@ -19,7 +19,7 @@ from bench.results import PAGES
 from neuro.testbed.cluster import running_cluster
 from neuro.testbed.http_client import fetch_origin_stats
 from neuro.testbed.load.generator import run_load
-from neuro.testbed.load.traces import read_trace
+from neuro.testbed.load.trace_readers import read_trace
 from neuro.testbed.load.workload import Workload, make_trace
 
 PAGE: Final = PAGES / "offload.md"

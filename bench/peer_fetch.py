@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from bench.results import PAGES
 from neuro.testbed.cluster import running_cluster
-from neuro.testbed.origin import make_body
+from neuro.testbed.demo_origin import make_body
 
 if TYPE_CHECKING:
     from neuro.testbed.cluster import LocalCluster

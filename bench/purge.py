@@ -25,7 +25,7 @@ from neuro.clock import SystemClock
 from neuro.engine.settings import EdgeSettings, ListenSettings, OriginSettings, SiteSettings
 from neuro.native import TIME_NEVER, Slab
 from neuro.purge.log import LocalPurgeLog
-from neuro.server.edge import EdgeService
+from neuro.server.edge_service import EdgeService
 from neuro.storage import ObjectStore
 from neuro.units import Address
 

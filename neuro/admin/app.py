@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from starlette.applications import Starlette
 
-from neuro.admin.access_log import LogView, list_log_operations
+from neuro.admin.access_log_routes import LogView, list_log_operations
 from neuro.admin.api.endpoint_declaration import Operation, make_routes
 from neuro.admin.api.openapi import make_openapi_operation
 from neuro.admin.authorization import error_response
@@ -19,15 +19,15 @@ from neuro.admin.cache_inspection_routes import (
     list_inspection_operations,
     list_site_operations,
 )
-from neuro.admin.config_revisions import RevisionsView, list_revision_operations
-from neuro.admin.explain import ExplainView, list_explain_operations
+from neuro.admin.config_revision_routes import RevisionsView, list_revision_operations
+from neuro.admin.explain_routes import ExplainView, list_explain_operations
 from neuro.admin.live_stream import LiveView, list_live_operations
 from neuro.admin.membership_routes import MembersView, list_members_operations
-from neuro.admin.node_status import HealthView, list_health_operations, list_node_operations
-from neuro.admin.overload import OverloadView, list_overload_operations
-from neuro.admin.prediction import PredictionView, list_prediction_operations
+from neuro.admin.node_status_routes import HealthView, list_health_operations, list_node_operations
+from neuro.admin.overload_routes import OverloadView, list_overload_operations
 from neuro.admin.prediction_model_routes import ModelsView, list_model_operations
-from neuro.admin.purge import PurgeView, list_purge_operations
+from neuro.admin.prediction_routes import PredictionView, list_prediction_operations
+from neuro.admin.purge_routes import PurgeView, list_purge_operations
 from neuro.admin.session_routes import list_session_operations
 from neuro.admin.session_store import SessionStore
 from neuro.admin.static_files import make_static_routes

@@ -27,7 +27,7 @@ A request goes through these steps:
 6. Build the client's response with `build_reply`, or with `build_first_reply` for the leader.
 """
 
-from neuro.cache.cached_response import build_first_reply, build_reply
+from neuro.cache.cached_reply_builder import build_first_reply, build_reply
 from neuro.cache.collapse import CollapseTable, Role, Wake, WakeAction
 from neuro.cache.entry_meta import EntryMalformed, EntryMeta
 from neuro.cache.http_messages import (

@@ -35,8 +35,8 @@ TIME_MAX_S: Final = 2**32 - 2
 class CacheRequest:
     """A request; `key` is its primary cache key, `has_body` its content.
 
-    `fields` are those that the origin sees (neuro.proxy.forward makes them), so that Vary is
-    matched by what it could choose by. `unkeyed` are the names among them that nobody calls
+    `fields` are those that the origin sees (neuro.proxy.forwarded_messages makes them), so that
+    Vary is matched by what it could choose by. `unkeyed` are the names among them that nobody calls
     harmless: where the response does not vary by them, it is for this client alone
     (neuro.cache.shareability). `has_own_cookie`: one of its cookies may mean a person
     (neuro.cache.shareability).

@@ -16,7 +16,7 @@ import msgpack
 
 from neuro.cache.key import KEY_BYTES_MAX, SITE_PREFIX, SITE_PREFIXES, all_keys, both_schemes
 from neuro.errors import NeuroCacheError
-from neuro.http.caching.surrogate import TAG_BYTES_MAX, is_tag
+from neuro.http.caching.surrogate_headers import TAG_BYTES_MAX, is_tag
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

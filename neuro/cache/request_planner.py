@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from neuro.cache.cached_response import build_reply
+from neuro.cache.cached_reply_builder import build_reply
 from neuro.cache.http_messages import NEEDS_PYTHON, SOFT_PURGED, CacheRequest, StoredResponse
 from neuro.cache.key import variant_key, variant_suffix
 from neuro.cache.request_plans import Fetch, Outcome, PassThrough, Plan, Reject, Revalidate, Serve
@@ -21,7 +21,7 @@ from neuro.http.caching.cache_control import Directives, request_directives, res
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.conditional_requests import ORIGIN_CONDITIONALS, validators_of
 from neuro.http.caching.freshness import HEURISTIC
-from neuro.http.caching.surrogate import SURROGATE_CONTROL
+from neuro.http.caching.surrogate_headers import SURROGATE_CONTROL
 from neuro.http.caching.vary import fitting_values, is_language_match, is_match
 from neuro.http.headers import Header, Headers
 from neuro.http.methods_and_statuses import (

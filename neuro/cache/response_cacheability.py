@@ -41,13 +41,14 @@ from neuro.http.caching.storability import (
     is_for_authorized,
     listed_names,
 )
-from neuro.http.caching.surrogate import SURROGATE_CONTROL, TAG_FIELDS, parse_tags
+from neuro.http.caching.surrogate_headers import SURROGATE_CONTROL, TAG_FIELDS, parse_tags
 from neuro.http.headers import Headers
 from neuro.http.proxying.hop_by_hop import remove_unstorable
 
 # Written anew on every answer, or by whoever frames the message; never stored.
 _WRITTEN_ANEW: Final = frozenset((b"age", b"cache-status", b"content-length"))
-# For this CDN alone: a client never sees them (neuro.http.caching.surrogate, neuro.rules.ttl).
+# For this CDN alone: a client never sees them (neuro.http.caching.surrogate_headers,
+# neuro.rules.ttl).
 _OURS_ALONE: Final = frozenset((SURROGATE_CONTROL, RULE_FIELD, GRACE_FIELD, *TAG_FIELDS))
 _NEVER_STORED: Final = _WRITTEN_ANEW | _OURS_ALONE
 

@@ -70,7 +70,7 @@ from neuro.http.caching.invalidation import (
     origin_of,
     same_origin_uri,
 )
-from neuro.http.caching.surrogate import SURROGATE_CONTROL, SURROGATE_KEY, TAG_FIELDS
+from neuro.http.caching.surrogate_headers import SURROGATE_CONTROL, SURROGATE_KEY, TAG_FIELDS
 from neuro.http.caching.vary import add_vary
 from neuro.http.content.ranges import parse_content_range
 from neuro.http.headers import Headers

@@ -6,8 +6,8 @@ contains the paths of secret files, never their contents.
 
 Options are declared with `option.option`: node sections in `schema` and `sections`, `[[site]]`
 tables in `sites`. `value_types` parses single values, `load` merges the sources, and `validation`
-checks combinations. `aliases` and `deprecated` handle old names. `revision` packages the cluster
-configuration, and `reference_docs` generates the reference page.
+checks combinations. `aliases` and `removed_settings` handle old names. `revision` packages the
+cluster configuration, and `reference_docs` generates the reference page.
 """
 
 from __future__ import annotations

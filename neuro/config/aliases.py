@@ -1,7 +1,7 @@
 """Deprecated names of settings, and their translation to the current names.
 
 Stored revisions and existing files contain the old names, so they keep working and produce one
-warning each. Settings that were removed altogether are listed in `neuro.config.deprecated`.
+warning each. Settings that were removed altogether are listed in `neuro.config.removed_settings`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from neuro.config.deprecated import (
+from neuro.config.removed_settings import (
     REMOVED_KEYS,
     REMOVED_VALUES,
     describe_removed_key,

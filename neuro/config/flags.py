@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.config.aliases import RENAMED_KEYS, Diagnostics, resolve_aliases, warn_deprecated
-from neuro.config.deprecated import REMOVED_FLAGS
+from neuro.config.removed_settings import REMOVED_FLAGS
 from neuro.config.schema import OPTIONS
 from neuro.config.value_types import BOOLEAN
 

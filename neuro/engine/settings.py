@@ -167,15 +167,16 @@ class OriginsSettings:
 class SiteSettings:
     """Effective settings of one site, after inheriting from the node's sections.
 
-    `neuro.rules.config_hash` hashes several attributes by name if they differ from their defaults
-    here. The hash is stored with cached objects, so those names and defaults must not change.
+    `neuro.rules.cache_rules_hash` hashes several attributes by name if they differ from their
+    defaults here. The hash is stored with cached objects, so those names and defaults must not
+    change.
     """
 
     origin: OriginSettings
     origins: OriginsSettings | None = None  # None means that `origin` is the only origin.
     hosts: tuple[str, ...] = ()
     rules: SiteConfig | None = None  # None applies only RFC 9111. Its hosts replace `hosts`.
-    profile: str = "strict"  # Or "permissive"; see neuro.rules.cache_profiles.
+    profile: str = "strict"  # Or "permissive"; see neuro.rules.site_policy_builder.
     default_ttl_s: int = 0  # See docs/development/decisions/0011.
     negative_ttl_s: int = 0
     heuristic_percent: int = 10  # Of the time since `Last-Modified`; 0 disables the heuristic.

@@ -1,6 +1,6 @@
 """Generator of docs/reference/cache-status.md.
 
-Most `detail` values are reasons of `neuro.explain.reasons`, and their explanations come
+Most `detail` values are reasons of `neuro.explain.reason_codes`, and their explanations come
 from there. This module describes the remaining values. A test checks that the page is current and
 that the tables below cover everything that the node sends.
 """
@@ -11,7 +11,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache.request_plans import WORDS, Outcome
-from neuro.explain.reasons import REASONS
+from neuro.explain.reason_codes import REASONS
 from neuro.http.caching.cache_status import FORWARD_REASONS
 
 if TYPE_CHECKING:

@@ -16,13 +16,13 @@ from neuro.cache.request_plans import WORDS
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.explain.config_suggestions import suggest_for_stored, suggest_for_uncacheable
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
-from neuro.explain.reasons import get_rule
+from neuro.explain.reason_codes import get_rule
 from neuro.http.caching.vary import selecting_values
 from neuro.http.dot_segments import remove_dot_segments
 from neuro.http.headers import Headers
 from neuro.http.methods_and_statuses import CACHEABLE_METHODS
 from neuro.http.proxying.implicit_vary import needs_implicit_vary
-from neuro.proxy.explain_request import ExplainQuery
+from neuro.proxy.explain_query_parser import ExplainQuery
 from neuro.rules.matchers import normal_path, path_of
 
 if TYPE_CHECKING:

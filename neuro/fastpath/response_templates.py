@@ -30,7 +30,7 @@ from neuro.engine.abi_constants import PackedReader, pack
 from neuro.fastpath.request_templates import PYTHONS, SUPPOSED, RequestKind, read_lines
 from neuro.http.caching.conditional_requests import not_modified_fields
 from neuro.http.caching.freshness import EXPIRES, HEURISTIC, Terms
-from neuro.http.caching.surrogate import TAG_FIELDS
+from neuro.http.caching.surrogate_headers import TAG_FIELDS
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
 from neuro.http.methods_and_statuses import is_live_stream

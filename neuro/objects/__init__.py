@@ -1,5 +1,5 @@
 """The object API: HTTP storage under /cache/ for objects that have no origin.
 
 `api` handles the requests, `cluster_operations` reads and invalidates objects across the cluster,
-and `content_addressed_files` uses the same mechanism to transfer files between nodes.
+and `cluster_blob_transfer` uses the same mechanism to transfer files between nodes.
 """

@@ -14,7 +14,7 @@ import mimetypes
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import Outcome
-from neuro.cache.cached_response import build_reply
+from neuro.cache.cached_reply_builder import build_reply
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import AUTHORIZED_OK, TIME_MAX_S, CacheRequest, StoredResponse
 from neuro.cache.purge_rule import PurgeInvalid

@@ -15,8 +15,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.overload.admission import AdmissionController
-from neuro.overload.classification import PriorityClassifier
 from neuro.overload.client_history import ClientHistory
+from neuro.overload.priority_classifier import PriorityClassifier
 from neuro.overload.verified_bots import BotVerifier
 from neuro.tasks import keep_running
 

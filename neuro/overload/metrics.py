@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 from neuro.overload.stats_schema import OriginOverload
 from neuro.telemetry.metrics import ORIGINS_MAX
 from neuro.telemetry.site_metrics import OTHER
-from neuro.telemetry.stat_fields import export_labeled_stats
+from neuro.telemetry.stat_declarations import export_labeled_stats
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,14 +1,14 @@
 """Overload protection statistics: the response of `GET /api/v1/overload`.
 
 The OpenAPI schema and the per-origin gauges are derived from these classes; see
-`neuro.telemetry.stat_fields`. Class docstrings appear in the admin API reference.
+`neuro.telemetry.stat_declarations`. Class docstrings appear in the admin API reference.
 """
 
 from __future__ import annotations
 
 from typing import Annotated, Literal, TypedDict
 
-from neuro.telemetry.stat_fields import Gauge
+from neuro.telemetry.stat_declarations import Gauge
 
 
 class OverloadCounts(TypedDict):

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata.control_plane_interfaces import Metadata
     from neuro.peers.client import PeerClient
     from neuro.proxy.fetch_result import FetchResult
-    from neuro.proxy.prefetch_request import PrefetchFetcher
+    from neuro.proxy.prefetch_fetcher import PrefetchFetcher
 
 KEYS_MAX: Final = 8_192
 KEY_BYTES_MAX: Final = 1_024

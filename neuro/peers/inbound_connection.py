@@ -29,7 +29,7 @@ from neuro.peers.protocol import (
 )
 from neuro.peers.selection import PeerRequestKind
 from neuro.proxy.client_exchange import ClientExchange
-from neuro.storage.async_io import is_resident
+from neuro.storage.async_slab_io import is_resident
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from neuro.http.headers import Header
     from neuro.native import Object, RequestEvent, Slab
     from neuro.proxy.fill_notifier import FillNotifier
-    from neuro.storage.async_io import Transfers
+    from neuro.storage.async_slab_io import Transfers
 
 _log = logging.getLogger("neuro.edge")
 

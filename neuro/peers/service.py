@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from neuro.peers.client import PeerClient
 from neuro.peers.popularity_sketch import Popularity
+from neuro.peers.request_server import PeerServer
 from neuro.peers.response_handler import PeerFetcher
-from neuro.peers.server import PeerServer
 
 if TYPE_CHECKING:
     import asyncio

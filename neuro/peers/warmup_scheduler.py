@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.engine.access_record_feed import AccessFeed
     from neuro.peers.service import PeerService
-    from neuro.proxy.prefetch_request import PrefetchFetcher
+    from neuro.proxy.prefetch_fetcher import PrefetchFetcher
     from neuro.storage import ObjectStore
 
 POLL_S: Final = 0.05

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.errors import NeuroCacheError
-from neuro.objects.content_addressed_files import blob_key
+from neuro.objects.cluster_blob_transfer import blob_key
 from neuro.prefetch.learned_data_erasure import ErasureSync
 from neuro.prefetch.predictors.model_card import (
     MODEL_BYTES_MAX,
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from neuro.cluster.secrets.local_store import SecretStore
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
-    from neuro.objects.content_addressed_files import ClusterBlobs
+    from neuro.objects.cluster_blob_transfer import ClusterBlobs
     from neuro.peers.service import PeerService
     from neuro.prefetch.scheduler import PrefetchScheduler
 

@@ -25,7 +25,7 @@ from neuro.prefetch.pattern_collector import ClientSampler
 from neuro.prefetch.predictors.model_predictor import ActiveModel
 from neuro.prefetch.predictors.model_store import ModelStore
 from neuro.prefetch.predictors.online_predictor import CANDIDATES_MAX, Predictor, PredictorOptions
-from neuro.prefetch.url_tracker import UrlTracker
+from neuro.prefetch.url_eligibility import UrlTracker
 
 if TYPE_CHECKING:
     from neuro.engine.access_record_feed import AccessFeed

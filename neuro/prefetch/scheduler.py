@@ -25,7 +25,7 @@ from neuro.prefetch.predictors.prefetch_queue import PrefetchQueue, PrefetchRequ
 from neuro.prefetch.predictors.refresh_ahead import RefreshAhead
 from neuro.prefetch.refresh_candidates import RefreshCandidates
 from neuro.proxy.background_request import BackgroundFetchRejected
-from neuro.proxy.explain_request import ExplainInvalid
+from neuro.proxy.explain_query_parser import ExplainInvalid
 from neuro.proxy.fetch_result import Failed, Filling, Freshened, Sliced
 from neuro.tasks import keep_running
 
@@ -40,9 +40,9 @@ if TYPE_CHECKING:
     from neuro.prefetch.predictors.refresh_ahead import DueRefresh
     from neuro.prefetch.predictors.sequential_prefetch import SequencePredictor
     from neuro.proxy.background_request import BackgroundRequest
-    from neuro.proxy.explain_request import ExplainQuery
+    from neuro.proxy.explain_query_parser import ExplainQuery
     from neuro.proxy.fetch_result import FetchResult
-    from neuro.proxy.prefetch_request import OnEnd, PrefetchFetcher
+    from neuro.proxy.prefetch_fetcher import OnEnd, PrefetchFetcher
     from neuro.storage import ObjectStore
 
 _log = logging.getLogger("neuro.edge")

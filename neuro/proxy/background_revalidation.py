@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from neuro.engine.background_tasks import BackgroundTasks
     from neuro.native import RequestEvent
     from neuro.proxy.collapsed_requests import CollapsedRequests
-    from neuro.proxy.fetch import OriginFetcher
     from neuro.proxy.fetch_result import FetchResult
     from neuro.proxy.lookup_result import LookupResult
+    from neuro.proxy.origin_fetch import OriginFetcher
 
 # Of a plan for what is stored; a client's own are not in it.
 _OF_THE_PLAN: Final = frozenset((b"if-none-match", b"if-modified-since", b"range"))

@@ -28,7 +28,7 @@ from neuro.errors import (
 from neuro.http.content.digest import stated_digest
 from neuro.invariants import check
 from neuro.proxy.client_exchange import ClientGone
-from neuro.storage.async_io import write_nowait
+from neuro.storage.async_slab_io import write_nowait
 from neuro.telemetry.spans import CURRENT
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.lookup_result import LookupResult
     from neuro.rules.response_transform import BodySource
-    from neuro.storage.async_io import Transfers
+    from neuro.storage.async_slab_io import Transfers
 
 _log = logging.getLogger("neuro.edge")
 

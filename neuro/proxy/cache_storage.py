@@ -22,7 +22,7 @@ from neuro.http.caching.invalidation import origin_of
 from neuro.http.caching.vary import best_language, is_language_match, is_match
 from neuro.proxy.lookup_result import LookupResult
 from neuro.storage import ObjectHead
-from neuro.storage.async_io import EARLY_BYTES
+from neuro.storage.async_slab_io import EARLY_BYTES
 from neuro.storage.object_head import SECONDS_MAX as TIME_NEVER
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """Sending of cached responses through the engine, including multipart range responses.
 
-The headers and byte ranges have already been chosen by `neuro.cache.cached_response`.
+The headers and byte ranges have already been chosen by `neuro.cache.cached_reply_builder`.
 """
 
 from __future__ import annotations

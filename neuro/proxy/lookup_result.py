@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from neuro.storage.async_io import is_resident
+from neuro.storage.async_slab_io import is_resident
 
 if TYPE_CHECKING:
     from neuro.cache import StoredResponse

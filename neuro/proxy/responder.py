@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
     from neuro.cache import Plan, SharedCachePolicy
     from neuro.clock import Clock
-    from neuro.overload.classification import PriorityClassifier
+    from neuro.overload.priority_classifier import PriorityClassifier
     from neuro.proxy.cache_fill import FillRun
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.lookup_result import LookupResult

@@ -60,9 +60,9 @@ if TYPE_CHECKING:
     from neuro.proxy.cache_storage import CacheStorage
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.collapsed_requests import CollapsedRequests
-    from neuro.proxy.fetch import OriginFetcher
-    from neuro.proxy.forward import Forwarder
+    from neuro.proxy.forwarded_messages import Forwarder
     from neuro.proxy.lookup_result import LookupResult
+    from neuro.proxy.origin_fetch import OriginFetcher
     from neuro.proxy.responder import Responder
     from neuro.proxy.slices.storage import SliceStore
     from neuro.proxy.websocket_tunnels import Tunnels

@@ -15,7 +15,6 @@ from neuro.cache.key import OBJECT_PATH
 from neuro.config.sites.schema import SiteConfig
 from neuro.engine.settings import EdgeSettings
 from neuro.errors import ConfigError
-from neuro.rules.cache_profiles import make_rules
 from neuro.rules.host_routing import (
     ENGINE_ROWS_MAX,
     ENGINE_SITES_MAX,
@@ -24,6 +23,7 @@ from neuro.rules.host_routing import (
     encode_rows,
     encode_sites,
 )
+from neuro.rules.site_policy_builder import make_rules
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -15,7 +15,7 @@ from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.proxying.request_header_classification import is_proxy_header
 from neuro.proxy.synthetic_responses import send_text, text_headers
 from neuro.purge.purger import PurgeBusy
-from neuro.purge.request import parse_method
+from neuro.purge.request_parser import parse_method
 from neuro.rules.matchers import NetworkSet
 
 if TYPE_CHECKING:

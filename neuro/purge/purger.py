@@ -259,7 +259,7 @@ class Purger:
     def block_rules(self, digest: bytes) -> None:
         """Prevent requests that still run under a rolled-back configuration from storing responses.
 
-        `digest` is the hash of that configuration's rules (`neuro.rules.config_hash`).
+        `digest` is the hash of that configuration's rules (`neuro.rules.cache_rules_hash`).
         """
         self._storage.refused_rules = digest
 

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache.purge_rule import SELECTORS_MAX, Selector, SelectorKind
-from neuro.rules.config_hash import digest_rules
+from neuro.rules.cache_rules_hash import digest_rules
 from neuro.storage.atomic_files import replace_file
 
 if TYPE_CHECKING:

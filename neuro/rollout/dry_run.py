@@ -19,9 +19,9 @@ from neuro.engine.internal_request_info import RequestInfo
 from neuro.http.headers import Headers
 from neuro.http.methods_and_statuses import CACHEABLE_METHODS
 from neuro.http.proxying.ignored_cookies import parse_cookies
-from neuro.rules.cache_profiles import make_rules
 from neuro.rules.host_routing import HostTable
 from neuro.rules.matchers import path_of
+from neuro.rules.site_policy_builder import make_rules
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -23,7 +23,7 @@ from neuro.cache import (
 from neuro.cache.key import target_of_key
 from neuro.cache.shareability import GRACE_FIELD, RULE_FIELD
 from neuro.config.secret import read_secret
-from neuro.http.caching.surrogate import SURROGATE_CONTROL, TAG_FIELDS
+from neuro.http.caching.surrogate_headers import SURROGATE_CONTROL, TAG_FIELDS
 from neuro.http.caching.vary import add_vary, parse_vary
 from neuro.http.proxying.ignored_cookies import IgnoredCookies
 from neuro.http.proxying.implicit_vary import GROUPS

@@ -1,6 +1,6 @@
 """The node process: the composition root that wires all components together.
 
-`node` starts and stops the components in order, `edge` assembles the caching proxy from
+`node` starts and stops the components in order, `edge_service` assembles the caching proxy from
 `edge_settings`, `lifecycle` handles process-level concerns such as signals, and `reload` applies
 configuration changes. `startup_resources` acquires what a node needs at startup, and `reports`
 produces status, alerts and analytics. HTTP and storage logic live in other packages.

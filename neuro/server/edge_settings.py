@@ -24,9 +24,9 @@ from neuro.engine.settings import (
 )
 from neuro.fd_limits import ORIGIN_DIVISOR, cap_clients, cap_connections, cap_tunnels
 from neuro.prefetch.predictors.model_store import DIRECTORY_NAME
-from neuro.rules.cache_profiles import PERMISSIVE
+from neuro.rules.site_policy_builder import PERMISSIVE
+from neuro.server.config_file_digests import CaDigests, digest_origin_cas
 from neuro.server.node_token import NodeTokens
-from neuro.server.referenced_files import CaDigests, digest_origin_cas
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -27,7 +27,7 @@ from neuro.prefetch.model_sync import run_model_sync
 from neuro.prefetch.pattern_collector import PatternCollector, PatternSettings
 from neuro.prefetch.sessionizer import GAP_MS, SessionLimits
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
-from neuro.server.edge import EdgeService
+from neuro.server.edge_service import EdgeService
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from neuro.server.node_token import load_tokens
 from neuro.server.reload import Reloader, log_deprecated_settings
@@ -71,7 +71,7 @@ if TYPE_CHECKING:
     from neuro.config import Config, LoadedConfig
     from neuro.engine.settings import EdgeSettings
     from neuro.peers.listener import PeerListener
-    from neuro.rollout.commands import RevisionCommands
+    from neuro.rollout.revision_admin_commands import RevisionCommands
     from neuro.server.cache_sharing_service import SharedCache
 
 _log = logging.getLogger("neuro.server")
@@ -235,12 +235,12 @@ class Node:
         purger, https = edge.purger, self.https
         if not (self._config.cluster.shared_config and plane and purger and https):
             return None
-        from neuro.rollout import commands, reconciler  # noqa: PLC0415  (as the control plane)
+        from neuro.rollout import reconciler, revision_admin_commands  # noqa: PLC0415  (as the control plane)
 
         parts = reconciler.ReconcilerDependencies(
             plane, self.reloader, self._settings_factory, edge, purger, https, store
         )
-        return await stack.enter_async_context(commands.run_reconciler(parts))
+        return await stack.enter_async_context(revision_admin_commands.run_reconciler(parts))
 
     def _open_peer_listener(self, stack: contextlib.AsyncExitStack) -> PeerListener | None:
         """Open the listener for peer requests. Return None on a witness or if sharing is off."""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.config.revision import make_config_error
 from neuro.config.sites.site_loader import hide_credentials
 from neuro.errors import ConfigError
-from neuro.server.referenced_files import digest_named_files, find_replaced_files
+from neuro.server.config_file_digests import digest_named_files, find_replaced_files
 
 if TYPE_CHECKING:
     from neuro.config import Config, LoadedConfig

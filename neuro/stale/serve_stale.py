@@ -39,7 +39,7 @@ from neuro.stale.budget import (
     StalenessState,
     Tally,
 )
-from neuro.storage.async_io import is_resident
+from neuro.storage.async_slab_io import is_resident
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -1,7 +1,7 @@
 """Python interface to the slab, the native store that holds cached objects.
 
 `object_store` stores and finds objects by key, `object_head` serializes their headers, and
-`async_io` transfers bodies without blocking the event loop. `purge_journal` and `atomic_files`
+`async_slab_io` transfers bodies without blocking the event loop. `purge_journal` and `atomic_files`
 provide durability, and `restore_status` reports the recovery after a restart. Caching decisions are
 made in `neuro.cache`.
 """

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from neuro.http.headers import Headers
-from neuro.storage.async_io import Begin, Transfers
+from neuro.storage.async_slab_io import Begin, Transfers
 from neuro.storage.atomic_files import check_free_space
 from neuro.storage.object_head import ObjectHead
 from neuro.storage.restore_status import RestoreStatus, claim_arena

@@ -1,9 +1,9 @@
 """Observability: logs, the access log, Prometheus metrics, traffic statistics and tracing.
 
 `logging_setup` configures logging, and `access_log` writes one line per response. `metrics`,
-`cluster_metrics` and `site_metrics` export metrics, many of them declared through `stat_fields`.
-`time_series`, `site_rollups` and `top_k` keep the dashboard's statistics. `spans` and `span_export`
-implement OpenTelemetry tracing.
+`cluster_metrics` and `site_metrics` export metrics, many of them declared through
+`stat_declarations`. `time_series`, `site_rollups` and `top_k` keep the dashboard's statistics.
+`spans` and `span_export` implement OpenTelemetry tracing.
 
 Telemetry never blocks the event loop: threads write the logs, and counters are read only on demand.
 """

@@ -19,7 +19,7 @@ from neuro.telemetry.kv_stats_schema import (
     StoreSnapshot,
 )
 from neuro.telemetry.metric_families import gauge, histogram, power_buckets
-from neuro.telemetry.stat_fields import export_labeled_stats, export_stats
+from neuro.telemetry.stat_declarations import export_labeled_stats, export_stats
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,14 +1,14 @@
 """Statistics of this node's KV store member: the `store` field of `GET /api/v1/status`.
 
 The OpenAPI schema and the Prometheus metrics are derived from these classes; see
-`neuro.telemetry.stat_fields`. Class docstrings appear in the admin API reference.
+`neuro.telemetry.stat_declarations`. Class docstrings appear in the admin API reference.
 """
 
 from __future__ import annotations
 
 from typing import Annotated, Literal, TypedDict
 
-from neuro.telemetry.stat_fields import Counter, Gauge
+from neuro.telemetry.stat_declarations import Counter, Gauge
 
 
 class Member(TypedDict):

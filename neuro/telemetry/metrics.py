@@ -28,7 +28,7 @@ from neuro.telemetry.metric_families import (
 )
 from neuro.telemetry.node_stats_schema import Cache, Edge, Origin, SizeClass, Slab
 from neuro.telemetry.site_metrics import OTHER
-from neuro.telemetry.stat_fields import export_labeled_stats, export_stats
+from neuro.telemetry.stat_declarations import export_labeled_stats, export_stats
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -1,14 +1,14 @@
 """Statistics of the edge engine, the cache and the origins in `GET /api/v1/status`.
 
 The JSON fields, their OpenAPI schema and their Prometheus metrics are derived from these classes;
-see `neuro.telemetry.stat_fields`. Class docstrings appear in the admin API reference.
+see `neuro.telemetry.stat_declarations`. Class docstrings appear in the admin API reference.
 """
 
 from __future__ import annotations
 
 from typing import Annotated, Any, Literal, TypedDict
 
-from neuro.telemetry.stat_fields import Counter, Gauge
+from neuro.telemetry.stat_declarations import Counter, Gauge
 
 
 class Edge(TypedDict):

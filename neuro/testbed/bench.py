@@ -13,7 +13,7 @@ from neuro.framing import FrameEncoder
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.http_client import HOST, TIMEOUT_S, fetch_until_hit
 from neuro.testbed.load.generator import LoadReport, measure_max_rate, run_load
-from neuro.testbed.load.traces import read_trace
+from neuro.testbed.load.trace_readers import read_trace
 from neuro.testbed.load.workload import HOST_HEADER, Workload, make_trace, make_workload
 
 if TYPE_CHECKING:

@@ -17,23 +17,23 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.client.client import Client
-from neuro.cluster.log.slow_disk import VARIABLE
+from neuro.cluster.log.sync_delay_injection import VARIABLE
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.config.sections.cluster import CONTENT_PORT_OFFSET
 from neuro.testbed import ports
 from neuro.testbed.cluster_state import ClusterLocation, ClusterState, NodeState
-from neuro.testbed.errors import LocalClusterError, NotReady
-from neuro.testbed.fault_proxy import isolate, read_partition, set_partition
-from neuro.testbed.free_ports import reserve_port
-from neuro.testbed.http_client import fetch_json, has_discovered_all
-from neuro.testbed.process import (
+from neuro.testbed.detached_processes import (
     ProcessId,
     find_orphans,
     program_command,
     program_environment,
     spawn,
 )
+from neuro.testbed.errors import LocalClusterError, NotReady
+from neuro.testbed.fault_proxy import isolate, read_partition, set_partition
+from neuro.testbed.free_ports import reserve_port
+from neuro.testbed.http_client import fetch_json, has_discovered_all
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

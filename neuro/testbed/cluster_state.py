@@ -16,8 +16,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.testbed.detached_processes import NO_PROCESS, ProcessId
 from neuro.testbed.errors import LocalClusterError, NoSuchCluster
-from neuro.testbed.process import NO_PROCESS, ProcessId
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

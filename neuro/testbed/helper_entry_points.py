@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 import uvloop
 
 from neuro.testbed.cluster_state import ClusterLocation
+from neuro.testbed.demo_origin import Origin
 from neuro.testbed.fault_proxy import run_relays
-from neuro.testbed.origin import Origin
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence

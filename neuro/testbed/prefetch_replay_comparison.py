@@ -18,9 +18,9 @@ from urllib.parse import quote
 
 from neuro.prefetch.predictors.access_log_parser import AccessLogReader
 from neuro.testbed.cluster import running_cluster
+from neuro.testbed.demo_origin import STATS_PATH
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.http_client import fetch_json
-from neuro.testbed.origin import STATS_PATH
 
 if TYPE_CHECKING:
     from collections.abc import Callable

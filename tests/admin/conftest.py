@@ -11,7 +11,7 @@ import pytest_asyncio
 from neuro.admin.server import AdminServer
 from neuro.errors import ClusterChangeRejected
 from neuro.http.bearer import Tokens
-from neuro.proxy.explain_request import parse_explain_query
+from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.tuning.core.knobs import Knobs
 from neuro.tuning.core.learned_policy import WeightsConfigured, WeightsInvalid
 from neuro.units import Address

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from neuro import errors
 from neuro.explain.cache_status_docs import ORIGIN_ERRORS, OTHER_DETAILS, render_page
-from neuro.explain.reasons import REASONS
+from neuro.explain.reason_codes import REASONS
 
 ROOT = Path(__file__).parents[2]
 

@@ -7,7 +7,7 @@ import pytest
 from neuro.http.caching.cache_control import parse_targeted, response_directives
 from neuro.http.caching.freshness import Freshness, apply_terms, describe_terms, read_moments
 from neuro.http.caching.storability import evaluate_storability
-from neuro.http.caching.surrogate import capability_line, parse_surrogate_control
+from neuro.http.caching.surrogate_headers import capability_line, parse_surrogate_control
 from neuro.http.headers import Headers
 
 NOW_S = 1_700_000_000

@@ -20,7 +20,7 @@ import pytest
 from neuro.cli.main import main
 from neuro.cli.setup.install_layout import write_file
 from neuro.cli.setup.service_launcher import let_group_read
-from neuro.testbed.process import find_orphans
+from neuro.testbed.detached_processes import find_orphans
 from neuro.units import Address
 from tests.nodes.node_process import request, wait_until
 from tests.nodes.program import SOURCES

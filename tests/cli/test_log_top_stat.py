@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.explain.reasons import REASONS
+from neuro.explain.reason_codes import REASONS
 from tests.nodes.node_process import (
     DEADLINE_S,
     ServedNode,

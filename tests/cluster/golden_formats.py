@@ -26,7 +26,7 @@ from neuro.cluster.log import snapshot_format, wal_format
 from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import commands as metadata
 from neuro.cluster.transport import codec, frames
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.peers import protocol
 from neuro.purge.log import LocalPurgeLog, LoggedPurge
 from neuro.raft import Code, Configuration, Entry, EntryKind, HardState, SnapshotMeta

@@ -23,8 +23,8 @@ from neuro.cluster.feature_versions import FIRST_VERSION, VARIABLE, VERSION
 from neuro.peers.client import LOOKUP_TIMEOUT_MS
 from neuro.testbed.cluster import LocalCluster, running_cluster
 from neuro.testbed.cluster_state import NodeState
+from neuro.testbed.detached_processes import program_command
 from neuro.testbed.http_client import fetch
-from neuro.testbed.process import program_command
 from tests.cluster.test_rolling_restart import purge
 from tests.nodes.balancer import HOST, Balancer, Page, is_hit
 from tests.nodes.node_process import wait_until

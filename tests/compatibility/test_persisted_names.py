@@ -29,7 +29,7 @@ from neuro.prefetch.model_sync import KnownModel
 from neuro.prefetch.predictors.model_card import ModelCard, write_card
 from neuro.rollout import state_machine
 from neuro.rollout.revision_store import RevisionStore
-from neuro.rules.config_hash import digest_rules
+from neuro.rules.cache_rules_hash import digest_rules
 from neuro.server.edge_settings import make_edge_settings
 from tests.lint.repository import ROOT
 

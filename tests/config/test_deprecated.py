@@ -11,7 +11,7 @@ import pytest
 from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.config import OPTIONS, Config, load_config
-from neuro.config.deprecated import REMOVED_KEYS
+from neuro.config.removed_settings import REMOVED_KEYS
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import SITES_KEY, list_tables
 from neuro.server.reload import Reloader

@@ -13,8 +13,8 @@ import pytest
 
 from neuro._core.slab import Slab
 from neuro.errors import InvalidArgument, ObjectCorrupt, SlabFull, WrongState
-from neuro.storage import ObjectStore, async_io
-from neuro.storage.async_io import is_resident
+from neuro.storage import ObjectStore, async_slab_io
+from neuro.storage.async_slab_io import is_resident
 from neuro.storage.object_head import ObjectHead
 from tests.disk import kernel
 from tests.disk.small_memory_slab import MEMORY_BYTES, count, noise, open_scarce, push_out
@@ -186,7 +186,7 @@ async def test_a_page_is_stored_while_all_writers_of_downloads_wait(
         ObjectStore.open(96 * MIB, path=path, memory_bytes=MEMORY_BYTES),
         threading.Event(),
     )
-    for _ in range(async_io.THREADS_MAX):
+    for _ in range(async_slab_io.THREADS_MAX):
         store.transfers._writers.submit(disk.wait)
     video, page = (
         await store.begin_async(b"clip", HEAD, MIB),
@@ -194,7 +194,7 @@ async def test_a_page_is_stored_while_all_writers_of_downloads_wait(
     )
     writing = asyncio.create_task(store.transfers.write(video, bytes(MIB)))
     await store.transfers.write(page, bytes(30_000))
-    monkeypatch.setattr(async_io, "BEHIND_S", 0)
+    monkeypatch.setattr(async_slab_io, "BEHIND_S", 0)
     was_behind = store.transfers.is_behind
     disk.set()
     await writing

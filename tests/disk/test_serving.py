@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from neuro._core.engine import OUTCOME_MISS
-from neuro.storage.async_io import is_resident
+from neuro.storage.async_slab_io import is_resident
 from tests.certificates import make_certificate
 from tests.disk import kernel
 from tests.disk.small_memory_slab import count, forget, noise, open_scarce, push_out

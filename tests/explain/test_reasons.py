@@ -13,7 +13,7 @@ import neuro
 from neuro.cache import CacheRequest, Fetch, OriginResponse, SharedCachePolicy, StorePlan
 from neuro.cache.response_planner import plan_response
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
-from neuro.explain.reasons import REASONS, get_rule
+from neuro.explain.reason_codes import REASONS, get_rule
 from neuro.http.caching.freshness import CLOCKS_APART_S
 from neuro.http.caching.storability import evaluate_storability
 from neuro.http.dates import format_date

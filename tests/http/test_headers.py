@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from neuro.errors import InvalidHeaderError
 from neuro.http.caching.cache_deception import is_deceptive
 from neuro.http.caching.invalidation import GROUP_BYTES_MAX, GROUPS_MAX, parse_groups
-from neuro.http.caching.surrogate import parse_surrogate_control
+from neuro.http.caching.surrogate_headers import parse_surrogate_control
 from neuro.http.caching.vary import best_language
 from neuro.http.content.digest import stated_digest
 from neuro.http.content.ranges import Span, parse_content_range

@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from neuro.testbed.cluster_state import NodeState
+from neuro.testbed.demo_origin import make_body
 from neuro.testbed.http_client import fetch, fetch_json
-from neuro.testbed.origin import make_body
 
 PROBE_S = 0.05
 """Interval between `/readyz` checks. Nodes drain for several intervals."""

@@ -31,7 +31,7 @@ from neuro.engine.settings import (
 from neuro.native import Slab
 from neuro.peers.service import PeerServiceParts
 from neuro.purge.log import LocalPurgeLog
-from neuro.server.edge import EdgeService
+from neuro.server.edge_service import EdgeService
 from neuro.storage import ObjectStore
 from tests.engine.engine_driver import listen_settings
 

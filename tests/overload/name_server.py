@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from neuro.proxy.explain_request import parse_explain_query
+from neuro.proxy.explain_query_parser import parse_explain_query
 from tests.nodes.edge import Origin, poll_until
 from tests.overload.overloaded_edge import open_overloaded_site
 

@@ -11,7 +11,7 @@ import pytest
 from neuro.overload.client_history import JS_CHECK_COOKIE, compute_js_check
 from neuro.overload.concurrency_limit import RECOVERY_S
 from neuro.overload.waiting_page import PAGE
-from neuro.proxy.explain_request import parse_explain_query
+from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.rollout.state_machine import Counts
 from neuro.telemetry.time_series import COLUMNS, read_counters
 from tests.nodes.edge import Origin, poll_until

@@ -18,7 +18,7 @@ from neuro.config.sites.rules import HeaderRule, RewriteRule, TtlRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import OriginSettings, SiteSettings
-from neuro.rules.config_hash import digest_rules
+from neuro.rules.cache_rules_hash import digest_rules
 from neuro.server.edge_settings import make_edge_settings
 from tests.nodes.edge import CALM
 from tests.nodes.peer_cluster import SITE_KEY, PeerCluster, run_cluster

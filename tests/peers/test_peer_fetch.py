@@ -519,7 +519,7 @@ async def test_nodes_know_each_other_by_their_certificates(
 async def test_idle_peer_connections_are_evicted(
     start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("neuro.peers.server.CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("neuro.peers.request_server.CONNECTIONS_MAX", 2)
     origin.gives(b"/a", b"hello", FRESH)
     async with run_cluster(start_edge, origin.url) as cluster:
         owner, other, _ = cluster.ranked(b"/a")

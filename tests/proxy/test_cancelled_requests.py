@@ -22,7 +22,7 @@ FRESH = b"Cache-Control: max-age=600"
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep unread fills alive long enough for a slow host to observe them."""
-    monkeypatch.setattr("neuro.proxy.fetch.UNREAD_IDLE_S_MAX", 30.0)
+    monkeypatch.setattr("neuro.proxy.origin_fetch.UNREAD_IDLE_S_MAX", 30.0)
 
 
 def site(in_flight_max: int, counts: str = "all") -> SiteConfig:

@@ -99,7 +99,7 @@ async def test_full_pool_is_a_503(start_edge: Any, origin: Any, until: Any) -> N
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the timeout of unread fills from 2 s to 0.2 s."""
     monkeypatch.setattr("neuro.proxy.cache_fill.WATCH_S", 0.1)
-    monkeypatch.setattr("neuro.proxy.fetch.UNREAD_IDLE_S_MAX", 0.2)
+    monkeypatch.setattr("neuro.proxy.origin_fetch.UNREAD_IDLE_S_MAX", 0.2)
 
 
 @pytest.mark.usefixtures("impatient")

@@ -8,9 +8,9 @@ from neuro.cache.key import primary_of, variant_key, variant_suffix
 from neuro.cache.purge_rule import PurgeInvalid, Selector, parse_selector
 from neuro.cache.recent_purges import RecentPurges
 from neuro.cli.ctl.purge import _print_result
-from neuro.http.caching.surrogate import parse_tags
+from neuro.http.caching.surrogate_headers import parse_tags
 from neuro.http.headers import Headers
-from neuro.purge.request import parse_document, parse_method
+from neuro.purge.request_parser import parse_document, parse_method
 
 RESPONSE = {"sequence": 7, "soft": False, "dry_run": False, "objects": 0, "bytes": 0, "sample": []}
 

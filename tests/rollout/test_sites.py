@@ -12,8 +12,8 @@ from neuro.config.revision import Revision
 from neuro.engine.settings import EdgeSettings
 from neuro.proxy.site_table import EAGER_SITES_MAX
 from neuro.rollout import canary_cache_isolation
-from neuro.rollout.commands import summarize_replay
 from neuro.rollout.dry_run import RecentRequests, replay
+from neuro.rollout.revision_admin_commands import summarize_replay
 from neuro.rules.host_routing import ENGINE_SITES_MAX
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from tests.nodes.edge import poll_until, run_edge

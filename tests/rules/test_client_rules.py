@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from neuro.config.sites.site_loader import read_sites
-from neuro.proxy.explain_request import parse_explain_query
+from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.rules.client_rules import BURST, GUESSES
 from tests.nodes.edge import Origin
 from tests.overload.overloaded_edge import OverloadedSite, open_overloaded_site

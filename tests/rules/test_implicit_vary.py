@@ -9,7 +9,7 @@ import pytest
 from neuro.cache import variant_key
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.proxy.explain_request import parse_explain_query
+from neuro.proxy.explain_query_parser import parse_explain_query
 from tests.nodes.peer_cluster import run_cluster
 from tests.prefetch.test_prefetch import GENEROUS
 from tests.proxy.test_background_requests import refresh

@@ -9,7 +9,7 @@ import pytest
 
 from neuro.cache.purge_rule import PurgeInvalid
 from neuro.http.headers import Headers
-from neuro.purge.request import parse_document, parse_method
+from neuro.purge.request_parser import parse_document, parse_method
 from tests.rules.site_toml import read_site
 
 FRESH = b"Cache-Control: max-age=600"

@@ -12,7 +12,7 @@ from neuro.cache.purge_rule import Selector, parse_selector
 from neuro.config.sites.rules import AccessConfig, LimitsConfig, RedirectRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry, Rate
-from neuro.proxy.explain_request import parse_explain_query
+from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.rules.client_network_grouping import networks_of
 from neuro.rules.rate_limit import Limits
 from neuro.upstream.fair_queue import FairQueue, SlotHolder

@@ -15,7 +15,7 @@ from neuro.cluster.log import wal_format
 from neuro.cluster.log.filesystem_interface import DiskFull
 from neuro.cluster.log.storage import InitialState
 from neuro.cluster.log.wal import WalFailed
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.raft import Entry, HardState, Ready, SnapshotMeta
 from tests.cluster.log.fault_disk import SECTOR_BYTES
 from tests.sim.global_state import Violation

@@ -13,7 +13,7 @@ from neuro.cluster.alarm_version_state import must_reject_writes
 from neuro.cluster.kv import Ticker
 from neuro.cluster.log.filesystem_interface import DiskFull
 from neuro.cluster.replica_interfaces import Alarm, AlarmKind
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.raft import (
     EMPTY_BASE,
     Entry,

@@ -27,7 +27,7 @@ from neuro.cluster.log.wal_format import (
     nonce_of,
     read_batch,
 )
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.raft import EMPTY_BASE, Entry, EntryKind, SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
 from tests.cluster.log.fault_disk import SECTOR_BYTES, FaultDisk

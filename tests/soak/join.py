@@ -24,7 +24,7 @@ from pathlib import Path
 from threading import Thread
 from typing import Any
 
-from neuro.testbed.process import find_orphans
+from neuro.testbed.detached_processes import find_orphans
 from tests.lint.repository import ROOT
 from tests.nodes.node_process import clean_environment, wait_until
 from tests.nodes.pebble import running_pebble

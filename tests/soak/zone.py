@@ -30,7 +30,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from neuro.dns.zone import messages
-from neuro.testbed.process import find_orphans
+from neuro.testbed.detached_processes import find_orphans
 from tests.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
 from tests.dns.test_rfc_responses import break_queries
 from tests.nodes.node_process import wait_until

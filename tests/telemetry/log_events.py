@@ -26,7 +26,7 @@ COMPONENTS = {
         "neuro/fastpath/",
         "neuro/objects/",
         "neuro/proxy/",
-        "neuro/server/edge.py",
+        "neuro/server/edge_service.py",
         "neuro/server/reports/capacity_monitor.py",
     ),
     "Origins and overload protection": ("neuro/upstream/", "neuro/overload/"),

@@ -20,10 +20,10 @@ from neuro.testbed.cluster_state import (
     list_clusters,
     select_cluster,
 )
+from neuro.testbed.detached_processes import ProcessId, find_orphans, spawn
 from neuro.testbed.errors import LocalClusterError, NoSuchCluster, PortsTaken
 from neuro.testbed.free_ports import reserve_ports
 from neuro.testbed.prefetch_replay_comparison import ReplayOptions, plan_replay
-from neuro.testbed.process import ProcessId, find_orphans, spawn
 
 SLEEPER = (sys.executable, "-c", "import time; time.sleep(600)", "serve")
 LINE = '{client} - - [01/Jul/2026:04:00:{second:02} +0000] "{request} HTTP/1.1" {status} {size}\n'

@@ -15,6 +15,7 @@ import pytest
 from neuro import native
 from neuro.errors import UnitError
 from neuro.testbed.bench import parse_target
+from neuro.testbed.demo_origin import default_body_size, make_body, make_response
 from neuro.testbed.errors import LocalClusterError, Unsupported
 from neuro.testbed.load.generator import (
     BUCKET_COUNT,
@@ -23,9 +24,8 @@ from neuro.testbed.load.generator import (
     bucket_index,
     bucket_upper_bound_ns,
 )
-from neuro.testbed.load.traces import PATH_BYTES_MAX, TraceRequest, read_trace
+from neuro.testbed.load.trace_readers import PATH_BYTES_MAX, TraceRequest, read_trace
 from neuro.testbed.load.workload import HOT_COUNT, TAIL_COUNT, make_trace, make_workload
-from neuro.testbed.origin import default_body_size, make_body, make_response
 
 COMMON = (
     '1.2.3.4 - - [10/Oct/2000:13:55:36 -0700] "GET /a.gif HTTP/1.0" 200 2326\n'

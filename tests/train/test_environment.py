@@ -14,8 +14,8 @@ import numpy as np
 from gymnasium.utils.env_checker import check_env
 
 from neuro.train.policy.annotated_trace import Traffic, annotate
-from neuro.train.policy.environment import PolicyEnvironment
 from neuro.train.policy.evaluation import play, sum_costs
+from neuro.train.policy.gymnasium_environment import PolicyEnvironment
 from neuro.train.policy.scenario_sampler import KINDS, sample_scenario, sample_times
 from neuro.train.policy.scenario_simulation import OFF, Conditions, Scenario
 from neuro.train.policy.simulated_origin import SimulatedOrigin

@@ -20,7 +20,7 @@ from neuro.prefetch.predictors.prefetch_budget import PrefetchRecord
 from neuro.server.node import Node
 from neuro.stale.budget import StaleStats
 from neuro.train.online.job import NICENESS
-from neuro.train.online.update import PPO, find_divergence, find_slopes, improve
+from neuro.train.online.ppo_update import PPO, find_divergence, find_slopes, improve
 from neuro.tuning import online_learning as learnings
 from neuro.tuning.core import controller as policies
 from neuro.tuning.core import exploration as practices

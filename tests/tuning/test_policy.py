@@ -12,7 +12,7 @@ from neuro.tuning.core.controller import BUSY_WINDOWS, NodeStats, PolicySettings
 from neuro.tuning.core.knobs import KNOBS, OFF, KnobInvalid, Knobs
 from neuro.tuning.core.origin_slowdown import compute_median
 from neuro.tuning.core.prefetch_guardrail import PAUSE_WINDOWS, RESET_AFTER_WINDOWS, Guardrail
-from neuro.tuning.core.reward import CREDIT_START, KNOWN_AFTER_S, RewardLedger
+from neuro.tuning.core.prefetch_reward import CREDIT_START, KNOWN_AFTER_S, RewardLedger
 
 BUCKETS = 32
 PRICE = 0.25

@@ -9,7 +9,7 @@ import pytest
 
 from neuro.tuning.core.controller import WINDOW_REQUESTS
 from neuro.tuning.core.policy_api import RULE, Action, Observation
-from neuro.tuning.core.reward import WindowRecord
+from neuro.tuning.core.prefetch_reward import WindowRecord
 from neuro.tuning.core.switchback import (
     AWAY_WINDOWS,
     BLOCK_WINDOWS,

@@ -30,12 +30,12 @@ pub const slab = struct {
     pub const stats = @import("slab/stats.zig");
     pub const Options = @import("slab/slab.zig").Options;
     pub const Slab = @import("slab/slab.zig").Slab;
-    pub const Lookup = @import("slab/lookups.zig").Lookup;
+    pub const Lookup = @import("slab/batched_lookup.zig").Lookup;
 };
 
 /// The HTTP/1 request parser, exposed for zig/test.
 pub const http1 = struct {
-    pub const body = @import("http/body.zig");
+    pub const body = @import("http/body_decoder.zig");
     pub const conditional = @import("http/conditional.zig");
     pub const dot_segments = @import("http/dot_segments.zig");
     pub const head = @import("http/request_parser.zig");
@@ -56,7 +56,7 @@ comptime {
         _ = @import("slab/slab_abi.zig");
         _ = @import("slab/purge_abi.zig");
         _ = @import("slab/change_feed_abi.zig");
-        _ = @import("slab/maintenance/simulator_abi.zig");
+        _ = @import("slab/maintenance/eviction_simulator_abi.zig");
         _ = @import("engine/abi.zig");
         _ = @import("http3/ngtcp2.zig");
     }

@@ -28,7 +28,7 @@ _PANELS: Final = {
         "status": "ctl.status",
         "health": "ctl.status",
         "drain": "ctl.node_commands",
-        "cluster": "ctl.recovery",
+        "cluster": "ctl.backup_and_recovery",
         "members": "ctl.members",
         "join-token": "ctl.join_tokens",
         "alarm": "ctl.members",
@@ -44,7 +44,7 @@ _PANELS: Final = {
     "Key-value store": dict.fromkeys(
         ("put", "get", "del", "cas", "txn", "scan", "watch", "compact", "lease"), "ctl.kv"
     ),
-    "Recovery": {"snapshot": "ctl.recovery", "wal": "ctl.recovery"},
+    "Recovery": {"snapshot": "ctl.backup_and_recovery", "wal": "ctl.backup_and_recovery"},
 }
 _EXAMPLES: Final = (
     "ctl status",

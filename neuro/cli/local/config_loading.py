@@ -17,7 +17,7 @@ from neuro.cli.admin_client import fetch
 from neuro.cli.error_output import print_warnings
 from neuro.cli.serve import read_flags
 from neuro.config import OPTIONS, LoadedConfig, load_config
-from neuro.config.deprecated import REMOVED_KEYS
+from neuro.config.removed_settings import REMOVED_KEYS
 from neuro.errors import AdminError, ConfigError
 from neuro.local_node_discovery import find_local_node
 

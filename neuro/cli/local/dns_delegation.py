@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.config.sections.dns import is_in_zone
 from neuro.dns.zone import messages
-from neuro.dns.zone.glue import DelegationProblem, compare_glue
+from neuro.dns.zone.delegation_check import DelegationProblem, compare_glue
 from neuro.dns.zone.messages import AAAA, NS, A, Record
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ from neuro.cli.setup.install_layout import SYSTEM_FILE, write_file
 from neuro.config.load import load_values
 from neuro.config.sections.dns import is_in_zone
 from neuro.errors import AdminError, StartError
-from neuro.testbed.process import ProcessId, program_command, program_environment, spawn
+from neuro.testbed.detached_processes import ProcessId, program_command, program_environment, spawn
 
 if TYPE_CHECKING:
     from collections.abc import Callable

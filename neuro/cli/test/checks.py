@@ -13,7 +13,7 @@ from neuro.cli import exit_codes
 from neuro.cli.test.cluster import print_progress
 from neuro.cli.test.options import NameOption, ReportFormat, SeedOption
 from neuro.cli.typer_extensions import App
-from neuro.testbed.checks import edge, faults, kv_store
+from neuro.testbed.checks import faults, http_cache, kv_store
 from neuro.testbed.checks.runner import FAIL, PASS, SKIP, Outcome, Run, run_checks
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.cluster_state import select_cluster
@@ -40,7 +40,7 @@ def check_cluster(
         cluster = LocalCluster.open(place)
         run = make_run(cluster, seed)
         fault_checks = () if quick else faults.CHECKS
-        checks = (*kv_store.CHECKS, *edge.CHECKS, *fault_checks, kv_store.CLEAN)
+        checks = (*kv_store.CHECKS, *http_cache.CHECKS, *fault_checks, kv_store.CLEAN)
         is_json = output == "json"
         outcomes = run_checks(run, checks, (lambda _: None) if is_json else print_outcome)
     failed = [outcome for outcome in outcomes if outcome.verdict == FAIL]

@@ -14,7 +14,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING
 
 from neuro.cache.purge_rule import Purge, PurgeInvalid
-from neuro.cluster.control_plane.change_listeners import Signal
+from neuro.cluster.control_plane.callback_list import Signal
 from neuro.cluster.control_plane.replicated_log import CommandRejected, LogUnavailable
 from neuro.cluster.metadata import Op, commands
 from neuro.cluster.metadata.control_plane_interfaces import (

@@ -9,7 +9,7 @@ import asyncio
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
-from neuro.cluster.control_plane.change_listeners import Signal
+from neuro.cluster.control_plane.callback_list import Signal
 from neuro.cluster.control_plane.replicated_log import LogUnavailable, unwrap_result
 from neuro.cluster.metadata import Op, make_command
 from neuro.errors import NeuroCacheError

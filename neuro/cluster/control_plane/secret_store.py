@@ -9,7 +9,7 @@ import contextlib
 import time
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.control_plane.change_listeners import Signal
+from neuro.cluster.control_plane.callback_list import Signal
 from neuro.cluster.control_plane.replicated_log import CommandRejected
 from neuro.cluster.kv.command_result import COMPARE_FAILED
 from neuro.cluster.metadata import Op, commands

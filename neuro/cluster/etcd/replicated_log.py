@@ -16,7 +16,7 @@ import secrets
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.control_plane.change_listeners import Signal
+from neuro.cluster.control_plane.callback_list import Signal
 from neuro.cluster.control_plane.replicated_log import (
     NO_IDENTITY,
     LeaseLost,

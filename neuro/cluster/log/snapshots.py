@@ -23,7 +23,7 @@ from neuro.cluster.log.snapshot_format import (
     SnapshotReader,
     encode_snapshot,
 )
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.raft import SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
 

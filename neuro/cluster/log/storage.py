@@ -21,7 +21,7 @@ from neuro.cluster.log.member_identity_file import (
 from neuro.cluster.log.snapshots import SnapshotStore, StoredSnapshot
 from neuro.cluster.log.wal import SEGMENT_BYTES, Recovered, Wal, segment_sequences
 from neuro.cluster.log.wal_format import Record, Reset
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.raft import (
     EMPTY_BASE,
     Configuration,

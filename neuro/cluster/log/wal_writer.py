@@ -20,7 +20,7 @@ from neuro import native
 from neuro.cluster.log.filesystem_interface import DiskFull
 from neuro.cluster.log.storage import Storage
 from neuro.cluster.log.wal_format import Base, Record, Reset
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.raft import HardState, Message, Ready, SnapshotMeta
 from neuro.raft.messages import AppendReply
 

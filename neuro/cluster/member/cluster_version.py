@@ -22,7 +22,7 @@ from neuro.raft import Busy, Role
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from neuro.cluster.member.driver_interface import MemberHost
+    from neuro.cluster.member.driver_callbacks import MemberHost
     from neuro.raft import NodeId
 
 _CONTROL_MARK = bytes([CONTROL_MARK])

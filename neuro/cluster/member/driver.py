@@ -24,17 +24,17 @@ from neuro.cluster.log.storage import BootstrapOptions, InitialState, Storage
 from neuro.cluster.log.wal import SEGMENT_BYTES
 from neuro.cluster.log.wal_writer import WalWriter
 from neuro.cluster.member.applier import Applier
+from neuro.cluster.member.apply_waiters import Conditions, Waiters
 from neuro.cluster.member.cluster_version import ClusterVersion
 from neuro.cluster.member.deadline_timer import DeadlineTimer
 from neuro.cluster.member.disk_loss_guard import VoteGate
-from neuro.cluster.member.housekeeping import Housekeeper
 from neuro.cluster.member.membership_changes import change_members, transfer_leadership
 from neuro.cluster.member.message_router import MessageRouter
 from neuro.cluster.member.pending_requests import Intake, PendingRequests
+from neuro.cluster.member.periodic_health_checks import Housekeeper
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.snapshotter import Snapshotter
 from neuro.cluster.member.status_reporter import describe_member, describe_snapshot
-from neuro.cluster.member.waiters import Conditions, Waiters
 from neuro.cluster.replica_interfaces import (
     REPLICA_TIMEOUT_MS,
     Alarm,
@@ -52,7 +52,7 @@ from neuro.cluster.replica_interfaces import (
     StateMachine,
     Waiter,
 )
-from neuro.cluster.transport_api import MemberTransport, SnapshotOffer, list_peers
+from neuro.cluster.transport_interfaces import MemberTransport, SnapshotOffer, list_peers
 from neuro.errors import NeuroCacheError
 from neuro.raft import (
     NO_NODE,

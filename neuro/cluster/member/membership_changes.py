@@ -24,7 +24,7 @@ from neuro.raft.quorum import majority_count
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
-    from neuro.cluster.member.driver_interface import MemberHost
+    from neuro.cluster.member.driver_callbacks import MemberHost
     from neuro.raft import LogIndex, NodeId
 
 

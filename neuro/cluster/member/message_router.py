@@ -13,9 +13,9 @@ from neuro.raft.messages import InstallSnapshot, Propose
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.cluster.member.driver_interface import MemberHost
+    from neuro.cluster.member.driver_callbacks import MemberHost
     from neuro.cluster.member.snapshotter import Snapshotter
-    from neuro.cluster.transport_api import SnapshotOffer
+    from neuro.cluster.transport_interfaces import SnapshotOffer
     from neuro.raft import Message, NodeId
 
 _log = logging.getLogger("neuro.cluster")  # Rate-limited by `RepetitionFilter`.

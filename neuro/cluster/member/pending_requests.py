@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeVar
 
-from neuro.cluster.member.waiters import Waiters
+from neuro.cluster.member.apply_waiters import Waiters
 from neuro.cluster.replica_interfaces import Applied, OutcomeUnknown, ReplicaTimeout, Waiter
 from neuro.errors import NeuroCacheError
 from neuro.raft import Busy, LogIndex, Node, RaftError, Role

@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, DiskFull
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
 from neuro.cluster.log.snapshots import StoredSnapshot
-from neuro.cluster.member.housekeeping import RECLAIM_PAUSE_MS
+from neuro.cluster.member.periodic_health_checks import RECLAIM_PAUSE_MS
 from neuro.cluster.replica_interfaces import NoSpace, ReplicaError, ReplicaStopped, StateCorrupt
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.invariants import check
 
 if TYPE_CHECKING:
-    from neuro.cluster.member.driver_interface import MemberHost
+    from neuro.cluster.member.driver_callbacks import MemberHost
 
 CORRUPT_DELAY_FACTOR: Final = 8
 """Factor by which a corrupt member delays snapshots, since a restart from the last good one may

@@ -9,13 +9,13 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.replica_interfaces import AlarmKind, DiskStatus, ReplicaStatus, SnapshotInfo
-from neuro.cluster.transport_api import list_peers
+from neuro.cluster.transport_interfaces import list_peers
 from neuro.raft import NO_NODE, Role
 from neuro.raft.messages import PreVote
 
 if TYPE_CHECKING:
     from neuro.cluster.log.snapshots import StoredSnapshot
-    from neuro.cluster.member.driver_interface import MemberHost
+    from neuro.cluster.member.driver_callbacks import MemberHost
     from neuro.cluster.replica_interfaces import Alarm
     from neuro.raft import NodeId, Term
 

@@ -11,7 +11,7 @@ import re
 import time
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.cluster.control_plane.change_listeners import Signal
+from neuro.cluster.control_plane.callback_list import Signal
 from neuro.invariants import check
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.control_plane.change_listeners import Signal
+from neuro.cluster.control_plane.callback_list import Signal
 from neuro.cluster.control_plane.replicated_log import CommandRejected
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running

@@ -20,8 +20,8 @@ from neuro.cluster.control_plane.raft_backend import RaftLog
 from neuro.cluster.feature_versions import get_supported_version
 from neuro.cluster.log.filesystem_interface import DiskFull
 from neuro.cluster.log.member_identity_file import WrongMember, load_identity, make_bootstrap_id
-from neuro.cluster.log.slow_disk import open_disk
 from neuro.cluster.log.storage import BootstrapOptions
+from neuro.cluster.log.sync_delay_injection import open_disk
 from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.member.driver import COMMIT_DELAY_MS, Driver
 from neuro.cluster.member.settings import DriverSettings
@@ -36,7 +36,7 @@ from neuro.cluster.service.peer_tls_contexts import (
     find_tls_files,
     watch_certificates,
 )
-from neuro.cluster.service.rejoin import MembershipRecorder, find_peers_to_rejoin
+from neuro.cluster.service.split_brain_guard import MembershipRecorder, find_peers_to_rejoin
 from neuro.cluster.service.status import StoreStatus
 from neuro.cluster.transport import Member, TransportProtocol, TransportSettings, make_transport
 from neuro.errors import NeuroCacheError, StartError

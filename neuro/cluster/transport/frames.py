@@ -29,7 +29,7 @@ from typing import Any, Final, NoReturn
 from neuro.cluster.feature_versions import FIRST_VERSION, VERSION
 from neuro.cluster.transport.channel import MessageMalformed, PeerRejected
 from neuro.cluster.transport.codec import INTEGER_MAX, decode_message, encode_message
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.framing import FRAME_BYTES_MAX, HEADER_BYTES, FrameDecoder, FrameEncoder
 from neuro.raft import Message, NodeId
 from neuro.raft.messages import InstallSnapshot

@@ -28,7 +28,7 @@ from neuro.cluster.transport.frames import (
     explain_rejection,
     read_version,
 )
-from neuro.cluster.transport_api import MemberReceiver, SnapshotOffer
+from neuro.cluster.transport_interfaces import MemberReceiver, SnapshotOffer
 from neuro.errors import FrameError, NeuroCacheError
 from neuro.raft import messages as m
 

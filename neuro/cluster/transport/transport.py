@@ -33,7 +33,7 @@ from neuro.cluster.transport.inbound import Inbound
 from neuro.cluster.transport.outbound import DialState, PeerLink
 from neuro.cluster.transport.outbound_handshake import Hub, OutboundHandshake
 from neuro.cluster.transport.settings import TransportSettings
-from neuro.cluster.transport_api import MemberReceiver, SnapshotOffer, SnapshotSource
+from neuro.cluster.transport_interfaces import MemberReceiver, SnapshotOffer, SnapshotSource
 from neuro.errors import FrameError, UnitError
 from neuro.invariants import check
 from neuro.raft import Message, NodeId

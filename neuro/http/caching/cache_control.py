@@ -15,7 +15,7 @@ from typing import Final
 
 from neuro.errors import HttpSyntaxError
 from neuro.http import structured_fields
-from neuro.http.caching.surrogate import SURROGATE_CONTROL, parse_surrogate_control
+from neuro.http.caching.surrogate_headers import SURROGATE_CONTROL, parse_surrogate_control
 from neuro.http.headers import Headers, is_token, split_list
 
 DELTA_SECONDS_MAX: Final = 2**32 - 1

@@ -72,7 +72,9 @@ class PrefetchRecord:
 
 
 class Ledger(Protocol):
-    """Observer that accounts for prefetches and can veto them; see `neuro.tuning.core.reward`."""
+    """Observer that accounts for prefetches and can veto them; see
+    `neuro.tuning.core.prefetch_reward`.
+    """
 
     def may_admit(self) -> bool:
         """Whether one more prefetch is allowed, given the losses that pending ones may cause."""

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 from neuro.cache.purge_rule import PurgeInvalid
 from neuro.cluster.service.membership_admin import MembershipAdmin
-from neuro.proxy.explain_request import parse_explain_query
-from neuro.purge.request import parse_document
+from neuro.proxy.explain_query_parser import parse_explain_query
+from neuro.purge.request_parser import parse_document
 from neuro.server.reports.alerts import evaluate_alerts
 from neuro.server.reports.stats_sampler import OBJECTS_HOST
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES, NodeMetrics
 from neuro.telemetry.node_stats_schema import Cache, Edge, Origin, SizeClass, Slab
-from neuro.telemetry.stat_fields import copy_stats
+from neuro.telemetry.stat_declarations import copy_stats
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from neuro.cluster.service.status import StoreStatus
     from neuro.prefetch.model_sync import ModelSync
     from neuro.prefetch.scheduler import PrefetchScheduler
-    from neuro.proxy.explain_request import ExplainQuery
+    from neuro.proxy.explain_query_parser import ExplainQuery
     from neuro.proxy.site_table import SiteTable
     from neuro.proxy.url_origin_stats import OriginCosts
     from neuro.purge.purger import Purger
-    from neuro.rollout.commands import RevisionCommands
+    from neuro.rollout.revision_admin_commands import RevisionCommands
     from neuro.server.cache_sharing_service import SharedCache
     from neuro.server.reload import Reloader
     from neuro.server.reports.capacity_monitor import CapacityMonitor

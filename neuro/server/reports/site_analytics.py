@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
-    from neuro.server.edge import EdgeService
+    from neuro.server.edge_service import EdgeService
     from neuro.telemetry.site_rollups import Counts, Sites
 
 PREFIX: Final = "count/"

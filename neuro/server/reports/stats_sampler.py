@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.clock import Clock
-    from neuro.server.edge import EdgeService
+    from neuro.server.edge_service import EdgeService
 
 SAMPLE_INTERVAL_S = 5.0
 WINDOW_SAMPLES = 6  # 30 s: smooths over one lost packet, and is short enough to act on.

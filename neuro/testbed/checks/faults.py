@@ -21,11 +21,11 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.client.client import Client
 from neuro.cluster.protocol.errors import ClientError, CompareFailed, KeyNotFound
 from neuro.errors import NeuroCacheError
-from neuro.testbed.checks.edge import BODY_BYTES, HOST
+from neuro.testbed.checks.http_cache import BODY_BYTES, HOST
 from neuro.testbed.checks.runner import Check, Run, require
+from neuro.testbed.demo_origin import make_body
 from neuro.testbed.http_client import fetch, fetch_until_hit
 from neuro.testbed.linearizability import UNKNOWN_END, Operation, find_violation
-from neuro.testbed.origin import make_body
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

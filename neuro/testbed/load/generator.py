@@ -15,10 +15,10 @@ import threading
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.testbed.detached_processes import program_command, program_environment
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.load.worker import encode_job
 from neuro.testbed.load.workload import KV_MARKER
-from neuro.testbed.process import program_command, program_environment
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

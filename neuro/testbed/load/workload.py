@@ -18,7 +18,7 @@ from neuro.testbed.errors import Unsupported
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.testbed.load.traces import TraceRequest
+    from neuro.testbed.load.trace_readers import TraceRequest
 
 HOST_HEADER: Final = "bench.example"
 HOT_COUNT: Final = 64

@@ -11,7 +11,7 @@ import os
 import sys
 from typing import Final
 
-from neuro.train.online.update import improve
+from neuro.train.online.ppo_update import improve
 from neuro.tuning.core.exploration import Step
 from neuro.tuning.core.learned_policy import read_weights, write_weights
 

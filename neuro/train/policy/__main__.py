@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 import torch
 
 from neuro.train.policy.annotated_trace import annotate
-from neuro.train.policy.environment import PolicyEnvironment
 from neuro.train.policy.evaluation import gain
+from neuro.train.policy.gymnasium_environment import PolicyEnvironment
 from neuro.train.policy.scenario_sampler import KINDS, sample_scenario
 from neuro.train.policy.synthetic_sites import draw_visits
 from neuro.train.policy.weights_io import write_network

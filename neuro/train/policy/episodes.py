@@ -23,7 +23,9 @@ OBSERVATION_MAX: Final = 10.0
 
 
 class Episodes:
-    """Each is one of the scenarios, drawn by the seed. `environment.py` has them for gymnasium."""
+    """Each is one of the scenarios, drawn by the seed. `gymnasium_environment.py` has them for
+    gymnasium.
+    """
 
     def __init__(self, scenarios: Sequence[Scenario]) -> None:
         self._scenarios = scenarios

@@ -18,8 +18,8 @@ from neuro.tuning.core.knobs import OFF, By, Knobs
 from neuro.tuning.core.origin_slowdown import Histogram, OriginSlowdown
 from neuro.tuning.core.policy_api import RULE, Action, ActionPolicy, Observation
 from neuro.tuning.core.prefetch_guardrail import TRIP_REASON, Guardrail
+from neuro.tuning.core.prefetch_reward import RewardLedger, WindowResult
 from neuro.tuning.core.presets import budgets_of, eviction_goal_of, parse_origin_cost
-from neuro.tuning.core.reward import RewardLedger, WindowResult
 from neuro.tuning.core.switchback import SwitchbackTest
 
 WINDOW_REQUESTS: Final = 250

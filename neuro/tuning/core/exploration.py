@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.tuning.core.learned_policy import find_chances
 from neuro.tuning.core.policy_api import Action
-from neuro.tuning.core.reward import mean_reward
+from neuro.tuning.core.prefetch_reward import mean_reward
 from neuro.tuning.core.switchback import SwitchbackTest
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from neuro.tuning.core.learned_policy import LearnedPolicy
     from neuro.tuning.core.policy_api import Observation
-    from neuro.tuning.core.reward import WindowRecord
+    from neuro.tuning.core.prefetch_reward import WindowRecord
 
 APART_WINDOWS: Final = 11
 """Between two that it tries something in: a twelfth of the time is its own."""

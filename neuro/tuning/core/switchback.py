@@ -13,7 +13,7 @@ ended, and only then comes the next: what an adviser breaks is small, and known 
 An adviser that learns on keeps its record. Its new weights decide in its next block, and outside
 the pairs only after they have won one.
 
-Never: what an account says (reward.py).
+Never: what an account says (prefetch_reward.py).
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from statistics import fmean, stdev
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.tuning.core.policy_api import RULE
-from neuro.tuning.core.reward import mean_reward
+from neuro.tuning.core.prefetch_reward import mean_reward
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from neuro.tuning.core.policy_api import ActionPolicy, Observation
-    from neuro.tuning.core.reward import WindowRecord
+    from neuro.tuning.core.prefetch_reward import WindowRecord
 
 _log = logging.getLogger("neuro.tuning.core")
 

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, Disk, RealDisk, replace_file
-from neuro.cluster.log.slow_disk import VARIABLE, SlowDisk, open_disk
+from neuro.cluster.log.sync_delay_injection import VARIABLE, SlowDisk, open_disk
 from neuro.errors import StartError
 from tests.cluster.log.fault_disk import FaultDisk
 
@@ -116,7 +116,7 @@ def test_a_slow_disk_takes_as_long_as_its_file_says(
     monkeypatch.setenv(VARIABLE, str(control))
     disk = open_disk(tmp_path / "data")
     naps: list[float] = []
-    monkeypatch.setattr("neuro.cluster.log.slow_disk.time.sleep", naps.append)
+    monkeypatch.setattr("neuro.cluster.log.sync_delay_injection.time.sleep", naps.append)
     file = disk.create("a")
     for text in ("", "nonsense", "0", "150000", "99999999999"):
         if text:

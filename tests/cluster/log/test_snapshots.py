@@ -13,7 +13,7 @@ from neuro.cluster.alarm_version_state import WITHHELD
 from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, DiskFile, DiskFull, RealDisk
 from neuro.cluster.log.snapshot_format import CHUNK_BYTES_MAX, SnapshotCorrupt
 from neuro.cluster.log.snapshots import SnapshotStore, StoredSnapshot
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.raft import Configuration, SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
 from tests.cluster.log.fault_disk import FaultDisk

@@ -16,7 +16,7 @@ from neuro.cluster.log.storage import BootstrapOptions, Storage
 from neuro.cluster.log.wal import Wal, WalFailed
 from neuro.cluster.log.wal_format import Base, Record
 from neuro.cluster.log.wal_writer import DiskThread, WalWriter
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.raft import (
     Configuration,
     Entry,

@@ -18,7 +18,7 @@ from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.driver import Driver
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica_interfaces import ReplicaError
-from neuro.cluster.transport_api import MemberReceiver, SnapshotSource
+from neuro.cluster.transport_interfaces import MemberReceiver, SnapshotSource
 from neuro.raft import Configuration, LogIndex, Message, NodeId, Options, Term
 from tests.waiting import wait_for
 

@@ -15,7 +15,7 @@ from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES
 from neuro.cluster.log.offline_recovery import force_new
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica_interfaces import Alarm, AlarmKind, NoSpace, StateCorrupt
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.raft import Change, ChangeKind, LogIndex, Message, NodeId, SnapshotMeta, Term
 from neuro.raft.messages import AppendReply, InstallSnapshot
 from tests.cluster.log.fault_disk import FaultDisk

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from neuro.cluster.member.apply_waiters import Waiters
 from neuro.cluster.member.pending_requests import (
     OVERHEAD_BYTES,
     Intake,
@@ -14,7 +15,6 @@ from neuro.cluster.member.pending_requests import (
     fail_all,
     split_batches,
 )
-from neuro.cluster.member.waiters import Waiters
 from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaTimeout
 from neuro.raft import Busy, NotLeader
 from tests.raft.raft_group import Cluster

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.member.waiters import Waiters
+from neuro.cluster.member.apply_waiters import Waiters
 from neuro.cluster.replica_interfaces import Applied, OutcomeUnknown, ReplicaStopped
 from neuro.raft import Code, NotLeader, PayloadTooLarge, ProposalState, ReadState
 

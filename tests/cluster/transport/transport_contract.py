@@ -13,7 +13,7 @@ from typing import Any
 from neuro.cluster.feature_versions import BuildTooOld
 from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.cluster.transport import MemberTransport
-from neuro.cluster.transport_api import SnapshotOffer
+from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.raft import Configuration, Message, NodeId, SnapshotMeta, Term
 from neuro.raft.messages import InstallSnapshot
 from tests.waiting import wait_for

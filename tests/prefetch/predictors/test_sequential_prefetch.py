@@ -15,7 +15,7 @@ from neuro.prefetch.predictors.sequential_prefetch import (
     SequencePredictor,
     read_manifest,
 )
-from neuro.prefetch.predictors.subresources import find_next
+from neuro.prefetch.predictors.subresource_extraction import find_next
 
 SITE = "http://a1.test:80"
 DASH = b"""<?xml version="1.0"?><!-- made by hand -->

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.prefetch.predictors.subresources import (
+from neuro.prefetch.predictors.subresource_extraction import (
     HTML_BYTES_MAX,
     SUBRESOURCES_MAX,
     find_subresources,

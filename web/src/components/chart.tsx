@@ -4,7 +4,7 @@
 import { useEffect, useRef, useState } from "react";
 import uPlot from "uplot";
 import { clock, day, tick } from "../logic/format.ts";
-import { findIsolatedPoints } from "../logic/series.ts";
+import { findIsolatedPoints } from "../logic/time_series.ts";
 import { useTheme } from "./theme.tsx";
 
 export interface Series {

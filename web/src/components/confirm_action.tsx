@@ -2,7 +2,7 @@
 // requires typed confirmation for an irreversible action.
 
 import { useState } from "react";
-import { callApi } from "../logic/api.ts";
+import { callApi } from "../logic/admin_api_client.ts";
 import { Command } from "./cli_command.tsx";
 
 export interface Action {

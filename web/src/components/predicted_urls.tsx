@@ -1,7 +1,7 @@
 // Table of the URLs that clients are predicted to request after a given URL.
 
 import { useEffect, useState } from "react";
-import { callApi } from "../logic/api.ts";
+import { callApi } from "../logic/admin_api_client.ts";
 import type { Successors } from "../logic/api_types.ts";
 import { percent } from "../logic/format.ts";
 import { RatioBar, Table } from "./table.tsx";

@@ -3,8 +3,8 @@
 import { useMemo } from "react";
 import type { Traffic, Analytics } from "../logic/api_types.ts";
 import { bytes, count, latency, percent } from "../logic/format.ts";
-import { setQuery } from "../logic/route.ts";
-import { ratio } from "../logic/series.ts";
+import { setQuery } from "../logic/hash_router.ts";
+import { ratio } from "../logic/time_series.ts";
 import { siteFlag } from "../logic/shell_quote.ts";
 import { Chart } from "./chart.tsx";
 import { Command } from "./cli_command.tsx";

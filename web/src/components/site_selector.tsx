@@ -2,7 +2,7 @@
 
 import type { ReactNode } from "react";
 import type { Analytics, Site, Top } from "../logic/api_types.ts";
-import { setQuery } from "../logic/route.ts";
+import { setQuery } from "../logic/hash_router.ts";
 import { usePoll } from "./use_poll.ts";
 
 /** Query parameters that are cleared when another site is selected. */

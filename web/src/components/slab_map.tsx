@@ -2,7 +2,7 @@
 // same data.
 
 import { useEffect, useRef, useState } from "react";
-import { callApi } from "../logic/api.ts";
+import { callApi } from "../logic/admin_api_client.ts";
 import type { SlabPages } from "../logic/api_types.ts";
 import { bytes, count } from "../logic/format.ts";
 import { useTheme } from "./theme.tsx";

@@ -1,6 +1,6 @@
 // A URL that links to its Explain page, or to `href`. A long URL wraps after the host first.
 
-import { makeHref } from "../logic/route.ts";
+import { makeHref } from "../logic/hash_router.ts";
 
 export function Url({ text, href }: { text: string; href?: string }) {
   const [, scheme, host, path] = /^(https?:\/\/)([^/]*)(.*)$/s.exec(text) ?? [];

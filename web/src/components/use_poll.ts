@@ -1,7 +1,7 @@
 // Polling of admin API endpoints.
 
 import { useEffect, useState } from "react";
-import { callApi } from "../logic/api.ts";
+import { callApi } from "../logic/admin_api_client.ts";
 
 /** Poll `path` while the component is mounted. After an error, `data` keeps its last value. */
 export function usePoll<T>(path: string, intervalMs: number): { data: T | null; errorText: string } {

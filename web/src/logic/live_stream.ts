@@ -2,9 +2,9 @@
 // connection and reconnects automatically.
 
 import { useSyncExternalStore } from "react";
-import { callApi, streamEvents } from "./api.ts";
+import { callApi, streamEvents } from "./admin_api_client.ts";
 import type { History, LiveEvent } from "./api_types.ts";
-import { append } from "./series.ts";
+import { append } from "./time_series.ts";
 
 const IDLE_TIMEOUT_MS = 5_000;
 const RETRY_DELAY_MS = 1_000;

@@ -3,7 +3,7 @@
 // for a session cookie and a second secret, `proof`.
 
 import { useSyncExternalStore } from "react";
-import { callApi, storeSessionProof } from "./api.ts";
+import { callApi, storeSessionProof } from "./admin_api_client.ts";
 import type { Opened, Session } from "./api_types.ts";
 
 export interface SessionState extends Session {

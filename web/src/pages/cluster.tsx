@@ -6,7 +6,7 @@ import { age, bytes, count, latency, NONE } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
 import { Command } from "../components/cli_command.tsx";
 import { type Action, ActionForm } from "../components/confirm_action.tsx";
-import { JoinInstructions } from "../components/add_node.tsx";
+import { JoinInstructions } from "../components/join_instructions.tsx";
 import { Table } from "../components/table.tsx";
 import { LeaderHistory } from "../components/leader_timeline.tsx";
 import { Tile } from "./objects.tsx";

@@ -2,7 +2,7 @@
 // configuration.
 
 import { useEffect, useState } from "react";
-import { callApi } from "../logic/api.ts";
+import { callApi } from "../logic/admin_api_client.ts";
 import type { Difference, Pushed, RevisionRow, RevisionText, Revisions } from "../logic/api_types.ts";
 import { useSession } from "../logic/session.ts";
 import { Command } from "../components/cli_command.tsx";

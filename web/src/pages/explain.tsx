@@ -1,11 +1,11 @@
 // The Explain page: the cache decision for a URL, followed by the state and rules behind it.
 
 import { useEffect, useState } from "react";
-import { callApi } from "../logic/api.ts";
+import { callApi } from "../logic/admin_api_client.ts";
 import { completeUrl } from "../logic/absolute_url.ts";
 import type { ExplainResponse, Top } from "../logic/api_types.ts";
 import { age, bytes, clock } from "../logic/format.ts";
-import { makeHref, setQuery } from "../logic/route.ts";
+import { makeHref, setQuery } from "../logic/hash_router.ts";
 import { quote } from "../logic/shell_quote.ts";
 import { Command } from "../components/cli_command.tsx";
 import { RecentMisses } from "../components/recent_misses.tsx";

@@ -1,10 +1,10 @@
 // The Objects page: a search of the cached objects, and memory and disk usage of the slab.
 
 import { useEffect, useState } from "react";
-import { callApi } from "../logic/api.ts";
+import { callApi } from "../logic/admin_api_client.ts";
 import type { ObjectList } from "../logic/api_types.ts";
 import { age, bytes, count, latency, NONE, percent } from "../logic/format.ts";
-import { setQuery } from "../logic/route.ts";
+import { setQuery } from "../logic/hash_router.ts";
 import { siteFlag, quote } from "../logic/shell_quote.ts";
 import { AgeHeatmap } from "../components/age_heatmap.tsx";
 import { Command } from "../components/cli_command.tsx";

@@ -3,12 +3,12 @@
 import { useMemo } from "react";
 import type { Alert, Costly, Ranked, Site } from "../logic/api_types.ts";
 import { bytes, count, latency, percent, rate } from "../logic/format.ts";
-import { makeHref, setQuery } from "../logic/route.ts";
-import { RANGES, selectSeries, quantile, ratio, offloadRatio, total } from "../logic/series.ts";
-import type { Range } from "../logic/series.ts";
+import { makeHref, setQuery } from "../logic/hash_router.ts";
+import { RANGES, selectSeries, quantile, ratio, offloadRatio, total } from "../logic/time_series.ts";
+import type { Range } from "../logic/time_series.ts";
 import { Chart } from "../components/chart.tsx";
 import { Command } from "../components/cli_command.tsx";
-import { OverloadStatus } from "../components/overload.tsx";
+import { OverloadStatus } from "../components/overload_status.tsx";
 import { useTop } from "../components/site_selector.tsx";
 import { TrafficSummary, useAnalytics } from "../components/site_analytics.tsx";
 import { RatioBar, Table } from "../components/table.tsx";

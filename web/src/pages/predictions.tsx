@@ -4,10 +4,10 @@
 import type { CSSProperties } from "react";
 import type { Expert, Outcomes, Prediction } from "../logic/api_types.ts";
 import { bytes, count, percent } from "../logic/format.ts";
-import { makeHref } from "../logic/route.ts";
-import { ratio } from "../logic/series.ts";
+import { makeHref } from "../logic/hash_router.ts";
+import { ratio } from "../logic/time_series.ts";
 import { Command } from "../components/cli_command.tsx";
-import { Graph } from "../components/navigation_graph.tsx";
+import { Graph } from "../components/next_requests_graph.tsx";
 import { NextRequests } from "../components/predicted_urls.tsx";
 import { useTop } from "../components/site_selector.tsx";
 import { RatioBar, Table } from "../components/table.tsx";

@@ -2,7 +2,7 @@
 // the number of objects.
 
 import { useState } from "react";
-import { callApi } from "../logic/api.ts";
+import { callApi } from "../logic/admin_api_client.ts";
 import type { PurgeReport } from "../logic/api_types.ts";
 import { bytes, count } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";

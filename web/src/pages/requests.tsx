@@ -1,12 +1,12 @@
 // The Requests page: the live access log. Each entry links to the Explain page for that request.
 
 import { memo, useEffect, useState } from "react";
-import { callApi } from "../logic/api.ts";
+import { callApi } from "../logic/admin_api_client.ts";
 import type { Reasons } from "../logic/api_types.ts";
 import { bytes, count, latency } from "../logic/format.ts";
-import { useRequests } from "../logic/access_log.ts";
-import type { Row } from "../logic/access_log.ts";
-import { makeHref, setQuery } from "../logic/route.ts";
+import { useRequests } from "../logic/use_log_stream.ts";
+import type { Row } from "../logic/use_log_stream.ts";
+import { makeHref, setQuery } from "../logic/hash_router.ts";
 import { quote } from "../logic/shell_quote.ts";
 import { Command } from "../components/cli_command.tsx";
 import { Url } from "../components/url_link.tsx";

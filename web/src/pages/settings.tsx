@@ -1,9 +1,9 @@
 // The Settings page: the node's effective configuration and the source of each value.
 
 import { useEffect, useState } from "react";
-import { callApi } from "../logic/api.ts";
+import { callApi } from "../logic/admin_api_client.ts";
 import type { Settings as Document } from "../logic/api_types.ts";
-import { setQuery } from "../logic/route.ts";
+import { setQuery } from "../logic/hash_router.ts";
 import { Command } from "../components/cli_command.tsx";
 import { Name } from "../components/setting_name.tsx";
 import { Table } from "../components/table.tsx";

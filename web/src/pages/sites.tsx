@@ -2,8 +2,8 @@
 
 import type { Traffic } from "../logic/api_types.ts";
 import { bytes, count, latency, percent } from "../logic/format.ts";
-import { makeHref } from "../logic/route.ts";
-import { ratio } from "../logic/series.ts";
+import { makeHref } from "../logic/hash_router.ts";
+import { ratio } from "../logic/time_series.ts";
 import { TrafficSummary, useAnalytics } from "../components/site_analytics.tsx";
 import { RatioBar, Table } from "../components/table.tsx";
 import type { PageProps } from "./index.ts";

@@ -1,12 +1,12 @@
 //! Minimum data rate for clients, so that trickling bytes cannot hold a connection open forever.
 //!
-//! A client must transfer enough bytes in each time window; engine/deadlines.zig scans for expired
+//! A client must transfer enough bytes in each time window; engine/timeout_scan.zig scans for expired
 //! windows. Only acknowledged bytes count as progress, not those in the kernel's send queue.
 
 const types = @import("../shared/abi_types.zig");
 const teardown = @import("teardown.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
-const Link = @import("../net/transport_link.zig").Link;
+const Link = @import("../net/transport_interface.zig").Link;
 const Socket = @import("socket.zig").Socket;
 const Stream = @import("multiplexed_session.zig").Stream;
 const Worker = @import("thread_state.zig").Worker;

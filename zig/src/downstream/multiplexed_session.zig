@@ -7,7 +7,7 @@
 //! loop iteration.
 
 const Exchange = @import("../proxy/exchange.zig").Exchange;
-const Link = @import("../net/transport_link.zig").Link;
+const Link = @import("../net/transport_interface.zig").Link;
 const Pair = @import("../http/header_list.zig").Pair;
 const Peer = @import("../net/remote_address.zig").Peer;
 const Worker = @import("thread_state.zig").Worker;

@@ -6,7 +6,7 @@
 
 const sys = @import("../sys.zig");
 const accounting = @import("../proxy/request_logging.zig");
-const events = @import("../proxy/events.zig");
+const events = @import("../proxy/request_events.zig");
 const body_source = @import("../proxy/body_source.zig");
 const request_body = @import("request_body.zig");
 const teardown = @import("teardown.zig");

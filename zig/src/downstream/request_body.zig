@@ -1,13 +1,13 @@
 //! Streams request bodies to Python under credit-based flow control.
 //!
-//! Body framing is decoded in http/body.zig. A response does not end its request: an origin may
+//! Body framing is decoded in http/body_decoder.zig. A response does not end its request: an origin may
 //! respond while it is still reading, so both directions run concurrently, each with its own
 //! backpressure.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
-const events = @import("../proxy/events.zig");
+const events = @import("../proxy/request_events.zig");
 const exchange_of = @import("../proxy/exchange.zig");
 const hit = @import("../proxy/hit.zig");
 const teardown = @import("teardown.zig");

@@ -6,14 +6,14 @@
 
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
-const events = @import("../proxy/events.zig");
+const events = @import("../proxy/request_events.zig");
 const head_writer = @import("../proxy/head_writer.zig");
 const request_body = @import("request_body.zig");
 const teardown = @import("teardown.zig");
 const output = @import("output.zig");
 const stream_output = @import("stream_output.zig");
 const tunnel = @import("tunnel.zig");
-const Command = @import("../shared/command.zig").Command;
+const Command = @import("../shared/python_command.zig").Command;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Socket = @import("socket.zig").Socket;
 const Stream = @import("multiplexed_session.zig").Stream;

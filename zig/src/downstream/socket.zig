@@ -7,10 +7,10 @@ const types = @import("../shared/abi_types.zig");
 const Channel = @import("../tls/channel.zig").Channel;
 const Descriptor = @import("../net/metered_socket.zig").Descriptor;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
-const Link = @import("../net/transport_link.zig").Link;
+const Link = @import("../net/transport_interface.zig").Link;
 const BaseSession = @import("multiplexed_session.zig").BaseSession;
 const Peer = @import("../net/remote_address.zig").Peer;
-const Usage = @import("../net/memory_usage.zig").Usage;
+const Usage = @import("../net/connection_memory_usage.zig").Usage;
 
 /// Connection phases, in order. Any phase but `fresh` may be skipped.
 pub const Phase = enum(u8) {

@@ -4,7 +4,7 @@
 //! the framing, flow control and sending.
 
 const accounting = @import("../proxy/request_logging.zig");
-const events = @import("../proxy/events.zig");
+const events = @import("../proxy/request_events.zig");
 const body_source = @import("../proxy/body_source.zig");
 const header_list = @import("../http/header_list.zig");
 const session_of = @import("multiplexed_session.zig");

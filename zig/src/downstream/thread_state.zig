@@ -1,7 +1,7 @@
 //! Per-thread state for serving clients: sockets, streams, exchanges, buffers and the loop context.
 //!
 //! Each thread has its own copy of everything, so a cache hit touches no memory that another thread
-//! writes, except in the slab. The event loop is in engine/thread.zig.
+//! writes, except in the slab. The event loop is in engine/event_loop.zig.
 
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");

@@ -5,7 +5,7 @@
 //! no counter can drift. A census is due after an interval, or earlier if enough bytes have moved to fill the budget.
 //!
 //! Above half of the budget the engine is under pressure and reduces windows and read-ahead. Above the budget it closes
-//! the slowest connections (net/memory_usage.zig). Client addresses play no part, so many addresses do not help an attacker.
+//! the slowest connections (net/connection_memory_usage.zig). Client addresses play no part, so many addresses do not help an attacker.
 //! Cached objects that unread responses pin are not buffers; pin_limit.zig limits those.
 
 const std = @import("std");
@@ -16,12 +16,12 @@ const Atomic = std.atomic.Value;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Http2Session = @import("../http2/session.zig").Session;
 const Http3Session = @import("../http3/session.zig").Session;
-const Link = @import("../net/transport_link.zig").Link;
+const Link = @import("../net/transport_interface.zig").Link;
 const BaseSession = @import("../downstream/multiplexed_session.zig").BaseSession;
-const Sample = @import("../net/memory_usage.zig").Sample;
+const Sample = @import("../net/connection_memory_usage.zig").Sample;
 const Socket = @import("../downstream/socket.zig").Socket;
-const Thread = @import("thread.zig").Thread;
-const Usage = @import("../net/memory_usage.zig").Usage;
+const Thread = @import("event_loop.zig").Thread;
+const Usage = @import("../net/connection_memory_usage.zig").Usage;
 
 const allocator = std.heap.c_allocator;
 

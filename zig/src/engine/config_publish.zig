@@ -9,7 +9,7 @@ const datagrams = @import("../http3/datagrams.zig");
 const sites_of = @import("../rules/sites.zig");
 const credentials_of = @import("../tls/credentials.zig");
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
-const Thread = @import("thread.zig").Thread;
+const Thread = @import("event_loop.zig").Thread;
 const Engine = @import("core.zig").Engine;
 
 pub fn setSites(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {

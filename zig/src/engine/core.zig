@@ -9,13 +9,13 @@ const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const queue_of = @import("../shared/queue.zig");
 const request_parser = @import("../http/request_parser.zig");
-const events = @import("../proxy/events.zig");
+const events = @import("../proxy/request_events.zig");
 const exchange_of = @import("../proxy/exchange.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Object = @import("../slab/slab.zig").Object;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Shared = @import("../shared/shared_state.zig").Shared;
-const Thread = @import("thread.zig").Thread;
+const Thread = @import("event_loop.zig").Thread;
 const buffer_census = @import("buffer_enforcement.zig");
 const sites_of = @import("../rules/sites.zig");
 const credentials_of = @import("../tls/credentials.zig");
@@ -24,8 +24,8 @@ const http2_callbacks = @import("../http2/callbacks.zig");
 const Listener = @import("../disk/io_threads.zig").Listener;
 const Pools = @import("../upstream/pool.zig").Pools;
 const Published = @import("../shared/rcu.zig").Published;
-const Command = @import("../shared/command.zig").Command;
-const CommandKind = @import("../shared/command.zig").Kind;
+const Command = @import("../shared/python_command.zig").Command;
+const CommandKind = @import("../shared/python_command.zig").Kind;
 
 /// Threads use little stack, so the default of 16 MiB would waste address space.
 const thread_stack_bytes = 512 * 1024;

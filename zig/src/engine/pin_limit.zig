@@ -11,7 +11,7 @@ const std = @import("std");
 const min_data_rate = @import("../downstream/min_data_rate.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Stream = @import("../downstream/multiplexed_session.zig").Stream;
-const Thread = @import("thread.zig").Thread;
+const Thread = @import("event_loop.zig").Thread;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 
 /// Unread responses on all threads together may pin at most 1/4 of the slab.

@@ -2,7 +2,7 @@
 //!
 //! An object of b bytes with f accesses has value f / b for the object hit ratio, and f / m for the
 //! byte hit ratio, where m is the mean size of cached objects (so that both have the same unit).
-//! `object_weight` blends the two; 1000 permille is classic GDSF. adaptive.zig tunes the
+//! `object_weight` blends the two; 1000 permille is classic GDSF. adaptive_gdsf_tuner.zig tunes the
 //! parameters. Three extensions are off in classic GDSF:
 //! - `newcomer`: the first access counts as only a fraction of an access, so one-hit wonders are
 //!   evicted early, as by S3-FIFO's small queue.
@@ -21,7 +21,7 @@ const std = @import("std");
 const lists = @import("list.zig");
 const rank = @import("priority_queues.zig");
 const Ghost = @import("ghost.zig").Ghost;
-const steps_max = @import("fifo.zig").steps_max;
+const steps_max = @import("s3_fifo.zig").steps_max;
 
 /// Fractional bits of a fixed-point access count.
 const fraction_bits = 4;

@@ -6,7 +6,7 @@
 const std = @import("std");
 const lists = @import("list.zig");
 const List = lists.List;
-const steps_max = @import("fifo.zig").steps_max;
+const steps_max = @import("s3_fifo.zig").steps_max;
 
 pub const Lru = struct {
     queue: List = .{},

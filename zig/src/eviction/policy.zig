@@ -11,12 +11,12 @@ const std = @import("std");
 const memory = @import("../anonymous_mappings.zig");
 const eviction_settings = @import("settings.zig");
 const lists = @import("list.zig");
-const fifo = @import("fifo.zig");
+const fifo = @import("s3_fifo.zig");
 const lru = @import("lru.zig");
 const Gdsf = @import("gdsf.zig").Gdsf;
 const Knobs = @import("gdsf.zig").Knobs;
 const Ghost = @import("ghost.zig").Ghost;
-const Tuner = @import("adaptive.zig").Tuner;
+const Tuner = @import("adaptive_gdsf_tuner.zig").Tuner;
 
 const Kind = eviction_settings.Kind;
 const Settings = eviction_settings.Settings;

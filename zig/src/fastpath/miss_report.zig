@@ -6,10 +6,10 @@
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
-const events = @import("../proxy/events.zig");
+const events = @import("../proxy/request_events.zig");
 const fast_miss = @import("fast_miss.zig");
 const Fallback = fast_miss.Fallback;
-const Command = @import("../shared/command.zig").Command;
+const Command = @import("../shared/python_command.zig").Command;
 const FastMiss = fast_miss.FastMiss;
 const Timestamps = @import("response_template.zig").Timestamps;
 const Object = @import("../arena/object_layout.zig").Object;

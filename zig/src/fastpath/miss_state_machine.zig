@@ -9,7 +9,7 @@
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
-const events = @import("../proxy/events.zig");
+const events = @import("../proxy/request_events.zig");
 const exchange_of = @import("../proxy/exchange.zig");
 const eligibility = @import("eligibility.zig");
 const fast_miss = @import("fast_miss.zig");
@@ -18,7 +18,7 @@ const request_template = @import("request_template.zig");
 const cache_fill = @import("cache_fill.zig");
 const response_template = @import("response_template.zig");
 const Fallback = fast_miss.Fallback;
-const Command = @import("../shared/command.zig").Command;
+const Command = @import("../shared/python_command.zig").Command;
 const FastMiss = fast_miss.FastMiss;
 const FastPath = fast_miss.FastPath;
 const Fetch = @import("../upstream/fetch.zig").Fetch;

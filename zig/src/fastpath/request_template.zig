@@ -6,7 +6,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const date = @import("../http/date.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const variant = @import("../proxy/variant.zig");
@@ -100,7 +100,7 @@ pub const OriginRequest = struct {
     codings: ?[]const u8 = null,
 };
 
-/// Write the origin request head. Mirrors `Forwarder` in neuro/proxy/forward.py for the cases that
+/// Write the origin request head. Mirrors `Forwarder` in neuro/proxy/forwarded_messages.py for the cases that
 /// a template allows.
 pub fn writeHead(miss: *const FastMiss, request: *const Request, template: *const RequestTemplate, origin_request: OriginRequest, out: *Text) Fallback!void {
     const authority = request.authority.slice();

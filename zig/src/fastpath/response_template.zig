@@ -6,7 +6,7 @@
 //! are interpreted only in neuro/fastpath/response_templates.py.
 
 const std = @import("std");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const date = @import("../http/date.zig");
 const response_parser = @import("../http/response_parser.zig");
 const fast_miss = @import("fast_miss.zig");

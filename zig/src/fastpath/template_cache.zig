@@ -4,7 +4,7 @@
 //! template depends on, so the rules stay in Python (neuro/fastpath) and run once per signature.
 
 const std = @import("std");
-const events = @import("../proxy/events.zig");
+const events = @import("../proxy/request_events.zig");
 const LoopContext = @import("../proxy/loop_context.zig").LoopContext;
 const List = std.DoublyLinkedList;
 

@@ -6,7 +6,7 @@
 //! are kept byte for byte, without percent-decoding.
 
 const std = @import("std");
-const scan = @import("scan.zig");
+const scan = @import("char_scan.zig");
 
 /// Enough for a DNS name of 253 characters, plus brackets and a port.
 pub const authority_bytes_max = 264;

@@ -5,7 +5,7 @@
 //! Python, because RFC 9111 section 4.3.2 leaves them to the origin.
 
 const std = @import("std");
-const scan = @import("scan.zig");
+const scan = @import("char_scan.zig");
 const date = @import("date.zig");
 const Request = @import("request.zig").Request;
 

@@ -5,7 +5,7 @@
 //! 4.3.
 
 const std = @import("std");
-const scan = @import("scan.zig");
+const scan = @import("char_scan.zig");
 const sys = @import("../sys.zig");
 const authority_of = @import("authority.zig");
 

@@ -5,10 +5,10 @@
 //! Python always agree. It does no I/O or allocation.
 
 const std = @import("std");
-const scan = @import("scan.zig");
+const scan = @import("char_scan.zig");
 const authority_of = @import("authority.zig");
 const request_parser = @import("request_parser.zig");
-const list_limits = @import("list_limits.zig");
+const list_limits = @import("item_count_limits.zig");
 
 pub const Header = request_parser.Header;
 pub const Head = request_parser.Head;

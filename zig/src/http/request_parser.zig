@@ -8,7 +8,7 @@
 //! in CRLF, and obs-fold and space before the colon are rejected.
 
 const std = @import("std");
-const scan = @import("scan.zig");
+const scan = @import("char_scan.zig");
 
 /// The position of one header within the head. Same layout as its C struct in neurocache.h.
 pub const Header = extern struct {

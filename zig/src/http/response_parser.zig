@@ -5,7 +5,7 @@
 //! identical lengths. Anything ambiguous is rejected.
 
 const std = @import("std");
-const scan = @import("scan.zig");
+const scan = @import("char_scan.zig");
 
 pub const Limits = struct {
     field_count_max: u32,

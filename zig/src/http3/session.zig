@@ -18,12 +18,12 @@ const certificates = @import("certificates.zig");
 const responses = @import("responses.zig");
 const requests = @import("requests.zig");
 const handshake = @import("handshake.zig");
-const syscalls = @import("syscalls.zig");
+const syscalls = @import("random_and_timerfd.zig");
 const FloodBudget = @import("../http2/flood_limit.zig").FloodBudget;
 const timers_of = @import("timers.zig");
 const Endpoint = @import("endpoint.zig").Endpoint;
 const SessionMemory = @import("../net/small_allocator.zig").SessionMemory;
-const Usage = @import("../net/memory_usage.zig").Usage;
+const Usage = @import("../net/connection_memory_usage.zig").Usage;
 const packet_batch = @import("packet_batch.zig");
 const Id = ngtcp2.Id;
 

@@ -8,7 +8,7 @@
 //! Source: https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt
 
 const std = @import("std");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const sys = @import("../sys.zig");
 const Address = @import("remote_address.zig").Address;
 

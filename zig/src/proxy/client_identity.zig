@@ -8,7 +8,7 @@
 //! untrusted address may be forged.
 
 const std = @import("std");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const peer_of = @import("../net/remote_address.zig");
 const authority_of = @import("../http/authority.zig");
 const Request = @import("../http/request.zig").Request;

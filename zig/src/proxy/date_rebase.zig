@@ -6,7 +6,7 @@
 //! applies.
 
 const std = @import("std");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const date = @import("../http/date.zig");
 
 /// Only responses with larger bodies are rebased. Smaller bodies are copied after the headers.

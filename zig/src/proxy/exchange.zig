@@ -6,11 +6,11 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const body = @import("../http/body.zig");
+const body = @import("../http/body_decoder.zig");
 const peer_of = @import("../net/remote_address.zig");
 const exchange_state = @import("exchange_state.zig");
 const Account = @import("loop_context.zig").Account;
-const Link = @import("../net/transport_link.zig").Link;
+const Link = @import("../net/transport_interface.zig").Link;
 const Pipe = @import("../net/tunnel_state.zig").Pipe;
 const Slot = @import("../shared/request_quota.zig").Slot;
 const Source = @import("body_source.zig").Source;

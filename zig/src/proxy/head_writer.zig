@@ -1,7 +1,7 @@
 //! Reason phrases and buffer writers for HTTP message heads.
 
 const std = @import("std");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const Disposition = @import("exchange_state.zig").Disposition;
 const LoopContext = @import("loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;

@@ -13,7 +13,7 @@ const queue_of = @import("../shared/queue.zig");
 const site_counts = @import("../shared/site_response_counters.zig");
 const sites_of = @import("../rules/sites.zig");
 const access_log_ring = @import("../shared/access_log_ring.zig");
-const Link = @import("../net/transport_link.zig").Link;
+const Link = @import("../net/transport_interface.zig").Link;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
 

@@ -5,7 +5,7 @@
 //! neuro/prefetch/sessionizer.py.
 
 const std = @import("std");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const types = @import("../shared/abi_types.zig");
 const Client = @import("../net/remote_address.zig").Client;
 const Exchange = @import("exchange.zig").Exchange;

@@ -3,7 +3,7 @@
 //! Records reach Python through the rings in shared/queue.zig and shared/access_log_ring.zig.
 
 const std = @import("std");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const types = @import("../shared/abi_types.zig");
 const Request = @import("../http/request.zig").Request;
 const LoopContext = @import("loop_context.zig").LoopContext;

@@ -10,7 +10,7 @@
 
 const std = @import("std");
 const implicit_vary = @import("../rules/implicit_vary.zig");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const object_of = @import("../arena/object_layout.zig");
 const Site = @import("../rules/sites.zig").Site;
 const Request = @import("../http/request.zig").Request;

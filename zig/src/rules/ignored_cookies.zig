@@ -4,7 +4,7 @@
 //! result. Mirrored in neuro/http/proxying/ignored_cookies.py.
 
 const std = @import("std");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const Request = @import("../http/request.zig").Request;
 
 const Name = struct {

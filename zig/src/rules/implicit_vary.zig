@@ -8,7 +8,7 @@
 //! docs/development/decisions/0241.
 
 const std = @import("std");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const Request = @import("../http/request.zig").Request;
 
 /// Site flags (rules/sites.zig) declaring that no response depends on Accept, a GET's Content-Type,

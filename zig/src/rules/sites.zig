@@ -11,7 +11,7 @@
 
 const std = @import("std");
 const implicit_vary = @import("implicit_vary.zig");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const Network = @import("../net/remote_address.zig").Network;
 const Request = @import("../http/request.zig").Request;
 const IgnoredCookies = @import("ignored_cookies.zig").IgnoredCookies;

@@ -6,7 +6,7 @@
 
 const std = @import("std");
 const openssl = @import("openssl.zig");
-const scan = @import("../http/scan.zig");
+const scan = @import("../http/char_scan.zig");
 const Channel = @import("channel.zig").Channel;
 const Choice = @import("credentials.zig").Choice;
 const ClientAuth = @import("client_auth.zig").ClientAuth;

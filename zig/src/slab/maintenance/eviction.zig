@@ -15,7 +15,7 @@ const pages_module = @import("../../arena/slot_allocator.zig");
 const lists = @import("../../eviction/list.zig");
 const policy = @import("../../eviction/policy.zig");
 const eviction_settings = @import("../../eviction/settings.zig");
-const Tuner = @import("../../eviction/adaptive.zig").Tuner;
+const Tuner = @import("../../eviction/adaptive_gdsf_tuner.zig").Tuner;
 const Slab = @import("../slab.zig").Slab;
 const Object = @import("../../arena/object_layout.zig").Object;
 

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.cluster.alarm_version_state import HashCheck
-    from neuro.cluster.member.driver_interface import MemberHost
+    from neuro.cluster.member.driver_callbacks import MemberHost
     from neuro.raft import NodeId
 
 RECLAIM_PAUSE_MS = 10_000

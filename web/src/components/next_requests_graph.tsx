@@ -2,7 +2,7 @@
 // The table in predicted_urls.tsx has the same data for the first step.
 
 import { useEffect, useState } from "react";
-import { callApi } from "../logic/api.ts";
+import { callApi } from "../logic/admin_api_client.ts";
 import type { Successor, Successors } from "../logic/api_types.ts";
 import { percent } from "../logic/format.ts";
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { makeHref, parseRoute } from "./route.ts";
+import { makeHref, parseRoute } from "./hash_router.ts";
 
 test("a URL parameter keeps its own query string, encoded or not", () => {
   const url = "http://a.test/p?x=1";

@@ -24,8 +24,8 @@ from neuro.explain.request_dry_run import Explainer
 from neuro.fastpath.engine_event_handler import FastPath
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.objects.api import ObjectApi
+from neuro.objects.cluster_blob_transfer import ClusterBlobs
 from neuro.objects.cluster_operations import PeerObjects
-from neuro.objects.content_addressed_files import ClusterBlobs
 from neuro.overload.admission_registry import AdmissionRegistry
 from neuro.peers.service import PeerService
 from neuro.prefetch.early_hints import SiteHints
@@ -36,10 +36,10 @@ from neuro.proxy.collapsed_requests import CollapsedRequests
 from neuro.proxy.decision_log import DecisionLog
 from neuro.proxy.engine_event_dispatcher import POLL_COUNT_MAX, Dispatcher
 from neuro.proxy.fair_concurrency_limit import FairSlots
-from neuro.proxy.fetch import OriginFetcher
 from neuro.proxy.fill_notifier import FillNotifier
-from neuro.proxy.forward import Forwarder
-from neuro.proxy.prefetch_request import PrefetchFetcher
+from neuro.proxy.forwarded_messages import Forwarder
+from neuro.proxy.origin_fetch import OriginFetcher
+from neuro.proxy.prefetch_fetcher import PrefetchFetcher
 from neuro.proxy.responder import Responder
 from neuro.proxy.router import Router
 from neuro.proxy.site_handler import SiteHandler
@@ -52,8 +52,8 @@ from neuro.proxy.url_origin_stats import OriginCosts
 from neuro.proxy.websocket_tunnels import Tunnels
 from neuro.purge.purge_method import PurgeMethod
 from neuro.purge.purger import Purger
-from neuro.rules.cache_profiles import make_policy
 from neuro.rules.https_redirect import HttpsRules
+from neuro.rules.site_policy_builder import make_policy
 from neuro.stale.serve_stale import SiteStaleness, StaleRegistry
 from neuro.telemetry.site_rollups import SiteCounts
 from neuro.upstream.exchange import Exchanges

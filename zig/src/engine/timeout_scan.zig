@@ -3,7 +3,7 @@
 //! A scan is used because keeping a timer structure ordered would add writes to every cache hit.
 
 const types = @import("../shared/abi_types.zig");
-const events = @import("../proxy/events.zig");
+const events = @import("../proxy/request_events.zig");
 const hit = @import("../proxy/hit.zig");
 const commands = @import("../downstream/response_commands.zig");
 const teardown = @import("../downstream/teardown.zig");

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from neuro.cache import CacheRequest
     from neuro.clock import Clock
     from neuro.native import RequestEvent, Slab
-    from neuro.proxy.explain_request import ExplainQuery
+    from neuro.proxy.explain_query_parser import ExplainQuery
     from neuro.proxy.fetch_result import FetchResult
     from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.site_handler import SiteHandler

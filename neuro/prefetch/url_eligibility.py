@@ -17,9 +17,13 @@ from neuro.cache.sensitive_urls import find_secret
 from neuro.http.headers import Headers
 from neuro.prefetch.predictors.online_predictor import CLIENTS_MIN
 from neuro.prefetch.predictors.sequential_prefetch import SequencePredictor, read_manifest
-from neuro.prefetch.predictors.subresources import HTML_BYTES_MAX, find_next, find_subresources
+from neuro.prefetch.predictors.subresource_extraction import (
+    HTML_BYTES_MAX,
+    find_next,
+    find_subresources,
+)
 from neuro.rules.compress import decode_start
-from neuro.storage.async_io import is_resident
+from neuro.storage.async_slab_io import is_resident
 
 if TYPE_CHECKING:
     from neuro.native import Object, Slab

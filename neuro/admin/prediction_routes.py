@@ -16,7 +16,7 @@ from neuro.admin.schemas.prediction import (
     Prediction,
     Successors,
 )
-from neuro.proxy.explain_request import ExplainInvalid
+from neuro.proxy.explain_query_parser import ExplainInvalid
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cache import CacheRequest
 from neuro.cache.key import has_implicit_vary
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
-from neuro.http.caching.surrogate import capability_line
+from neuro.http.caching.surrogate_headers import capability_line
 from neuro.http.caching.vary import selecting_values
 from neuro.http.dates import format_date
 from neuro.http.proxying.forwarding import (
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from neuro.engine.settings import EdgeSettings
     from neuro.http.headers import Headers
     from neuro.native import RequestEvent
-    from neuro.overload.classification import PriorityClassifier
+    from neuro.overload.priority_classifier import PriorityClassifier
     from neuro.rules.response_transform import BodySource
     from neuro.rules.site_rules import SiteRules
 

@@ -2,7 +2,7 @@
 
 import type { OriginOverload } from "../logic/api_types.ts";
 import { age, count, latency, percent, rate } from "../logic/format.ts";
-import { makeHref } from "../logic/route.ts";
+import { makeHref } from "../logic/hash_router.ts";
 import { Command } from "./cli_command.tsx";
 
 type Tile = [name: string, value: string, note: string];

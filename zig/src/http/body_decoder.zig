@@ -4,7 +4,7 @@
 //! prevents request smuggling, which exploits chunk sizes that two parsers read differently.
 
 const std = @import("std");
-const scan = @import("scan.zig");
+const scan = @import("char_scan.zig");
 
 const size_digits_max = 16;
 /// Chunk extensions are practically unused. This leaves space for clients that sign chunks.

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { History } from "./api_types.ts";
-import { append, findIsolatedPoints, selectSeries, quantile, offloadRatio, total } from "./series.ts";
+import { append, findIsolatedPoints, selectSeries, quantile, offloadRatio, total } from "./time_series.ts";
 
 const columns = [
   "time", "requests", "lookups", "hits", "errors", "sent_bytes", "origin_requests", "origin_bytes",

@@ -15,12 +15,12 @@ if TYPE_CHECKING:
     from neuro.cluster.log.storage import Storage
     from neuro.cluster.log.wal_writer import WalWriter
     from neuro.cluster.member.applier import Applier
+    from neuro.cluster.member.apply_waiters import Conditions, Waiters
     from neuro.cluster.member.disk_loss_guard import VoteGate
     from neuro.cluster.member.pending_requests import Intake
     from neuro.cluster.member.settings import DriverSettings
-    from neuro.cluster.member.waiters import Conditions, Waiters
     from neuro.cluster.replica_interfaces import Alarm, LeaderHint
-    from neuro.cluster.transport_api import MemberTransport, SnapshotOffer
+    from neuro.cluster.transport_interfaces import MemberTransport, SnapshotOffer
     from neuro.raft import Message, Node, NodeId, Options, SnapshotMeta
 
 

@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     from neuro.prefetch.early_hints import SiteHints
     from neuro.proxy.cache_storage import CacheStorage
     from neuro.proxy.collapsed_requests import CollapsedRequests
-    from neuro.proxy.forward import Forwarder
+    from neuro.proxy.forwarded_messages import Forwarder
     from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.slices.storage import SliceStore
     from neuro.rules.response_transform import BodySource

@@ -11,7 +11,7 @@ from neuro.admin.authorization import error_response
 from neuro.admin.schemas.objects import PurgeReport, PurgeRequest
 from neuro.cache.purge_rule import PurgeInvalid
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
-from neuro.purge.request import BODY_BYTES_MAX
+from neuro.purge.request_parser import BODY_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

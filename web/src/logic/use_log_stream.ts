@@ -1,7 +1,7 @@
 // The access log stream for the Requests page: the most recent entries and a count of dropped ones.
 
 import { useEffect, useRef, useState } from "react";
-import { ApiError, streamEvents } from "./api.ts";
+import { ApiError, streamEvents } from "./admin_api_client.ts";
 import type { LogLine } from "./api_types.ts";
 
 export const LINES_MAX = 100;

@@ -13,7 +13,7 @@ from neuro.cache.purge_rule import (
     SelectorKind,
     parse_selector,
 )
-from neuro.http.caching.surrogate import parse_tags
+from neuro.http.caching.surrogate_headers import parse_tags
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

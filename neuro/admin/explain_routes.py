@@ -9,8 +9,8 @@ from starlette.responses import JSONResponse, Response
 from neuro.admin.api.endpoint_declaration import Access, Call, Operation
 from neuro.admin.authorization import error_response
 from neuro.admin.schemas.explain import ExplainRequest, ExplainResponse, Reasons
-from neuro.explain.reasons import REASONS
-from neuro.proxy.explain_request import ExplainInvalid
+from neuro.explain.reason_codes import REASONS
+from neuro.proxy.explain_query_parser import ExplainInvalid
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -71,7 +71,7 @@ async def run_reconciler(parts: ReconcilerDependencies) -> AsyncIterator[Revisio
 class RevisionCommands:
     """Admin commands on configuration revisions.
 
-    Implements `neuro.admin.config_revisions.RevisionsView`, which documents the arguments.
+    Implements `neuro.admin.config_revision_routes.RevisionsView`, which documents the arguments.
     """
 
     def __init__(self, parts: ReconcilerDependencies) -> None:

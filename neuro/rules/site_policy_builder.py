@@ -15,7 +15,7 @@ from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.http.caching.freshness import HeuristicRule
 from neuro.http.proxying.implicit_vary import GROUPS
-from neuro.rules.config_hash import digest_rules
+from neuro.rules.cache_rules_hash import digest_rules
 from neuro.rules.https_redirect import HttpsRules
 from neuro.rules.site_rules import SiteRules
 
