@@ -215,7 +215,7 @@ def test_ordered_keys_divide_and_vanish_run_by_run() -> None:
 HISTORY_PROGRAM = """
 import random
 from hashlib import sha256
-from neuro.cluster.kv import KvStateMachine, Op, Outcome, make_payload
+from neuro.cluster.kv import KvStateMachine, Op, make_payload
 random = random.Random(7)
 machine = KvStateMachine()
 for index in range(2, 3_000):
