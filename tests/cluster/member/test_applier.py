@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from neuro.cluster.alarm_version_state import HASH_INTERVAL
 from neuro.cluster.kv import Op, make_payload
 from neuro.cluster.member.applier import Applier
 from neuro.cluster.member.combined_state_machine import ReplicatedState
@@ -26,3 +27,15 @@ def test_each_entry_is_reported_once_with_its_term_and_result(batch_size: int) -
         applier.apply_all(tuple(entries[at : at + batch_size]), record)
     assert reported == [(entry.index, entry.term, entry.index) for entry in entries]
     assert applier.bytes_since_snapshot == sum(entry.size_bytes for entry in entries)
+
+
+def test_hash_check_that_is_due_inside_a_batch_covers_the_state_at_its_index() -> None:
+    payload = make_payload(Op.PUT, "k", b"v", 0)
+    indexes = range(HASH_INTERVAL - 2, HASH_INTERVAL + 3)
+    entries = tuple(Entry(index, 1, EntryKind.COMMAND, payload) for index in indexes)
+    single, batched = Applier(ReplicatedState()), Applier(ReplicatedState())
+    single.applied_index = batched.applied_index = indexes[0] - 1
+    checks = [single.apply(entry)[1] for entry in entries]
+    assert [check is not None for check in checks] == [False, False, True, False, False]
+    assert batched.apply_all(entries, lambda *_: None) == checks[2]
+    assert batched.machine.state_hash == single.machine.state_hash
