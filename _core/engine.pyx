@@ -5,7 +5,7 @@ Events are copied into Python objects, so they keep no native memory alive. This
 link the native library; it calls it through a function table from neuro._core.slab. Call all
 methods from the event loop's thread. Engine threads never run Python.
 
-zig/src/rules/sites.zig builds the cache key of each request.
+zig/src/rules/site_table.zig builds the cache key of each request.
 """
 
 cimport cython
@@ -30,7 +30,7 @@ from neuro._core.slab cimport (
 import os
 import socket
 
-include "parts/engine_api.pxi"
+include "parts/engine_abi_declarations.pxi"
 
 cdef const Api *api = <const Api *>engine_api()
 
@@ -54,7 +54,7 @@ cdef enum:
     POLL_COUNT_MAX = 256
 
 
-# -- Serialization of TLS credentials (format: zig/src/tls/credentials.zig).
+# -- Serialization of TLS credentials (format: zig/src/tls/certificate_table.zig).
 
 cdef uint32_t CREDENTIALS_VERSION = 4
 
@@ -112,7 +112,7 @@ cdef class _Credentials:
 
 include "parts/engine_events.pxi"
 include "parts/engine_origins.pxi"
-include "parts/engine_access_filter.pxi"
+include "parts/engine_prefetch_log_filter.pxi"
 
 
 cdef bint is_present(nc_status status, str operation) except -1:
@@ -246,7 +246,7 @@ cdef class Engine:
         return records if taken == capacity else records[:<Py_ssize_t>taken]
 
     def set_sites(self, bytes table not None):
-        """Replace the site table (format: zig/src/rules/sites.zig).
+        """Replace the site table (format: zig/src/rules/site_table.zig).
 
         Raises:
             InvalidArgument: The table is malformed. The old one stays active.

@@ -99,7 +99,7 @@ cdef extern from *:
     int SOCK_NONBLOCK
 
 
-include "parts/load_response_stats.pxi"
+include "parts/load_generator_stats.pxi"
 
 
 cdef class LoadGenerator:

@@ -31,14 +31,14 @@ from neuro.cluster.kv.command_result import OK
 from neuro.cluster.metadata import Op, commands, make_command
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.cluster.metadata.state_machine import MetadataStateMachine
-from neuro.engine.access_record_feed import DRAIN_INTERVAL_S
-from neuro.peers.announce_policy import (
+from neuro.engine.access_log_feed import DRAIN_INTERVAL_S
+from neuro.peers.cache_warming import BLOCK_RECORDS_MAX
+from neuro.peers.object_announcement_policy import (
     LARGE_BYTES,
     POPULAR_MAX,
     PopularKeys,
     compute_batch_interval_s,
 )
-from neuro.peers.cache_warming import BLOCK_RECORDS_MAX
 from neuro.peers.selection import FALLBACK_MISSES_MAX
 from neuro.testbed.cluster import running_cluster
 

@@ -30,7 +30,7 @@ Schema = dict[str, Any]
 def list_all_operations() -> list[Operation]:
     """Return all admin API operations, using stub views instead of a running node."""
     from neuro.admin.app import NodeView, list_operations  # noqa: PLC0415
-    from neuro.http.bearer import Tokens  # noqa: PLC0415
+    from neuro.http.bearer_auth import Tokens  # noqa: PLC0415
 
     class StubView:
         """A stub view whose methods are never called."""

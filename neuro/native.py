@@ -60,8 +60,14 @@ if TYPE_CHECKING:
         LoadGenerator,
         bucket_of,
     )
-    from neuro._core.metadata_table import ENTRY_BYTES, KEY_COUNTERS_ADDRESS, MetadataTable
-    from neuro._core.predict import EXPERTS, INPUT_COUNT, WEIGHT_COUNT, SequenceModel, run_weights
+    from neuro._core.object_location_table import ENTRY_BYTES, KEY_COUNTERS_ADDRESS, MetadataTable
+    from neuro._core.prefetch_model import (
+        EXPERTS,
+        INPUT_COUNT,
+        WEIGHT_COUNT,
+        SequenceModel,
+        run_weights,
+    )
     from neuro._core.raft_entries import encode_entries, pack_entries, read_entries
     from neuro._core.slab import (
         ANY_COOKIE,
@@ -90,20 +96,20 @@ if TYPE_CHECKING:
         purge_sweep,
         watch_changes,
     )
-    from neuro._core.sync_thread import SyncThread
+    from neuro._core.wal_fsync_thread import SyncThread
 
 ABI_VERSION = 11
 """The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
 
 _LINKED_MODULE = "neuro._core.slab"
 _UNLINKED_MODULES = (
-    "neuro._core.sync_thread",
+    "neuro._core.wal_fsync_thread",
     "neuro._core.raft_entries",
     "neuro._core.headers",
     "neuro._core.frame",
     "neuro._core.load_generator",
-    "neuro._core.metadata_table",
-    "neuro._core.predict",
+    "neuro._core.object_location_table",
+    "neuro._core.prefetch_model",
 )
 """Cython modules that do not link the native library, so that clients need not load it."""
 _MODULE_OF_NAME = {
@@ -113,7 +119,7 @@ _MODULE_OF_NAME = {
         "policy_defaults purge_enforce purge_sweep watch_changes poll_changes "
         "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED"
     ),
-    "neuro._core.sync_thread": "SyncThread",
+    "neuro._core.wal_fsync_thread": "SyncThread",
     "neuro._core.engine": (
         "ACCESS_RECORD_BYTES OUTCOME_BYPASS OUTCOME_COLLAPSED OUTCOME_ERROR OUTCOME_HIT "
         "OUTCOME_MISS OUTCOME_OBJECT_API OUTCOME_PREFETCHED OUTCOME_REVALIDATED OUTCOME_STALE "
@@ -131,8 +137,8 @@ _MODULE_OF_NAME = {
         "FAILURE_NAMES HISTOGRAM_BUCKETS HISTOGRAM_SUB_BITS FixedResponseServer LoadGenerator "
         "bucket_of"
     ),
-    "neuro._core.metadata_table": "ENTRY_BYTES KEY_COUNTERS_ADDRESS MetadataTable",
-    "neuro._core.predict": "EXPERTS INPUT_COUNT WEIGHT_COUNT SequenceModel run_weights",
+    "neuro._core.object_location_table": "ENTRY_BYTES KEY_COUNTERS_ADDRESS MetadataTable",
+    "neuro._core.prefetch_model": "EXPERTS INPUT_COUNT WEIGHT_COUNT SequenceModel run_weights",
 }
 _MODULES = {name: module for module, names in _MODULE_OF_NAME.items() for name in names.split()}
 # Event is a union that exists for type checkers only.

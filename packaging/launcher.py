@@ -29,7 +29,7 @@ def write_methods(file: Path) -> None:
 
     vars(dataclasses)["exec"] = execute
     import neuro.cli.serve  # noqa: PLC0415
-    import neuro.cluster.service.raft_control_plane  # noqa: PLC0415
+    import neuro.cluster.service.raft_member_lifecycle  # noqa: PLC0415
     import neuro.server.lifecycle  # noqa: F401, PLC0415
 
     file.write_bytes(marshal.dumps(methods))

@@ -19,7 +19,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
-from neuro.testbed.free_ports import reserve_ports
+from neuro.testbed.port_reservation import reserve_ports
 
 RUN_COUNT = 9
 START_COUNT = 3

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 from bench.freshness import client_models, report, traces
 from bench.results import PAGES, save_results
 from neuro.stale.budget import PROJECTED_ONE_IN
-from neuro.train.policy.annotated_trace import HORIZONS_S, annotate
 from neuro.train.policy.evaluation import explore, play, sum_costs
+from neuro.train.policy.prediction_annotated_trace import HORIZONS_S, annotate
 from neuro.train.policy.scenario_sampler import KINDS, sample_scenario
 from neuro.train.policy.scenario_simulation import (
     NO_PREFETCH,
@@ -27,15 +27,15 @@ from neuro.train.policy.scenario_simulation import (
     Scenario,
     Simulation,
 )
-from neuro.tuning.core.learned_policy import load_policies, path_of, read_weights
-from neuro.tuning.core.policy_api import RULE, Action
+from neuro.tuning.core.ppo_network_inference import load_policies, path_of, read_weights
+from neuro.tuning.core.tuning_policy_interface import RULE, Action
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from neuro.train.policy.annotated_trace import Traffic
+    from neuro.train.policy.prediction_annotated_trace import Traffic
     from neuro.train.policy.scenario_simulation import Window
-    from neuro.tuning.core.policy_api import ActionPolicy
+    from neuro.tuning.core.tuning_policy_interface import ActionPolicy
 
 LIFETIME_S: Final = 300
 COUNT: Final = 120

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from neuro.testbed.cluster_state import NodeState
-    from neuro.train.policy.annotated_trace import Access
+    from neuro.train.policy.prediction_annotated_trace import Access
 
 SAMPLE = 200
 """Sample clients, enough to include every kind."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from statistics import fmean
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.tuning.core.switchback import find_bounds
+from neuro.tuning.core.policy_switchback_experiment import find_bounds
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator

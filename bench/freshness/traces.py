@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 
 from bench.prediction import traces
-from neuro.train.policy.annotated_trace import Access
+from neuro.train.policy.prediction_annotated_trace import Access
 from neuro.train.policy.scenario_sampler import sample_times
 
 COUNTS = {

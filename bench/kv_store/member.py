@@ -21,7 +21,7 @@ from neuro.cluster.api.server import ClientApi
 from neuro.cluster.kv import KvStateMachine
 from neuro.cluster.log.filesystem_interface import RealDisk
 from neuro.cluster.log.storage import BootstrapOptions
-from neuro.cluster.member.driver import Driver
+from neuro.cluster.member.raft_driver import Driver
 from neuro.cluster.pki import ca
 from neuro.cluster.replica_interfaces import format_member_address
 from neuro.cluster.transport import Member, TransportProtocol, TransportSettings, make_transport

@@ -17,7 +17,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.testbed.free_ports import reserve_ports
+from neuro.testbed.port_reservation import reserve_ports
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

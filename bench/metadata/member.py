@@ -26,9 +26,9 @@ from neuro.cluster.control_plane.raft_backend import RaftLog
 from neuro.cluster.kv import CommandResult
 from neuro.cluster.log.filesystem_interface import RealDisk
 from neuro.cluster.log.storage import BootstrapOptions
+from neuro.cluster.member.clock_tick_proposer import TickProposer
 from neuro.cluster.member.combined_state_machine import ReplicatedState
-from neuro.cluster.member.driver import Driver
-from neuro.cluster.member.tick_proposer import TickProposer
+from neuro.cluster.member.raft_driver import Driver
 from neuro.cluster.metadata.control_plane_interfaces import Announcement
 from neuro.cluster.replica_interfaces import format_member_address
 from neuro.cluster.transport import Member, TransportSettings, make_transport

@@ -39,13 +39,18 @@ from neuro.tuning.core.controller import (
     PolicySettings,
     TuningController,
 )
-from neuro.tuning.core.learned_policy import Layer, LearnedPolicy
-from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT, Action, Observation
+from neuro.tuning.core.ppo_network_inference import Layer, LearnedPolicy
+from neuro.tuning.core.tuning_policy_interface import (
+    CHOICE_COUNTS,
+    INPUT_COUNT,
+    Action,
+    Observation,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.tuning.core.policy_api import ActionPolicy
+    from neuro.tuning.core.tuning_policy_interface import ActionPolicy
 
 WITH_CLOCK: Final = ("nasa", "epa", "cran")
 REQUESTS_MAX: Final = 40_000

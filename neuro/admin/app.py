@@ -20,8 +20,8 @@ from neuro.admin.cache_inspection_routes import (
     list_site_operations,
 )
 from neuro.admin.config_revision_routes import RevisionsView, list_revision_operations
+from neuro.admin.dashboard_event_stream import LiveView, list_live_operations
 from neuro.admin.explain_routes import ExplainView, list_explain_operations
-from neuro.admin.live_stream import LiveView, list_live_operations
 from neuro.admin.membership_routes import MembersView, list_members_operations
 from neuro.admin.node_status_routes import HealthView, list_health_operations, list_node_operations
 from neuro.admin.overload_routes import OverloadView, list_overload_operations
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-    from neuro.http.bearer import Tokens
+    from neuro.http.bearer_auth import Tokens
 
 _CONTENT_SECURITY_POLICY = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; "

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
 
     from neuro.admin.session_store import Session
-    from neuro.http.bearer import Tokens
+    from neuro.http.bearer_auth import Tokens
 
 ACTION_HEADER = "x-neurocache-action"
 """CSRF protection header. It forces a CORS preflight on cross-origin requests, which is denied."""

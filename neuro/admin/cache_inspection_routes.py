@@ -9,7 +9,7 @@ from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.endpoint_declaration import Access, Call, Operation, Parameter
 from neuro.admin.authorization import error_response
-from neuro.admin.schemas.objects import ObjectList, SlabPages
+from neuro.admin.schemas.cache_inspection_and_purge import ObjectList, SlabPages
 from neuro.admin.schemas.stats import Analytics, Settings, Site, Top
 from neuro.telemetry.site_rollups import SPANS
 

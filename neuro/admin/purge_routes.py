@@ -8,7 +8,7 @@ from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.endpoint_declaration import Access, Call, Operation
 from neuro.admin.authorization import error_response
-from neuro.admin.schemas.objects import PurgeReport, PurgeRequest
+from neuro.admin.schemas.cache_inspection_and_purge import PurgeReport, PurgeRequest
 from neuro.cache.purge_rule import PurgeInvalid
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
 from neuro.purge.request_parser import BODY_BYTES_MAX

@@ -18,7 +18,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from neuro.admin.app import NodeView, make_app
 from neuro.fd_limits import cap_connections
-from neuro.http.bearer import Tokens
+from neuro.http.bearer_auth import Tokens
 from neuro.local_node_discovery import discovery_address
 from neuro.units import Address
 

@@ -25,7 +25,7 @@ from neuro.units import Address
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from neuro.http.bearer import Tokens
+    from neuro.http.bearer_auth import Tokens
 
 BODY_BYTES_MAX: Final = 1_024
 _HINT: Final = (

@@ -14,7 +14,11 @@ from neuro.admin.api.endpoint_declaration import Access, Call, Operation
 from neuro.admin.authorization import error_response
 from neuro.admin.schemas.tuning import KnobRequest, Policy, WeightsFile
 from neuro.tuning.core.knobs import KnobInvalid
-from neuro.tuning.core.learned_policy import FILE_BYTES_MAX, WeightsConfigured, WeightsInvalid
+from neuro.tuning.core.ppo_network_inference import (
+    FILE_BYTES_MAX,
+    WeightsConfigured,
+    WeightsInvalid,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

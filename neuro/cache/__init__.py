@@ -28,7 +28,6 @@ A request goes through these steps:
 """
 
 from neuro.cache.cached_reply_builder import build_first_reply, build_reply
-from neuro.cache.collapse import CollapseTable, Role, Wake, WakeAction
 from neuro.cache.entry_meta import EntryMalformed, EntryMeta
 from neuro.cache.http_messages import (
     AUTHORIZED_OK,
@@ -41,8 +40,9 @@ from neuro.cache.http_messages import (
     StoredResponse,
 )
 from neuro.cache.key import object_key, site_key, target_uri_keys, variant_key
-from neuro.cache.request_planner import on_origin_failure, plan_request, variant_keys_for
-from neuro.cache.request_plans import (
+from neuro.cache.request_collapsing import CollapseTable, Role, Wake, WakeAction
+from neuro.cache.request_decision import on_origin_failure, plan_request, variant_keys_for
+from neuro.cache.request_outcome_types import (
     WORDS,
     Fetch,
     Freshen,
@@ -61,7 +61,7 @@ from neuro.cache.request_plans import (
     StreamOnly,
     Write,
 )
-from neuro.cache.response_planner import plan_response
+from neuro.cache.response_store_decision import plan_response
 from neuro.cache.site_cache_settings import SharedCachePolicy
 
 __all__ = [

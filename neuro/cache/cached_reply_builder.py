@@ -7,7 +7,7 @@ the life of a request did that.
 from __future__ import annotations
 
 from neuro.cache.http_messages import CacheRequest, StoredResponse
-from neuro.cache.request_plans import Reply
+from neuro.cache.request_outcome_types import Reply
 from neuro.cache.slices.partial_content import is_part
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.conditional_requests import is_not_modified, not_modified_fields
@@ -83,7 +83,8 @@ def build_first_reply(
     """Answers the request whose response is being stored, from that response's own fields.
 
     Args:
-        head: the fields for the client (`neuro.http.proxying.forwarding.client_response_fields`);
+        head: the fields for the client
+        (`neuro.http.proxying.forwarding_headers.client_response_fields`);
             unlike the stored ones they still hold what is meant for this client only, and what
             caches before this one say of this request (RFC 9211 section 2).
         shown: the part that the origin sent, for a request that asked for a part of its own.

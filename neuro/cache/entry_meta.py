@@ -89,7 +89,9 @@ class EntryMeta:
         return packed
 
     def to_template(self) -> MetaTemplate:
-        """Encode the metadata as a template for zig/src/fastpath/entry_meta.zig to complete."""
+        """Encode the metadata as a template for zig/src/fastpath/entry_metadata_writer.zig to
+        complete.
+        """
         items = [_PACKER.pack(item) for item in self._to_list()]
         end = items[_VARIANTS_AT + self.is_marker :]
         start = _PACKER.pack_array_header(len(items)) + items[0]

@@ -9,9 +9,9 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final, Protocol
 
+from neuro.cache.date_headers_after_revalidation import moved_fields
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import collapse_key, has_implicit_vary
-from neuro.cache.revalidated_dates import moved_fields
 from neuro.http.caching.vary import ENCODING, selecting_values
 from neuro.http.headers import Headers
 from neuro.http.proxying.implicit_vary import IMPLICIT_VARY_NAMES
@@ -35,11 +35,12 @@ TIME_MAX_S: Final = 2**32 - 2
 class CacheRequest:
     """A request; `key` is its primary cache key, `has_body` its content.
 
-    `fields` are those that the origin sees (neuro.proxy.forwarded_messages makes them), so that
-    Vary is matched by what it could choose by. `unkeyed` are the names among them that nobody calls
+    `fields` are those that the origin sees (neuro.proxy.forwarded_message_builder makes them), so
+    that Vary is matched by what it could choose by. `unkeyed` are the names among them that nobody
+    calls
     harmless: where the response does not vary by them, it is for this client alone
-    (neuro.cache.shareability). `has_own_cookie`: one of its cookies may mean a person
-    (neuro.cache.shareability).
+    (neuro.cache.cookie_sharing_rules). `has_own_cookie`: one of its cookies may mean a person
+    (neuro.cache.cookie_sharing_rules).
     """
 
     method: bytes
@@ -161,7 +162,7 @@ class StoredResponse:
         if born_s == 0 and (age := fields.get(b"age")) is not None:
             born_s = meta.response_time_s - int(
                 age
-            )  # before 1970: see neuro.cache.response_planner
+            )  # before 1970: see neuro.cache.response_store_decision
         return cls(
             key=view.key,
             status=view.status,

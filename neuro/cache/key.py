@@ -40,8 +40,8 @@ class QueryRules:
     """Rules for which query parameters, and whether the scheme, are part of the cache key.
 
     A name in `allow` or `deny` may end with `*`. Parameters are split only at `&` and compared byte
-    for byte. Mirrored in `Site.appendTarget` in zig/src/rules/sites.zig; both must produce the same
-    key.
+    for byte. Mirrored in `Site.appendTarget` in zig/src/rules/site_table.zig; both must produce the
+    same key.
     """
 
     counts_scheme: bool = True

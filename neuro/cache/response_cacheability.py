@@ -1,7 +1,7 @@
 """What a response says of itself when it is received: lifetime, storability, facts to remember.
 
 Owns the step from its fields, or from those that a validation has merged, to what is stored. Never
-decides what becomes of it: response_planner.py does.
+decides what becomes of it: response_store_decision.py does.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
+from neuro.cache.cookie_sharing_rules import FOR_ALL, GRACE_FIELD, RULE_FIELD, is_for_all, may_guess
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import (
     ANY_COOKIE,
@@ -18,7 +19,6 @@ from neuro.cache.http_messages import (
     TIME_MAX_S,
     CacheRequest,
 )
-from neuro.cache.shareability import FOR_ALL, GRACE_FIELD, RULE_FIELD, is_for_all, may_guess
 from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.http.caching.cache_control import parse_targeted, request_directives
 from neuro.http.caching.freshness import (

@@ -16,12 +16,12 @@ from itertools import accumulate
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import NEEDS_PYTHON, VARIANTS, CacheRequest, StoredResponse
 from neuro.cache.key import has_implicit_vary, variant_key, variant_suffix
-from neuro.cache.request_plans import MarkerPlan
+from neuro.cache.request_outcome_types import MarkerPlan
 from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.http.caching.conditional_requests import stored_etag
 from neuro.http.caching.vary import SelectingValues, fitting_values, kept_values, parse_vary
 from neuro.http.headers import Headers
-from neuro.http.proxying.forwarding import is_rewritten
+from neuro.http.proxying.forwarding_headers import is_rewritten
 from neuro.record_decorator import record
 
 # The suffixes of a marker's variants are part of its meta, whose size is bounded.

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-from neuro.cli.local_token import read_own_token, read_token
+from neuro.cli.admin_token_lookup import read_own_token, read_token
 from neuro.errors import AdminError, AdminRejected, AdminTimeout, AdminUnreachable
 from neuro.units import Address, format_duration_ms
 

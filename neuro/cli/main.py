@@ -64,8 +64,8 @@ class _RootGroup(Group):
             "ctl": "ctl.subcommand_table",
             "config": "local.config",
             "doctor": "local.doctor",
-            "info": "local.info",
-            "test": "test.command",
+            "info": "local.paths_and_addresses",
+            "test": "test.subcommand_table",
         },
         "About": {"licenses": "licenses"},
     }

@@ -24,7 +24,7 @@ from neuro.cli.error_output import print_detail, print_error, print_warnings
 from neuro.cli.typer_extensions import App, Command, fail
 from neuro.config import EXTRA_FLAGS, OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.load import EffectiveValue
-from neuro.config.option import COMMON
+from neuro.config.option_declaration import COMMON
 from neuro.config.value_types import BOOLEAN, ORIGIN_URL
 from neuro.errors import ConfigError, NativeMissing, NeuroCacheError, StartError, UnitError
 

@@ -29,7 +29,7 @@ from neuro.raft import (
     Role,
     Term,
 )
-from neuro.raft.value_decorator import dataclass as value
+from neuro.raft.fast_frozen_dataclass import dataclass as value
 
 ResultT_co = TypeVar("ResultT_co", covariant=True)
 ResultT_contra = TypeVar("ResultT_contra", contravariant=True)

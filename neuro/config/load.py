@@ -17,8 +17,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from neuro.config.aliases import Diagnostics, resolve_aliases
-from neuro.config.flags import KNOWN_VARIABLES, resolve_arguments
+from neuro.config.flags_and_env_vars import KNOWN_VARIABLES, resolve_arguments
+from neuro.config.renamed_settings import Diagnostics, resolve_aliases
 from neuro.config.revision import SharedText, is_shared, load_saved_revision, read_text
 from neuro.config.schema import OPTIONS, SECTIONS, Config
 from neuro.config.sections.https import ACME, find_https_conflicts
@@ -37,7 +37,7 @@ from neuro.errors import ConfigError, UnitError
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from neuro.config.option import Option
+    from neuro.config.option_declaration import Option
     from neuro.config.sites.schema import SiteConfig
     from neuro.config.toml_table import KeyLocator, PathResolver
 

@@ -9,15 +9,15 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
-from neuro.config.aliases import ALIASES, CHECK_EVERY, FAST_PATH, RenamedValue
-from neuro.config.flags import OLD_CLUSTER_TLS_FLAGS, RENAMED_FLAGS
-from neuro.config.option import COMMON
+from neuro.config.flags_and_env_vars import OLD_CLUSTER_TLS_FLAGS, RENAMED_FLAGS
+from neuro.config.option_declaration import COMMON
+from neuro.config.renamed_settings import ALIASES, CHECK_EVERY, FAST_PATH, RenamedValue
 from neuro.config.schema import OPTIONS, SECTIONS
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import SITES_KEY, describe_values, list_tables, render_tables
 
 if TYPE_CHECKING:
-    from neuro.config.option import Option
+    from neuro.config.option_declaration import Option
 
 _INTRODUCTION = """\
 # Configuration reference

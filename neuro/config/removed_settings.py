@@ -2,7 +2,7 @@
 
 A file, stored revision, variable or flag that still uses one loads with a warning, and the setting
 is ignored. Anything unknown that is not listed here is an error, so typos are still caught. When
-you remove a key or a value, add it here. Renamed ones belong in `neuro.config.aliases`.
+you remove a key or a value, add it here. Renamed ones belong in `neuro.config.renamed_settings`.
 """
 
 from __future__ import annotations

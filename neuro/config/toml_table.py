@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Protocol
 
-from neuro.config.aliases import RENAMED_KEYS, Diagnostics, resolve_aliases
-from neuro.config.option import Option, keys_of, subtables_of
+from neuro.config.option_declaration import Option, keys_of, subtables_of
+from neuro.config.renamed_settings import RENAMED_KEYS, Diagnostics, resolve_aliases
 from neuro.config.value_types import ArrayType, describe_toml_type
 from neuro.errors import UnitError
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from pathlib import Path
 
-    from neuro.config.option import Values
+    from neuro.config.option_declaration import Values
     from neuro.units import Address
 
 _MS_PER_S = 1_000

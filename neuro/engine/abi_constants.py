@@ -1,7 +1,7 @@
 """Constants and binary encoding of the messages between Python and the engine's threads.
 
 The enums mirror those in zig/include/neurocache.h, which documents each value. The encoding matches
-zig/src/shared/packed_reader.zig.
+zig/src/shared/binary_reader.zig.
 """
 
 from __future__ import annotations

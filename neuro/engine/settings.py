@@ -17,7 +17,7 @@ from neuro.config.sections.prediction import PatternsConfig, PredictionConfig
 from neuro.config.sites.origins import BalanceConfig, BreakerConfig, HealthConfig, RetryConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import Network
-from neuro.http.bearer import Tokens
+from neuro.http.bearer_auth import Tokens
 from neuro.http.hostname_classification import has_public_name, host_of, is_numeric
 from neuro.invariants import check
 from neuro.units import Address

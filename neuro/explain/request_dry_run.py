@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.cache import CacheRequest, Fetch, PassThrough, Reject, Revalidate, Serve
 from neuro.cache.http_messages import AUTHORIZED_OK, NEEDS_PYTHON, SOFT_PURGED
 from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, has_implicit_vary, object_key, site_key
-from neuro.cache.request_plans import WORDS
+from neuro.cache.request_outcome_types import WORDS
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.explain.config_suggestions import suggest_for_stored, suggest_for_uncacheable
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
     from neuro.cache import Plan, StoredResponse
     from neuro.clock import Clock
+    from neuro.proxy.cache_decision_log import Decision
     from neuro.proxy.cache_storage import CacheStorage
     from neuro.proxy.collapsed_requests import CollapsedRequests
-    from neuro.proxy.decision_log import Decision
     from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.site_handler import SiteHandler
     from neuro.proxy.site_table import SiteTable

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Final
 from neuro import native
 from neuro.cache import WORDS, Outcome
 from neuro.engine.abi_constants import Control, FetchCommand, FetchEventKind
+from neuro.fastpath.mismatch_suspensions import SUSPENSION_S, Scope, Suspensions
 from neuro.fastpath.request_templates import PYTHONS, RequestSignature, find_route
 from neuro.fastpath.response_templates import ResponseUpcall, build_response_template
 from neuro.fastpath.shadow_check import FORWARDS, STORED_DIFFERS, Report, find_difference
-from neuro.fastpath.suspensions import SUSPENSION_S, Scope, Suspensions
 from neuro.http.headers import Headers
 from neuro.proxy.client_exchange import ClientExchange
 from neuro.telemetry.spans import is_tracing
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from neuro.proxy.router import Router
     from neuro.proxy.site_handler import SiteHandler
     from neuro.proxy.url_origin_stats import OriginCosts
-    from neuro.upstream.exchange import Exchanges
+    from neuro.upstream.engine_request_bridge import Exchanges
 
 _log = logging.getLogger("neuro.edge")
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 from neuro.cache import CacheRequest
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import site_key
-from neuro.cache.request_planner import CLIENT_CONDITIONALS
+from neuro.cache.request_decision import CLIENT_CONDITIONALS
 from neuro.engine.abi_constants import pack
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.http.caching.vary import ENCODING

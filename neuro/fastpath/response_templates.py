@@ -21,10 +21,10 @@ from neuro.cache import (
     StreamOnly,
     Write,
 )
+from neuro.cache.cookie_sharing_rules import RULE_FIELD
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.request_plans import Fetch
+from neuro.cache.request_outcome_types import Fetch
 from neuro.cache.response_cacheability import measure_terms
-from neuro.cache.shareability import RULE_FIELD
 from neuro.cache.variants import selecting_names
 from neuro.engine.abi_constants import PackedReader, pack
 from neuro.fastpath.request_templates import PYTHONS, SUPPOSED, RequestKind, read_lines
@@ -34,8 +34,8 @@ from neuro.http.caching.surrogate_headers import TAG_FIELDS
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
 from neuro.http.methods_and_statuses import is_live_stream
-from neuro.http.proxying.forwarding import remove_own_hop
-from neuro.rules.caching_header_limits import SET_COOKIE_HEADERS
+from neuro.http.proxying.forwarding_headers import remove_own_hop
+from neuro.rules.cache_header_override_limits import SET_COOKIE_HEADERS
 from neuro.upstream.response import HeadAlone, ResponseHead
 
 if TYPE_CHECKING:

@@ -29,7 +29,7 @@ from neuro.cache.http_messages import SOFT_PURGED
 from neuro.engine.abi_constants import PackedReader
 from neuro.http.caching.conditional_requests import not_modified_fields, stored_etag
 from neuro.http.headers import Headers
-from neuro.proxy.responder import passed_status, stored_status
+from neuro.proxy.site_response_sender import passed_status, stored_status
 from neuro.upstream.response import HeadAlone, ResponseHead
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from neuro.proxy.site_handler import SiteHandler
 
 FORWARDS: Final = ("method", "uri-miss", "stale")
-"""`Forward` in zig/src/fastpath/fast_miss.zig."""
+"""`Forward` in zig/src/fastpath/miss_context.zig."""
 STORED_DIFFERS: Final = "stored response"
 """The result of `find_difference` if the cached object is affected, not only one exchange."""
 

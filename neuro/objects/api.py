@@ -20,7 +20,7 @@ from neuro.cache.http_messages import AUTHORIZED_OK, TIME_MAX_S, CacheRequest, S
 from neuro.cache.purge_rule import PurgeInvalid
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
 from neuro.errors import ObjectTooLarge, SlabFull
-from neuro.http.bearer import Tokens
+from neuro.http.bearer_auth import Tokens
 from neuro.http.caching.cache_control import parse_cache_control
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.conditional_requests import stored_etag, strongly_equal, weakly_equal
@@ -28,7 +28,7 @@ from neuro.http.caching.freshness import explicit_lifetime_s
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers, split_list
 from neuro.http.hostname_classification import is_direct
-from neuro.http.proxying.forwarding import is_client_claim
+from neuro.http.proxying.forwarding_headers import is_client_claim
 from neuro.proxy.cached_response_sender import send_reply
 from neuro.proxy.passthrough import relay_entry
 from neuro.proxy.synthetic_responses import send_text, text_headers
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from neuro.engine.settings import ObjectApiSettings
     from neuro.http.headers import Header
     from neuro.native import Fill, Object
-    from neuro.objects.cluster_operations import ObjectCluster
+    from neuro.objects.cluster_read_write import ObjectCluster
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.storage import ObjectStore
 

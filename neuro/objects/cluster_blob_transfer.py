@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from neuro.clock import Clock
     from neuro.native import RequestEvent
-    from neuro.objects.cluster_operations import ObjectCluster
+    from neuro.objects.cluster_read_write import ObjectCluster
     from neuro.storage import ObjectStore
 
 _log = logging.getLogger("neuro.edge")

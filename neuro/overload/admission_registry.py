@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.clock import Clock
-    from neuro.engine.access_record_feed import AccessFeed
+    from neuro.engine.access_log_feed import AccessFeed
     from neuro.rules.site_rules import SiteRules
 
 FILE_NAME: Final = "quiet"

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final, cast
 
 from neuro.engine.internal_request_info import is_background_request, peer_node_of
 from neuro.http.headers import Headers
+from neuro.http.proxying.cookie_header_wildcards import NamePatterns
 from neuro.http.proxying.ignored_cookies import parse_cookies
 from neuro.http.proxying.implicit_vary import GROUPS
-from neuro.http.proxying.name_patterns import NamePatterns
 from neuro.overload.admission import Admission
 from neuro.overload.client_history import (
     EARLIEST_RETRY_S,

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cache import Outcome
 from neuro.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
-from neuro.engine.access_record_feed import RECORD_BYTES
+from neuro.engine.access_log_feed import RECORD_BYTES
 from neuro.proxy.fetch_result import Filling
 
 if TYPE_CHECKING:

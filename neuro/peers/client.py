@@ -17,9 +17,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import Fetch
+from neuro.cache.cookie_sharing_rules import includes
 from neuro.cache.key import has_implicit_vary, primary_of
 from neuro.cache.rendezvous_hash import rank_nodes
-from neuro.cache.shareability import includes
 from neuro.cache.slices.slice_layout import is_manifest
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.engine.internal_request_info import is_background_request, peer_node_of
@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     from neuro.http.headers import Headers
     from neuro.native import RequestEvent
     from neuro.rules.rate_limit import InFlight
-    from neuro.upstream.exchange import Exchanges
+    from neuro.upstream.engine_request_bridge import Exchanges
     from neuro.upstream.response import UpstreamResponse
 
 _log = logging.getLogger("neuro.edge")

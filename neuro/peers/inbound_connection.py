@@ -17,8 +17,8 @@ from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
 from neuro.errors import ObjectCorrupt
 from neuro.http.headers import Headers
 from neuro.peers import http1_codec
-from neuro.peers.announce_policy import LARGE_BYTES
 from neuro.peers.inbound_request import PeerRequest, PeerRequestError, parse_peer_request
+from neuro.peers.object_announcement_policy import LARGE_BYTES
 from neuro.peers.protocol import (
     HASH,
     HEAD_BYTES_MAX,

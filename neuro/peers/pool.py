@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from neuro.clock import Clock
     from neuro.native import Connection
-    from neuro.upstream.exchange import Exchanges
+    from neuro.upstream.engine_request_bridge import Exchanges
     from neuro.upstream.request import FieldLines, UpstreamRequest
     from neuro.upstream.response import UpstreamResponse
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgpack
 
+from neuro.cache.cookie_sharing_rules import is_for_all
 from neuro.cache.entry_meta import EntryMalformed, EntryMeta
 from neuro.cache.http_messages import (
     ANY_COOKIE,
@@ -28,7 +29,6 @@ from neuro.cache.http_messages import (
     TIME_MAX_S,
     StoredResponse,
 )
-from neuro.cache.shareability import is_for_all
 from neuro.errors import InvalidHeaderError
 from neuro.http.headers import Headers
 from neuro.peers.selection import PeerRequestKind

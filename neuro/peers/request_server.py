@@ -21,7 +21,7 @@ from neuro.peers.inbound_connection import PeerConnection
 from neuro.peers.inbound_request import PeerRequest
 from neuro.peers.protocol import ResponseKind
 from neuro.peers.selection import PeerRequestKind
-from neuro.proxy.handler_runner import run_handler
+from neuro.proxy.request_handler_wrapper import run_handler
 from neuro.proxy.synthetic_responses import send_denial, send_text, text_headers
 
 if TYPE_CHECKING:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from neuro.proxy.router import Router
     from neuro.rules.rate_limit import Limits
     from neuro.storage import ObjectStore
-    from neuro.upstream.exchange import Exchanges
+    from neuro.upstream.engine_request_bridge import Exchanges
 
 
 @dataclass(frozen=True, slots=True)

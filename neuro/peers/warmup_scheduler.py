@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from neuro.cluster.metadata.control_plane_interfaces import Metadata
     from neuro.config import Config
-    from neuro.engine.access_record_feed import AccessFeed
+    from neuro.engine.access_log_feed import AccessFeed
     from neuro.peers.service import PeerService
     from neuro.proxy.prefetch_fetcher import PrefetchFetcher
     from neuro.storage import ObjectStore

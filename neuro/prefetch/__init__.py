@@ -1,7 +1,7 @@
 """Prefetch and refresh-ahead: fetching objects before clients request them.
 
 `scheduler` runs the main loop. It takes candidates from `predictor_thread`, `url_eligibility` and
-`refresh_candidates`; the algorithms and budgets are in `predictors`. `pattern_collector` and
+`refresh_candidates`; the algorithms and budgets are in `predictors`. `access_pattern_collector` and
 `sessionizer` gather anonymized access patterns for training, `model_sync` distributes trained
 models, and `learned_data_erasure` replicates requests to forget URLs. `early_hints` passes
 predictions to browsers.

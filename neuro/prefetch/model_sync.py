@@ -18,13 +18,13 @@ from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.errors import NeuroCacheError
 from neuro.objects.cluster_blob_transfer import blob_key
 from neuro.prefetch.learned_data_erasure import ErasureSync
+from neuro.prefetch.predictors.gpt_predictor import SHORT_NAME_LENGTH
 from neuro.prefetch.predictors.model_card import (
     MODEL_BYTES_MAX,
     ModelInvalid,
     hash_model,
     read_card,
 )
-from neuro.prefetch.predictors.model_predictor import SHORT_NAME_LENGTH
 from neuro.prefetch.predictors.model_store import DIRECTORY_NAME, ModelStore
 from neuro.tasks import keep_running
 

@@ -20,15 +20,15 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro import native
-from neuro.engine.access_record_feed import RECORD
-from neuro.prefetch.pattern_collector import ClientSampler
-from neuro.prefetch.predictors.model_predictor import ActiveModel
+from neuro.engine.access_log_feed import RECORD
+from neuro.prefetch.access_pattern_collector import ClientSampler
+from neuro.prefetch.predictors.gpt_predictor import ActiveModel
 from neuro.prefetch.predictors.model_store import ModelStore
 from neuro.prefetch.predictors.online_predictor import CANDIDATES_MAX, Predictor, PredictorOptions
 from neuro.prefetch.url_eligibility import UrlTracker
 
 if TYPE_CHECKING:
-    from neuro.engine.access_record_feed import AccessFeed
+    from neuro.engine.access_log_feed import AccessFeed
     from neuro.engine.settings import PredictionSettings
     from neuro.native import Slab
     from neuro.prefetch.predictors.online_predictor import Candidate

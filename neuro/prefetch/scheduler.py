@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.clock import Clock
-    from neuro.engine.access_record_feed import AccessFeed
+    from neuro.engine.access_log_feed import AccessFeed
     from neuro.engine.settings import PredictionSettings, PrefetchParameters
     from neuro.prefetch.predictor_thread import Access
     from neuro.prefetch.predictors.prefetch_budget import Ledger, PrefetchRecord

@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from neuro.cache.purge_rule import Purge
     from neuro.http.headers import Headers
     from neuro.native import Fill, Object
+    from neuro.proxy.cache_decision_log import DecisionLog
     from neuro.proxy.cache_fill import FillRun
-    from neuro.proxy.decision_log import DecisionLog
     from neuro.proxy.url_origin_stats import OriginCosts
     from neuro.storage import ObjectStore
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.http.content.ranges import Span, make_frame
 
 if TYPE_CHECKING:
-    from neuro.cache.request_plans import Reply
+    from neuro.cache.request_outcome_types import Reply
     from neuro.http.headers import Headers
     from neuro.proxy.client_exchange import ClientExchange
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable
 
     from neuro.native import RequestEvent
-    from neuro.proxy.decision_log import DecisionLog
+    from neuro.proxy.cache_decision_log import DecisionLog
     from neuro.rules.cors_and_error_pages import Page
 
 BODY_WINDOW_BYTES = 262_144

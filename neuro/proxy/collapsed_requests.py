@@ -1,4 +1,4 @@
-"""Waiting for another request's answer: the event loop's side of neuro.cache.collapse.
+"""Waiting for another request's answer: the event loop's side of neuro.cache.request_collapsing.
 
 Owns: the futures of followers and the clock of their deadline; and that the engine's threads, which
 lead flights too, and Python know of each other's (zig/src/shared/cache_lock.zig). Keys whose

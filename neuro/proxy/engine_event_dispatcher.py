@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Final
 from neuro import native
 from neuro.errors import EngineError
 from neuro.proxy.client_exchange import ClientExchange
-from neuro.proxy.handler_runner import run_handler
+from neuro.proxy.request_handler_wrapper import run_handler
 
 if TYPE_CHECKING:
     from neuro.fastpath.engine_event_handler import FastPath
     from neuro.http.headers import Headers
     from neuro.native import Engine, Event
-    from neuro.proxy.handler_runner import Handler
+    from neuro.proxy.request_handler_wrapper import Handler
 
 _log = logging.getLogger("neuro.edge")
 

@@ -21,7 +21,7 @@ from neuro.cache import (
     StorePlan,
     StreamOnly,
 )
-from neuro.cache.slices.planner import plan_refetch, refuses_slices
+from neuro.cache.slices.slicing_decision import plan_refetch, refuses_slices
 from neuro.engine.internal_request_info import is_background_request
 from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError
 from neuro.peers.client import PeerPlain, may_query_peers
@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     from neuro.prefetch.early_hints import SiteHints
     from neuro.proxy.cache_storage import CacheStorage
     from neuro.proxy.collapsed_requests import CollapsedRequests
-    from neuro.proxy.forwarded_messages import Forwarder
+    from neuro.proxy.forwarded_message_builder import Forwarder
     from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.slices.storage import SliceStore
     from neuro.rules.response_transform import BodySource

@@ -18,7 +18,7 @@ from neuro.http.caching.conditional_requests import (
 )
 
 if TYPE_CHECKING:
-    from neuro.cache.request_plans import Reply
+    from neuro.cache.request_outcome_types import Reply
     from neuro.http.headers import Headers
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.rules.response_transform import BodySource

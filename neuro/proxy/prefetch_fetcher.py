@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from neuro.cache import EntryMalformed, EntryMeta, Fetch, Revalidate, StoredResponse
 from neuro.cache.key import PLAIN_QUERY, primary_of, site_key, url_of
-from neuro.cache.request_planner import plan_refresh_ahead
+from neuro.cache.request_decision import plan_refresh_ahead
 from neuro.cache.sensitive_urls import find_secret
 from neuro.errors import InvalidHeaderError
 from neuro.http.caching.vary import AS_BROWSERS, ENCODING

@@ -18,7 +18,7 @@ from neuro.cache.key import is_blob_key
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
-from neuro.http.proxying.forwarding import is_loop, max_forwards
+from neuro.http.proxying.forwarding_headers import is_loop, max_forwards
 from neuro.http.proxying.proxy_status import (
     DESTINATION_NOT_FOUND,
     HTTP_REQUEST_DENIED,

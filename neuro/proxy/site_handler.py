@@ -1,8 +1,9 @@
 """The life of a request to a site, in three steps: what is to be done, with what, and the answer.
 
 Owns the first two: the plan of neuro.cache, and getting what it asks for, from the slab, from a
-request that others wait for too, or from the origin. The answer is responder.py's. Never: a caching
-rule. Every path ends in exactly one answer, or in an exception that the bridge turns into one.
+request that others wait for too, or from the origin. The answer is site_response_sender.py's.
+Never: a caching rule. Every path ends in exactly one answer, or in an exception that the bridge
+turns into one.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from neuro.cache.purge_rule import Selector, SelectorKind
 from neuro.errors import RequestShed, UpstreamError
 from neuro.http.caching.invalidation import find_current_etag
 from neuro.http.headers import Headers
-from neuro.http.proxying.forwarding import remove_own_hop
+from neuro.http.proxying.forwarding_headers import remove_own_hop
 from neuro.http.proxying.implicit_vary import is_browser_prefetch
 from neuro.peers.inbound_request import is_lookup, peer_operation
 from neuro.proxy.fetch_result import (
@@ -60,10 +61,10 @@ if TYPE_CHECKING:
     from neuro.proxy.cache_storage import CacheStorage
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.collapsed_requests import CollapsedRequests
-    from neuro.proxy.forwarded_messages import Forwarder
+    from neuro.proxy.forwarded_message_builder import Forwarder
     from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.origin_fetch import OriginFetcher
-    from neuro.proxy.responder import Responder
+    from neuro.proxy.site_response_sender import Responder
     from neuro.proxy.slices.storage import SliceStore
     from neuro.proxy.websocket_tunnels import Tunnels
     from neuro.rules.response_transform import BodySource

@@ -26,7 +26,7 @@ from neuro.http.dates import format_date
 from neuro.http.headers import Headers
 from neuro.http.proxying import proxy_status as proxy
 from neuro.http.proxying.proxy_status import PROXY_STATUS, proxy_status
-from neuro.upstream.exchange import describe_phase
+from neuro.upstream.engine_request_bridge import describe_phase
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -6,8 +6,8 @@ Messages, time and proposals go in, and a `Ready` with the effects comes out:
     ready = node.ready()      # The effects to perform, or None.
     node.advance(number, now) # Everything up to that Ready is durable.
 
-`node` is the public API and `core` holds the state. The algorithm is in `election`, `replication`,
-`proposals`, `read_index`, `membership` and `leadership_transfer`.
+`node` is the public API and `member_state` holds the state. The algorithm is in `election`,
+`replication`, `proposals`, `read_index`, `membership` and `leadership_transfer`.
 
 The caller must process each Ready in this order:
 
@@ -42,7 +42,6 @@ Source: Ongaro, "Consensus: Bridging Theory and Practice" (2014), cited as "diss
 from __future__ import annotations
 
 from neuro.raft.configuration import Change, ChangeKind, Configuration
-from neuro.raft.core import RandomSource, Role
 from neuro.raft.errors import (
     Busy,
     ChangePending,
@@ -55,6 +54,7 @@ from neuro.raft.errors import (
     Transferring,
 )
 from neuro.raft.log_store import LogStore
+from neuro.raft.member_state import RandomSource, Role
 from neuro.raft.messages import Message
 from neuro.raft.node import EMPTY_BASE, Node, bootstrap_snapshot
 from neuro.raft.options import Options

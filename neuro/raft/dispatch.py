@@ -12,13 +12,13 @@ from neuro.raft import (
     election,
     leadership_transfer,
     membership,
-    non_members,
+    non_member_message_filter,
     proposals,
     read_index,
     replication,
 )
 from neuro.raft import messages as m
-from neuro.raft.core import Core
+from neuro.raft.member_state import Core
 from neuro.raft.types import NO_NODE
 
 _HANDLERS: Final[dict[type[m.Message], Callable[[Core, Any], None]]] = {
@@ -43,7 +43,7 @@ _ANY_TERM: Final = (m.Propose, m.ProposeReply, m.ReadRequest, m.ReadReply)
 
 def dispatch(core: Core, message: m.Message) -> None:
     """Process a message: check its sender and term, then call the handler for its type."""
-    if not non_members.is_accepted(core, message):
+    if not non_member_message_filter.is_accepted(core, message):
         if message.term < core.term:
             # The sender may be a deposed leader that still has followers, so send it the term.
             _reject_lower_term(core, message)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from neuro.invariants import check
 from neuro.raft import membership, quorum, read_index, replication
-from neuro.raft.core import Core, Role
+from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import PreVote, PreVoteReply, RequestVote, VoteReply
 from neuro.raft.progress import Inflight, Progress
 from neuro.raft.quorum import VoteResult

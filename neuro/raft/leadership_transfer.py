@@ -8,8 +8,8 @@ Source: dissertation section 3.10.
 from __future__ import annotations
 
 from neuro.raft import election
-from neuro.raft.core import Core, Role
 from neuro.raft.errors import InvalidTransfer, NotLeader, Transferring
+from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import TimeoutNow
 from neuro.raft.progress import Progress
 from neuro.raft.types import NO_NODE, NodeId

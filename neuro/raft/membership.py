@@ -21,8 +21,8 @@ from neuro.raft.configuration import (
     change_configuration,
     leave_joint,
 )
-from neuro.raft.core import Core, Role
 from neuro.raft.errors import ChangePending, NotLeader, Transferring
+from neuro.raft.member_state import Core, Role
 from neuro.raft.progress import Progress
 from neuro.raft.types import NO_NODE, EntryKind, LogIndex, NodeId
 

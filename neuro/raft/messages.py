@@ -11,8 +11,8 @@ from __future__ import annotations
 from typing import Final
 
 from neuro.raft.errors import Code
+from neuro.raft.fast_frozen_dataclass import dataclass
 from neuro.raft.types import Entry, EntryKind, LogIndex, NodeId, RequestId, SnapshotMeta, Term
-from neuro.raft.value_decorator import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,16 +15,16 @@ from neuro.raft import (
     election,
     leadership_transfer,
     membership,
-    non_members,
+    message_validation,
+    non_member_message_filter,
     proposals,
     replication,
-    validation,
 )
 from neuro.raft import read_index as reading
 from neuro.raft.configuration import Change, Configuration
-from neuro.raft.core import Core, PendingWrite, RandomSource, Role
 from neuro.raft.log import RaftLog
 from neuro.raft.log_store import LogStore
+from neuro.raft.member_state import Core, PendingWrite, RandomSource, Role
 from neuro.raft.messages import Message
 from neuro.raft.options import Options
 from neuro.raft.progress import PeerStatus, ProgressState
@@ -96,7 +96,7 @@ class Node:
         applied = snapshot.index if snapshot else 0
         log = RaftLog(store, base.configuration, max(hard_state.commit, applied), applied)
         log.has_withheld = log.has_withheld or has_withheld
-        hard_state = non_members.restore_term(hard_state, log.last_term)
+        hard_state = non_member_message_filter.restore_term(hard_state, log.last_term)
         self._core = Core(node_id, options or Options(), log, hard_state, snapshot, random, now)
         self._number = 0
         self._advanced = 0
@@ -191,7 +191,7 @@ class Node:
 
     def find_violation(self, message: Message) -> str:
         """Return how a peer's message violates the Raft protocol, or "" if it is valid."""
-        return validation.find_violation(self._core, message)
+        return message_validation.find_violation(self._core, message)
 
     def accepts(self, message: Message) -> bool:
         """Whether `step` would process the message, given its sender, term and index.
@@ -200,7 +200,7 @@ class Node:
         could get. Messages from non-members are ignored too, except for pre-votes and for a leader
         or candidate whose joining this member may have missed. See `non_members.is_accepted`.
         """
-        return non_members.is_accepted(self._core, message)
+        return non_member_message_filter.is_accepted(self._core, message)
 
     def tick(self, now: int) -> None:
         """Run election, heartbeat and request timers. Call at or before `next_deadline_ms`."""

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from neuro.raft import replication
-from neuro.raft.core import Core, Role
 from neuro.raft.errors import Busy, Code, NotLeader, PayloadTooLarge, RaftError, Transferring
+from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import Propose, ProposeReply
 from neuro.raft.ready import ProposalState
 from neuro.raft.types import ENTRY_OVERHEAD_BYTES, NO_NODE, EntryKind, LogIndex, RequestId

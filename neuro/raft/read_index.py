@@ -15,8 +15,8 @@ from typing import Final
 
 from neuro.invariants import check
 from neuro.raft import quorum, replication
-from neuro.raft.core import Core, PendingRead, Role
 from neuro.raft.errors import Busy, Code, NotLeader
+from neuro.raft.member_state import Core, PendingRead, Role
 from neuro.raft.messages import ReadReply, ReadRequest
 from neuro.raft.ready import ReadState
 from neuro.raft.types import NO_NODE, NodeId, RequestId

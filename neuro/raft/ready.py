@@ -6,6 +6,7 @@ The order in which to perform them is documented in `neuro.raft`.
 from __future__ import annotations
 
 from neuro.raft.errors import Code
+from neuro.raft.fast_frozen_dataclass import dataclass
 from neuro.raft.messages import Message
 from neuro.raft.types import (
     Entry,
@@ -16,7 +17,6 @@ from neuro.raft.types import (
     SnapshotMeta,
     Term,
 )
-from neuro.raft.value_decorator import dataclass
 
 
 @dataclass(frozen=True, slots=True)

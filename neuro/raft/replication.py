@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from neuro.invariants import check
 from neuro.raft import election, leadership_transfer, membership, quorum, read_index
-from neuro.raft.core import Core, Role
+from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import (
     Append,
     AppendReply,

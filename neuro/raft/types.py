@@ -10,7 +10,7 @@ from enum import IntEnum
 from typing import Final, TypeAlias
 
 from neuro.raft.configuration import Configuration
-from neuro.raft.value_decorator import dataclass
+from neuro.raft.fast_frozen_dataclass import dataclass
 
 NodeId: TypeAlias = int
 """ID of a member. Positive, and never reused after removal. 0 means no node."""

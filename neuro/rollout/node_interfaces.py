@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from neuro.config import Config, LoadedConfig
     from neuro.config.revision import SharedText
-    from neuro.engine.access_record_feed import AccessFeed
+    from neuro.engine.access_log_feed import AccessFeed
     from neuro.engine.settings import EdgeSettings, OriginSettings
     from neuro.proxy.client_exchange import ClientExchange
 

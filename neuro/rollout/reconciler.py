@@ -21,7 +21,7 @@ from neuro.errors import ConfigError, NeuroCacheError
 from neuro.rollout import canary_cache_isolation, state_machine
 from neuro.rollout.canary_response_counts import SiteSampler, find_changed_site_names
 from neuro.rollout.dry_run import RecentRequests, replay
-from neuro.rollout.origin_check import check_new_origins
+from neuro.rollout.origin_connectivity_check import check_new_origins
 from neuro.rollout.revision_store import RevisionStore
 from neuro.rollout.state_machine import Counts, Report
 from neuro.storage.atomic_files import replace_file

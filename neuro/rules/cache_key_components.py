@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import QueryRules
 from neuro.http.caching.vary import add_vary
+from neuro.http.proxying.cookie_header_wildcards import is_listed
 from neuro.http.proxying.ignored_cookies import parse_cookies
-from neuro.http.proxying.name_patterns import is_listed
 from neuro.rules.signed_urls import PARAMETERS
 
 if TYPE_CHECKING:

@@ -1,8 +1,8 @@
 """What counts as one client, wherever Python limits something or shares it out.
 
 Owns the networks that an address belongs to, and counting by them. Never: how much a client gets,
-nor who gives way in the engine, which asks nobody (zig/src/shared/request_quota.zig,
-connection_fairness.zig).
+nor who gives way in the engine, which asks nobody (zig/src/shared/in_flight_request_limit.zig,
+fair_connection_eviction.zig).
 
 An IPv4 address is one client. Of IPv6 one customer has a network: a phone a /64, a home often a
 /56, a firm a /48, which would make 256 or 65,536 clients. But a /48 may as well be full of phones

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.http.caching.vary import add_vary
 from neuro.http.headers import is_token
 from neuro.http.methods_and_statuses import GATEWAY_STATUSES
-from neuro.http.proxying.name_patterns import is_listed
+from neuro.http.proxying.cookie_header_wildcards import is_listed
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from neuro.config.sites.rules import RESERVED_HEADERS
-from neuro.http.proxying.name_patterns import NamePatterns
+from neuro.http.proxying.cookie_header_wildcards import NamePatterns
 from neuro.rules.matchers import PathSet, normal_path
 
 if TYPE_CHECKING:

@@ -1,7 +1,7 @@
 """Mapping of host names to sites: exact name first, then the longest wildcard, then the default.
 
 This module has the lookup for Python and encodes the same table for the engine. Both are mirrored
-in zig/src/rules/sites.zig.
+in zig/src/rules/site_table.zig.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _FORMAT_VERSION: Final = 4
-ENGINE_SITES_MAX: Final = 4_096  # site_count_max in zig/src/rules/sites.zig
+ENGINE_SITES_MAX: Final = 4_096  # site_count_max in zig/src/rules/site_table.zig
 ENGINE_ROWS_MAX: Final = 16_384  # row_count in zig/src/shared/site_response_counters.zig
-# The bits of Flag in zig/src/rules/sites.zig.
+# The bits of Flag in zig/src/rules/site_table.zig.
 ALWAYS_PYTHON: Final = 1
 PYTHON_WITH_COOKIE: Final = 2
 PYTHON_WITH_ORIGIN: Final = 4

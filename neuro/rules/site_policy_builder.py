@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import SharedCachePolicy
-from neuro.cache.shareability import RULE_FIELD
+from neuro.cache.cookie_sharing_rules import RULE_FIELD
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.http.caching.freshness import HeuristicRule

@@ -20,26 +20,26 @@ from neuro.cache import (
     Write,
     plan_response,
 )
+from neuro.cache.cookie_sharing_rules import GRACE_FIELD, RULE_FIELD
 from neuro.cache.key import target_of_key
-from neuro.cache.shareability import GRACE_FIELD, RULE_FIELD
 from neuro.config.secret import read_secret
 from neuro.http.caching.surrogate_headers import SURROGATE_CONTROL, TAG_FIELDS
 from neuro.http.caching.vary import add_vary, parse_vary
+from neuro.http.proxying.cookie_header_wildcards import NamePatterns, is_listed
 from neuro.http.proxying.ignored_cookies import IgnoredCookies
 from neuro.http.proxying.implicit_vary import GROUPS
-from neuro.http.proxying.name_patterns import NamePatterns, is_listed
 from neuro.record_decorator import record
 from neuro.rules import host_routing as rules_hosts
 from neuro.rules import signed_urls as rules_signed
-from neuro.rules.cache_key_components import COOKIE_PREFIX, Selection, make_query
-from neuro.rules.caching_header_limits import (
+from neuro.rules.cache_header_override_limits import (
     CACHING_HEADERS,
     SET_COOKIE_HEADERS,
     Scope,
     classify_response,
     limit_edits,
 )
-from neuro.rules.client_rules import ClientRuleMatcher, Password, find_rule
+from neuro.rules.cache_key_components import COOKIE_PREFIX, Selection, make_query
+from neuro.rules.client_access_rules import ClientRuleMatcher, Password, find_rule
 from neuro.rules.compress import (
     Compression,
     confirmed_fields,

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.shareability import FOR_ALL, GRACE_FIELD, RULE_FIELD
+from neuro.cache.cookie_sharing_rules import FOR_ALL, GRACE_FIELD, RULE_FIELD
 from neuro.config.sites.rules import TtlRule
 from neuro.http.caching.cache_control import DEFAULT_TARGETS, Directives, response_directives
 from neuro.http.caching.cache_deception import is_deceptive

@@ -1,8 +1,8 @@
 """A node's participation in the cluster's shared cache.
 
 Runs object announcements, cache warming and access pattern recording, and reports their status and
-effect on readiness. The transport is in `neuro.cluster`, and `neuro.peers.announcer` chooses what
-to announce.
+effect on readiness. The transport is in `neuro.cluster`, and
+`neuro.peers.object_directory_announcer` chooses what to announce.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.metadata.access_patterns import TICKS_PER_S
-from neuro.peers.announcer import Announcer
+from neuro.peers.object_directory_announcer import Announcer
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata.access_patterns import AccessPattern
     from neuro.cluster.service.membership_admin import Control
     from neuro.peers.warmup_scheduler import WarmupGate
-    from neuro.prefetch.pattern_collector import PatternCollector
+    from neuro.prefetch.access_pattern_collector import PatternCollector
     from neuro.purge.cluster_purge import ClusterPurges
     from neuro.storage import ObjectStore
 

@@ -17,32 +17,32 @@ from neuro.cache import CollapseTable
 from neuro.cache.key import SITE_PREFIX, normalize_prefix, site_key, target_of_key
 from neuro.cache.purge_rule import Selector, SelectorKind
 from neuro.engine.abi_constants import Control
-from neuro.engine.access_record_feed import AccessFeed
+from neuro.engine.access_log_feed import AccessFeed
 from neuro.engine.background_tasks import BackgroundTasks
-from neuro.engine.buffer_monitor import BufferMonitor
+from neuro.engine.buffer_memory_monitor import BufferMonitor
 from neuro.explain.request_dry_run import Explainer
 from neuro.fastpath.engine_event_handler import FastPath
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.objects.api import ObjectApi
 from neuro.objects.cluster_blob_transfer import ClusterBlobs
-from neuro.objects.cluster_operations import PeerObjects
+from neuro.objects.cluster_read_write import PeerObjects
 from neuro.overload.admission_registry import AdmissionRegistry
 from neuro.peers.service import PeerService
 from neuro.prefetch.early_hints import SiteHints
 from neuro.prefetch.scheduler import PrefetchScheduler
 from neuro.proxy.background_revalidation import BackgroundRevalidator
+from neuro.proxy.cache_decision_log import DecisionLog
 from neuro.proxy.cache_storage import CacheStorage
 from neuro.proxy.collapsed_requests import CollapsedRequests
-from neuro.proxy.decision_log import DecisionLog
 from neuro.proxy.engine_event_dispatcher import POLL_COUNT_MAX, Dispatcher
 from neuro.proxy.fair_concurrency_limit import FairSlots
 from neuro.proxy.fill_notifier import FillNotifier
-from neuro.proxy.forwarded_messages import Forwarder
+from neuro.proxy.forwarded_message_builder import Forwarder
 from neuro.proxy.origin_fetch import OriginFetcher
 from neuro.proxy.prefetch_fetcher import PrefetchFetcher
-from neuro.proxy.responder import Responder
 from neuro.proxy.router import Router
 from neuro.proxy.site_handler import SiteHandler
+from neuro.proxy.site_response_sender import Responder
 from neuro.proxy.site_table import SiteTable
 from neuro.proxy.slices.origin_fetcher import SliceSource
 from neuro.proxy.slices.sender import SliceSender
@@ -50,13 +50,13 @@ from neuro.proxy.slices.storage import SliceStore
 from neuro.proxy.synthetic_responses import text_headers
 from neuro.proxy.url_origin_stats import OriginCosts
 from neuro.proxy.websocket_tunnels import Tunnels
-from neuro.purge.purge_method import PurgeMethod
+from neuro.purge.http_purge_handler import PurgeMethod
 from neuro.purge.purger import Purger
 from neuro.rules.https_redirect import HttpsRules
 from neuro.rules.site_policy_builder import make_policy
 from neuro.stale.serve_stale import SiteStaleness, StaleRegistry
 from neuro.telemetry.site_rollups import SiteCounts
-from neuro.upstream.exchange import Exchanges
+from neuro.upstream.engine_request_bridge import Exchanges
 from neuro.upstream.origin_set import OriginSet
 from neuro.upstream.pool import OriginPool
 from neuro.upstream.stats_summary import collect_origin_stats
@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.clock import Clock
-    from neuro.engine.access_record_feed import AccessSubscription
+    from neuro.engine.access_log_feed import AccessSubscription
     from neuro.engine.settings import (
         EdgeSettings,
         OriginSettings,

@@ -25,8 +25,8 @@ from neuro.engine.settings import (
 from neuro.fd_limits import ORIGIN_DIVISOR, cap_clients, cap_connections, cap_tunnels
 from neuro.prefetch.predictors.model_store import DIRECTORY_NAME
 from neuro.rules.site_policy_builder import PERMISSIVE
+from neuro.server.auth_token_loader import NodeTokens
 from neuro.server.config_file_digests import CaDigests, digest_origin_cas
-from neuro.server.node_token import NodeTokens
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -40,7 +40,7 @@ _CACHED_RESULTS_MAX = 3
 BREAKER_FAILURES = 5  # Default for sites with several origins, where failover is possible.
 _ACCESS_RING_COUNT = 65_536
 _SMALL_RING_COUNT = 16_384
-"""Ring size without an access log. It covers one read by neuro.engine.access_record_feed, and is
+"""Ring size without an access log. It covers one read by neuro.engine.access_log_feed, and is
 small enough to stay in the CPU cache while hits are served.
 """
 _ACCESS_TEXT_BYTES = 16 << 20

@@ -22,14 +22,14 @@ from neuro.dns.service import DnsService
 from neuro.errors import ConfigError, SlabError, StartError
 from neuro.listener import describe_bind_error
 from neuro.overload.metrics import OverloadCollector
+from neuro.prefetch.access_pattern_collector import PatternCollector, PatternSettings
 from neuro.prefetch.metrics import PolicyCollector, PrefetchCollector
 from neuro.prefetch.model_sync import run_model_sync
-from neuro.prefetch.pattern_collector import PatternCollector, PatternSettings
 from neuro.prefetch.sessionizer import GAP_MS, SessionLimits
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
+from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_service import EdgeService
 from neuro.server.edge_settings import EdgeSettingsBuilder
-from neuro.server.node_token import load_tokens
 from neuro.server.reload import Reloader, log_deprecated_settings
 from neuro.server.reports.admin_api_backend import NodeStatus
 from neuro.server.reports.capacity_monitor import CapacityMonitor
@@ -52,7 +52,7 @@ from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import NodeMetrics
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
-from neuro.telemetry.unhandled_errors import UnhandledErrorCounter
+from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
 from neuro.tls.certificate_store import create_ca_early
 from neuro.tls.metrics import CertificateCollector
 from neuro.tls.service import HttpsService
@@ -497,7 +497,7 @@ def _make_control(config: Config, content_address: str) -> Control:
         from neuro.cluster.service.etcd_control_plane import EtcdControlPlane  # noqa: PLC0415
 
         return EtcdControlPlane(config, content_address)
-    from neuro.cluster.service.raft_control_plane import RaftControlPlane  # noqa: PLC0415
+    from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane  # noqa: PLC0415
 
     return RaftControlPlane(config, content_address)
 

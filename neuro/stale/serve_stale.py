@@ -16,13 +16,13 @@ from neuro import native
 from neuro.cache import EntryMalformed, Fetch, Outcome, Revalidate, StoredResponse
 from neuro.cache.key import SITE_PREFIXES, primary_of, url_of
 from neuro.cache.purge_rule import SelectorKind
-from neuro.cache.request_planner import (
+from neuro.cache.request_decision import (
     may_borrow,
     may_use_stale_budget,
     plan_stale_hit,
     variant_keys_for,
 )
-from neuro.engine.access_record_feed import RECORD, RECORD_BYTES
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
 from neuro.engine.internal_request_info import is_background_request, peer_node_of
 from neuro.errors import InvalidHeaderError
 from neuro.proxy.background_request import BackgroundFetchRejected
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from neuro.cache.purge_rule import Purge
     from neuro.clock import Clock
     from neuro.config.sites.schema import SiteConfig
-    from neuro.engine.access_record_feed import AccessFeed, AccessSubscription
+    from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
     from neuro.native import Object, RequestEvent, Slab
     from neuro.proxy.background_revalidation import BackgroundRevalidator
     from neuro.proxy.fetch_result import FetchResult

@@ -21,7 +21,7 @@ from neuro.cluster.log.sync_delay_injection import VARIABLE
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.config.sections.cluster import CONTENT_PORT_OFFSET
-from neuro.testbed import ports
+from neuro.testbed import cluster_port_assignment
 from neuro.testbed.cluster_state import ClusterLocation, ClusterState, NodeState
 from neuro.testbed.detached_processes import (
     ProcessId,
@@ -31,9 +31,9 @@ from neuro.testbed.detached_processes import (
     spawn,
 )
 from neuro.testbed.errors import LocalClusterError, NotReady
-from neuro.testbed.fault_proxy import isolate, read_partition, set_partition
-from neuro.testbed.free_ports import reserve_port
 from neuro.testbed.http_client import fetch_json, has_discovered_all
+from neuro.testbed.network_partition_proxy import isolate, read_partition, set_partition
+from neuro.testbed.port_reservation import reserve_port
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -99,12 +99,18 @@ class LocalCluster:
         """
         if not 1 <= count <= count_max:
             raise LocalClusterError(f"invalid node count {count}: expected 1 to {count_max}")
-        nodes = ports.plan_free(count) if has_auto_ports else ports.plan_default(count)
+        nodes = (
+            cluster_port_assignment.plan_free(count)
+            if has_auto_ports
+            else cluster_port_assignment.plan_default(count)
+        )
         origin_port = 0
         if not origin_url:
-            origin_port = reserve_port() if has_auto_ports else ports.ORIGIN_PORT
+            origin_port = reserve_port() if has_auto_ports else cluster_port_assignment.ORIGIN_PORT
         if not has_auto_ports:
-            ports.check_free(nodes, origin_port=origin_port, has_relays=has_faults)
+            cluster_port_assignment.check_free(
+                nodes, origin_port=origin_port, has_relays=has_faults
+            )
         state = ClusterState(
             name=location.name,
             transport=transport,

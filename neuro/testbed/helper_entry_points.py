@@ -15,7 +15,7 @@ import uvloop
 
 from neuro.testbed.cluster_state import ClusterLocation
 from neuro.testbed.demo_origin import Origin
-from neuro.testbed.fault_proxy import run_relays
+from neuro.testbed.network_partition_proxy import run_relays
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence

@@ -1,7 +1,7 @@
 """PPO learns on while the node runs: a child process for each update, and a file for the result.
 
 Owns both, and what a failure costs: the steps of that update, and nothing else. Between updates
-there is no process. Never what is tried (neuro.tuning.core.exploration) or learned
+there is no process. Never what is tried (neuro.tuning.core.ppo_exploration) or learned
 (neuro.train.online).
 """
 
@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.storage.atomic_files import replace_file
 from neuro.tasks import finish_in_thread
-from neuro.tuning.core.exploration import UPDATE_STEPS, Exploration
-from neuro.tuning.core.learned_policy import (
+from neuro.tuning.core.ppo_exploration import UPDATE_STEPS, Exploration
+from neuro.tuning.core.ppo_network_inference import (
     FILE_BYTES_MAX,
     SHIPPED,
     WeightsInvalid,
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from neuro.tuning.core.exploration import Step
+    from neuro.tuning.core.ppo_exploration import Step
 
 _log = logging.getLogger("neuro.tuning.core")
 

@@ -19,7 +19,7 @@ from neuro.tasks import keep_running
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
 from neuro.tuning.core.controller import Fetches, NodeStats, PolicySettings, TuningController
 from neuro.tuning.core.knobs import KnobInvalid
-from neuro.tuning.core.learned_policy import (
+from neuro.tuning.core.ppo_network_inference import (
     SHIPPED,
     WeightsConfigured,
     WeightsInvalid,
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from neuro.prefetch.scheduler import PrefetchScheduler
     from neuro.stale.serve_stale import StaleRegistry
     from neuro.storage import ObjectStore
-    from neuro.tuning.core.policy_api import ActionPolicy
+    from neuro.tuning.core.tuning_policy_interface import ActionPolicy
 
 _log = logging.getLogger("neuro.tuning.core")
 

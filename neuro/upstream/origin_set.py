@@ -78,7 +78,7 @@ class Member:
         host = (b"Host", self._host)
         if (
             request.fields[0][0] == b"Host"
-        ):  # where neuro.http.proxying.forwarding puts the only one
+        ):  # where neuro.http.proxying.forwarding_headers puts the only one
             return request.with_fields([host, *request.fields[1:]])
         return request.with_fields(
             [host if line[0].lower() == b"host" else line for line in request.fields]

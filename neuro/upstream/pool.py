@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from neuro.engine.settings import OriginSettings
     from neuro.native import Connection, RequestEvent
     from neuro.upstream.admission_interfaces import AdmissionControl
-    from neuro.upstream.exchange import Begun, Exchange, Exchanges
+    from neuro.upstream.engine_request_bridge import Begun, Exchange, Exchanges
     from neuro.upstream.request import UpstreamRequest
     from neuro.upstream.response import UpstreamResponse
 

@@ -1,7 +1,7 @@
 """An origin's answer as whoever asked for it reads it.
 
 Owns: the end of an exchange, by reading everything or by giving up. Never: how bytes come
-(upstream/exchange.py).
+(upstream/engine_request_bridge.py).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     import socket
 
     from neuro.http.headers import Headers
-    from neuro.upstream.exchange import Begun, Exchange
+    from neuro.upstream.engine_request_bridge import Begun, Exchange
 
 SWITCHING_PROTOCOLS: Final = 101
 

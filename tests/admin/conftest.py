@@ -10,10 +10,10 @@ import pytest_asyncio
 
 from neuro.admin.server import AdminServer
 from neuro.errors import ClusterChangeRejected
-from neuro.http.bearer import Tokens
+from neuro.http.bearer_auth import Tokens
 from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.tuning.core.knobs import Knobs
-from neuro.tuning.core.learned_policy import WeightsConfigured, WeightsInvalid
+from neuro.tuning.core.ppo_network_inference import WeightsConfigured, WeightsInvalid
 from neuro.units import Address
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import Any
 
 import httpx
 
-from neuro.admin.live_stream import LiveFeed
+from neuro.admin.dashboard_event_stream import LiveFeed
 from tests.admin.conftest import Admin
 
 

@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from neuro.admin.session_store import CODE_TTL_S, CODES_MAX, SESSION_TTL_S, SessionStore
-from neuro.http.bearer import Tokens
+from neuro.http.bearer_auth import Tokens
 from tests.admin.conftest import LAST_NODE, TOKEN
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ pytest.importorskip("gymnasium")
 from bench.freshness import __main__ as freshness
 from bench.freshness import client_models, live
 from bench.learning import classic_control
-from neuro.train.policy.annotated_trace import annotate
+from neuro.train.policy.prediction_annotated_trace import annotate
 from neuro.train.policy.synthetic_sites import draw_visits
 
 pytestmark = pytest.mark.slow

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from neuro.cache import CollapseTable, Role, Wake, WakeAction
-from neuro.cache.collapse import COLD_STEP_MS, COLD_WAIT_MS
+from neuro.cache.request_collapsing import COLD_STEP_MS, COLD_WAIT_MS
 
 KEYS = st.sampled_from([b"a", b"b", b"c"])
 PER_KEY = 3

@@ -10,7 +10,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.cache.shareability import RULE_FIELD
+from neuro.cache.cookie_sharing_rules import RULE_FIELD
 from neuro.http.caching import cache_control, freshness, storability
 from neuro.http.caching.cache_control import DEFAULT_TARGETS, spoken_fields
 from neuro.http.headers import Headers

@@ -18,7 +18,7 @@ from neuro.cache import (
     plan_request,
     plan_response,
 )
-from neuro.cache.request_plans import Fetch, Revalidate, StorePlan
+from neuro.cache.request_outcome_types import Fetch, Revalidate, StorePlan
 from neuro.errors import (
     UpstreamBusy,
     UpstreamClosed,
@@ -29,7 +29,7 @@ from neuro.errors import (
 )
 from neuro.http.content.digest import stated_digest
 from neuro.http.headers import Headers
-from neuro.http.proxying.forwarding import Hop, is_loop, origin_request_fields
+from neuro.http.proxying.forwarding_headers import Hop, is_loop, origin_request_fields
 from neuro.http.proxying.proxy_status import proxy_status
 from neuro.http.structured_fields import Item, Token, parse_list
 from neuro.proxy.synthetic_responses import error_type_of

@@ -16,8 +16,8 @@ from neuro.cache import (
     plan_request,
     plan_response,
 )
+from neuro.cache.cookie_sharing_rules import FOR_ALL, RULE_FIELD
 from neuro.cache.http_messages import ANY_COOKIE
-from neuro.cache.shareability import FOR_ALL, RULE_FIELD
 from neuro.http.headers import Headers
 
 NOW_S = 1_700_000_000

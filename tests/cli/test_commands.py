@@ -14,7 +14,7 @@ from neuro.cli import admin_client, exit_codes
 from neuro.cli.main import main
 from neuro.cli.serve import render_effective
 from neuro.config import OPTIONS, load_config
-from neuro.config.option import COMMON_PATHS
+from neuro.config.option_declaration import COMMON_PATHS
 from neuro.errors import AdminError
 from neuro.units import Address
 from tests.cli.parsing import unwrap

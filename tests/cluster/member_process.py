@@ -12,7 +12,7 @@ from pathlib import Path
 
 from neuro.cluster.log.filesystem_interface import RealDisk
 from neuro.cluster.log.storage import BootstrapOptions
-from neuro.cluster.member.driver import Driver
+from neuro.cluster.member.raft_driver import Driver
 from neuro.cluster.member.settings import DriverSettings
 from neuro.raft import Configuration
 from tests.cluster.member.in_memory_cluster import FAST, ListMachine, MemoryTransport, Network

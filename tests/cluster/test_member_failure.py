@@ -11,7 +11,7 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cli.main import main
-from neuro.cluster.alarm_version_state import encode_version
+from neuro.cluster.alarm_version_hash_state import encode_version
 from neuro.cluster.transport.codec import encode_message
 from neuro.cluster.transport.frames import FrameWriter, Member
 from neuro.raft import messages as m

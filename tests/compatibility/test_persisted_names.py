@@ -44,8 +44,8 @@ CONSTANTS = {
     "peers.protocol:RULES": b"NeuroCache-Rules",
     "peers.protocol:RESPONSE_KIND_HEADER": b"NeuroCache-Answer",  # dialect: ok
     "peers.protocol:HASH": b"NeuroCache-Hash",
-    "cache.shareability:RULE_FIELD": b"neurocache-control",
-    "cache.shareability:GRACE_FIELD": b"neurocache-grace",
+    "cache.cookie_sharing_rules:RULE_FIELD": b"neurocache-control",
+    "cache.cookie_sharing_rules:GRACE_FIELD": b"neurocache-grace",
     # Join protocol
     "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache answer\x00",  # dialect: ok
     "cluster.join.join_token:PREFIX": "nc1_",  # dialect: ok
@@ -66,8 +66,8 @@ CONSTANTS = {
     "tuning.service:TRAINED_NAME": "adviser.json",  # dialect: ok
     "tuning.online_learning:NAME": "learned",
     "server.reports.stats_sampler:FILE_NAME": "history",
-    "server.node_token:TOKEN_NAME": "token",
-    "cluster.service.raft_control_plane:DIRECTORY_NAME": "raft",
+    "server.auth_token_loader:TOKEN_NAME": "token",
+    "cluster.service.raft_member_lifecycle:DIRECTORY_NAME": "raft",
     "tls.internal_ca:DIRECTORY_NAME": "https/authority",
     "cluster.secrets.local_store:DIRECTORY_NAME": "https/vault",
     "cluster.log.member_identity_file:NAME": "identity.json",
@@ -80,7 +80,7 @@ CONSTANTS = {
     "prefetch.predictors.model_store:DIRECTORY_NAME": "models",
     "cli.setup.join:_REDEEMED_FILE_NAME": "invitation",  # dialect: ok
     # Format names
-    "tuning.core.learned_policy:FORMAT": "neurocache-adviser-2",  # dialect: ok
+    "tuning.core.ppo_network_inference:FORMAT": "neurocache-adviser-2",  # dialect: ok
     "prefetch.predictors.model_card:CARD_NAME": "neurocache",
 }
 JOIN_FIELDS = {

@@ -54,7 +54,7 @@ REPLICATED_TEXTS = {
         "nodes",
         "records are cut",
     },
-    "metadata/purge_pattern_secret_tables.py": {"secrets"},
+    "metadata/purges_patterns_and_secrets.py": {"secrets"},
 }
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from neuro.config import EXTRA_FLAGS, LoadedConfig, aliases, load_config
-from neuro.config.aliases import ALIASES
-from neuro.config.flags import RENAMED_FLAGS, variable_for_flag
+from neuro.config import EXTRA_FLAGS, LoadedConfig, load_config, renamed_settings
+from neuro.config.flags_and_env_vars import RENAMED_FLAGS, variable_for_flag
+from neuro.config.renamed_settings import ALIASES
 from neuro.config.revision import Revision, find_referenced_files
 from neuro.errors import ConfigError
 
@@ -163,7 +163,7 @@ def test_old_and_new_name_together_are_an_error(text: str, flags: dict[str, str]
 def test_removed_value_in_a_revision_warns_once_but_a_typo_is_an_error(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(aliases, "REMOVED_VALUES", {("site.balance.method", "random")})
+    monkeypatch.setattr(renamed_settings, "REMOVED_VALUES", {("site.balance.method", "random")})
     text = "".join(SITE.format(name) + "balance.method = 'random'\n" for name in ("x", "y"))
     loaded = load().with_shared(Revision(text).to_shared_text(tmp_path, "revision 2"))
     assert [site.balance.method for site in loaded.config.sites] == ["round-robin"] * 2

@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from neuro.config import load_config
-from neuro.config.option import keys_of, subtables_of
+from neuro.config.option_declaration import keys_of, subtables_of
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.toml_table import TableReader
 from neuro.errors import ConfigError

@@ -16,7 +16,7 @@ from neuro.config import load_config
 from neuro.config.sites.rules import BypassRule, TtlRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.proxy.decision_log import DecisionLog
+from neuro.proxy.cache_decision_log import DecisionLog
 from neuro.proxy.explain_query_parser import parse_explain_query
 
 HOST = b"site.test"

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 import neuro
 from neuro.cache import CacheRequest, Fetch, OriginResponse, SharedCachePolicy, StorePlan
-from neuro.cache.response_planner import plan_response
+from neuro.cache.response_store_decision import plan_response
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
 from neuro.explain.reason_codes import REASONS, get_rule
 from neuro.http.caching.freshness import CLOCKS_APART_S
@@ -25,10 +25,10 @@ POLICY = SharedCachePolicy()
 ROOT = Path(neuro.__file__).parent
 BOOKS = (
     *(
-        "cache/request_planner.py",
-        "cache/response_planner.py",
-        "cache/response_planner.py",
-        "cache/shareability.py",
+        "cache/request_decision.py",
+        "cache/response_store_decision.py",
+        "cache/response_store_decision.py",
+        "cache/cookie_sharing_rules.py",
     ),
     *("cache/slices/partial_content.py", "cache/variants.py"),
 )

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.engine import abi_constants
-from neuro.fastpath import response_templates, shadow_check, suspensions
+from neuro.fastpath import mismatch_suspensions, response_templates, shadow_check
 from tests.engine.engine_driver import listen_settings
 from tests.nodes.edge import Edge, Origin, OriginRequest, poll_until, run_edge
 from tests.nodes.node_process import wait_until
@@ -89,7 +89,7 @@ async def test_burst_on_all_threads_is_one_origin_request(
     origin: Origin, edge: Edge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # After this wait, some waiters fetch on their own.
-    monkeypatch.setattr("neuro.cache.collapse.COLD_WAIT_MS", 60_000)
+    monkeypatch.setattr("neuro.cache.request_collapsing.COLD_WAIT_MS", 60_000)
     go = asyncio.Event()
 
     @origin.on(b"/a")
@@ -208,7 +208,7 @@ async def test_a_mismatch_suspends_only_what_it_affects_and_only_for_a_time(
             assert not await is_fetched_natively(edge, b"/a?1", b"x-odd: 2")
             assert await is_fetched_natively(edge, b"/a?2") == (difference == "client response")
 
-    monkeypatch.setattr(suspensions, "SUSPENSION_S", 0.0)
+    monkeypatch.setattr(mismatch_suspensions, "SUSPENSION_S", 0.0)
     with pytest.raises(AssertionError, match="the engine and the rules differ"):
         async with run_edge(origin.url, check_every=1) as edge:
             await edge.get(b"/a?odd", b"X-Odd: 1")

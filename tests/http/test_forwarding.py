@@ -6,7 +6,7 @@ import pytest
 
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.headers import Headers
-from neuro.http.proxying.forwarding import (
+from neuro.http.proxying.forwarding_headers import (
     HOPS_MAX,
     Hop,
     client_response_fields,

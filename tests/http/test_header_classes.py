@@ -7,7 +7,7 @@ from __future__ import annotations
 import pytest
 
 from neuro.http.headers import Headers
-from neuro.http.proxying.forwarding import is_client_claim
+from neuro.http.proxying.forwarding_headers import is_client_claim
 from neuro.http.proxying.ignored_cookies import IgnoredCookies, parse_cookies
 from neuro.http.proxying.request_header_classification import (
     is_ignored_header,

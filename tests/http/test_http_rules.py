@@ -37,7 +37,7 @@ from neuro.http.caching.vary import is_match, parse_vary, selecting_values
 from neuro.http.content.ranges import Span, parse_content_range
 from neuro.http.dates import format_date, parse_date_s
 from neuro.http.headers import Headers, is_token, split_list
-from neuro.http.proxying.forwarding import Hop, is_loop, origin_request_fields
+from neuro.http.proxying.forwarding_headers import Hop, is_loop, origin_request_fields
 from neuro.http.structured_fields import Item, parse_dictionary, parse_list, serialize_string
 from tests.ranges import parse_range
 

@@ -9,8 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from neuro.testbed import free_ports as ports
-from neuro.testbed.free_ports import PORT_MIN, choose_port_range, reserve_port, reserve_ports
+from neuro.testbed import port_reservation as ports
+from neuro.testbed.port_reservation import PORT_MIN, choose_port_range, reserve_port, reserve_ports
 from tests.lint.repository import ROOT, name_of, tracked_files
 
 MACHINE = re.compile(
@@ -19,7 +19,9 @@ MACHINE = re.compile(
 )
 THIS_FILE = "tests/lint/test_tracked_files.py"
 BINARY_SUFFIXES = {".so", ".o", ".a", ".pyc", ".whl"}
-CHILD = "from neuro.testbed.free_ports import reserve_ports; print(*reserve_ports(200)); input()"
+CHILD = (
+    "from neuro.testbed.port_reservation import reserve_ports; print(*reserve_ports(200)); input()"
+)
 
 
 def test_no_file_names_a_machine_or_a_registry() -> None:

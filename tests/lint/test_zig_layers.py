@@ -88,12 +88,12 @@ def test_imports_point_downward() -> None:
         ("slab/maintenance/reclaim.zig", "../slab.zig", True),
         ("slab/maintenance/thread.zig", "../../sys.zig", True),
         ("proxy/hit.zig", "../downstream/thread_state.zig", False),
-        ("proxy/hit.zig", "../tls/channel.zig", False),
-        ("http/request.zig", "../rules/sites.zig", False),
+        ("proxy/hit.zig", "../tls/server_connection.zig", False),
+        ("http/request_semantics.zig", "../rules/site_table.zig", False),
         ("slab/slab.zig", "../http/date.zig", False),
         ("arena/arena.zig", "../slab/slab.zig", False),
         ("sys.zig", "net/remote_address.zig", False),
-        ("engine/core.zig", "../root.zig", False),
+        ("engine/lifecycle_and_commands.zig", "../root.zig", False),
     ],
 )
 def test_upward_or_sideways_import_is_reported(name: str, path: str, is_allowed: bool) -> None:

@@ -20,7 +20,7 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.cluster.protocol.errors import ClientError
-from neuro.testbed.fault_proxy import Relay
+from neuro.testbed.network_partition_proxy import Relay
 from tests.nodes.failure_report import describe_cluster, find_ended
 from tests.nodes.node_process import clean_environment
 from tests.ports import reserve_port

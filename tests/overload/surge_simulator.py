@@ -18,7 +18,7 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from neuro.config.sites.schema import SiteConfig
-from neuro.engine.access_record_feed import RECORD
+from neuro.engine.access_log_feed import RECORD
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.errors import RequestShed
 from neuro.overload.admission import Admission

@@ -13,7 +13,7 @@ from neuro.overload.concurrency_limit import RECOVERY_S
 from neuro.overload.waiting_page import PAGE
 from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.rollout.state_machine import Counts
-from neuro.telemetry.time_series import COLUMNS, read_counters
+from neuro.telemetry.request_stats_history import COLUMNS, read_counters
 from tests.nodes.edge import Origin, poll_until
 from tests.nodes.peer_cluster import run_cluster
 from tests.overload.overloaded_edge import (

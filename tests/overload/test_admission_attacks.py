@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from neuro.engine.access_record_feed import RECORD
+from neuro.engine.access_log_feed import RECORD
 from neuro.overload.client_history import (
     DAY_S,
     HOLDERS_MAX,

@@ -14,8 +14,8 @@ from neuro.cluster.metadata.control_plane_interfaces import (
     NodeInfo,
     hash_key,
 )
-from neuro.peers import announcer as announcer_module
-from neuro.peers.announcer import Announcer
+from neuro.peers import object_directory_announcer as announcer_module
+from neuro.peers.object_directory_announcer import Announcer
 from neuro.storage import ObjectHead, ObjectStore
 from tests.waiting import wait_for
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from neuro.peers.announce_policy import (
+from neuro.peers.object_announcement_policy import (
     ADMITTED_MAX,
     BATCHES_PER_S_MAX,
     REPLACED_MAX,

@@ -9,7 +9,7 @@ import brotli
 import pytest
 import zstandard
 
-from neuro.cli.ctl.predict import describe
+from neuro.cli.ctl.prefetch_stats_and_predictions import describe
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import KeyConfig
 from neuro.rules.compress import decode_start

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from neuro.cli.ctl.predict import describe
+from neuro.cli.ctl.prefetch_stats_and_predictions import describe
 from neuro.prefetch.predictors.prefetch_budget import Outcomes
 from neuro.prefetch.predictors.prefetch_queue import PrefetchQueue, PrefetchRequest
 

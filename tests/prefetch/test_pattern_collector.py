@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from neuro.cluster.metadata.access_patterns import AccessPattern
-from neuro.engine.access_record_feed import AccessFeed
-from neuro.prefetch import pattern_collector as watch_module
-from neuro.prefetch.pattern_collector import RECORDS_MAX, PatternCollector, PatternSettings
+from neuro.engine.access_log_feed import AccessFeed
+from neuro.prefetch import access_pattern_collector as watch_module
+from neuro.prefetch.access_pattern_collector import RECORDS_MAX, PatternCollector, PatternSettings
 from neuro.prefetch.sessionizer import SessionLimits
 from neuro.storage import ObjectHead, ObjectStore
 from tests.manual_clock import ManualClock

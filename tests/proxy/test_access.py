@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from neuro.engine.access_record_feed import RECORD_BYTES, AccessFeed
+from neuro.engine.access_log_feed import RECORD_BYTES, AccessFeed
 from neuro.native import ACCESS_RECORD_BYTES
 
 

@@ -152,7 +152,7 @@ async def test_waiters_on_an_unshareable_response_do_not_serialize(
     edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The origin responds only after all three requests have arrived."""
-    monkeypatch.setattr("neuro.cache.collapse.COLD_WAIT_MS", 300)
+    monkeypatch.setattr("neuro.cache.request_collapsing.COLD_WAIT_MS", 300)
     all_arrived = asyncio.Barrier(3)
 
     @origin.on(b"/slow")

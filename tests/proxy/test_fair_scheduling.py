@@ -155,7 +155,7 @@ async def test_a_request_whose_client_has_left_is_never_begun(
 async def test_collapsed_requests_resume_in_turns(
     start_edge: Any, origin: Any, until: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("neuro.cache.collapse.COLD_WAIT_MS", 60_000)
+    monkeypatch.setattr("neuro.cache.request_collapsing.COLD_WAIT_MS", 60_000)
     all_wait = asyncio.Event()
 
     @origin.on(b"/page")

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.alarm_version_state import SystemState, verify_snapshot_fields
+from neuro.cluster.alarm_version_hash_state import SystemState, verify_snapshot_fields
 from neuro.cluster.replica_interfaces import CONTROL_MARK
 from neuro.cluster.transport.codec import INTEGER_MAX, KIND_NUMBERS, decode_message, encode_message
 from neuro.raft import Code, Configuration, Entry, EntryKind, Message, Node, RaftError, SnapshotMeta

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from neuro.config import OPTIONS, load_config
-from neuro.config.aliases import RENAMED_KEYS
 from neuro.config.diff import LINES_MAX, diff_revisions
-from neuro.config.option import keys_of, subtables_of
+from neuro.config.option_declaration import keys_of, subtables_of
+from neuro.config.renamed_settings import RENAMED_KEYS
 from neuro.config.revision import FILE_KEYS, Revision, complete_files, gather_files, is_shared
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import parse_text, read_sites

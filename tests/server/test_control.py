@@ -14,7 +14,7 @@ from neuro.cluster.log.member_identity_file import make_bootstrap_id
 from neuro.cluster.log.membership_record import MembershipRecord
 from neuro.cluster.log.offline_recovery import force_new
 from neuro.cluster.replica_interfaces import ReplicaTimeout
-from neuro.cluster.service.raft_control_plane import RaftControlPlane
+from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
 from neuro.config import load_config
 from neuro.errors import StartError
 from tests.cluster.log.fault_disk import FaultDisk

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.cli.local_token import read_own_token
+from neuro.cli.admin_token_lookup import read_own_token
 from neuro.local_node_discovery import discovery_address
 from neuro.units import Address
 from tests.nodes.node_process import (

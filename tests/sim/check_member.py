@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from neuro.raft import NO_NODE, Role
-from neuro.raft.core import Core
 from neuro.raft.log import RaftLog
+from neuro.raft.member_state import Core
 from neuro.raft.messages import Append, InstallSnapshot
 from tests.sim.check_log import check_configuration
 from tests.sim.global_state import GlobalState, MemberView, Violation, has_quorum, require

@@ -11,7 +11,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
-from neuro.cluster.alarm_version_state import encode_alarm
+from neuro.cluster.alarm_version_hash_state import encode_alarm
 from neuro.cluster.kv import Ticker
 from neuro.cluster.log.filesystem_interface import DiskFull
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
@@ -231,7 +231,7 @@ class Process(Shell):
     # -- housekeeping
 
     def _keep_house(self, epoch: int) -> None:
-        """Do the periodic work of `neuro.cluster.member.driver`: lease ticks and alarms."""
+        """Do the periodic work of `neuro.cluster.member.raft_driver`: lease ticks and alarms."""
         if epoch != self.epoch or self.node is None:
             return
         self.world.after(HOUSE_MS, self._keep_house, epoch)

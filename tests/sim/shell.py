@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.alarm_version_state import must_reject_writes
+from neuro.cluster.alarm_version_hash_state import must_reject_writes
 from neuro.cluster.kv import Ticker
 from neuro.cluster.log.filesystem_interface import DiskFull
 from neuro.cluster.replica_interfaces import Alarm, AlarmKind

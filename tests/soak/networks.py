@@ -11,7 +11,7 @@ import shutil
 import subprocess
 from typing import Protocol
 
-from neuro.testbed.fault_proxy import Relay
+from neuro.testbed.network_partition_proxy import Relay
 from tests.ports import reserve_port
 
 RAFT_PORT = 7000

@@ -19,7 +19,7 @@ from neuro.stale.budget import Tally
 from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
-from neuro.telemetry.reference_docs import render_metrics_reference
+from neuro.telemetry.metrics_docs_generator import render_metrics_reference
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
 from neuro.telemetry.site_rollups import SiteCounts
 from neuro.tls.metrics import CertificateCollector

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from neuro.telemetry.metrics import OUTCOMES
-from neuro.telemetry.time_series import (
+from neuro.telemetry.request_stats_history import (
     COLUMNS,
     TIERS,
     Counters,

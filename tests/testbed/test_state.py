@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.testbed import ports
+from neuro.testbed import cluster_port_assignment
 from neuro.testbed.cluster_state import (
     SCHEMA_VERSION,
     ClusterLocation,
@@ -22,7 +22,7 @@ from neuro.testbed.cluster_state import (
 )
 from neuro.testbed.detached_processes import ProcessId, find_orphans, spawn
 from neuro.testbed.errors import LocalClusterError, NoSuchCluster, PortsTaken
-from neuro.testbed.free_ports import reserve_ports
+from neuro.testbed.port_reservation import reserve_ports
 from neuro.testbed.prefetch_replay_comparison import ReplayOptions, plan_replay
 
 SLEEPER = (sys.executable, "-c", "import time; time.sleep(600)", "serve")
@@ -35,7 +35,9 @@ def start_sleeper(directory: Path) -> ProcessId:
 
 def test_what_is_saved_is_read_again(tmp_path: Path) -> None:
     place = ClusterLocation("mine", tmp_path)
-    state = ClusterState("mine", nodes=ports.plan_default(3), origin=ProcessId(7, 9))
+    state = ClusterState(
+        "mine", nodes=cluster_port_assignment.plan_default(3), origin=ProcessId(7, 9)
+    )
     state.nodes[1].command = ["serve", "--id", "2"]
     with place.locked():
         place.save(state)
@@ -132,14 +134,14 @@ def test_a_taken_port_is_named_with_who_has_it() -> None:
         client, raft, admin, relay, content = reserve_ports(5)
         nodes = [NodeState(1, port, client, raft, admin, relay, content)]
         with pytest.raises(PortsTaken, match=rf"{port} \(edge of node 1\) by pid {os.getpid()}"):
-            ports.check_free(nodes, origin_port=0, has_relays=True)
-    ports.check_free(nodes, origin_port=0, has_relays=False)
+            cluster_port_assignment.check_free(nodes, origin_port=0, has_relays=True)
+    cluster_port_assignment.check_free(nodes, origin_port=0, has_relays=False)
 
 
 def test_default_ports_are_those_of_the_nodes() -> None:
-    node = ports.plan_default(3)[2]
+    node = cluster_port_assignment.plan_default(3)[2]
     assert (node.edge, node.client, node.raft, node.admin) == (8082, 3003, 7003, 9003)
-    found = ports.plan_free(4)
+    found = cluster_port_assignment.plan_free(4)
     numbers = [n for each in found for n in (each.edge, each.client, each.raft, each.admin)]
     assert len(set(numbers)) == 16
 

@@ -13,20 +13,20 @@ pytest.importorskip("gymnasium", reason="the extra `train` is not installed")
 import numpy as np
 from gymnasium.utils.env_checker import check_env
 
-from neuro.train.policy.annotated_trace import Traffic, annotate
 from neuro.train.policy.evaluation import play, sum_costs
 from neuro.train.policy.gymnasium_environment import PolicyEnvironment
+from neuro.train.policy.prediction_annotated_trace import Traffic, annotate
 from neuro.train.policy.scenario_sampler import KINDS, sample_scenario, sample_times
 from neuro.train.policy.scenario_simulation import OFF, Conditions, Scenario
 from neuro.train.policy.simulated_origin import SimulatedOrigin
 from neuro.train.policy.synthetic_sites import draw_visits
-from neuro.tuning.core.policy_api import CHOICE_COUNTS, RULE, Action, BaselinePolicy
+from neuro.tuning.core.tuning_policy_interface import CHOICE_COUNTS, RULE, Action, BaselinePolicy
 
 pytest.importorskip("torch", reason="the extra `train` is not installed")
 pytest.importorskip("gymnasium")
 
 from neuro.train.policy import __main__ as command
-from neuro.tuning.core import learned_policy
+from neuro.tuning.core import ppo_network_inference
 
 
 @pytest.fixture(scope="module")
@@ -112,10 +112,10 @@ def test_doubled_latency_marks_an_origin_busy() -> None:
 
 @pytest.mark.slow
 def test_it_writes_files_that_a_node_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(learned_policy, "path_of", lambda name: tmp_path / name)
+    monkeypatch.setattr(ppo_network_inference, "path_of", lambda name: tmp_path / name)
     monkeypatch.setattr(command, "path_of", lambda name: tmp_path / name)
     monkeypatch.setattr(command, "SITE_REQUESTS", 1_500)
     assert command.main(["--write", "--seeds", "1", "--share", "0.02"]) == 0
-    assert [learned.name for learned in learned_policy.load_policies()] == list(
-        learned_policy.SHIPPED
+    assert [learned.name for learned in ppo_network_inference.load_policies()] == list(
+        ppo_network_inference.SHIPPED
     )

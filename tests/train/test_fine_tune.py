@@ -22,8 +22,8 @@ from neuro.train.policy.synthetic_sites import draw_visits
 from neuro.train.policy.weights_io import read_network, write_network
 from neuro.train.ppo.fine_tune import continue_training, find_distance
 from neuro.train.ppo.hyperparameters import PpoSettings
-from neuro.tuning.core.learned_policy import WeightsInvalid, path_of, read_weights
-from neuro.tuning.core.policy_api import INPUT_COUNT
+from neuro.tuning.core.ppo_network_inference import WeightsInvalid, path_of, read_weights
+from neuro.tuning.core.tuning_policy_interface import INPUT_COUNT
 from tests.tuning.test_learned_policy import make_file
 
 if TYPE_CHECKING:

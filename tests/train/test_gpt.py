@@ -12,8 +12,8 @@ pytest.importorskip("torch", reason="the extra `train` is not installed")
 import numpy as np
 import torch
 
+from neuro.prefetch.predictors.gpt_predictor import ModelPredictor
 from neuro.prefetch.predictors.model_card import ModelCard, ModelInvalid, read_card
-from neuro.prefetch.predictors.model_predictor import ModelPredictor
 from neuro.prefetch.predictors.onnx_inference import SPECIAL_COUNT, OnnxModel
 from neuro.train.gpt.evaluation import (
     EvaluationResult,
@@ -24,7 +24,7 @@ from neuro.train.gpt.evaluation import (
 from neuro.train.gpt.model import Gpt2, GptConfig
 from neuro.train.gpt.onnx_export import write_model
 from neuro.train.gpt.training_loop import cut_windows, fit
-from neuro.train.policy.annotated_trace import Access
+from neuro.train.policy.prediction_annotated_trace import Access
 
 REFERENCE = json.loads((Path(__file__).parent / "gpt2_reference.json").read_text())
 """Made by gpt2_reference.py beside it, with `transformers`."""

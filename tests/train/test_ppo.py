@@ -13,7 +13,7 @@ import torch
 
 from neuro.train.ppo.actor_critic import ActorCritic, RunningMoments
 from neuro.train.ppo.hyperparameters import PpoSettings
-from neuro.train.ppo.rollout import Player, Rollout, estimate_advantages, sum_chosen
+from neuro.train.ppo.rollout_collection import Player, Rollout, estimate_advantages, sum_chosen
 from neuro.train.ppo.trainer import compute_loss, train
 
 pytest.importorskip("torch", reason="the extra `train` is not installed")

@@ -18,7 +18,7 @@ from tests.prefetch.predictors.test_refresh_ahead import Site
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.tuning.core.policy_api import ActionPolicy
+    from neuro.tuning.core.tuning_policy_interface import ActionPolicy
 
 OBJECTS = 400
 REQUESTS_PER_S = 50

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from neuro.cli import admin_client, exit_codes
-from neuro.cli.ctl import policy
-from neuro.cli.ctl.policy import describe
+from neuro.cli.ctl import tuning_policy as policy
+from neuro.cli.ctl.tuning_policy import describe
 from neuro.cli.main import main
 from neuro.errors import AdminUnreachable
 from neuro.tuning.core.controller import PolicySettings, TuningController
-from neuro.tuning.core.policy_api import BaselinePolicy
+from neuro.tuning.core.tuning_policy_interface import BaselinePolicy
 
 
 def test_output_shows_who_set_each_knob_and_why() -> None:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.cli.ctl.policy import describe
+from neuro.cli.ctl.tuning_policy import describe
 from neuro.config import load_config
 from neuro.prefetch.predictors.prefetch_budget import PrefetchRecord
 from neuro.server.node import Node
@@ -23,16 +23,16 @@ from neuro.train.online.job import NICENESS
 from neuro.train.online.ppo_update import PPO, find_divergence, find_slopes, improve
 from neuro.tuning import online_learning as learnings
 from neuro.tuning.core import controller as policies
-from neuro.tuning.core import exploration as practices
+from neuro.tuning.core import ppo_exploration as practices
 from neuro.tuning.core.controller import (
     WINDOW_REQUESTS,
     NodeStats,
     PolicySettings,
     TuningController,
 )
-from neuro.tuning.core.exploration import APART_WINDOWS, UPDATE_STEPS, Exploration, Step
-from neuro.tuning.core.learned_policy import find_chances, path_of, read_weights
-from neuro.tuning.core.policy_api import CHOICE_COUNTS, RULE
+from neuro.tuning.core.ppo_exploration import APART_WINDOWS, UPDATE_STEPS, Exploration, Step
+from neuro.tuning.core.ppo_network_inference import find_chances, path_of, read_weights
+from neuro.tuning.core.tuning_policy_interface import CHOICE_COUNTS, RULE
 from neuro.tuning.online_learning import COMMAND, OnlineLearning
 from tests.nodes.node_process import request, running_origin
 from tests.waiting import DEADLINE_S, wait_for

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from neuro.tuning.core.learned_policy import (
+from neuro.tuning.core.ppo_network_inference import (
     FILE_BYTES_MAX,
     Layer,
     WeightsInvalid,
@@ -16,7 +16,7 @@ from neuro.tuning.core.learned_policy import (
     read_weights,
     write_weights,
 )
-from neuro.tuning.core.policy_api import (
+from neuro.tuning.core.tuning_policy_interface import (
     CAUTIONS,
     CHOICE_COUNTS,
     INPUT_COUNT,

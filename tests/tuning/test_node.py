@@ -14,8 +14,8 @@ import pytest
 from neuro.cli.admin_client import request_json
 from neuro.errors import AdminRejected
 from neuro.tuning.core.controller import WINDOW_REQUESTS
-from neuro.tuning.core.learned_policy import Layer, write_weights
-from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT
+from neuro.tuning.core.ppo_network_inference import Layer, write_weights
+from neuro.tuning.core.tuning_policy_interface import CHOICE_COUNTS, INPUT_COUNT
 from tests.nodes.node_process import ServedNode, clean_environment, running_origin, served
 from tests.nodes.node_process import wait_until as wait
 

@@ -10,7 +10,7 @@ import pytest
 from neuro.prefetch.predictors.prefetch_budget import PrefetchBudget, PrefetchRecord
 from neuro.tuning.core.controller import BUSY_WINDOWS, NodeStats, PolicySettings, TuningController
 from neuro.tuning.core.knobs import KNOBS, OFF, KnobInvalid, Knobs
-from neuro.tuning.core.origin_slowdown import compute_median
+from neuro.tuning.core.origin_slowdown_cost import compute_median
 from neuro.tuning.core.prefetch_guardrail import PAUSE_WINDOWS, RESET_AFTER_WINDOWS, Guardrail
 from neuro.tuning.core.prefetch_reward import CREDIT_START, KNOWN_AFTER_S, RewardLedger
 

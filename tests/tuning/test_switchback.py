@@ -8,9 +8,7 @@ import random
 import pytest
 
 from neuro.tuning.core.controller import WINDOW_REQUESTS
-from neuro.tuning.core.policy_api import RULE, Action, Observation
-from neuro.tuning.core.prefetch_reward import WindowRecord
-from neuro.tuning.core.switchback import (
+from neuro.tuning.core.policy_switchback_experiment import (
     AWAY_WINDOWS,
     BLOCK_WINDOWS,
     EXEMPT_WINDOWS,
@@ -19,6 +17,8 @@ from neuro.tuning.core.switchback import (
     SwitchbackTest,
     find_bounds,
 )
+from neuro.tuning.core.prefetch_reward import WindowRecord
+from neuro.tuning.core.tuning_policy_interface import RULE, Action, Observation
 from tests.tuning.simulated_node import SimulatedNode
 
 CAREFUL = Action(refresh_threshold=2.5)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from neuro import native
 from neuro.engine.settings import OriginSettings, UpstreamTimeouts
-from neuro.upstream.exchange import Exchanges
+from neuro.upstream.engine_request_bridge import Exchanges
 from neuro.upstream.pool import OriginPool
 from neuro.upstream.request import UpstreamRequest
 from tests.engine.engine_driver import listen_settings

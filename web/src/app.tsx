@@ -3,7 +3,7 @@
 import { useEffect, useState } from "react";
 import type { Site } from "./logic/api_types.ts";
 import { age } from "./logic/format.ts";
-import { useLive } from "./logic/live_stream.ts";
+import { useLive } from "./logic/node_state_stream.ts";
 import { makeHref, useRoute } from "./logic/hash_router.ts";
 import { useSession } from "./logic/session.ts";
 import { listPages } from "./pages/index.ts";

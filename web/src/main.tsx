@@ -1,6 +1,6 @@
 import { createRoot } from "react-dom/client";
 import { App } from "./app.tsx";
-import { keepConnected } from "./logic/live_stream.ts";
+import { keepConnected } from "./logic/node_state_stream.ts";
 import { openSession } from "./logic/session.ts";
 import "uplot/dist/uPlot.min.css";
 import "./style.css";

@@ -529,7 +529,7 @@ typedef struct nc_engine_options {
     uint32_t connections_max;        /* total for all threads; excess ones get 503 */
     /*
      * Limit on requests whose response has not started, at most 16384. Excess requests get 503, as
-     * do those of a client over its quota (shared/request_quota.zig).
+     * do those of a client over its quota (shared/in_flight_request_limit.zig).
      */
     uint32_t requests_in_flight_max;
     uint32_t request_line_bytes_max; /* 8192; beyond: 414 */
@@ -544,7 +544,7 @@ typedef struct nc_engine_options {
     uint32_t client_bytes_per_s_min; /* minimum data rate over each timeout period; 0: none */
     uint32_t proxy_protocol;         /* 1: trusted proxies send a PROXY protocol header */
     uint32_t alt_svc_port;           /* HTTP/3 port advertised in Alt-Svc; 0: the bound port */
-    uint64_t buffer_bytes_max;       /* for all connection buffers (engine/buffer_enforcement.zig) */
+    uint64_t buffer_bytes_max;       /* for all connection buffers (engine/buffer_budget_enforcement.zig) */
 } nc_engine_options;
 
 /*
@@ -629,7 +629,7 @@ typedef struct nc_event {
     uint64_t fetch;
     /*
      * Payload of FETCH and REPORT events, and of a REQUEST with a fetch (see `attach` in
-     * fastpath/fast_miss.zig).
+     * fastpath/miss_context.zig).
      */
     const uint8_t *payload;
     uint64_t payload_length;
@@ -773,7 +773,7 @@ typedef struct nc_access_text {
 uint64_t nc_engine_poll_access_text(nc_engine *engine, uint8_t *out, uint64_t capacity);
 
 /*
- * Replace the site table (format: rules/sites.zig). Until the first call, every host is served
+ * Replace the site table (format: rules/site_table.zig). Until the first call, every host is served
  * natively. A malformed table returns NC_INVALID and leaves the old one active. Call from one
  * thread only.
  */
@@ -782,7 +782,7 @@ nc_status nc_engine_set_sites(nc_engine *engine, const uint8_t *table, uint64_t 
 nc_status nc_engine_sites_settled(nc_engine *engine);
 /*
  * Replace the certificates, session ticket keys and ACME challenge certificates for new TLS
- * handshakes (format: tls/credentials.zig). Length 0 disables TLS. Returns NC_INVALID and keeps the
+ * handshakes (format: tls/certificate_table.zig). Length 0 disables TLS. Returns NC_INVALID and keeps the
  * old ones if the table is malformed, or if a key is too weak or does not match its certificate.
  */
 nc_status nc_engine_set_credentials(nc_engine *engine, const uint8_t *table, uint64_t length);

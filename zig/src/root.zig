@@ -36,16 +36,16 @@ pub const slab = struct {
 /// The HTTP/1 request parser, exposed for zig/test.
 pub const http1 = struct {
     pub const body = @import("http/body_decoder.zig");
-    pub const conditional = @import("http/conditional.zig");
+    pub const conditional = @import("http/conditional_and_range.zig");
     pub const dot_segments = @import("http/dot_segments.zig");
     pub const head = @import("http/request_parser.zig");
-    pub const request = @import("http/request.zig");
+    pub const request = @import("http/request_semantics.zig");
 };
 
 /// The engine's queue and site types, exposed for zig/test.
 pub const engine = struct {
     pub const queue = @import("shared/queue.zig");
-    pub const Site = @import("rules/sites.zig").Site;
+    pub const Site = @import("rules/site_table.zig").Site;
 };
 
 comptime {

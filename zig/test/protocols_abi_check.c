@@ -13,7 +13,7 @@
 #define OFFSET(type, field, bytes) \
     _Static_assert(offsetof(type, field) == (bytes), "offset of " #type "." #field)
 
-/* zig/src/net/small_allocator.zig */
+/* zig/src/net/small_block_allocator.zig */
 #define MEMORY(type, data)  \
     SIZE(type, 40);         \
     OFFSET(type, data, 0);  \

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.responses import Response
 
-    from neuro.http.bearer import Tokens
+    from neuro.http.bearer_auth import Tokens
 
 EVENT_STREAM_TYPE: Final = "text/event-stream"
 BODY_BYTES_MAX: Final = 65_536

@@ -31,7 +31,7 @@ from neuro.cache.http_messages import (
     StoredResponse,
 )
 from neuro.cache.key import nonce_of, primary_of, variant_key, variant_suffix
-from neuro.cache.request_plans import Fetch, Revalidate, StorePlan
+from neuro.cache.request_outcome_types import Fetch, Revalidate, StorePlan
 from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.cache.slices.partial_content import read_part, strong_validator
 from neuro.http.content.ranges import Span, positions, range_members, select_spans

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, Final
 
 import typer
 
-from neuro.cli.argument_parsers import whole_number
 from neuro.cli.ctl import status
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Output
+from neuro.cli.option_value_parsers import whole_number
 from neuro.cli.output_formats import escape, print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.cluster.protocol.errors import ClientError

@@ -10,8 +10,8 @@ from typing import Annotated, Literal
 
 import typer
 
-from neuro.cli.argument_parsers import whole_number
 from neuro.cli.ctl.options import Output
+from neuro.cli.option_value_parsers import whole_number
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, require_one_of
 

@@ -14,9 +14,9 @@ import typer
 
 from neuro.cli import exit_codes
 from neuro.cli.admin_client import AdminClient
-from neuro.cli.argument_parsers import duration_ms, whole_number
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_detail, print_error, print_warnings
+from neuro.cli.option_value_parsers import duration_ms, whole_number
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import ConfigError

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from neuro.cli.argument_parsers import duration, duration_ms
 from neuro.cli.ctl.kv_connection_options import Cluster
 from neuro.cli.ctl.options import Output
+from neuro.cli.option_value_parsers import duration, duration_ms
 from neuro.cli.output_formats import print_one
 from neuro.cli.typer_extensions import App
 from neuro.units import parse_address

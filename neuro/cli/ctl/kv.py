@@ -10,10 +10,10 @@ from typing import Annotated, Any, Final
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.argument_parsers import duration_ms, whole_number
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import JsonOption, Output, OutputOption, choose_output
 from neuro.cli.error_output import print_error
+from neuro.cli.option_value_parsers import duration_ms, whole_number
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, require_one_of
 from neuro.cluster.protocol.errors import ClientError, InvalidRequest, KeyNotFound

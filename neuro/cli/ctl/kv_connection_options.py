@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from neuro.cli.argument_parsers import parse_destination, parser_for
 from neuro.cli.ctl.options import CONNECTION, DEFAULT_TIMEOUT_MS, ConfigOption, TimeoutOption
 from neuro.cli.ctl.target_node import (
     DEFAULT_ENDPOINT,
@@ -13,6 +12,7 @@ from neuro.cli.ctl.target_node import (
     read_configuration,
     to_destination,
 )
+from neuro.cli.option_value_parsers import parse_destination, parser_for
 from neuro.cli.typer_extensions import Shared
 from neuro.units import Address
 

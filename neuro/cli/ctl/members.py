@@ -10,10 +10,10 @@ import typer
 
 from neuro.cli import exit_codes
 from neuro.cli.admin_client import fetch
-from neuro.cli.argument_parsers import duration, duration_ms, whole_number
 from neuro.cli.ctl import join_tokens
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Output
+from neuro.cli.option_value_parsers import duration, duration_ms, whole_number
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.cluster.protocol.errors import ClientError

@@ -9,9 +9,9 @@ from typing import Annotated, Any, Final, NamedTuple
 import typer
 
 from neuro.cli.admin_client import AdminClient
-from neuro.cli.argument_parsers import duration, duration_ms
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import unescaped
+from neuro.cli.option_value_parsers import duration, duration_ms
 from neuro.cli.output_formats import print_rows
 from neuro.cli.typer_extensions import App
 from neuro.errors import AdminError

@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 
 import typer
 
-from neuro.cli.ctl.log import check_site
+from neuro.cli.ctl.access_log import check_site
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_detail
 from neuro.cli.output_formats import escape, print_json, print_one, print_rows

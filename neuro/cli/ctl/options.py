@@ -8,10 +8,10 @@ from typing import Annotated, Final, Literal
 
 import typer
 
-from neuro.cli import argument_parsers
+from neuro.cli import option_value_parsers
 from neuro.cli.admin_client import AdminClient
-from neuro.cli.argument_parsers import duration, duration_ms
 from neuro.cli.ctl.target_node import DEFAULT_ADMIN, find_admin_address
+from neuro.cli.option_value_parsers import duration, duration_ms
 from neuro.cli.typer_extensions import Shared
 from neuro.units import Address
 
@@ -25,7 +25,7 @@ AdminOption = Annotated[
     typer.Option(
         "--admin",
         metavar="HOST:PORT",
-        parser=argument_parsers.address,
+        parser=option_value_parsers.address,
         envvar="NEUROCACHE_ADMIN",
         help=f"Admin address of the node. Default: from the configuration, or {DEFAULT_ADMIN}.",
         rich_help_panel=CONNECTION,

@@ -7,7 +7,7 @@ from urllib.parse import quote, urlsplit
 
 import typer
 
-from neuro.cli.argument_parsers import duration, duration_ms
+from neuro.cli.option_value_parsers import duration, duration_ms
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import ConfigError
 

@@ -18,7 +18,7 @@ _PANELS: Final = {
         "explain": "ctl.explain",
         "objects": "ctl.node_commands",
         "top": "ctl.top",
-        "log": "ctl.log",
+        "log": "ctl.access_log",
         "stat": "ctl.metric_rates",
         "overload": "ctl.overload",
         "dashboard": "ctl.node_commands",
@@ -36,9 +36,9 @@ _PANELS: Final = {
     },
     "Configuration": {"config": "ctl.config"},
     "Prediction": {
-        "predict": "ctl.predict",
-        "policy": "ctl.policy",
-        "model": "ctl.model",
+        "predict": "ctl.prefetch_stats_and_predictions",
+        "policy": "ctl.tuning_policy",
+        "model": "ctl.prediction_models",
         "patterns": "ctl.node_commands",
     },
     "Key-value store": dict.fromkeys(

@@ -16,10 +16,10 @@ from urllib.parse import urlencode
 import typer
 
 from neuro.cli.admin_client import AdminClient
-from neuro.cli.argument_parsers import duration, duration_ms, whole_number
-from neuro.cli.ctl.log import RENAMED_FILTERS, Filters, follow_log
+from neuro.cli.ctl.access_log import RENAMED_FILTERS, Filters, follow_log
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import unescaped
+from neuro.cli.option_value_parsers import duration, duration_ms, whole_number
 from neuro.cli.output_formats import escape, print_json, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.telemetry.top_k import HeavyHitters

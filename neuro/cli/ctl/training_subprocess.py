@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.argument_parsers import whole_number
 from neuro.cli.error_output import print_detail, unescaped
+from neuro.cli.option_value_parsers import whole_number
 from neuro.cli.typer_extensions import fail
 
 if TYPE_CHECKING:

@@ -1,1 +1,3 @@
-"""Commands that inspect the local host and its configuration: `doctor`, `info` and `config`."""
+"""Commands that inspect the local host and its configuration: `doctor`, `paths_and_addresses` and
+`config`.
+"""

@@ -22,7 +22,7 @@ from neuro.cli.serve import render_effective
 from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.cache_sizing import choose_memory_bytes, read_memory_limit_bytes
-from neuro.config.option import COMMON_PATHS
+from neuro.config.option_declaration import COMMON_PATHS
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.errors import ConfigError
 

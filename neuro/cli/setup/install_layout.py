@@ -22,9 +22,9 @@ from neuro.cli.serve import read_flags
 from neuro.cli.typer_extensions import fail
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.config import OPTIONS, Config, load_config
-from neuro.config.aliases import Diagnostics
-from neuro.config.flags import resolve_arguments
+from neuro.config.flags_and_env_vars import resolve_arguments
 from neuro.config.load import load_values
+from neuro.config.renamed_settings import Diagnostics
 from neuro.config.sections.node import default_data_home
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.config_paths import CONFIG_VARIABLE, default_files

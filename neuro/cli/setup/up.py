@@ -33,7 +33,7 @@ from neuro.cluster.client.blocking import BlockingClient
 from neuro.cluster.join.join_server import MEMBER_DAYS
 from neuro.cluster.log.membership_record import MembershipRecord
 from neuro.cluster.pki import ca
-from neuro.config.aliases import Diagnostics, resolve_aliases
+from neuro.config.renamed_settings import Diagnostics, resolve_aliases
 from neuro.config.revision import is_shared
 from neuro.errors import StartError
 from neuro.units import format_address

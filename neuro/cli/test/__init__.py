@@ -1,1 +1,1 @@
-"""`neurocache test`: commands for local test clusters. command.py registers them."""
+"""`neurocache test`: commands for local test clusters. subcommand_table.py registers them."""

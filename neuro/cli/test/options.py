@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from neuro.cli.argument_parsers import parser_for
+from neuro.cli.option_value_parsers import parser_for
 from neuro.cli.typer_extensions import Shared
 from neuro.units import format_size_bytes, parse_size_bytes
 

@@ -25,7 +25,7 @@ from neuro.cluster.replica_interfaces import split_member_address
 from neuro.units import parse_address
 
 if TYPE_CHECKING:
-    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.raft_driver import Driver
     from neuro.cluster.pki.ca import TlsFiles
 
 POLL_S: Final = 5.0

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from neuro.cluster.api.handlers import Message
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.join.join_protocol import JoinRequest
-    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.raft_driver import Driver
     from neuro.cluster.pki.revocation_and_rotation import TrustStore
     from neuro.raft import Configuration
 

@@ -8,17 +8,18 @@ state, byte for byte, on every member.
 Start with `state_machine`, which applies log entries and serves reads. `commands` defines the
 encoding of commands, `apply` their effects and `command_result` their results. `state` holds the
 data, using `ordered_keys`, `revision_history`, `leases` and `sessions`. `snapshot_codec` serializes
-it, `watch` streams changes, `ticker` advances time, and `limits` lists the size limits.
+it, `watch` streams changes, `clock_tick_scheduler` advances time, and `limits` lists the size
+limits.
 """
 
 from __future__ import annotations
 
+from neuro.cluster.kv.clock_tick_scheduler import Ticker
 from neuro.cluster.kv.command_result import CommandResult
 from neuro.cluster.kv.commands import Command, Op, make_payload
 from neuro.cluster.kv.limits import find_key_error
 from neuro.cluster.kv.revision_history import Change, ChangeSet, Record
 from neuro.cluster.kv.state_machine import KvStateMachine, Page
-from neuro.cluster.kv.ticker import Ticker
 from neuro.cluster.kv.watch import Watch, WatchBatch
 
 __all__ = [

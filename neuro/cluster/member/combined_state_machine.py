@@ -19,8 +19,8 @@ import msgpack
 from neuro.cluster.kv import CommandResult, KvStateMachine
 from neuro.cluster.metadata import COMMAND_MARK, MetadataStateMachine
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
-from neuro.cluster.metadata.purge_pattern_secret_tables import PatternTable, SecretTable
-from neuro.cluster.metadata.snapshot_chunks import gather_shards, load_chunk
+from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load_chunk
+from neuro.cluster.metadata.purges_patterns_and_secrets import PatternTable, SecretTable
 from neuro.cluster.metadata.state_machine import CHAIN_START
 
 MAGIC: Final = b"NCS1"  # A KV snapshot's first byte is below 0x09.

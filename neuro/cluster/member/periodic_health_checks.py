@@ -11,7 +11,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from neuro.cluster.alarm_version_state import (
+from neuro.cluster.alarm_version_hash_state import (
     encode_alarm,
     encode_client_address,
     encode_hash,
@@ -34,7 +34,7 @@ from neuro.units import format_address, parse_address
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.alarm_version_state import HashCheck
+    from neuro.cluster.alarm_version_hash_state import HashCheck
     from neuro.cluster.member.driver_callbacks import MemberHost
     from neuro.raft import NodeId
 

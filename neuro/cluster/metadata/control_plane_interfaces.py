@@ -2,7 +2,7 @@
 
 Neither side imports the other, and any backend that passes tests/cluster/control_plane can
 implement them. The directory holds key hashes, never URLs or content, and lists only the objects
-that `announce_policy.py` selects.
+that `object_announcement_policy.py` selects.
 
 Everything except purges is advisory: a listed node may have just evicted the object. A node that
 fetches from a peer verifies the hash and falls back to the next source.

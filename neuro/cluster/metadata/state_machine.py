@@ -19,7 +19,7 @@ from neuro.cluster.metadata import commands, limits
 from neuro.cluster.metadata.commands import Command, Op
 from neuro.cluster.metadata.control_plane_interfaces import LOAD_MAX, CacheEntry
 from neuro.cluster.metadata.node_registry import SHARD_COUNT, NodeRecord, NodeRegistry
-from neuro.cluster.metadata.purge_pattern_secret_tables import PatternTable, PurgeTable, SecretTable
+from neuro.cluster.metadata.purges_patterns_and_secrets import PatternTable, PurgeTable, SecretTable
 
 CHAIN_START: Final = bytes(16)
 _NOTHING: Final[dict[str, Any]] = {}

@@ -21,7 +21,7 @@ from neuro.tasks import keep_running
 if TYPE_CHECKING:
     from neuro.cluster.api.server import ClientApi
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
-    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.raft_driver import Driver
     from neuro.cluster.pki.ca import TlsFiles
     from neuro.cluster.pki.revocation_and_rotation import TrustStore
     from neuro.cluster.transport import MemberTransport

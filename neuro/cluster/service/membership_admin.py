@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.cluster.service.etcd_control_plane import EtcdControlPlane
-    from neuro.cluster.service.raft_control_plane import RaftControlPlane
+    from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
 
     Control = RaftControlPlane | EtcdControlPlane
 

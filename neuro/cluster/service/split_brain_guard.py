@@ -18,7 +18,7 @@ from neuro.tasks import finish_in_thread
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.raft_driver import Driver
     from neuro.config import Config
     from neuro.raft import Configuration, LogIndex, NodeId, Term
 

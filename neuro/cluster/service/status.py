@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.cluster.api.server import ClientApi
     from neuro.cluster.kv import CommandResult, KvStateMachine
-    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.raft_driver import Driver
     from neuro.cluster.replica_interfaces import ReplicaStatus
     from neuro.cluster.transport import MemberTransport
     from neuro.raft import LogIndex, NodeId, Term

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from neuro.config.option import option
+from neuro.config.option_declaration import option
 from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, SIZE, choice
 
 _MIB = 1 << 20

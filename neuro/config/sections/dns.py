@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.config.option import option
+from neuro.config.option_declaration import option
 from neuro.config.sites.site_value_types import NETWORK, Network
 from neuro.config.value_types import ADDRESSES, DURATION, INTEGER, NAME, PATH, ValueType
 from neuro.errors import UnitError

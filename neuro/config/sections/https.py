@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 from urllib.parse import urlsplit
 
-from neuro.config.option import option
+from neuro.config.option_declaration import option
 from neuro.config.value_types import BOOLEAN, DURATION, PATH, ValueType, choice
 from neuro.errors import UnitError
 
 if TYPE_CHECKING:
-    from neuro.config.option import Values
+    from neuro.config.option_declaration import Values
     from neuro.config.sites.schema import SiteConfig
 
 AUTO: Final = "auto"

@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.option import option
+from neuro.config.option_declaration import option
 from neuro.config.value_types import BOOLEAN, INTEGER, ORIGIN_URL, PATH, choice
 
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from neuro.config.cache_sizing import SIZE_BYTES_MAX, SIZE_BYTES_MIN, choose_size_bytes
-from neuro.config.option import option
+from neuro.config.option_declaration import option
 from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, PATH, SIZE
 
 _HOUR_MS = 3_600_000

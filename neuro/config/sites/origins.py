@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from neuro.config.option import option
+from neuro.config.option_declaration import option
 from neuro.config.sites.site_value_types import STATUS, TARGET, StatusRange, array
 from neuro.config.value_types import DURATION, HOST_HEADER, INTEGER, choice
 

@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.option import option, tables
+from neuro.config.option_declaration import option, tables
 from neuro.config.secret import read_secret
-from neuro.config.sites.client_rules import check_password_file
+from neuro.config.sites.overload_and_client_rules import check_password_file
 from neuro.config.sites.site_value_types import (
     CORS_ORIGIN,
     MEDIA_TYPE,

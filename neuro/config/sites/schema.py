@@ -10,8 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.option import option, table, tables
-from neuro.config.sites.client_rules import ClientRule, OverloadConfig
+from neuro.config.option_declaration import option, table, tables
 from neuro.config.sites.origins import (
     BalanceConfig,
     BreakerConfig,
@@ -19,6 +18,7 @@ from neuro.config.sites.origins import (
     RetryConfig,
     TimeoutsConfig,
 )
+from neuro.config.sites.overload_and_client_rules import ClientRule, OverloadConfig
 from neuro.config.sites.rules import (
     DAY_MS,
     YEAR_MS,

@@ -16,8 +16,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from neuro.config.aliases import RENAMED_KEYS
-from neuro.config.option import Option, keys_of, subtables_of
+from neuro.config.option_declaration import Option, keys_of, subtables_of
+from neuro.config.renamed_settings import RENAMED_KEYS
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig, find_site_conflicts
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.config.toml_table import KeyLocator, PathResolver, TableReader

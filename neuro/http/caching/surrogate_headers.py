@@ -78,7 +78,8 @@ def parse_surrogate_control(fields: Headers) -> Pairs | None:
 def capability_line(request: Headers) -> Header:
     """Surrogate-Capability with this device added to what an operator has written for a site.
 
-    What surrogates before us say of themselves does not get here (neuro.http.proxying.forwarding).
+    What surrogates before us say of themselves does not get here
+    (neuro.http.proxying.forwarding_headers).
     Source: Edge Architecture Specification section 2.2.
     """
     known = request.combined(b"surrogate-capability")

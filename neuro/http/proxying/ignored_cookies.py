@@ -2,7 +2,7 @@
 
 Analytics scripts, consent banners and load balancers set cookies in every browser, but responses do
 not depend on them. Any other cookie is treated as a session cookie, because a list of session
-cookie names would never be complete. `neuro.cache.shareability` decides what that means for
+cookie names would never be complete. `neuro.cache.cookie_sharing_rules` decides what that means for
 caching.
 
 The engine receives this list with each site: zig/src/rules/ignored_cookies.zig.
@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from neuro.http.proxying.name_patterns import NamePatterns
+from neuro.http.proxying.cookie_header_wildcards import NamePatterns
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

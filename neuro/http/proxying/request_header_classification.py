@@ -15,7 +15,7 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from neuro.http.proxying.name_patterns import is_listed
+from neuro.http.proxying.cookie_header_wildcards import is_listed
 
 # Headers that gateways (CGI, WSGI, Rack, FastCGI) and frameworks treat as internal. No legitimate
 # client or proxy sends them.

@@ -1,8 +1,8 @@
 """Online predictor of the URLs that clients will request next.
 
-This is the Python interface to the compiled model in `_core/predict.pyx`. `prefetch_budget` decides
-which candidates are fetched. A predictor is not thread-safe. A request costs about 50 us (`observe`
-plus `candidates`), so it must stay off the request path.
+This is the Python interface to the compiled model in `_core/prefetch_model.pyx`. `prefetch_budget`
+decides which candidates are fetched. A predictor is not thread-safe. A request costs about 50 us
+(`observe` plus `candidates`), so it must stay off the request path.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.http.content.ranges import Span
     from neuro.native import RequestEvent
-    from neuro.proxy.forwarded_messages import Forwarder
+    from neuro.proxy.forwarded_message_builder import Forwarder
     from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.slices.response_splitter import SliceStream
     from neuro.rules.response_transform import BodySource

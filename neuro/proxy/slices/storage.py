@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from neuro.cache import CacheRequest, SlicePlan, StoredResponse, StorePlan
-    from neuro.cache.request_plans import Reply
+    from neuro.cache.request_outcome_types import Reply
     from neuro.clock import Clock
     from neuro.engine.background_tasks import BackgroundTasks
     from neuro.engine.settings import EdgeLimits

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.cache.key import primary_of, url_of
 from neuro.tasks import keep_running
 from neuro.telemetry.metrics import HIT_OUTCOMES, OUTCOMES
-from neuro.telemetry.time_series import History, read_counters
+from neuro.telemetry.request_stats_history import History, read_counters
 from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS, Counters, select_top, sum_windows
 
 if TYPE_CHECKING:

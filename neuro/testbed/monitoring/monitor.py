@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.errors import LocalClusterError
-from neuro.testbed.free_ports import reserve_port
 from neuro.testbed.monitoring.prometheus_grafana import (
     ToolPorts,
     choose_tool_ports,
     run_tools,
 )
+from neuro.testbed.port_reservation import reserve_port
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -16,7 +16,7 @@ from importlib import resources
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from neuro.testbed.free_ports import reserve_port
+from neuro.testbed.port_reservation import reserve_port
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence

@@ -12,8 +12,8 @@ import sys
 from typing import Final
 
 from neuro.train.online.ppo_update import improve
-from neuro.tuning.core.exploration import Step
-from neuro.tuning.core.learned_policy import read_weights, write_weights
+from neuro.tuning.core.ppo_exploration import Step
+from neuro.tuning.core.ppo_network_inference import read_weights, write_weights
 
 NICENESS: Final = 15
 """Updates yield the CPU to serving."""

@@ -16,13 +16,13 @@ from statistics import fmean, pstdev
 from typing import TYPE_CHECKING, Final
 
 from neuro.train.ppo.hyperparameters import PpoSettings
-from neuro.tuning.core.learned_policy import Layer, find_chances
+from neuro.tuning.core.ppo_network_inference import Layer, find_chances
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.tuning.core.exploration import Step
-    from neuro.tuning.core.learned_policy import LearnedPolicy
+    from neuro.tuning.core.ppo_exploration import Step
+    from neuro.tuning.core.ppo_network_inference import LearnedPolicy
 
 PPO: Final = PpoSettings(epochs=10, learning_rate=0.4, entropy_coefficient=0.05, kl_max=0.05)
 """The steps are plain ones, in units of scores: Adam would go as far for noise as for a gain. The

@@ -15,19 +15,19 @@ from typing import TYPE_CHECKING
 
 import torch
 
-from neuro.train.policy.annotated_trace import annotate
 from neuro.train.policy.evaluation import gain
 from neuro.train.policy.gymnasium_environment import PolicyEnvironment
+from neuro.train.policy.prediction_annotated_trace import annotate
 from neuro.train.policy.scenario_sampler import KINDS, sample_scenario
 from neuro.train.policy.synthetic_sites import draw_visits
 from neuro.train.policy.weights_io import write_network
 from neuro.train.ppo.hyperparameters import PpoSettings
 from neuro.train.ppo.trainer import train
-from neuro.tuning.core.learned_policy import path_of, read_weights
-from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT, RULE
+from neuro.tuning.core.ppo_network_inference import path_of, read_weights
+from neuro.tuning.core.tuning_policy_interface import CHOICE_COUNTS, INPUT_COUNT, RULE
 
 if TYPE_CHECKING:
-    from neuro.train.policy.annotated_trace import Traffic
+    from neuro.train.policy.prediction_annotated_trace import Traffic
 
 SITE_COUNT = 12
 SITE_REQUESTS = 6_000

@@ -10,15 +10,15 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from neuro.train.policy.scenario_simulation import OFF, Simulation
-from neuro.tuning.core.exploration import Exploration
-from neuro.tuning.core.policy_api import RULE
+from neuro.tuning.core.ppo_exploration import Exploration
+from neuro.tuning.core.tuning_policy_interface import RULE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from neuro.train.policy.scenario_simulation import Scenario, Window
-    from neuro.tuning.core.learned_policy import LearnedPolicy
-    from neuro.tuning.core.policy_api import ActionPolicy
+    from neuro.tuning.core.ppo_network_inference import LearnedPolicy
+    from neuro.tuning.core.tuning_policy_interface import ActionPolicy
 
 
 def play(learned: ActionPolicy, scenario: Scenario) -> list[Window]:

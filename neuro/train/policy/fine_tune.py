@@ -11,22 +11,22 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import torch
 
-from neuro.train.policy.annotated_trace import annotate
-from neuro.train.policy.episodes import Episodes
 from neuro.train.policy.evaluation import gain
 from neuro.train.policy.log_dataset import divide
+from neuro.train.policy.prediction_annotated_trace import annotate
+from neuro.train.policy.rl_environment import Episodes
 from neuro.train.policy.scenario_sampler import KINDS, sample_scenario
 from neuro.train.policy.weights_io import read_network, write_network
 from neuro.train.ppo.fine_tune import continue_training
 from neuro.train.ppo.hyperparameters import PpoSettings
-from neuro.tuning.core.learned_policy import read_weights
+from neuro.tuning.core.ppo_network_inference import read_weights
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.train.policy.annotated_trace import Access, Traffic
+    from neuro.train.policy.prediction_annotated_trace import Access, Traffic
     from neuro.train.policy.scenario_simulation import Scenario
-    from neuro.tuning.core.learned_policy import LearnedPolicy
+    from neuro.tuning.core.ppo_network_inference import LearnedPolicy
 
 STEPS: Final = 6_000
 DISTANCE_MAX: Final = 0.1

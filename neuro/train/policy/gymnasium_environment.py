@@ -1,6 +1,6 @@
 """Advising the rule, as a gymnasium environment, for whoever wants to try another learner.
 
-Owns the forms of gymnasium; what happens is said in `episodes.py`, which needs no gymnasium.
+Owns the forms of gymnasium; what happens is said in `rl_environment.py`, which needs no gymnasium.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 import gymnasium
 import numpy as np
 
-from neuro.train.policy.episodes import OBSERVATION_MAX, Episodes
-from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT
+from neuro.train.policy.rl_environment import OBSERVATION_MAX, Episodes
+from neuro.tuning.core.tuning_policy_interface import CHOICE_COUNTS, INPUT_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 class PolicyEnvironment(gymnasium.Env[np.ndarray, np.ndarray]):
     """Each episode is one of the scenarios, drawn by the seed.
 
-    Observation: `neuro.tuning.core.policy_api.Observation` as numbers, float32 [INPUT_COUNT].
+    Observation: `neuro.tuning.core.tuning_policy_interface.Observation` as numbers, float32
+    [INPUT_COUNT].
     Action: places in `CAUTIONS` (renewals), `CAUTIONS` (what may come next), and in `STALE_RISKS`
     for
         each kind of object.

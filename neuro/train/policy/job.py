@@ -13,7 +13,7 @@ from typing import Any
 
 from neuro.train.job_reporting import NotEnoughData, ProgressReporter, run_job
 from neuro.train.log_reader import read_logs
-from neuro.tuning.core.learned_policy import path_of, read_weights
+from neuro.tuning.core.ppo_network_inference import path_of, read_weights
 
 
 def main(words: list[str] | None = None) -> int:

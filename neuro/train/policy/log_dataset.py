@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from neuro.train.log_reader import STATUSES, is_page
-from neuro.train.policy.annotated_trace import Access, Traffic
+from neuro.train.policy.prediction_annotated_trace import Access, Traffic
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

@@ -9,9 +9,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.stale.budget import CODE, PAGE
-from neuro.train.policy.annotated_trace import HORIZONS_S, Request, Traffic
+from neuro.train.policy.prediction_annotated_trace import HORIZONS_S, Request, Traffic
 from neuro.train.policy.scenario_simulation import OFF, WINDOW, Conditions, Scenario
-from neuro.tuning.core.presets import ORIGIN_COSTS
+from neuro.tuning.core.goal_and_cost_presets import ORIGIN_COSTS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -23,16 +23,16 @@ from neuro.tuning.core.controller import (
     PolicySettings,
     TuningController,
 )
-from neuro.tuning.core.policy_api import RULE, Action
-from neuro.tuning.core.presets import parse_origin_cost
+from neuro.tuning.core.goal_and_cost_presets import parse_origin_cost
+from neuro.tuning.core.tuning_policy_interface import RULE, Action
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from neuro.prefetch.predictors.prefetch_budget import Outcomes
-    from neuro.train.policy.annotated_trace import Traffic
+    from neuro.train.policy.prediction_annotated_trace import Traffic
     from neuro.train.policy.simulated_cache import Changes
-    from neuro.tuning.core.policy_api import ActionPolicy, Observation
+    from neuro.tuning.core.tuning_policy_interface import ActionPolicy, Observation
 
 WINDOW: Final = WINDOW_REQUESTS
 INTERVALS: Final = 5

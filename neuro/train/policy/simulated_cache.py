@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from neuro.prefetch.predictors.prefetch_budget import PrefetchRecord
     from neuro.prefetch.predictors.refresh_ahead import DueRefresh
-    from neuro.train.policy.annotated_trace import Request, TraceObject
+    from neuro.train.policy.prediction_annotated_trace import Request, TraceObject
 
 Changes = tuple[float, ...] | None
 """Sorted times at which an object changes, or None if it changes on every request."""

@@ -10,7 +10,7 @@ import math
 from itertools import accumulate
 from random import Random
 
-from neuro.train.policy.annotated_trace import Access
+from neuro.train.policy.prediction_annotated_trace import Access
 
 _DAY_S = 86_400
 _PARTS_MAX = 6

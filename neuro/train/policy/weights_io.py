@@ -11,11 +11,11 @@ import torch
 from torch import nn
 
 from neuro.train.ppo.actor_critic import DEVIATION_MIN, ActorCritic
-from neuro.tuning.core.learned_policy import Layer, WeightsInvalid, write_weights
-from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT
+from neuro.tuning.core.ppo_network_inference import Layer, WeightsInvalid, write_weights
+from neuro.tuning.core.tuning_policy_interface import CHOICE_COUNTS, INPUT_COUNT
 
 if TYPE_CHECKING:
-    from neuro.tuning.core.learned_policy import LearnedPolicy
+    from neuro.tuning.core.ppo_network_inference import LearnedPolicy
 
 _ROWS_SEEN: Final = 1e12
 """So much experience counts the scale of a file for: what comes now does not move it."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import torch
 from torch.optim import Adam
 
-from neuro.train.ppo.rollout import Player
+from neuro.train.ppo.rollout_collection import Player
 from neuro.train.ppo.trainer import improve
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from torch import Tensor
 from torch.optim import Adam
 
 from neuro.train.ppo.actor_critic import ActorCritic
-from neuro.train.ppo.rollout import Player, Rollout, sum_chosen
+from neuro.train.ppo.rollout_collection import Player, Rollout, sum_chosen
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -13,14 +13,14 @@ from math import log2
 from typing import Any, Final
 
 from neuro.stale.budget import KINDS, StaleStats
-from neuro.tuning.core.exploration import Exploration
+from neuro.tuning.core.goal_and_cost_presets import budgets_of, eviction_goal_of, parse_origin_cost
 from neuro.tuning.core.knobs import OFF, By, Knobs
-from neuro.tuning.core.origin_slowdown import Histogram, OriginSlowdown
-from neuro.tuning.core.policy_api import RULE, Action, ActionPolicy, Observation
+from neuro.tuning.core.origin_slowdown_cost import Histogram, OriginSlowdown
+from neuro.tuning.core.policy_switchback_experiment import SwitchbackTest
+from neuro.tuning.core.ppo_exploration import Exploration
 from neuro.tuning.core.prefetch_guardrail import TRIP_REASON, Guardrail
 from neuro.tuning.core.prefetch_reward import RewardLedger, WindowResult
-from neuro.tuning.core.presets import budgets_of, eviction_goal_of, parse_origin_cost
-from neuro.tuning.core.switchback import SwitchbackTest
+from neuro.tuning.core.tuning_policy_interface import RULE, Action, ActionPolicy, Observation
 
 WINDOW_REQUESTS: Final = 250
 WINDOW_S: Final = 5.0

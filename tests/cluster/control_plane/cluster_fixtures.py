@@ -26,10 +26,10 @@ from neuro.cluster.etcd.snapshots import LOG_BYTES_MIN, EtcdMaintenance
 from neuro.cluster.kv import CommandResult
 from neuro.cluster.log.filesystem_interface import RealDisk
 from neuro.cluster.log.storage import BootstrapOptions
+from neuro.cluster.member.clock_tick_proposer import TickProposer
 from neuro.cluster.member.combined_state_machine import ReplicatedState
-from neuro.cluster.member.driver import Driver
+from neuro.cluster.member.raft_driver import Driver
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.member.tick_proposer import TickProposer
 from neuro.cluster.metadata.access_patterns import Patterns
 from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
 from neuro.raft import Configuration

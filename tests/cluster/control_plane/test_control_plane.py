@@ -26,7 +26,7 @@ from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeUncertain,
     hash_key,
 )
-from neuro.cluster.metadata.purge_pattern_secret_tables import ANY_REVISION, SecretTable
+from neuro.cluster.metadata.purges_patterns_and_secrets import ANY_REVISION, SecretTable
 from neuro.tls.acme_challenges import ChallengeResponses
 from neuro.tls.acme_client import ChallengeResponse
 from tests.cluster.control_plane import cluster_fixtures

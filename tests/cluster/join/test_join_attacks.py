@@ -27,11 +27,11 @@ from neuro.cluster.join.join_server import POLL_S, TOKENS_SECRET
 from neuro.cluster.join.join_token import JoinError, JoinToken, derive_token_id, generate_secret
 from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
 from neuro.cluster.metadata import Op, commands, make_command
-from neuro.cluster.metadata.purge_pattern_secret_tables import ANY_REVISION
+from neuro.cluster.metadata.purges_patterns_and_secrets import ANY_REVISION
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.revocation_and_rotation import read_certificate
 from neuro.cluster.protocol.errors import ClientError
-from neuro.cluster.service.raft_control_plane import RaftControlPlane
+from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
 from neuro.cluster.transport.codec import encode_message
 from neuro.cluster.transport.frames import (
     PROTOCOL_VERSION,

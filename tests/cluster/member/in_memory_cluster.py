@@ -15,7 +15,7 @@ from dataclasses import replace
 from neuro.cluster.feature_versions import VERSION
 from neuro.cluster.log.filesystem_interface import Disk
 from neuro.cluster.log.storage import BootstrapOptions
-from neuro.cluster.member.driver import Driver
+from neuro.cluster.member.raft_driver import Driver
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.cluster.transport_interfaces import MemberReceiver, SnapshotSource

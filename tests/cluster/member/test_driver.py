@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.alarm_version_state import SystemState
+from neuro.cluster.alarm_version_hash_state import SystemState
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica_interfaces import (
     Alarm,

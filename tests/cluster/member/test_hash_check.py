@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from neuro.cluster.alarm_version_state import HashCheck, SystemState, encode_alarm, encode_hash
+from neuro.cluster.alarm_version_hash_state import HashCheck, SystemState, encode_alarm, encode_hash
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica_interfaces import CONTROL_MARK, Alarm, AlarmKind, StateCorrupt
 from neuro.errors import NeuroCacheError

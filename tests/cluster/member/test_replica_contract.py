@@ -18,9 +18,9 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.kv import CommandResult, KvStateMachine, Op, make_payload
 from neuro.cluster.log.filesystem_interface import RealDisk
 from neuro.cluster.log.storage import BootstrapOptions
-from neuro.cluster.member.driver import Driver
+from neuro.cluster.member.clock_tick_proposer import TickProposer
+from neuro.cluster.member.raft_driver import Driver
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.member.tick_proposer import TickProposer
 from neuro.cluster.protocol.errors import KeyNotFound
 from neuro.cluster.replica_interfaces import Replica
 from neuro.raft import Change, ChangeKind, Configuration, InvalidTransfer, Role

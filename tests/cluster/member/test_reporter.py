@@ -10,9 +10,9 @@ import pytest
 
 from neuro.clock import SystemClock
 from neuro.cluster.client.client import Client
+from neuro.cluster.member.clock_tick_proposer import TickProposer
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.status_reporter import StatusReporter
-from neuro.cluster.member.tick_proposer import TickProposer
 from neuro.cluster.replica_interfaces import Alarm, AlarmKind
 from neuro.raft import Change, ChangeKind, NodeId
 from tests.cluster.api.api_harness import Cluster, serve

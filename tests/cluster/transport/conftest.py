@@ -20,7 +20,7 @@ from neuro.cluster.transport import (
     TransportSettings,
     make_transport,
 )
-from neuro.testbed.fault_proxy import Relay
+from neuro.testbed.network_partition_proxy import Relay
 from neuro.units import Address
 from tests.cluster.transport.transport_contract import RecordingDriver
 

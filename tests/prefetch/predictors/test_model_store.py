@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro.prefetch.predictors import model_predictor
+from neuro.prefetch.predictors import gpt_predictor
+from neuro.prefetch.predictors.gpt_predictor import ActiveModel, ModelPredictor
 from neuro.prefetch.predictors.model_card import (
     CARD_NAME,
     METADATA_FIELD,
@@ -18,7 +19,6 @@ from neuro.prefetch.predictors.model_card import (
     read_card,
     write_card,
 )
-from neuro.prefetch.predictors.model_predictor import ActiveModel, ModelPredictor
 from neuro.prefetch.predictors.model_store import FILES_MAX, ModelStore
 from neuro.train.gpt.onnx_export import Message
 
@@ -107,7 +107,7 @@ class PathsOnly:
 
 
 def test_invented_hosts_take_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(model_predictor, "SIZES_MAX", 10)
+    monkeypatch.setattr(gpt_predictor, "SIZES_MAX", 10)
     expert = ModelPredictor(cast("Any", PathsOnly()))
     for number in range(100):
         expert.observe(1, f"http://{number}.test/", number, 1)

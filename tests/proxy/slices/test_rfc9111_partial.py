@@ -24,7 +24,7 @@ from neuro.cache import (
     plan_response,
 )
 from neuro.cache.slices.partial_content import plan_join
-from neuro.cache.slices.planner import plan_refetch
+from neuro.cache.slices.slicing_decision import plan_refetch
 from neuro.http.content.ranges import Span
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers

@@ -29,7 +29,7 @@ ELECTIONS = (
     plant_core(
         2,
         "term is forgotten at restart",
-        "core",
+        "member_state",
         "self.term: Term = hard_state.term",
         "self.term: Term = log.last_term",
     ),
@@ -151,12 +151,12 @@ ELECTIONS = (
         "a removed member can disrupt the leader",
         (
             Edit(
-                "neuro.raft.core",
+                "neuro.raft.member_state",
                 "return self.now - self.leader_heard_ms < self.options.election_timeout_ms_min",
                 "return False",
             ),
             Edit(
-                "neuro.raft.core",
+                "neuro.raft.member_state",
                 "        if self.is_removed or self.log.has_withheld:",
                 "        if self.log.has_withheld:",
             ),
@@ -204,7 +204,7 @@ ELECTIONS = (
                 "    core.role = Role.PRE_CANDIDATE\n",
             ),
             Edit(
-                "neuro.raft.core",
+                "neuro.raft.member_state",
                 "return self.now - self.leader_heard_ms < self.options.election_timeout_ms_min",
                 "return self.leader != NO_NODE",
             ),
@@ -228,7 +228,7 @@ ELECTIONS = (
     plant_core(
         27,
         "a restarted follower never times out",
-        "core",
+        "member_state",
         "        self.reset_election_deadline()\n\n    def reset",
         "        self.election_deadline_ms = 1 << 60\n\n    def reset",
     ),

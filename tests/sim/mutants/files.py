@@ -115,7 +115,7 @@ FILES = (
     plant_store(
         68,
         "an alarm is never cleared",
-        "alarm_version_state",
+        "alarm_version_hash_state",
         "                self.alarms.discard(alarm)",
         "                self.alarms.add(alarm)",
     ),

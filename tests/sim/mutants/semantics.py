@@ -90,7 +90,7 @@ SEMANTICS = (
     plant_store(
         82,
         "time is counted again after a change of leader",
-        "kv.ticker",
+        "kv.clock_tick_scheduler",
         "self._time_ms, self._measured_from_ms, self._proposed_at_ms = time_ms, now_ms, None",
         "self._time_ms, self._proposed_at_ms = time_ms, None",
     ),

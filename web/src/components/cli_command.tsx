@@ -1,7 +1,7 @@
 // A CLI command with a copy button.
 
 import { useState } from "react";
-import { useLive } from "../logic/live_stream.ts";
+import { useLive } from "../logic/node_state_stream.ts";
 
 const DEFAULT_ADMIN = "127.0.0.1:9001";
 

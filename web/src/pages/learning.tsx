@@ -5,7 +5,7 @@ import { useState } from "react";
 import type { Knob, Policy, Stale } from "../logic/api_types.ts";
 import { age, bytes, clock, count, latency, NONE, percent, tick } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
-import { LearnedPolicies } from "../components/policy_comparison.tsx";
+import { LearnedPolicies } from "../components/learned_policy_comparison.tsx";
 import { Command } from "../components/cli_command.tsx";
 import { Name } from "../components/setting_name.tsx";
 import { type Action, ActionForm } from "../components/confirm_action.tsx";

@@ -13,7 +13,7 @@
 //! superblock.zig).
 
 const std = @import("std");
-const monotonic_clock = @import("../monotonic_clock.zig");
+const monotonic_clock = @import("../wall_clock_offset.zig");
 const Atomic = std.atomic.Value;
 const Node = @import("../eviction/list.zig").Node;
 
@@ -198,7 +198,7 @@ pub const Object = extern struct {
     }
     // Freshness fields are stored one at a time. Any mix of old and new values can only make an
     // object look staler or older than the newest revalidation allows, never fresher. The accessors
-    // convert to and from current wall-clock time (monotonic_clock.zig).
+    // convert to and from current wall-clock time (wall_clock_offset.zig).
     pub fn born(self: *const Object) u32 {
         return monotonic_clock.toWall(self.born_word.load(.monotonic));
     }

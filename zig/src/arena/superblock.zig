@@ -7,7 +7,7 @@ const std = @import("std");
 const crc32c = @import("../crc32c.zig");
 const size_class = @import("../size_class.zig");
 const Object = @import("object_layout.zig").Object;
-const monotonic_clock = @import("../monotonic_clock.zig");
+const monotonic_clock = @import("../wall_clock_offset.zig");
 const c = std.c;
 
 const magic: u64 = 0x314245_4152434e; // "NCRAEB1" in memory order
@@ -133,7 +133,7 @@ pub const Superblock = extern struct {
     }
 };
 
-/// Offset from stored timestamps to wall-clock time (monotonic_clock.zig). Follows each copy.
+/// Offset from stored timestamps to wall-clock time (wall_clock_offset.zig). Follows each copy.
 pub const Shift = extern struct {
     seconds: i64 = 0,
     crc32c: u32 = 0,

@@ -8,7 +8,7 @@ const std = @import("std");
 const Atomic = std.atomic.Value;
 const linux = std.os.linux;
 const memory = @import("../anonymous_mappings.zig");
-const Mutex = @import("../threads.zig").Mutex;
+const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
 
 pub const buffer_bytes = 1 << 20;
 /// The buffers use at most 1/memory_share of the memory budget, and number at most count_max.

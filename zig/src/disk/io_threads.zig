@@ -5,7 +5,7 @@
 const std = @import("std");
 const granules = @import("residency_bitmap.zig");
 const direct_io = @import("direct_io.zig");
-const threads = @import("../threads.zig");
+const threads = @import("../thread_spawn_and_mutex.zig");
 const Residency = @import("residency.zig").Residency;
 
 /// Maximum concurrent reads, which is enough to saturate an SSD or a few disks.

@@ -10,7 +10,7 @@
 //! ghost queue.
 const std = @import("std");
 const granules = @import("residency_bitmap.zig");
-const Mutex = @import("../threads.zig").Mutex;
+const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
 const Page = granules.Page;
 const Span = granules.Span;
 

@@ -1,11 +1,11 @@
 //! Receive path for client sockets: input buffering and half-close handling.
 //!
-//! Requests are interpreted in http/request.zig. Bytes that follow a body always belong to the next
+//! Requests are interpreted in http/request_semantics.zig. Bytes that follow a body always belong to the next
 //! request, and body bytes are never parsed as a request.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const channel_of = @import("../tls/channel.zig");
+const channel_of = @import("../tls/server_connection.zig");
 const request_body = @import("request_body.zig");
 const teardown = @import("teardown.zig");
 const output = @import("output.zig");

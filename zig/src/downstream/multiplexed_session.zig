@@ -8,7 +8,7 @@
 
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/transport_interface.zig").Link;
-const Pair = @import("../http/header_list.zig").Pair;
+const Pair = @import("../http/header_list_conversion.zig").Pair;
 const Peer = @import("../net/remote_address.zig").Peer;
 const Worker = @import("thread_state.zig").Worker;
 

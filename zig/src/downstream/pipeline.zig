@@ -3,7 +3,7 @@
 //! This module finds request boundaries and limits the batch size. It does no I/O.
 
 const request_parser = @import("../http/request_parser.zig");
-const request_of = @import("../http/request.zig");
+const request_of = @import("../http/request_semantics.zig");
 const hit = @import("../proxy/hit.zig");
 const request_body = @import("request_body.zig");
 const Socket = @import("socket.zig").Socket;

@@ -1,7 +1,7 @@
 //! Executes response commands from Python and the fast path on the thread that owns the exchange.
 //!
 //! This module adds the framing headers (Content-Length, Transfer-Encoding, Connection). The half
-//! that runs on Python's thread is engine/core.zig. A command for a finished request is dropped,
+//! that runs on Python's thread is engine/lifecycle_and_commands.zig. A command for a finished request is dropped,
 //! and its object is unpinned.
 
 const sys = @import("../sys.zig");

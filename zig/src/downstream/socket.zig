@@ -4,7 +4,7 @@
 
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
-const Channel = @import("../tls/channel.zig").Channel;
+const Channel = @import("../tls/server_connection.zig").Channel;
 const Descriptor = @import("../net/metered_socket.zig").Descriptor;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/transport_interface.zig").Link;

@@ -7,7 +7,7 @@ const sys = @import("../sys.zig");
 const site_counts = @import("../shared/site_response_counters.zig");
 const types = @import("../shared/abi_types.zig");
 const Slab = @import("../slab/slab.zig").Slab;
-const Engine = @import("core.zig").Engine;
+const Engine = @import("lifecycle_and_commands.zig").Engine;
 const origins_abi = @import("origins_abi.zig");
 const config_publish = @import("config_publish.zig");
 

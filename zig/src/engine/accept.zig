@@ -10,7 +10,7 @@ const remote_address = @import("../net/remote_address.zig");
 const hit = @import("../proxy/hit.zig");
 const teardown = @import("../downstream/teardown.zig");
 const Listeners = @import("listeners.zig").Listeners;
-const Fairness = @import("../downstream/connection_fairness.zig").Fairness;
+const Fairness = @import("../downstream/fair_connection_eviction.zig").Fairness;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 

@@ -1,16 +1,16 @@
 //! Publishes the site and certificate tables from Python to all engine threads (read-copy-update).
 //!
-//! An old table is freed once no thread uses it. The tables are defined in rules/sites.zig and
-//! tls/credentials.zig.
+//! An old table is freed once no thread uses it. The tables are defined in rules/site_table.zig and
+//! tls/certificate_table.zig.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 const datagrams = @import("../http3/datagrams.zig");
-const sites_of = @import("../rules/sites.zig");
-const credentials_of = @import("../tls/credentials.zig");
+const sites_of = @import("../rules/site_table.zig");
+const credentials_of = @import("../tls/certificate_table.zig");
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
 const Thread = @import("event_loop.zig").Thread;
-const Engine = @import("core.zig").Engine;
+const Engine = @import("lifecycle_and_commands.zig").Engine;
 
 pub fn setSites(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {
     engine.sites.publish(try sites_of.Table.create(bytes));

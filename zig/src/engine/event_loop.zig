@@ -9,7 +9,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const threads = @import("../threads.zig");
+const threads = @import("../thread_spawn_and_mutex.zig");
 const queue_of = @import("../shared/queue.zig");
 const commands = @import("../downstream/response_commands.zig");
 const teardown = @import("../downstream/teardown.zig");
@@ -24,13 +24,13 @@ const deadlines = @import("timeout_scan.zig");
 const listeners = @import("listeners.zig");
 const protocol_detect = @import("protocol_detect.zig");
 const Acceptor = @import("accept.zig").Acceptor;
-const BufferCensus = @import("buffer_enforcement.zig").BufferCensus;
+const BufferCensus = @import("buffer_budget_enforcement.zig").BufferCensus;
 const Command = @import("../shared/python_command.zig").Command;
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
-const Engine = @import("core.zig").Engine;
-const FastPath = @import("../fastpath/fast_miss.zig").FastPath;
+const Engine = @import("lifecycle_and_commands.zig").Engine;
+const FastPath = @import("../fastpath/miss_context.zig").FastPath;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
-const PinLimit = @import("pin_limit.zig").PinLimit;
+const PinLimit = @import("slow_reader_pin_limit.zig").PinLimit;
 const Session = @import("../http2/session.zig").Session;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Worker = @import("../downstream/thread_state.zig").Worker;

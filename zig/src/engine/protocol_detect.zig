@@ -10,7 +10,7 @@ const input = @import("../downstream/input.zig");
 const output = @import("../downstream/output.zig");
 const pipeline = @import("../downstream/pipeline.zig");
 const http2 = @import("../http2/session.zig");
-const Channel = @import("../tls/channel.zig").Channel;
+const Channel = @import("../tls/server_connection.zig").Channel;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 

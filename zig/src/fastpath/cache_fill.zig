@@ -8,7 +8,7 @@
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const response_parser = @import("../http/response_parser.zig");
-const conditional = @import("../http/conditional.zig");
+const conditional = @import("../http/conditional_and_range.zig");
 const object_of = @import("../arena/object_layout.zig");
 const bodies = @import("../slab/body_disk_reads.zig");
 const catalog = @import("../slab/object_registration.zig");
@@ -16,15 +16,15 @@ const fill = @import("../slab/fill.zig");
 const date_rebase = @import("../proxy/date_rebase.zig");
 const variant = @import("../proxy/variant.zig");
 const fetch_of = @import("../upstream/fetch.zig");
-const fast_miss = @import("fast_miss.zig");
-const entry_meta = @import("entry_meta.zig");
+const fast_miss = @import("miss_context.zig");
+const entry_meta = @import("entry_metadata_writer.zig");
 const response_head = @import("response_head.zig");
 const response_template = @import("response_template.zig");
 const Fallback = fast_miss.Fallback;
 const FastMiss = fast_miss.FastMiss;
 const Lines = response_parser.Lines;
 const Object = object_of.Object;
-const Request = @import("../http/request.zig").Request;
+const Request = @import("../http/request_semantics.zig").Request;
 const Slab = @import("../slab/slab.zig").Slab;
 const Text = @import("../proxy/head_writer.zig").Text;
 
@@ -33,7 +33,7 @@ const buffer_timeout_ms = 20;
 /// Largest body that is buffered. Larger ones should allow read-while-write.
 const buffered_bytes_max = 262144;
 /// Larger bodies are not copied when a 304 changes only their dates. Mirrored in
-/// neuro/cache/revalidated_dates.py.
+/// neuro/cache/date_headers_after_revalidation.py.
 const copied_body_bytes_max = 65536;
 
 /// A response's template, with the freshness and the decision computed from it.

@@ -2,24 +2,24 @@
 //!
 //! A miss is eligible if nothing is stored or an ordinary response has become stale, no other
 //! request is fetching the key, and no peer has to be tried first. All other cases fall back to
-//! neuro/cache/request_planner.py.
+//! neuro/cache/request_decision.py.
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const object_of = @import("../arena/object_layout.zig");
 const change_feed = @import("../slab/change_feed.zig");
-const shareability = @import("../proxy/shareability.zig");
+const shareability = @import("../proxy/credentialed_request_check.zig");
 const hit = @import("../proxy/hit.zig");
 const variant = @import("../proxy/variant.zig");
-const fast_miss = @import("fast_miss.zig");
-const entry_meta = @import("entry_meta.zig");
+const fast_miss = @import("miss_context.zig");
+const entry_meta = @import("entry_metadata_writer.zig");
 const report = @import("miss_report.zig");
 const request_template = @import("request_template.zig");
 const Fallback = fast_miss.Fallback;
 const FastMiss = fast_miss.FastMiss;
 const Object = object_of.Object;
-const Request = @import("../http/request.zig").Request;
+const Request = @import("../http/request_semantics.zig").Request;
 const RequestTemplate = request_template.RequestTemplate;
 const Text = @import("../proxy/head_writer.zig").Text;
 

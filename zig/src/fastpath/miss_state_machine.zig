@@ -1,7 +1,7 @@
 //! State machine of a fast-path miss, from request to response.
 //!
 //! It contains no caching rules and no error handling. An error from any step means that the case
-//! is unusual, and the miss falls back to Python (fast_miss.zig).
+//! is unusual, and the miss falls back to Python (miss_context.zig).
 //!
 //! - `preparing`: look up the request template and buffer the request body (eligibility.zig).
 //! - `fetching`: look up the response template and apply it (cache_fill.zig, passthrough.zig).
@@ -12,7 +12,7 @@ const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
 const exchange_of = @import("../proxy/exchange.zig");
 const eligibility = @import("eligibility.zig");
-const fast_miss = @import("fast_miss.zig");
+const fast_miss = @import("miss_context.zig");
 const passthrough = @import("passthrough.zig");
 const request_template = @import("request_template.zig");
 const cache_fill = @import("cache_fill.zig");
@@ -22,7 +22,7 @@ const Command = @import("../shared/python_command.zig").Command;
 const FastMiss = fast_miss.FastMiss;
 const FastPath = fast_miss.FastPath;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
-const Request = @import("../http/request.zig").Request;
+const Request = @import("../http/request_semantics.zig").Request;
 const Text = @import("../proxy/head_writer.zig").Text;
 
 /// Time allowed for the request body. A slower client may be waiting for the origin to respond

@@ -8,7 +8,7 @@ const types = @import("../shared/abi_types.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const catalog = @import("../slab/object_registration.zig");
 const fetch_of = @import("../upstream/fetch.zig");
-const fast_miss = @import("fast_miss.zig");
+const fast_miss = @import("miss_context.zig");
 const response_head = @import("response_head.zig");
 const report = @import("miss_report.zig");
 const response_template = @import("response_template.zig");
@@ -16,7 +16,7 @@ const Fallback = fast_miss.Fallback;
 const FastMiss = fast_miss.FastMiss;
 const LockKey = @import("../shared/cache_lock.zig").Key;
 const Hash = @import("../arena/object_layout.zig").Hash;
-const Request = @import("../http/request.zig").Request;
+const Request = @import("../http/request_semantics.zig").Request;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Text = @import("../proxy/head_writer.zig").Text;
 

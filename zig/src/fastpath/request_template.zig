@@ -10,14 +10,14 @@ const scan = @import("../http/char_scan.zig");
 const date = @import("../http/date.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const variant = @import("../proxy/variant.zig");
-const fast_miss = @import("fast_miss.zig");
+const fast_miss = @import("miss_context.zig");
 const Fallback = fast_miss.Fallback;
 const FastMiss = fast_miss.FastMiss;
 const Lines = @import("../http/response_parser.zig").Lines;
 const Object = @import("../arena/object_layout.zig").Object;
-const Origin = @import("../upstream/origin.zig").Origin;
-const Reader = @import("../shared/packed_reader.zig").Reader;
-const Request = @import("../http/request.zig").Request;
+const Origin = @import("../upstream/origin_limits_and_counters.zig").Origin;
+const Reader = @import("../shared/binary_reader.zig").Reader;
+const Request = @import("../http/request_semantics.zig").Request;
 const Text = @import("../proxy/head_writer.zig").Text;
 
 /// Browsers send about 20 headers. The cost of an upcall grows with their number.
@@ -100,7 +100,7 @@ pub const OriginRequest = struct {
     codings: ?[]const u8 = null,
 };
 
-/// Write the origin request head. Mirrors `Forwarder` in neuro/proxy/forwarded_messages.py for the cases that
+/// Write the origin request head. Mirrors `Forwarder` in neuro/proxy/forwarded_message_builder.py for the cases that
 /// a template allows.
 pub fn writeHead(miss: *const FastMiss, request: *const Request, template: *const RequestTemplate, origin_request: OriginRequest, out: *Text) Fallback!void {
     const authority = request.authority.slice();

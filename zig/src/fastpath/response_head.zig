@@ -1,17 +1,17 @@
 //! Builds the response head for a fast-path miss.
 //!
 //! Adds Cache-Status (RFC 9211) and creates the command that starts the response. Framing is added
-//! later. Mirrors neuro/proxy/responder.py.
+//! later. Mirrors neuro/proxy/site_response_sender.py.
 
 const types = @import("../shared/abi_types.zig");
-const fast_miss = @import("fast_miss.zig");
+const fast_miss = @import("miss_context.zig");
 const report = @import("miss_report.zig");
 const Fallback = fast_miss.Fallback;
 const Command = @import("../shared/python_command.zig").Command;
 const FastMiss = fast_miss.FastMiss;
 const Timestamps = @import("response_template.zig").Timestamps;
 const Object = @import("../arena/object_layout.zig").Object;
-const SiteFlag = @import("../rules/sites.zig").Flag;
+const SiteFlag = @import("../rules/site_table.zig").Flag;
 const Text = @import("../proxy/head_writer.zig").Text;
 
 pub const Outcome = enum(u8) {

@@ -9,13 +9,13 @@ const std = @import("std");
 const scan = @import("../http/char_scan.zig");
 const date = @import("../http/date.zig");
 const response_parser = @import("../http/response_parser.zig");
-const fast_miss = @import("fast_miss.zig");
+const fast_miss = @import("miss_context.zig");
 const Fallback = fast_miss.Fallback;
 const FastMiss = fast_miss.FastMiss;
 const Lines = response_parser.Lines;
-const Reader = @import("../shared/packed_reader.zig").Reader;
-const Request = @import("../http/request.zig").Request;
-const Template = @import("entry_meta.zig").Template;
+const Reader = @import("../shared/binary_reader.zig").Reader;
+const Request = @import("../http/request_semantics.zig").Request;
+const Template = @import("entry_metadata_writer.zig").Template;
 const Text = @import("../proxy/head_writer.zig").Text;
 
 /// Clocks that differ by more than this are considered unsynchronized.

@@ -5,7 +5,7 @@
 
 const std = @import("std");
 const events = @import("../proxy/request_events.zig");
-const LoopContext = @import("../proxy/loop_context.zig").LoopContext;
+const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 const List = std.DoublyLinkedList;
 
 const allocator = std.heap.c_allocator;

@@ -4,7 +4,7 @@
 //! zig/test/protocols_abi_check.c checks the layouts against the library's header.
 
 const std = @import("std");
-const Pair = @import("../http/header_list.zig").Pair;
+const Pair = @import("../http/header_list_conversion.zig").Pair;
 
 pub const Session = opaque {};
 pub const Callbacks = opaque {};

@@ -10,8 +10,8 @@
 const std = @import("std");
 const gnutls = @import("gnutls.zig");
 const anti_replay = @import("anti_replay.zig");
-const HeadBuilder = @import("../http/header_list.zig").HeadBuilder;
-const TicketKey = @import("../tls/credentials.zig").TicketKey;
+const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
+const TicketKey = @import("../tls/certificate_table.zig").TicketKey;
 
 /// Too Early (RFC 8470 section 5.2).
 pub const too_early_status = 425;

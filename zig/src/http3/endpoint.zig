@@ -12,12 +12,12 @@ const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const datagrams = @import("datagrams.zig");
-const certificates = @import("certificates.zig");
+const certificates = @import("gnutls_credentials.zig");
 const send_buffer = @import("send_buffer.zig");
 const syscalls = @import("random_and_timerfd.zig");
 const Timers = @import("timers.zig").Timers;
 const Session = @import("session.zig").Session;
-const HeadBuilder = @import("../http/header_list.zig").HeadBuilder;
+const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 const Id = ngtcp2.Id;
 

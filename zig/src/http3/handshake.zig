@@ -9,7 +9,7 @@
 
 const ngtcp2 = @import("ngtcp2.zig");
 const gnutls = @import("gnutls.zig");
-const certificates = @import("certificates.zig");
+const certificates = @import("gnutls_credentials.zig");
 const anti_replay = @import("anti_replay.zig");
 const requests = @import("requests.zig");
 const session_of = @import("session.zig");

@@ -23,7 +23,7 @@ pub const message_error = 0x10e;
 pub const Vector = extern struct { base: ?[*]const u8, length: usize };
 
 /// nghttp3_nv.
-pub const Header = @import("../http/header_list.zig").Pair;
+pub const Header = @import("../http/header_list_conversion.zig").Pair;
 
 pub const Settings = extern struct {
     field_section_bytes_max: u64,

@@ -16,7 +16,7 @@ const send_buffer = @import("send_buffer.zig");
 const early_data = @import("early_data.zig");
 const Lines = @import("dropped_header_check.zig").Lines;
 const session_of = @import("session.zig");
-const HeadBuilder = @import("../http/header_list.zig").HeadBuilder;
+const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
 const Session = session_of.Session;
 const Stream = @import("../downstream/multiplexed_session.zig").Stream;
 

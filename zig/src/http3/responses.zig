@@ -8,7 +8,7 @@ const edge = @import("../downstream/multiplexed_session.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
 const requests = @import("requests.zig");
-const Pair = @import("../http/header_list.zig").Pair;
+const Pair = @import("../http/header_list_conversion.zig").Pair;
 const Session = @import("session.zig").Session;
 const Stream = edge.Stream;
 

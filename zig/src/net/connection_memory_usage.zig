@@ -1,4 +1,4 @@
-//! The memory that one client connection uses, and its recent data rate. See engine/buffer_enforcement.zig.
+//! The memory that one client connection uses, and its recent data rate. See engine/buffer_budget_enforcement.zig.
 
 const std = @import("std");
 

@@ -4,7 +4,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const Scheme = @import("../http/request.zig").Scheme;
+const Scheme = @import("../http/request_semantics.zig").Scheme;
 const Slab = @import("../slab/slab.zig").Slab;
 
 /// The HTTP version. The values 2 and 3 appear in the access log, which records the minor version

@@ -6,10 +6,10 @@
 const std = @import("std");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const hit = @import("hit.zig");
-const LoopContext = @import("loop_context.zig").LoopContext;
+const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
-const Request = @import("../http/request.zig").Request;
-const Site = @import("../rules/sites.zig").Site;
+const Request = @import("../http/request_semantics.zig").Request;
+const Site = @import("../rules/site_table.zig").Site;
 
 /// Serve a browser prefetch if the normal key has a fresh hit, and return whether it did. `own` is
 /// the prefetch's own key.

@@ -2,7 +2,7 @@
 //!
 //! If a 304 only advances both headers by the same amount, a large object keeps its bytes and only
 //! its timestamps are updated. Hits then rebase the headers to the time at which Age was 0. Only
-//! IMF-fixdate values are rebased. neuro/cache/revalidated_dates.py mirrors this and decides when it
+//! IMF-fixdate values are rebased. neuro/cache/date_headers_after_revalidation.py mirrors this and decides when it
 //! applies.
 
 const std = @import("std");

@@ -9,10 +9,10 @@ const Atomic = std.atomic.Value;
 const body = @import("../http/body_decoder.zig");
 const peer_of = @import("../net/remote_address.zig");
 const exchange_state = @import("exchange_state.zig");
-const Account = @import("loop_context.zig").Account;
+const Account = @import("event_loop_context.zig").Account;
 const Link = @import("../net/transport_interface.zig").Link;
 const Pipe = @import("../net/tunnel_state.zig").Pipe;
-const Slot = @import("../shared/request_quota.zig").Slot;
+const Slot = @import("../shared/in_flight_request_limit.zig").Slot;
 const Source = @import("body_source.zig").Source;
 
 /// Maximum BODY events of one request that Python may hold at a time.

@@ -3,7 +3,7 @@
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
 const Disposition = @import("exchange_state.zig").Disposition;
-const LoopContext = @import("loop_context.zig").LoopContext;
+const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
 
 /// Reason phrase of RFC 9110 section 15, or of the RFC that registered the code.
@@ -104,7 +104,7 @@ pub const Text = struct {
         try self.put(bytes);
     }
 
-    /// Append a u64 for Python. This and `putText` use the format of shared/packed_reader.zig.
+    /// Append a u64 for Python. This and `putText` use the format of shared/binary_reader.zig.
     pub fn putWide(self: *Text, number: u64) Unsupported!void {
         try self.put(&std.mem.toBytes(std.mem.nativeToLittle(u64, number)));
     }

@@ -9,7 +9,7 @@ const scan = @import("../http/char_scan.zig");
 const types = @import("../shared/abi_types.zig");
 const Client = @import("../net/remote_address.zig").Client;
 const Exchange = @import("exchange.zig").Exchange;
-const Request = @import("../http/request.zig").Request;
+const Request = @import("../http/request_semantics.zig").Request;
 
 const signature = "nc_signature=";
 

@@ -3,15 +3,15 @@
 //! shared/active_fills.zig lists the eligible fills.
 
 const types = @import("../shared/abi_types.zig");
-const shareability = @import("shareability.zig");
+const shareability = @import("credentialed_request_check.zig");
 const object_of = @import("../arena/object_layout.zig");
 const access_flags = @import("prefetch_training_flags.zig");
 const head_writer = @import("head_writer.zig");
-const Site = @import("../rules/sites.zig").Site;
-const SiteFlag = @import("../rules/sites.zig").Flag;
-const LoopContext = @import("loop_context.zig").LoopContext;
+const Site = @import("../rules/site_table.zig").Site;
+const SiteFlag = @import("../rules/site_table.zig").Flag;
+const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
-const Request = @import("../http/request.zig").Request;
+const Request = @import("../http/request_semantics.zig").Request;
 const Object = object_of.Object;
 const Hash = object_of.Hash;
 

@@ -8,12 +8,12 @@ const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const Node = @import("../shared/queue.zig").Node;
 const Field = @import("../http/request_parser.zig").Header;
-const request_of = @import("../http/request.zig");
+const request_of = @import("../http/request_semantics.zig");
 const Request = request_of.Request;
 const Hash = @import("../slab/slab.zig").Hash;
-const LoopContext = @import("loop_context.zig").LoopContext;
+const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
-const Slot = @import("../shared/request_quota.zig").Slot;
+const Slot = @import("../shared/in_flight_request_limit.zig").Slot;
 
 pub const Blob = struct {
     node: Node = .{},

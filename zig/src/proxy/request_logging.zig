@@ -5,9 +5,9 @@
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
 const types = @import("../shared/abi_types.zig");
-const Request = @import("../http/request.zig").Request;
-const LoopContext = @import("loop_context.zig").LoopContext;
-const Account = @import("loop_context.zig").Account;
+const Request = @import("../http/request_semantics.zig").Request;
+const LoopContext = @import("event_loop_context.zig").LoopContext;
+const Account = @import("event_loop_context.zig").Account;
 const Exchange = @import("exchange.zig").Exchange;
 
 const selecting_bytes_max = 512;

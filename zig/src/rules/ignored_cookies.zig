@@ -1,11 +1,11 @@
 //! Matches request cookies against a site's list of cookies that do not affect the response.
 //!
-//! Most browser hits run this check, so it makes a single pass. proxy/shareability.zig uses the
+//! Most browser hits run this check, so it makes a single pass. proxy/credentialed_request_check.zig uses the
 //! result. Mirrored in neuro/http/proxying/ignored_cookies.py.
 
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
-const Request = @import("../http/request.zig").Request;
+const Request = @import("../http/request_semantics.zig").Request;
 
 const Name = struct {
     /// The first 8 bytes as a big-endian integer, which decides most comparisons.
@@ -90,7 +90,7 @@ pub const IgnoredCookies = struct {
 };
 
 /// Whether a pattern with at least one "*" matches all of `name`, case-sensitively.
-/// Mirrored in neuro/http/proxying/name_patterns.py.
+/// Mirrored in neuro/http/proxying/cookie_header_wildcards.py.
 fn matchesWildcard(pattern: []const u8, name: []const u8) bool {
     var parts = std.mem.splitScalar(u8, pattern, '*');
     const first = parts.first();

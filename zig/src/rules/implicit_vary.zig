@@ -9,9 +9,9 @@
 
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
-const Request = @import("../http/request.zig").Request;
+const Request = @import("../http/request_semantics.zig").Request;
 
-/// Site flags (rules/sites.zig) declaring that no response depends on Accept, a GET's Content-Type,
+/// Site flags (rules/site_table.zig) declaring that no response depends on Accept, a GET's Content-Type,
 /// X-Requested-With, or Sec-Purpose and its equivalents.
 pub const SiteFlag = struct {
     pub const any_accept: u32 = 1 << 10;

@@ -1,4 +1,4 @@
-//! The state of the buffer budget that all engine threads share. engine/buffer_enforcement.zig measures and enforces it.
+//! The state of the buffer budget that all engine threads share. engine/buffer_budget_enforcement.zig measures and enforces it.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;

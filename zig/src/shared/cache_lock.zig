@@ -2,7 +2,7 @@
 //!
 //! Also holds the hit-for-miss table and the newest purge's sequence number. The engine never waits
 //! for a lock: a request that finds one taken goes to Python, which collapses it
-//! (neuro/cache/collapse.py).
+//! (neuro/cache/request_collapsing.py).
 //!
 //! The tables are fixed-size, lock-free and indexed by hash. A collision only sends a request to
 //! the slow path. A thread takes its slot and then checks for Python's hold; Python sets its hold

@@ -8,8 +8,8 @@ const Atomic = std.atomic.Value;
 const BufferBudget = @import("buffer_budget.zig").BufferBudget;
 const CacheLocks = @import("cache_lock.zig").CacheLocks;
 const ActiveFills = @import("active_fills.zig").ActiveFills;
-const Leases = @import("revalidation_lock.zig").Leases;
-const RequestQuota = @import("request_quota.zig").RequestQuota;
+const Leases = @import("revalidation_rate_limit.zig").Leases;
+const RequestQuota = @import("in_flight_request_limit.zig").RequestQuota;
 const Queue = @import("queue.zig").Queue;
 
 pub const Shared = struct {
@@ -24,7 +24,7 @@ pub const Shared = struct {
     /// Python increments this to invalidate all templates.
     template_generation: Atomic(u32) = .init(0),
     /// Object directory counters, indexed by key digest. 0 means that no node in the cluster has
-    /// the key (_core/metadata_table.pyx).
+    /// the key (_core/object_location_table.pyx).
     directory_counters: Atomic(?*const [types.directory_counter_count]u8) = .init(null),
     long_count: Atomic(u32) align(64) = .init(0),
     report_count: Atomic(u32) = .init(0),

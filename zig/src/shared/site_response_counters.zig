@@ -1,6 +1,6 @@
 //! Per-thread response counters for each site.
 //!
-//! Python assigns the rows (rules/sites.zig). Only the owning thread writes them, so counting needs
+//! Python assigns the rows (rules/site_table.zig). Only the owning thread writes them, so counting needs
 //! no lock and shares no cache line.
 
 const std = @import("std");

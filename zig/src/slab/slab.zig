@@ -15,7 +15,7 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const Mutex = @import("../threads.zig").Mutex;
+const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
 const memory = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
 const arena_module = @import("../arena/arena.zig");

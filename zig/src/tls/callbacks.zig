@@ -7,10 +7,10 @@
 const std = @import("std");
 const openssl = @import("openssl.zig");
 const scan = @import("../http/char_scan.zig");
-const Channel = @import("channel.zig").Channel;
-const Choice = @import("credentials.zig").Choice;
+const Channel = @import("server_connection.zig").Channel;
+const Choice = @import("certificate_table.zig").Choice;
 const ClientAuth = @import("client_auth.zig").ClientAuth;
-const TicketKey = @import("credentials.zig").TicketKey;
+const TicketKey = @import("certificate_table.zig").TicketKey;
 
 const protocol_challenge = "acme-tls/1";
 pub const protocol_http2 = "h2";

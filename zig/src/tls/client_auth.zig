@@ -1,11 +1,11 @@
 //! Client certificate authentication (mutual TLS) for OpenSSL, with one policy for all server
 //! names.
 //!
-//! The GnuTLS counterpart is in http3/certificates.zig.
+//! The GnuTLS counterpart is in http3/gnutls_credentials.zig.
 
 const std = @import("std");
 const openssl = @import("openssl.zig");
-const Reader = @import("../shared/packed_reader.zig").Reader;
+const Reader = @import("../shared/binary_reader.zig").Reader;
 
 /// Whether client certificates are requested. The values are those that Python serializes.
 pub const Mode = enum(u32) { none, optional, required };

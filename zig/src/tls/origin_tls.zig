@@ -5,7 +5,7 @@
 
 const std = @import("std");
 const openssl = @import("openssl.zig");
-const Mutex = @import("../threads.zig").Mutex;
+const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
 const SSL = openssl.SSL;
 
 const Session = opaque {};

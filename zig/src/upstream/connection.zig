@@ -7,7 +7,7 @@ const std = @import("std");
 const Atomic = std.atomic.Value;
 const sys = @import("../sys.zig");
 const openssl = @import("../tls/openssl.zig");
-const Origin = @import("origin.zig").Origin;
+const Origin = @import("origin_limits_and_counters.zig").Origin;
 
 /// Tag bit in epoll data, set on an (aligned) pointer to denote an origin connection.
 pub const mark: u64 = 2;

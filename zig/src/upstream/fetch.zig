@@ -15,10 +15,10 @@ const response_parser = @import("../http/response_parser.zig");
 const events = @import("../proxy/request_events.zig");
 const pool_of = @import("pool.zig");
 const Connection = @import("connection.zig").Connection;
-const Origin = @import("origin.zig").Origin;
+const Origin = @import("origin_limits_and_counters.zig").Origin;
 const ResponseReader = @import("response_reader.zig").ResponseReader;
-const Stats = @import("origin.zig").Stats;
-const LoopContext = @import("../proxy/loop_context.zig").LoopContext;
+const Stats = @import("origin_limits_and_counters.zig").Stats;
+const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 
 const memory = std.heap.c_allocator;
 pub const never = std.math.maxInt(u64);

@@ -13,8 +13,8 @@ const types = @import("../shared/abi_types.zig");
 const connection_of = @import("connection.zig");
 const Connection = connection_of.Connection;
 const Holder = connection_of.Holder;
-const Mutex = @import("../threads.zig").Mutex;
-const Origin = @import("origin.zig").Origin;
+const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
+const Origin = @import("origin_limits_and_counters.zig").Origin;
 
 pub const sweep_interval_ms = 1000;
 

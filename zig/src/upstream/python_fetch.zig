@@ -1,6 +1,6 @@
 //! Bridge between origin fetches and Python: executes fetch commands and emits fetch events.
 //!
-//! Python's side is neuro/upstream/exchange.py. A fetch is destroyed with its last event, and later
+//! Python's side is neuro/upstream/engine_request_bridge.py. A fetch is destroyed with its last event, and later
 //! commands for it are dropped.
 
 const std = @import("std");

@@ -11,8 +11,8 @@ const catalog = @import("../object_registration.zig");
 const quarantine = @import("corruption_check.zig");
 const size_class = @import("../../size_class.zig");
 const space = @import("reclaim.zig");
-const threads = @import("../../threads.zig");
-const monotonic_clock = @import("../../monotonic_clock.zig");
+const threads = @import("../../thread_spawn_and_mutex.zig");
+const monotonic_clock = @import("../../wall_clock_offset.zig");
 const sys = @import("../../sys.zig");
 const Slab = @import("../slab.zig").Slab;
 

@@ -1,0 +1,432 @@
+"""The life of a request: from what is stored to what must be done.
+
+Owns the order of the questions. The native engine answers fresh plain hits by itself; everything
+else is asked here, and what it answers must be what this file would have answered.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from neuro.cache.cached_reply_builder import build_reply
+from neuro.cache.cookie_sharing_rules import includes, is_for_one
+from neuro.cache.http_messages import NEEDS_PYTHON, SOFT_PURGED, CacheRequest, StoredResponse
+from neuro.cache.key import variant_key, variant_suffix
+from neuro.cache.request_outcome_types import (
+    Fetch,
+    Outcome,
+    PassThrough,
+    Plan,
+    Reject,
+    Revalidate,
+    Serve,
+)
+from neuro.cache.site_cache_settings import SharedCachePolicy
+from neuro.cache.slices import partial_content, slice_layout
+from neuro.cache.variants import selecting_names
+from neuro.http.caching.cache_control import Directives, request_directives, response_directives
+from neuro.http.caching.cache_status import CacheStatus
+from neuro.http.caching.conditional_requests import ORIGIN_CONDITIONALS, validators_of
+from neuro.http.caching.freshness import HEURISTIC
+from neuro.http.caching.surrogate_headers import SURROGATE_CONTROL
+from neuro.http.caching.vary import fitting_values, is_language_match, is_match
+from neuro.http.headers import Header, Headers
+from neuro.http.methods_and_statuses import (
+    CACHEABLE_METHODS,
+    GATEWAY_STATUSES,
+    SERVER_ERROR_STATUSES,
+)
+
+CLIENT_CONDITIONALS: Final = frozenset(
+    (
+        *(b"if-none-match", b"if-modified-since", b"if-match", b"if-unmodified-since"),
+        *(b"range", b"if-range"),
+    )
+)
+_NO_DIRECTIVES: Final = Directives()
+_NEVER_STALE: Final = (
+    b"must-revalidate",
+    b"proxy-revalidate",
+    b"no-cache",
+    b"no-store",
+    b"private",
+)
+BY_BUDGET: Final = "stale-by-budget"
+
+
+def variant_keys_for(request: CacheRequest, marker: StoredResponse) -> list[bytes]:
+    """The keys under which a variant for the request may be, given the Vary marker of its URL.
+
+    The first that is there counts. Source: RFC 9111 section 4.1.
+    """
+    meta = marker.meta
+    keys = (
+        variant_key(request.key, meta.nonce, variant_suffix(meta.vary_names, values))
+        for values in fitting_values(meta.vary_names, request.fields)
+    )
+    return [key for key in keys if key is not None]
+
+
+def plan_request(
+    request: CacheRequest,
+    stored: StoredResponse | None,
+    now_s: int,
+    policy: SharedCachePolicy,
+    *,
+    is_uncacheable: bool = False,
+    refuses_slices: bool = False,
+) -> Plan:
+    """What to do with a request, given the stored response for its key (or its variant's key).
+
+    A marker as `stored` means that the URL is known but this variant is not.
+
+    Args:
+        is_uncacheable: the key is remembered as uncacheable, so nobody waits for anybody.
+        refuses_slices: the key is remembered as one that cannot be kept in slices.
+    Source: RFC 9111 section 4.
+    """
+    bypass = _reason_to_bypass(request)
+    if bypass is not None:
+        return bypass
+    directives = _NO_DIRECTIVES
+    if policy.respects_request_directives:
+        directives = request_directives(request.fields)
+    # A response that the client wants nobody to keep is of no use to those who would wait for it.
+    is_uncacheable = is_uncacheable or b"no-store" in directives
+    selecting = policy.selecting_names if stored is None else stored.meta.vary_names
+    may_slice = bool(policy.slice_bytes) and not refuses_slices
+    may_slice = may_slice and _may_collapse(request, is_uncacheable)
+    may_slice = may_slice and not is_for_one(request, selecting)
+    forward: bytes | None = None
+    if refuses_slices and stored is not None and slice_layout.is_manifest(stored):
+        stored = None
+    if stored is not None:
+        stored, forward = _usable(request, stored, policy)
+    if stored is not None and forward is None:
+        request = request.for_coding_of(stored.meta)
+    plan: Plan
+    if stored is None or forward is not None:
+        is_new = may_slice and stored is None
+        plan = _fetch(request, stored, forward or b"uri-miss", is_uncacheable, may_slice=is_new)
+        if is_new and b"range" in request.fields:
+            plan = slice_layout.as_sliced(plan, request, policy)
+    elif partial_content.is_part(stored) and not partial_content.covers(request, stored, now_s):
+        plan = _fetch_rest(request, stored, now_s, policy, is_uncacheable)
+        if may_slice:
+            plan = slice_layout.as_sliced(plan, request, policy)
+    else:
+        plan = _plan_reuse(request, stored, now_s, directives, is_uncacheable, policy)
+        if may_slice and isinstance(plan, Revalidate):
+            plan = slice_layout.as_sliced_again(plan, request, now_s)
+    if b"only-if-cached" in directives and not isinstance(plan, Serve):
+        return Reject(504, "only-if-cached")
+    return plan
+
+
+def _reason_to_bypass(request: CacheRequest) -> PassThrough | None:
+    if request.method not in CACHEABLE_METHODS:
+        return PassThrough(request.method, request.fields, b"method", "method")
+    if request.has_body:
+        # A body could change the answer without being in the key.
+        return PassThrough(request.method, request.fields, b"bypass", "request-body")
+    if request.fields.has_any(ORIGIN_CONDITIONALS):
+        return PassThrough(request.method, request.fields, b"bypass", "origin-precondition")
+    return None
+
+
+def _usable(
+    request: CacheRequest, stored: StoredResponse | None, policy: SharedCachePolicy
+) -> tuple[StoredResponse | None, bytes | None]:
+    """The stored response if its selecting fields and credentials fit, else the `fwd` reason."""
+    if stored is None:
+        return None, None
+    meta = stored.meta
+    if meta.is_marker or not _is_selected(request, stored, policy):
+        return None, b"vary-miss"
+    # After a reload, headers may select that did not when the response was stored.
+    needed = policy.selecting_names
+    if meta.rules_digest != policy.rules_digest:
+        needed = selecting_names(request.key, stored.fields, policy)
+    if not set(needed).issubset(meta.vary_names):
+        return None, b"vary-miss"
+    return stored, None if includes(request, stored) else b"bypass"
+
+
+def _is_selected(request: CacheRequest, stored: StoredResponse, policy: SharedCachePolicy) -> bool:
+    names, values = stored.meta.vary_names, stored.meta.vary_values
+    if is_match(names, values, request.fields):
+        return True
+    language = stored.fields.get_single(b"content-language")
+    return policy.selects_language and is_language_match(names, values, request.fields, language)
+
+
+def _plan_reuse(
+    request: CacheRequest,
+    stored: StoredResponse,
+    now_s: int,
+    directives: Directives,
+    is_uncacheable: bool,
+    policy: SharedCachePolicy,
+) -> Plan:
+    ttl_s = stored.ttl_s(now_s)
+    is_fresh = stored.is_fresh(now_s) and not stored.meta.must_validate
+    objection = _request_objection(stored, now_s, directives) or _doubt(request, stored, now_s)
+    if is_fresh and objection is None:
+        return serve(request, stored, now_s, Outcome.HIT, "fresh")
+    if objection is not None:
+        validators = _validators(stored, now_s, policy)
+        return _revalidate(request, stored, b"request", objection, validators, is_uncacheable)
+    if stored.meta.may_serve_stale:
+        stale_s = -ttl_s
+        if _accepts_stale(directives, stale_s):
+            return serve(request, stored, now_s, Outcome.STALE, "max-stale")
+        if stale_s < stored.stale_while_revalidate_s:
+            refresh = _background(request, stored, now_s, policy)
+            return serve(request, stored, now_s, Outcome.STALE, "stale-while-revalidate", refresh)
+    validators = _validators(stored, now_s, policy)
+    return _revalidate(request, stored, b"stale", "stale", validators, is_uncacheable)
+
+
+def _request_objection(stored: StoredResponse, now_s: int, directives: Directives) -> str | None:
+    """The request directive that forbids plain reuse. Source: RFC 9111 section 5.2.1."""
+    if not directives.members:
+        return None
+    if b"no-cache" in directives:
+        return "request-no-cache"
+    max_age_s = directives.seconds(b"max-age")
+    if max_age_s is not None and stored.age_s(now_s) > max_age_s:
+        return "request-max-age"
+    min_fresh_s = directives.seconds(b"min-fresh")
+    if min_fresh_s is not None and stored.ttl_s(now_s) < min_fresh_s:
+        return "request-min-fresh"
+    return None
+
+
+def _doubt(request: CacheRequest, stored: StoredResponse, now_s: int) -> str | None:
+    """The wish for a validation of what no origin has called fresh, whatever the policy says of
+    wishes: a guess is worth less than a client's word, as apt and a browser's reload know.
+    """
+    if not stored.meta.freshness_source.startswith(HEURISTIC):
+        return None
+    directives = request_directives(request.fields)
+    if b"no-cache" in directives:
+        return "request-no-cache"
+    max_age_s = directives.seconds(b"max-age")
+    if max_age_s is not None and (max_age_s == 0 or stored.age_s(now_s) > max_age_s):
+        return "request-max-age"
+    return None
+
+
+def _accepts_stale(directives: Directives, stale_s: int) -> bool:
+    """Whether max-stale covers this staleness; without argument it covers any."""
+    if not directives.members:
+        return False
+    members = directives.all(b"max-stale")
+    if len(members) == 1 and members[0].argument is None and not members[0].is_malformed:
+        return True
+    limit_s = directives.seconds(b"max-stale")
+    return limit_s is not None and stale_s <= limit_s
+
+
+def serve(
+    request: CacheRequest,
+    stored: StoredResponse,
+    now_s: int,
+    outcome: Outcome,
+    reason: str,
+    refresh: Revalidate | None = None,
+) -> Serve:
+    """An answer from the stored response that counts as a hit in Cache-Status."""
+    detail = None if reason == "fresh" else reason.encode("ascii")
+    if outcome is Outcome.STALE and stored.flags & SOFT_PURGED:
+        detail = b"soft-purged"
+    status = CacheStatus(is_hit=True, ttl_s=stored.ttl_s(now_s), detail=detail)
+    return Serve(stored, build_reply(request, stored, now_s, status), outcome, reason, refresh)
+
+
+def _revalidate(
+    request: CacheRequest,
+    stored: StoredResponse,
+    forward: bytes,
+    reason: str,
+    validators: list[Header],
+    is_uncacheable: bool,
+) -> Plan:
+    if not validators:
+        return _fetch(request, stored, forward, is_uncacheable, reason)
+    fields = request.fields.without_set(CLIENT_CONDITIONALS).extend(validators)
+    may_collapse = _may_collapse(request, is_uncacheable)
+    method = _method(request, is_whole=may_collapse)
+    return Revalidate(stored, method, fields, forward, reason, may_collapse)
+
+
+def _validators(stored: StoredResponse, now_s: int, policy: SharedCachePolicy) -> list[Header]:
+    """By what the origin may confirm it; nothing where the site's rules have changed since: what
+    the old ones made of it would stay for as long as the origin has nothing new. Large files
+    may."""
+    is_former = stored.meta.rules_digest != policy.rules_digest and not slice_layout.is_manifest(
+        stored
+    )
+    return [] if is_former else validators_of(stored.fields, now_s)
+
+
+def _background(
+    request: CacheRequest, stored: StoredResponse, now_s: int, policy: SharedCachePolicy
+) -> Revalidate:
+    # Always a GET for the whole response: it renews what is stored, whoever noticed the need.
+    fields = request.for_all(stored.meta.vary_names).fields.without_set(CLIENT_CONDITIONALS)
+    fields = fields.extend(_validators(stored, now_s, policy))
+    plan = Revalidate(stored, b"GET", fields, b"stale", "stale-while-revalidate", True)
+    return slice_layout.with_slice(plan, 0) if slice_layout.is_manifest(stored) else plan
+
+
+def plan_refresh_ahead(
+    request: CacheRequest,
+    stored: StoredResponse,
+    now_s: int,
+    reason: str,
+    policy: SharedCachePolicy,
+) -> Revalidate | None:
+    """Asks for a response that is still fresh, so that nobody has to wait when it is not any more.
+
+    None: its origin wants to be asked each time, or it is kept in slices. A cache may validate what
+    it holds whenever it likes; nothing of RFC 9111 section 4 depends on who noticed the need.
+    """
+    if stored.meta.must_validate or not stored.is_fresh(now_s) or slice_layout.is_manifest(stored):
+        return None
+    return replace(_background(request, stored, now_s, policy), reason=reason)
+
+
+def may_use_stale_budget(stored: StoredResponse, policy: SharedCachePolicy) -> bool:
+    """Whether an operator's budget of outdated answers is for this response: a whole page that had
+    a lifetime, and whose origin forbids nothing. Beside s-maxage it takes the grace of a rule.
+
+    Source: RFC 9111 section 4.2.4 allows stale answers by configuration.
+    """
+    meta, fields = stored.meta, stored.fields
+    if stored.status != 200 or stored.flags & (SOFT_PURGED | NEEDS_PYTHON) or meta.is_marker:
+        return False
+    if stored.expires_s <= stored.born_s or meta.rules_digest != policy.rules_digest:
+        return False
+    if not meta.may_serve_stale:
+        return False
+    if meta.surrogate_control:
+        fields = fields.append(SURROGATE_CONTROL, meta.surrogate_control)
+    directives = response_directives(fields)
+    return not any(name in directives for name in _NEVER_STALE)
+
+
+def may_borrow(request: CacheRequest) -> bool:
+    """Whether it is for this client: not if he may have a page of his own, or reloads."""
+    return not request.is_personal and not request_directives(request.fields).members
+
+
+def plan_stale_hit(
+    request: CacheRequest, plan: Fetch | Revalidate, now_s: int, policy: SharedCachePolicy
+) -> Serve | None:
+    """A stale answer by that budget, and its renewal, in the place of a plan to wait for that."""
+    stored = plan.stored
+    if stored is None or plan.forward != b"stale" or not plan.may_collapse:
+        return None
+    if not may_borrow(request):
+        return None
+    request = request.for_coding_of(stored.meta)
+    refresh = replace(_background(request, stored, now_s, policy), reason=BY_BUDGET)
+    return serve(request, stored, now_s, Outcome.STALE, BY_BUDGET, refresh)
+
+
+def _fetch(
+    request: CacheRequest,
+    stored: StoredResponse | None,
+    forward: bytes,
+    is_uncacheable: bool,
+    reason: str = "",
+    *,
+    may_slice: bool = False,
+) -> Fetch:
+    may_collapse = _may_collapse(request, is_uncacheable) and b"range" not in request.fields
+    fields: Headers = request.fields
+    if may_collapse:
+        # Others wait for this answer and it is to be stored: ask for the whole response.
+        fields = fields.without_set(CLIENT_CONDITIONALS)
+    reason = reason or forward.decode("ascii")
+    # A part is asked for in slices or as it is (slices.as_sliced); all of it may become slices.
+    may_slice = may_slice and b"range" not in request.fields
+    method = _method(request, is_whole=may_collapse)
+    return Fetch(method, fields, forward, reason, may_collapse, stored, None, may_slice)
+
+
+def _fetch_rest(
+    request: CacheRequest,
+    stored: StoredResponse,
+    now_s: int,
+    policy: SharedCachePolicy,
+    is_uncacheable: bool,
+) -> Fetch:
+    """Asks for what a stored part lacks, where one range can complete it and the whole can be kept.
+
+    Source: RFC 9111 section 3.3.
+    """
+    plan = _fetch(request, stored, b"partial", is_uncacheable)
+    if not plan.may_collapse or is_for_one(request, stored.meta.vary_names):
+        return plan
+    if not stored.is_fresh(now_s) or stored.meta.must_validate:
+        return plan
+    if stored.meta.complete_length > policy.object_bytes_max:
+        return plan
+    lines = partial_content.completion_lines(stored, now_s, policy)
+    return plan if lines is None else replace(plan, fields=plan.fields.extend(lines))
+
+
+def _may_collapse(request: CacheRequest, is_uncacheable: bool) -> bool:
+    return not is_uncacheable and b"authorization" not in request.fields
+
+
+def _method(request: CacheRequest, *, is_whole: bool) -> bytes:
+    """What the origin is asked with: HEAD as GET, so that there is something to keep for the next.
+
+    A monitor or a `curl -I` then finds what visitors find. Where nothing is kept it stays a HEAD.
+    """
+    return b"GET" if is_whole else request.method
+
+
+def on_origin_failure(
+    request: CacheRequest,
+    stored: StoredResponse | None,
+    now_s: int,
+    policy: SharedCachePolicy,
+    *,
+    status: int | None = None,
+    is_timeout: bool = False,
+) -> Serve | Reject:
+    """What to answer when the origin gave an error `status` (500, 502 to 504) or nothing at all.
+
+    A stale answer needs stale-if-error, or no answer at all and an operator who allows it; a proxy
+    that says that it got none has none either. An origin that forbids stale answers gets its way in
+    every case.
+    Source: RFC 9111 sections 4.2.4, 4.3.3 and 5.2.2.2 (504 where validation is compulsory);
+    RFC 5861 section 4.
+    """
+    rejection = Reject(
+        504 if is_timeout else 502, "origin-timeout" if is_timeout else "origin-failed"
+    )
+    if stored is None or request.method not in CACHEABLE_METHODS or request.has_body:
+        return rejection
+    usable, objection = _usable(request, stored, policy)
+    if usable is None or objection is not None:
+        return rejection
+    if partial_content.is_part(usable) and not partial_content.covers(request, usable, now_s):
+        return rejection
+    if not usable.meta.may_serve_stale:
+        return Reject(504, "must-revalidate") if status is None else rejection
+    stale_s = -usable.ttl_s(now_s)
+    if stale_s <= 0 and status is None:
+        return serve(request, usable, now_s, Outcome.HIT, "origin-failed")
+    covered = status is None or status in SERVER_ERROR_STATUSES
+    if covered and stale_s < usable.stale_if_error_s:
+        return serve(request, usable, now_s, Outcome.STALE, "stale-if-error")
+    is_disconnected = status is None or status in GATEWAY_STATUSES
+    if is_disconnected and stale_s < policy.stale_when_disconnected_s:
+        return serve(request, usable, now_s, Outcome.STALE, "disconnected")
+    return rejection

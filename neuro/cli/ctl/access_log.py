@@ -1,0 +1,121 @@
+"""`neurocache ctl log`: follow a node's access log, which it streams as server-sent events."""
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Annotated, Any, Final
+from urllib.parse import urlencode
+
+import typer
+
+from neuro.cli.admin_client import AdminClient
+from neuro.cli.ctl.options import Node, Output
+from neuro.cli.error_output import print_error
+from neuro.cli.option_value_parsers import whole_number
+from neuro.cli.output_formats import escape
+from neuro.cli.typer_extensions import App, Shared
+
+PATH: Final = "/api/v1/log"
+RENAMED_FILTERS: Final = {"--word": "--cache-status"}
+
+app = App()
+
+
+def _filter_option(name: str, metavar: str, text: str) -> Any:
+    return typer.Option(name, metavar=metavar, help=text, rich_help_panel="Filters")
+
+
+def _collect_filters(
+    *,
+    site: Annotated[
+        str | None, _filter_option("--site", "NAME", "Site name. Matches all hosts of the site.")
+    ] = None,
+    host: Annotated[
+        str | None, _filter_option("--host", "HOST", "Request host, as it appears in the log.")
+    ] = None,
+    status: Annotated[
+        str | None, _filter_option("--status", "CODE", "Status code (404) or class (4xx).")
+    ] = None,
+    cache_status: Annotated[
+        str | None,
+        _filter_option("--cache-status", "STATUS", "Cache status: HIT, MISS, STALE, BYPASS, ..."),
+    ] = None,
+    path: Annotated[
+        str | None,
+        _filter_option("--path", "PATTERN", "Path and query, with `*` and `?` as wildcards."),
+    ] = None,
+) -> dict[str, str]:
+    values = {
+        "site": site,
+        "host": host,
+        "status": status,
+        "cache_status": cache_status,
+        "path": path,
+    }
+    return {name: value for name, value in values.items() if value}
+
+
+Filters = Annotated[dict[str, str], Shared(_collect_filters)]
+"""The filter options that were given, as query parameters of the log endpoint."""
+
+
+@app.command(
+    "log",
+    examples=[
+        "ctl log",
+        "ctl log --cache-status MISS --path '/api/*' --limit 100 -o jsonl",
+        "ctl log --status 5xx",
+    ],
+    renamed=RENAMED_FILTERS,
+)
+def log(
+    *,
+    limit: Annotated[
+        int | None, typer.Option(metavar="N", parser=whole_number, help="Exit after N entries.")
+    ] = None,
+    filters: Filters,
+    node: Node,
+    output: Output,
+) -> None:
+    """Follow the access log of a node.
+
+    This also works if the access log is disabled: the node then records requests only while this
+    command runs. If the reader is too slow, entries are dropped and their number is reported.
+    """
+    for count, entry in enumerate(follow_log(node, filters), 1):
+        print(json.dumps(entry) if output in ("json", "jsonl") else format_entry(entry), flush=True)
+        if limit is not None and count >= limit:
+            break
+
+
+def check_site(node: AdminClient, site: str | None) -> None:
+    """Raise `AdminError` for an unknown site, so that a typo does not look like an idle site."""
+    if site:
+        node.get(f"/api/v1/site?{urlencode({'name': site})}")
+
+
+def follow_log(
+    node: AdminClient, filters: Mapping[str, str], *, deadline_s: float | None = None
+) -> Iterator[dict[str, Any]]:
+    """Yield log entries, until a monotonic deadline if one is given. Report drops on stderr."""
+    check_site(node, filters.get("site"))
+    is_lost = False
+    for line in node.follow(f"{PATH}?{urlencode(filters)}" if filters else PATH, deadline_s):
+        name, _, value = line.partition(": ")
+        if name == "event":
+            is_lost = value == "lost"
+        elif name == "data":
+            document = json.loads(value)
+            if is_lost:
+                print_error(f"{document['lost']} log entries dropped: the reader is too slow")
+            else:
+                yield document
+            is_lost = False
+
+
+def format_entry(entry: dict[str, Any]) -> str:
+    """Format a log entry as one line of text, with control characters escaped."""
+    cells = (entry["ts"], entry["cache"], entry["reason"], entry["status"], entry["method"])
+    url = f"{entry['host']}{entry['target']}"
+    sizes = f"{entry['bytes']} {entry['duration_s'] * 1_000:.1f}ms {entry['client'] or '-'}"
+    text = " ".join([*(str(cell) for cell in cells), url, sizes])
+    return escape(text.encode("utf-8", "surrogateescape"))

@@ -1,0 +1,271 @@
+"""`neurocache ctl model`: train GPT-2 prediction models and manage those of a cluster.
+
+Training runs locally, in a child process (neuro.train.gpt.job). The other subcommands call the
+admin API of one node, and apply to its whole cluster.
+"""
+
+import json
+import os
+from datetime import UTC, datetime
+from http import HTTPStatus
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+import typer
+
+from neuro.cli import exit_codes
+from neuro.cli.admin_client import AdminClient, Document
+from neuro.cli.ctl import prefetch_stats_and_predictions
+from neuro.cli.ctl.options import Node, Output
+from neuro.cli.ctl.training_subprocess import (
+    NICE_DEFAULT,
+    LogsArgument,
+    NiceOption,
+    SeedOption,
+    fail_training,
+    run_training,
+)
+from neuro.cli.error_output import print_detail
+from neuro.cli.output_formats import print_one, print_rows
+from neuro.cli.typer_extensions import App, fail
+from neuro.errors import AdminError
+from neuro.units import format_size_rounded
+
+PATH: Final = "/api/v1/models"
+_COLUMNS: Final = (
+    "model",
+    "active",
+    "created",
+    "size",
+    "urls",
+    "without_model",
+    "with_model",
+    "nodes",
+)
+_STEPS: Final = {"read": "1/3 reading", "learn": "2/3 training", "compete": "3/3 evaluating"}
+_SCORE_LABELS: Final = {"node": "built-in", "both": "combined"}
+_SHORT_ID_LENGTH: Final = 12
+
+app = App()
+model = app.group("model", "Train and manage the GPT-2 models that predict requests.")
+
+
+@model.command("train", examples=["ctl model train /var/log/nginx/access.log*", "ctl model train"])
+def train(
+    *,
+    logs: LogsArgument = None,
+    epochs: Annotated[
+        int,
+        typer.Option(metavar="N", help="Number of passes over the logs. 0 uses the default, 8."),
+    ] = 0,
+    seed: SeedOption = 0,
+    nice: NiceOption = NICE_DEFAULT,
+    models: Annotated[
+        Path | None,
+        typer.Option(metavar="DIR", help="Write the model to this directory and do not upload it."),
+    ] = None,
+    node: Node,
+    output: Output,
+) -> None:
+    """Train a model on access logs, and activate it if it improves the hit ratio.
+
+    Takes several minutes and requires PyTorch; see docs/guides/prefetch/training-models.md. Exits
+    with 1 if no model was produced.
+    """
+    directory = models or _find_directory()
+    args = ["--models", str(directory), "--epochs", str(epochs), "--seed", str(seed)]
+    last = run_training("gpt", args, _STEPS, logs=logs, nice=nice, node=node)
+    if "name" not in last:
+        fail_training(last)
+    name, report = last["name"], last["report"]
+    file = directory / f"{name}.onnx"
+    is_uploaded = not models and _try_upload(node, file, activate=report["is_won"])
+    if output in ("json", "jsonl"):
+        is_active = is_uploaded and report["is_won"]
+        print(json.dumps({"model": name, "file": str(file), "active": is_active, **report}))
+    else:
+        _print_report({"model": name[:_SHORT_ID_LENGTH], "report": report})
+        print(f"file        {file}")
+
+
+@model.command("add", examples=["ctl model add models/3fa9.onnx --activate"])
+def add(
+    *,
+    file: Annotated[
+        Path,
+        typer.Argument(
+            metavar="FILE", readable=False, help="ONNX file written by `model train --models DIR`."
+        ),
+    ],
+    activate: Annotated[bool, typer.Option("--activate", help="Also activate the model.")] = False,
+    node: Node,
+    output: Output,
+) -> None:
+    """Upload a model that was trained elsewhere to the cluster."""
+    try:
+        data = file.read_bytes()
+    except OSError as error:
+        fail(f"cannot read `{file}`: {error.strerror}", code=exit_codes.FAILED)
+    print_one(output, _COLUMNS, _make_row(_upload(node, data, activate=activate)))
+
+
+@model.command("list", examples=["ctl model list -o table"])
+def list_models(*, node: Node, output: Output) -> None:
+    """List the cluster's models, newest first.
+
+    The columns `without_model` and `with_model` show top-1/top-10 accuracy.
+    """
+    status, body = node.fetch(PATH)
+    response = json.loads(body, object_hook=Document) if status == HTTPStatus.OK else {}
+    if "models" not in response:
+        message = f"`{node.address}` returned no model list (HTTP {status})"
+        raise AdminError(f"{message}; check that prediction is enabled", url=PATH)
+    print_rows(output, _COLUMNS, map(_make_row, response["models"]))
+    if response["error"]:
+        print_detail(f"this node is running without the active model: {response['error']}")
+
+
+@model.command("show", examples=["ctl model show", "ctl model show 3fa9 -o json"])
+def show(
+    *,
+    prefix: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[MODEL]", help="Model ID or its prefix. Default: the active model."
+        ),
+    ] = None,
+    node: Node,
+    output: Output,
+) -> None:
+    """Show a model's training data and evaluation results."""
+    response = node.post(f"{PATH}/show", {"model": prefix or ""})
+    if output in ("json", "jsonl"):
+        print(json.dumps(response))
+    else:
+        _print_report(response)
+        print(f"nodes       {', '.join(response['nodes'])}")
+
+
+@model.command("activate", examples=["ctl model activate 3fa9", "ctl model activate none"])
+def activate_model(
+    *,
+    prefix: Annotated[
+        str, typer.Argument(metavar="MODEL", help="Model ID or its prefix, or `none`.")
+    ],
+    node: Node,
+    output: Output,
+) -> None:
+    """Activate a model on all nodes, or deactivate the current one."""
+    request = {"model": "" if prefix == "none" else prefix}
+    _print_active(output, node.post(f"{PATH}/activate", request))
+
+
+@model.command("rollback", examples=["ctl model rollback"])
+def rollback(*, node: Node, output: Output) -> None:
+    """Roll back to the previously active model."""
+    _print_active(output, node.post(f"{PATH}/rollback", {}))
+
+
+@model.command(
+    "forget",
+    examples=[
+        "ctl model forget --url-prefix http://example.org/private/",
+        "ctl model forget --client 203.0.113.7",
+    ],
+)
+def forget(
+    *,
+    url_prefix: Annotated[
+        str | None,
+        typer.Option(
+            metavar="URL", help="Delete URLs with this prefix (http://HOST/...) on all nodes."
+        ),
+    ] = None,
+    client: Annotated[
+        str | None,
+        typer.Option(metavar="ADDRESS", help="Delete this client's request history on this node."),
+    ] = None,
+    node: Node,
+    output: Output,
+) -> None:
+    """Delete the access patterns learned about URLs or from a client."""
+    if (url_prefix is None) == (client is None):
+        fail("expected either `--url-prefix` or `--client`", "neurocache ctl model forget --help")
+    request = {"client": client} if client else {"url_prefix": url_prefix}
+    response = node.post(f"{prefetch_stats_and_predictions.PATH}/forget", request)
+    if output in ("json", "jsonl"):
+        print(json.dumps(response))
+    elif client:
+        print(
+            "deleted the client's history" if response["forgotten"] else "no data for this client"
+        )
+    else:
+        print(f"deleted the access patterns of {response['forgotten']} URLs")
+    if not client and not response.get("is_replicated", True):
+        print_detail("the deletion did not reach the other nodes; run the command again")
+
+
+def _upload(node: AdminClient, data: bytes, *, activate: bool) -> dict[str, Any]:
+    return node.request(f"{PATH}?activate={int(activate)}", data)
+
+
+def _try_upload(node: AdminClient, file: Path, *, activate: bool) -> bool:
+    """Upload a new model. On failure, print how to retry without training it again."""
+    try:
+        _upload(node, file.read_bytes(), activate=activate)
+    except AdminError as error:
+        print_detail(f"cannot upload the model: {error.message}")
+        print_detail(f"upload it later with `neurocache ctl model add {file}`")
+        return False
+    return True
+
+
+def _find_directory() -> Path:
+    from neuro.config.sections.node import default_data_home  # noqa: PLC0415 (slow import)
+
+    return default_data_home(os.environ) / "models"
+
+
+def _print_active(output: str, response: dict[str, Any]) -> None:
+    print_one(output, ("active",), {"active": response["active"] or "none"})
+
+
+def _make_row(model: dict[str, Any]) -> dict[str, Any]:
+    return {
+        "model": model["model"],
+        "active": model["active"],
+        "created": datetime.fromtimestamp(model["made_s"], UTC).isoformat(timespec="seconds"),
+        "size": format_size_rounded(model["size_bytes"]),
+        "urls": model["url_count"],
+        "without_model": _format_score(model["scores"].get("node")),
+        "with_model": _format_score(model["scores"].get("both")),
+        "nodes": ",".join(model["nodes"]),
+    }
+
+
+def _format_score(score: dict[str, float] | None) -> str:
+    """Format top-1 and top-10 accuracy as percentages."""
+    if not score:
+        return "-"
+    return f"{100 * score['hit_at_1']:.1f}/{100 * score['hit_at_10']:.1f}%"
+
+
+def _print_report(model: dict[str, Any]) -> None:
+    """Print a model's training data and evaluation results."""
+    report = model["report"]
+    print(f"model       {model['model']}, {report.get('made', '')}")
+    print(f"trained on  {report['requests']:,} requests in {report['visits']:,} sessions")
+    print(f"evaluated   on {report['judged']:,} later, held-out requests")
+    print("accuracy    top-1/top-10")
+    for predictor, score in report["scores"].items():
+        print(f"  {_SCORE_LABELS.get(predictor, predictor):9} {_format_score(score)}")
+    if hits := report.get("hits"):
+        print(f"hit ratio   {hits['node']:.1%} without, {hits['both']:.1%} with the model")
+        gain = f"{100 * hits['lower']:+.1f} to {100 * hits['upper']:+.1f}"
+        print(f"  gain      {gain} percentage points (95% CI), at the same prefetch budget")
+    if report["is_won"]:
+        print("result      the model improves the hit ratio")
+    else:
+        print(
+            "result      no statistically significant improvement on this site; do not activate it"
+        )

@@ -1,0 +1,112 @@
+"""Advances the replicated clock by proposing TICK commands on the leader.
+
+Leases and sessions must expire through the log, not by any one member's clock.
+`neuro.cluster.kv.clock_tick_scheduler` decides when to tick and by how much.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, Protocol
+
+from neuro.cluster.kv import Ticker
+from neuro.errors import NeuroCacheError
+
+if TYPE_CHECKING:
+    from neuro.clock import Clock
+    from neuro.cluster.kv import CommandResult
+    from neuro.cluster.replica_interfaces import Replica
+
+POLL_S: Final = 0.1
+"""Polling interval in seconds, which is the precision of the ticks."""
+
+_logger = logging.getLogger(__name__)
+
+
+class TimedMachine(Protocol):
+    """A state machine whose leases and sessions expire by the replicated clock."""
+
+    @property
+    def time_ms(self) -> int:
+        """Current value of the replicated clock."""
+        ...
+
+    @property
+    def lease_count(self) -> int:
+        """Number of active leases."""
+        ...
+
+    @property
+    def session_count(self) -> int:
+        """Number of open client sessions."""
+        ...
+
+
+class TickProposer:
+    """Background task that proposes clock ticks while this member is the leader."""
+
+    def __init__(
+        self, replica: Replica[CommandResult], machine: TimedMachine, clock: Clock
+    ) -> None:
+        self._replica = replica
+        self._machine = machine
+        self._clock = clock
+        self._ticker = Ticker()
+        self._leads = False
+        self._unsubscribe: Callable[[], None] | None = None
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Start the task on the running event loop."""
+        status = self._replica.status()
+        self._leads = status.leader.node == status.node
+        self._unsubscribe = self._replica.subscribe(self)
+        self._task = asyncio.create_task(self._run())
+
+    async def close(self) -> None:
+        """Stop the task and unsubscribe from the replica."""
+        if self._unsubscribe is not None:
+            self._unsubscribe()
+            self._unsubscribe = None
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+            self._task = None
+
+    def on_applied(self, _index: int) -> None:
+        """Restart the elapsed time measurement if an applied tick advanced the replicated clock.
+
+        Waiting for the next poll would leave the time until then uncounted.
+        """
+        if self._leads:
+            self._ticker.observe(self._machine.time_ms, self._clock.monotonic_ms())
+
+    def on_restored(self, _index: int) -> None:
+        """Stop measuring time, since a member that receives a snapshot is not the leader."""
+        self._ticker.stop()
+
+    def on_leadership(self, _term: int, _leader: int, is_leader: bool) -> None:
+        """Discard the time measured in the previous term."""
+        self._leads = is_leader
+        self._ticker.stop()
+
+    def _poll(self) -> bytes | None:
+        machine = self._machine
+        now_ms = self._clock.monotonic_ms()
+        return self._ticker.poll(
+            machine.time_ms, machine.lease_count, machine.session_count, now_ms
+        )
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(POLL_S)
+            payload = self._poll() if self._leads else None
+            if payload is None:
+                continue
+            try:
+                await self._replica.propose(payload, frees_space=True)
+            except NeuroCacheError as error:
+                # The next poll measures again. The replicated clock only pauses until then.
+                _logger.debug("clock tick not committed", extra={"reason": error.message})

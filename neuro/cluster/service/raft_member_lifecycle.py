@@ -1,0 +1,413 @@
+"""Runs a node's Raft member: starts its disk, transport, driver and client API in order.
+
+If the member fails on a disk error or a broken invariant, `ended` resolves and the edge keeps
+serving as it does without a quorum. The member is not restarted in this process: after a failed
+sync, only a fresh read of the log shows what is durable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import TYPE_CHECKING, Any
+
+from neuro.clock import BootClock, SystemClock
+from neuro.cluster.api.server import ClientApi
+from neuro.cluster.client.client import Client
+from neuro.cluster.control_plane.control_plane import ClusterControlPlane
+from neuro.cluster.control_plane.raft_backend import RaftLog
+from neuro.cluster.feature_versions import get_supported_version
+from neuro.cluster.log.filesystem_interface import DiskFull
+from neuro.cluster.log.member_identity_file import WrongMember, load_identity, make_bootstrap_id
+from neuro.cluster.log.storage import BootstrapOptions
+from neuro.cluster.log.sync_delay_injection import open_disk
+from neuro.cluster.member.clock_tick_proposer import TickProposer
+from neuro.cluster.member.combined_state_machine import ReplicatedState
+from neuro.cluster.member.raft_driver import COMMIT_DELAY_MS, Driver
+from neuro.cluster.member.settings import DriverSettings
+from neuro.cluster.pki.ca import CertificateError, make_server_context
+from neuro.cluster.replica_interfaces import format_member_address
+from neuro.cluster.service.join_service import JoinService
+from neuro.cluster.service.peer_tls_contexts import (
+    MANAGED_RENEW_HINT,
+    RENEW_HINT,
+    ContentTls,
+    find_tls_files,
+    watch_certificates,
+)
+from neuro.cluster.service.split_brain_guard import MembershipRecorder, find_peers_to_rejoin
+from neuro.cluster.service.status import StoreStatus
+from neuro.cluster.transport import Member, TransportProtocol, TransportSettings, make_transport
+from neuro.errors import NeuroCacheError, StartError
+from neuro.listener import describe_bind_error
+from neuro.raft import NO_NODE, Configuration, Options
+from neuro.tasks import keep_running
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from neuro.cluster.kv import CommandResult
+    from neuro.cluster.log.filesystem_interface import Disk
+    from neuro.cluster.pki.ca import TlsFiles
+    from neuro.cluster.service.peer_tls_contexts import CertificateWatch
+    from neuro.cluster.transport import MemberTransport
+    from neuro.config import Config
+    from neuro.raft import NodeId
+
+_log = logging.getLogger("neuro.server")
+
+DIRECTORY_NAME = "raft"
+_DAMAGE = ("wal_corrupt", "snapshot_corrupt", "identity_wrong")
+CATCH_UP_POLL_S = 0.05
+_TRANSFER_TIMEOUT_S = 1.0
+"""Seconds to wait for a leadership transfer. After that, a normal election takes over."""
+
+
+class RaftControlPlane:
+    """Lifecycle of a node's Raft member and control plane. Call `start` once, then `stop` once.
+
+    Peers fetch objects from this node at `content_address`, unless it is empty.
+    """
+
+    def __init__(self, config: Config, content_address: str = "") -> None:
+        self._config = config
+        self._content_address = content_address
+        self.content_tls: ContentTls | None = None
+        self._stack = contextlib.AsyncExitStack()
+        self._clock = SystemClock()
+        self._state = ReplicatedState()
+        # Starts are rarer than clock ticks, so a wiped directory gets a higher incarnation than any
+        # before it.
+        self._first_incarnation = self._clock.wall_ms()
+        self._driver: Driver[CommandResult] | None = None
+        self._is_joining = config.cluster.join
+        self._former_peers: dict[NodeId, str] = {}
+        self._certificates: CertificateWatch | None = None
+        self.status: StoreStatus | None = None
+        self.plane: ClusterControlPlane | None = None
+        self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        self.raft_address = config.cluster.raft_bind
+        self.client_address = str(config.cluster.client_bind)
+        self.company = asyncio.Event()
+        """Set once the cluster has or expects other nodes."""
+
+    async def start(self) -> None:
+        """Open the Raft data and start listening, without waiting for a leader.
+
+        Raises:
+            StartError: An address, a certificate or the data directory is unusable.
+        """
+        async with contextlib.AsyncExitStack() as stack:
+            await self._start_parts(stack)
+            self._stack = stack.pop_all()
+
+    async def stop(self) -> None:
+        """Stop the member. A leader first transfers leadership, to avoid an election delay."""
+        await self.resign()
+        await self._stack.aclose()
+
+    async def _start_parts(self, stack: contextlib.AsyncExitStack) -> None:
+        config = self._config.cluster
+        directory = self._config.node.data_dir / DIRECTORY_NAME
+        tls = find_tls_files(self._config)
+        try:
+            context = make_server_context(tls) if tls is not None else None
+            if tls is not None:
+                self.content_tls = ContentTls.make(tls)
+            disk = open_disk(directory)
+            self._decide_rejoin(disk)
+            transport = make_transport(self._settings(disk, tls))
+            driver = self._driver = await self._start_driver(disk, transport)
+        except StartError:
+            raise
+        except CertificateError as error:
+            raise StartError(
+                error.message, hint="issue the node's certificate with `neurocache ctl ca issue`"
+            ) from error
+        except DiskFull as error:
+            raise StartError(f"cannot write to `{directory}`: {error.message}") from error
+        except NeuroCacheError as error:
+            raise StartError(
+                f"cannot use the Raft data in `{directory}`: {error.message}",
+                hint=_suggest_fix(error, directory, self._config),
+            ) from error
+        stack.push_async_callback(driver.close)
+        if not driver.vote_gate.is_voteless:
+            self._check_bootstrap(driver.node.configuration, directory)
+        recorder = MembershipRecorder(driver, self._config.node.data_dir)
+        stack.push_async_callback(_cancel, keep_running(recorder.run, "record the membership"))
+        self.raft_address, self.company = transport.address, transport.company
+        api = ClientApi(driver, self._state.keys)
+        stack.push_async_callback(api.close)
+        join_service = None
+        if config.managed_ca and tls is not None and self.content_tls is not None:
+            join_service = JoinService(tls, self.content_tls.trust, driver, transport)
+            stack.push_async_callback(join_service.close)
+        try:
+            host, port = await api.start(
+                config.client_bind.host,
+                config.client_bind.port,
+                tls=context,
+                trust=self.content_tls.trust if self.content_tls is not None else None,
+            )
+        except OSError as error:
+            raise describe_bind_error(error, config.client_bind, "--client-bind") from error
+        self.client_address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        driver.client_port = port
+        self.status = StoreStatus(driver, self._state.keys, transport, api, self._clock)
+        watch = asyncio.create_task(self._watch_start(driver, self.status))
+        stack.callback(watch.cancel)
+        if tls is not None and context is not None and self.content_tls is not None:
+            contexts = (context, self.content_tls.server, self.content_tls.client)
+            others = [self.content_tls.trust.reload, transport.channel_factory.reload]
+            fix = MANAGED_RENEW_HINT if config.managed_ca else RENEW_HINT
+            self._certificates = watch_certificates(tls, contexts, others, fix)
+            stack.push_async_callback(self._certificates.close)
+        stack.callback(asyncio.create_task(self._watch_failure(driver)).cancel)
+        if not config.witness:
+            secrets = self._start_plane(stack, driver).secrets
+            if join_service is not None:
+                join_service.start_join_server(api, secrets, config)
+
+    def _start_plane(
+        self, stack: contextlib.AsyncExitStack, driver: Driver[CommandResult]
+    ) -> ClusterControlPlane:
+        """Start the clock ticks and the cache's control plane, which a witness does not run."""
+        clock = TickProposer(driver, self._state, self._clock)
+        clock.start()
+        stack.push_async_callback(clock.close)
+        log = RaftLog(driver, self._state)
+        stack.callback(log.close)
+        plane = self.plane = ClusterControlPlane(log, self._content_address)
+        plane.start()
+        stack.push_async_callback(plane.stop)
+        return plane
+
+    def open_client(self, timeout_ms: int) -> Client:
+        """Create a KV client that connects to this member and follows redirects to the leader."""
+        tls = None if self.content_tls is None else self.content_tls.client
+        return Client([self.client_address], timeout_ms=timeout_ms, tls=tls)
+
+    async def resign(self) -> None:
+        """Transfer leadership to another voter if this member is the leader."""
+        if self._driver is not None and not self.ended.done():
+            await _resign(self._driver)
+
+    def describe(self) -> dict[str, Any]:
+        """Return `{"kind": "raft"}`, which names the control plane backend in the node's status."""
+        return {"kind": "raft"}
+
+    def describe_certificates(self) -> list[dict[str, Any]]:
+        """Return the expiry status of this member's cluster certificates."""
+        return [] if self._certificates is None else self._certificates.describe()
+
+    def find_faults(self) -> Sequence[str]:
+        """Return why this node may be missing cluster updates, as codes like `store_no_leader`.
+
+        The result is empty if the Raft member is healthy or has not been started.
+        """
+        return [] if self.status is None else self.status.find_faults()
+
+    def list_members(self) -> Sequence[int]:
+        """Return the IDs of all cluster members, including those that are down."""
+        return () if self._driver is None else self._driver.node.configuration.members()
+
+    def describe_listener(self) -> str | None:
+        """Return the Raft listen address, or None while there are no other members."""
+        return str(self.raft_address) if self.company.is_set() else None
+
+    @property
+    def has_peers(self) -> bool:
+        """Whether this node has or expects peers, which may have purged while it was down."""
+        config = self._config.cluster
+        return len(self.list_members()) > 1 or self._is_joining or len(config.peers or ()) > 1
+
+    def _decide_rejoin(self, disk: Disk) -> None:
+        """Join instead of bootstrapping if the log is lost and other members may still run."""
+        identity, initial_members = load_identity(disk), self._initial_members()
+        has_log = identity is not None and identity.is_complete and not identity.is_voteless
+        if has_log or initial_members is None:
+            return
+        peers = find_peers_to_rejoin(self._config, initial_members)
+        if peers is not None:
+            self._is_joining, self._former_peers = True, peers
+            fix = (
+                "if no other member is left, restore a snapshot "
+                "(docs/guides/cluster/backup-and-recovery.md)"
+            )
+            _log.warning("raft log missing, rejoining", extra={"peers": sorted(peers), "fix": fix})
+
+    async def _start_driver(self, disk: Disk, transport: MemberTransport) -> Driver[CommandResult]:
+        config = self._config
+        bootstrap = BootstrapOptions(
+            config.cluster.name,
+            config.node.id,
+            self._initial_members(),
+            lambda: ReplicatedState().snapshot(),
+            self._first_incarnation,
+        )
+        seeds = {peer.node: _address_of(peer) for peer in config.cluster.peers or ()}
+        seeds = self._former_peers | seeds
+        seeds.pop(config.node.id, None)
+        has_lease = config.cluster.lease_reads
+        try:
+            return await Driver.start(
+                disk,
+                bootstrap,
+                self._state,
+                transport,
+                options=Options(commit_delay_ms=COMMIT_DELAY_MS, lease_reads=has_lease),
+                settings=DriverSettings(version=get_supported_version()),
+                seeds=seeds,
+                # The boot clock includes suspended time, during which a lease may expire.
+                clock=BootClock() if has_lease else self._clock,
+            )
+        except OSError as error:
+            await transport.close()
+            bind = config.cluster.raft_bind
+            if error.filename is None:
+                raise describe_bind_error(error, bind, "--raft-bind") from error
+            raise StartError(f"cannot access `{error.filename}`: {error.strerror}") from error
+
+    def _initial_members(self) -> Configuration | None:
+        """Return the initial configuration, identical on all initial members; None if joining."""
+        config = self._config
+        if self._is_joining:
+            return None
+        peers = config.cluster.peers
+        if not peers:
+            raft, client = config.cluster.raft_bind, config.cluster.client_bind
+            # An ephemeral port changes on restart, so it is not recorded.
+            known = raft.port and client.port
+            address = format_member_address(str(raft), str(client)) if known else ""
+            return Configuration(
+                voters=(config.node.id,),
+                addresses=((config.node.id, address),) if known else (),
+                group=make_bootstrap_id(config.cluster.name, (config.node.id,)),
+            )
+        voters = tuple(peer.node for peer in peers)
+        return Configuration(
+            voters=voters,
+            addresses=tuple((peer.node, _address_of(peer)) for peer in peers),
+            group=make_bootstrap_id(config.cluster.name, voters),
+        )
+
+    def _check_bootstrap(self, configuration: Configuration, directory: Path) -> None:
+        """Reject `--peers` or `--join` on a node that already forms a single-node cluster.
+
+        Other differences from `--peers` are allowed, because the log records the membership.
+        """
+        node, cluster = self._config.node.id, self._config.cluster
+        non_members = {peer.node for peer in cluster.peers or ()} - {node, *configuration.removed}
+        if not non_members or configuration.members() != (node,):
+            return
+        if cluster.join:
+            raise StartError(
+                f"node {node} already forms a single-node cluster and cannot join another cluster",
+                hint=f"if you do not need the data in its KV store, move `{directory}` away and "
+                "restart the node; to keep it standalone, start it without `--join` and "
+                "`--peers`",
+            )
+        names = ", ".join(map(str, sorted(non_members)))
+        own = next((_address_of(peer) for peer in cluster.peers or () if peer.node == node), "")
+        move = ""
+        if own != dict(configuration.addresses).get(node, ""):
+            name = f"{cluster.name}-2"
+            # It was bootstrapped with an address that other hosts may be unable to reach.
+            move = (
+                f"make it reachable with `neurocache ctl cluster force-new {directory} "
+                f"--cluster-id {name} --address '{own}' --yes`, set `--cluster-name {name}` on "
+                "every node, "
+            )
+        raise StartError(
+            f"node {node} already forms a single-node cluster and cannot bootstrap a new one with "
+            f"`--peers`; these nodes would wait for it indefinitely: {names}",
+            hint=f"if you do not need the data in its KV store, move `{directory}` away so that "
+            f"the nodes bootstrap together; otherwise {move}start it without `--peers`, add "
+            "the other nodes with `neurocache ctl members add` and start them with `--join "
+            "--peers ...`",
+        )
+
+    def _settings(self, disk: Disk, tls: TlsFiles | None) -> TransportSettings:
+        config = self._config
+        own = [peer for peer in config.cluster.peers or () if peer.node == config.node.id]
+        identity = load_identity(disk)
+        # The driver increments the incarnation on open. The lock prevents any other change.
+        is_known = identity is not None and identity.is_complete
+        incarnation = 1 + (
+            identity.incarnation if identity is not None and is_known else self._first_incarnation
+        )
+        return TransportSettings(
+            Member(config.cluster.name, config.node.id, incarnation),
+            config.cluster.raft_bind,
+            advertise=str(own[0].raft) if own else "",
+            tls=tls,
+            is_insecure=config.node.insecure,
+            protocol=TransportProtocol(config.cluster.transport),
+            waits_for_peers=not self._is_joining,
+            version=get_supported_version(),
+        )
+
+    async def _watch_start(self, driver: Driver[CommandResult], status: StoreStatus) -> None:
+        """Mark the member as caught up once a linearizable read succeeds."""
+        while not driver.is_over:
+            try:
+                await driver.read_barrier()
+            except NeuroCacheError as error:
+                is_witness = driver.node.id in driver.node.configuration.witnesses
+                if not (is_witness and driver.node.leader):
+                    _log.debug("kv store not ready yet", extra={"reason": error.message})
+                    await asyncio.sleep(CATCH_UP_POLL_S)
+                    continue
+            status.has_caught_up = True
+            _log.info("kv store ready", extra={"leader": driver.node.leader})
+            return
+
+    async def _watch_failure(self, driver: Driver[CommandResult]) -> None:
+        reason = await asyncio.shield(driver.ended)
+        self.ended.set_result(reason)
+        fields = {"reason": reason, "fix": "fix the cause, then restart the node"}
+        _log.error("raft member failed", extra=fields, exc_info=driver.failure)
+
+
+def _suggest_fix(error: NeuroCacheError, directory: Path, config: Config) -> str:
+    if isinstance(error, WrongMember):
+        flags = []
+        if error.cluster_id != config.cluster.name:
+            flags.append(f"--cluster-name {error.cluster_id}")
+        if error.node != config.node.id:
+            flags.append(f"--id {error.node}")
+        return f"start it with `{' '.join(flags)}`, or choose another directory with `--data DIR`"
+    if error.code not in _DAMAGE:
+        return ""
+    return (
+        f"list all damage with `neurocache ctl wal verify {directory}`; if the other members are "
+        "healthy, move the directory away and restart the node to copy the data from them "
+        "(`Repair a damaged member` in docs/guides/cluster/cluster-operations.md); restore a "
+        "standalone node from a backup (`neurocache ctl snapshot restore`)"
+    )
+
+
+async def _cancel(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+
+
+def _address_of(peer: Any) -> str:
+    return format_member_address(str(peer.raft), str(peer.client))
+
+
+async def _resign(driver: Driver[CommandResult]) -> None:
+    """If leader, transfer leadership to the most up-to-date voter and wait briefly for it."""
+    node = driver.node
+    if node.leader != node.id or len(node.configuration.members()) == 1:
+        return
+    node.resign(driver.now_ms)
+    driver.wake()
+    with contextlib.suppress(NeuroCacheError, TimeoutError):
+        async with asyncio.timeout(_TRANSFER_TIMEOUT_S):
+            await driver.conditions.add(
+                lambda: node.leader not in (NO_NODE, node.id), needs_leadership=False
+            )

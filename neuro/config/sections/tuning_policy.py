@@ -1,0 +1,112 @@
+"""Schema of the `[policy]` section: goals and budgets for automatic cache tuning.
+
+`neuro.tuning.core.goal_and_cost_presets` translates the presets to numbers.
+"""
+
+# ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from pathlib import Path
+
+from neuro.config.option_declaration import option
+from neuro.config.value_types import BOOLEAN, INTEGER, ONE_IN, PATH, SIZE, ValueType, choice
+from neuro.errors import UnitError
+
+ORIGIN_COST_PRESETS = ("low", "normal", "high")
+ORIGIN_COST_MIN = 0.01
+ORIGIN_COST_MAX = 10.0
+
+
+def _parse_origin_cost(text: str) -> str:
+    if text in ORIGIN_COST_PRESETS:
+        return text
+    try:
+        number = float(text)
+    except ValueError:
+        number = math.nan
+    if not ORIGIN_COST_MIN <= number <= ORIGIN_COST_MAX:
+        raise UnitError(f"expected {_ORIGIN_COST.expected}, found `{text}`", text=text)
+    return f"{number:g}"
+
+
+_ORIGIN_COST = ValueType(
+    "`low`, `normal`, `high` or a number",
+    "`low`, `normal`, `high` or a number from 0.01 to 10",
+    "low|normal|high|NUMBER",
+    _parse_origin_cost,
+    str,
+    takes_numbers=True,
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PolicyConfig:
+    """Goals and budgets for automatic cache tuning; see `neurocache ctl policy`."""
+
+    goal: str = option(
+        choice("latency", "hits", "bytes"),
+        "What to optimize. `latency` minimizes client wait time, `hits` minimizes origin "
+        "requests, and `bytes` minimizes origin bandwidth",
+        reason="a client waits for every miss",
+        default="latency",
+    )
+    origin_cost: str = option(
+        _ORIGIN_COST,
+        "Cost of one background request (prefetch or refresh-ahead) to the origin, relative to "
+        "one client waiting for a miss. Higher values prefetch less. `low` is 0.1, `normal` 0.25 "
+        "and `high` 0.5; numbers from 0.01 to 10 are also accepted",
+        reason="avoiding one miss may cost the origin up to 4 requests",
+        default="normal",
+    )
+    outdated_max: int = option(
+        ONE_IN,
+        "Staleness budget: the maximum fraction of responses that may be outdated, for example "
+        "`1/1000`. Within the budget, expired objects that rarely change are served immediately "
+        "and revalidated in the background. `neurocache ctl policy status` estimates the benefit "
+        "before you enable it",
+        reason="the origin's TTLs are honored unless you opt in",
+        default=0,
+    )
+    adaptive_ttl: bool = option(
+        BOOLEAN,
+        "For responses without an explicit TTL, compute the heuristic TTL from each object's "
+        "request rate and the time since it last changed, up to 1 hour",
+        reason="causes fewer origin requests than a fixed percentage of the age, without more "
+        "outdated responses for popular objects",
+        default=True,
+    )
+    prefetch_requests_max: int | None = option(
+        INTEGER,
+        "Maximum number of background requests (prefetch and refresh-ahead) per second, "
+        "regardless of their expected benefit",
+        reason="negligible for the origin of a busy site",
+        default_text="100",
+        minimum=0,
+        maximum=100_000,
+    )
+    prefetch_bytes_max: int | None = option(
+        SIZE,
+        "Maximum body bytes per minute for background requests (prefetch and refresh-ahead)",
+        reason="roughly 1/10 of a gigabit link",
+        default_text="`1GiB`",
+        minimum=0,
+        maximum=1 << 40,
+    )
+    online_learning: bool = option(
+        BOOLEAN,
+        "If a staleness budget (`outdated_max`) is set, let reinforcement learning (PPO) explore "
+        "other stale risks and prefetch thresholds on 1/12 of the requests, within your budgets, "
+        "and learn from the results",
+        reason="a learned policy is used only if it outperforms the baseline policy",
+        default=True,
+    )
+    weights_file: Path | None = option(
+        PATH,
+        "File with the weights of your own learned policy, in addition to the built-in one. The "
+        "node compares it with the baseline policy in a switchback test. A reload reads the file "
+        "again",
+        default_text="the file that `ctl policy train` writes to `node.data_dir`, if it exists",
+    )

@@ -1,0 +1,83 @@
+"""Loading of a node's admin and write tokens.
+
+Unless a token file is configured, the node generates one at first start, readable only by its user.
+The operator can then purge and write without any setup, while other local users cannot.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from neuro.config.secret import read_secret
+from neuro.errors import StartError
+from neuro.http.bearer_auth import Tokens
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from neuro.config import Config
+
+TOKEN_NAME: Final = "token"  # noqa: S105  (of the file)
+_TOKEN_BYTES: Final = 24
+
+
+@dataclass(frozen=True, slots=True)
+class NodeTokens:
+    """Bearer tokens that authorize purges, object API writes and admin changes on a node.
+
+    Exactly one of `write` and `own` is set once the tokens are loaded.
+
+    Attributes:
+        write: The token from `--token-file`. If it is set, every write requires a token.
+        own: The token that the node generates in its data directory if there is no `--token-file`.
+        for_purges: Checker for purge and admin requests. It knows the token above and the
+            purge-only token from `admin.token_file`.
+    """
+
+    write: str | None = None
+    own: str | None = None
+    for_purges: Tokens = field(default_factory=Tokens)
+
+
+def load_tokens(config: Config) -> NodeTokens:
+    """Read the configured token files, generating the node's token if `--token-file` is unset.
+
+    Raises:
+        ConfigError: A file contains no usable token.
+        StartError: The generated token cannot be written.
+    """
+    file, own, write = config.objects.token_file, None, None
+    if file is None:
+        file = config.node.data_dir / TOKEN_NAME
+        _make_token(file)
+        own = read_secret(file).reveal()
+    else:
+        write = read_secret(file).reveal()
+    given = () if write is None else (write,)
+    purge = config.admin.token_file
+    others = (read_secret(purge).reveal(),) if purge else ()
+    tokens = Tokens(own=own, own_file=str(file), given=given, for_purges=others)
+    return NodeTokens(write, own, tokens)
+
+
+def _make_token(file: Path) -> None:
+    """Create the token file unless it exists. Atomic, so that a crash leaves no empty file."""
+    try:
+        if not file.exists():
+            partial = file.with_suffix(".partial")
+            partial.unlink(missing_ok=True)
+            descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            with os.fdopen(descriptor, "w", encoding="ascii") as stream:
+                stream.write(secrets.token_urlsafe(_TOKEN_BYTES) + "\n")
+                stream.flush()
+                os.fsync(stream.fileno())
+            partial.replace(file)
+        file.chmod(0o600)
+    except OSError as error:
+        raise StartError(
+            f"cannot write the node's admin token `{file}`: {error.strerror}",
+            hint="choose a directory that this user can write with `--data DIR`",
+        ) from error

@@ -1,0 +1,411 @@
+//! The `Engine` object: thread lifecycle, the event queue to Python, and commands from Python.
+//!
+//! Commands are validated here on Python's thread, and then queued for the thread that owns the
+//! exchange. This module never touches client sockets.
+
+const std = @import("std");
+const Atomic = std.atomic.Value;
+const sys = @import("../sys.zig");
+const types = @import("../shared/abi_types.zig");
+const queue_of = @import("../shared/queue.zig");
+const request_parser = @import("../http/request_parser.zig");
+const events = @import("../proxy/request_events.zig");
+const exchange_of = @import("../proxy/exchange.zig");
+const Slab = @import("../slab/slab.zig").Slab;
+const Object = @import("../slab/slab.zig").Object;
+const Exchange = @import("../proxy/exchange.zig").Exchange;
+const Shared = @import("../shared/shared_state.zig").Shared;
+const Thread = @import("event_loop.zig").Thread;
+const buffer_census = @import("buffer_budget_enforcement.zig");
+const sites_of = @import("../rules/site_table.zig");
+const credentials_of = @import("../tls/certificate_table.zig");
+const channel_of = @import("../tls/server_connection.zig");
+const http2_callbacks = @import("../http2/callbacks.zig");
+const Listener = @import("../disk/io_threads.zig").Listener;
+const Pools = @import("../upstream/pool.zig").Pools;
+const Published = @import("../shared/rcu.zig").Published;
+const Command = @import("../shared/python_command.zig").Command;
+const CommandKind = @import("../shared/python_command.zig").Kind;
+
+/// Threads use little stack, so the default of 16 MiB would waste address space.
+const thread_stack_bytes = 512 * 1024;
+const header_bytes_ceiling = 1 << 20;
+
+pub const CreateError = error{ Invalid, System, NoMemory, TooManyReaders };
+
+const State = enum(u8) { created, running, stopped };
+
+pub const Engine = struct {
+    slab: *Slab,
+    shared: Shared,
+    port: u16 = 0,
+    state: State = .created,
+    threads: []*Thread = &.{},
+    sites: Published(sites_of.Table),
+    credentials: Published(credentials_of.Table),
+    pools: Pools = .{},
+    loads: Listener = .{ .notify = notifyLoad },
+    is_stopping: Atomic(bool) align(64) = .init(false),
+    is_draining: Atomic(bool) = .init(false),
+    /// Whether commands are queued without waking threads until the caller invokes `wake`.
+    defers_wakes: bool align(64) = false,
+
+    pub fn create(slab: *Slab, options: *const types.Options, errno: *i32) CreateError!*Engine {
+        if (!areValid(options)) return error.Invalid;
+        const self = std.heap.c_allocator.create(Engine) catch return error.NoMemory;
+        errdefer std.heap.c_allocator.destroy(self);
+        self.* = .{
+            .slab = slab,
+            .shared = .{
+                .options = options.*,
+                .events = undefined,
+                .waiting = .{ .count_max = options.requests_in_flight_max },
+                .responding = .{ .count_max = options.connections_max },
+            },
+            .sites = undefined,
+            .credentials = undefined,
+        };
+        self.shared.options.host = null;
+        self.shared.events.init() catch |err| {
+            errno.* = sys.errno();
+            return err;
+        };
+        errdefer self.shared.events.deinit();
+        self.sites = .init(sites_of.Table.create("") catch return error.NoMemory);
+        errdefer self.sites.deinit();
+        self.credentials = .init(credentials_of.Table.create("", null) catch return error.NoMemory);
+        errdefer self.credentials.deinit();
+        if (!channel_of.prepare() or !http2_callbacks.prepare()) return error.NoMemory;
+        const threads = std.heap.c_allocator.alloc(*Thread, options.thread_count) catch return error.NoMemory;
+        self.threads = threads[0..0];
+        errdefer std.heap.c_allocator.free(threads);
+        errdefer for (self.threads) |thread| self.dropThread(thread);
+        var port: u16 = @intCast(options.port);
+        for (0..options.thread_count) |number| {
+            var address = sys.Address.parse(options.host.?, port) orelse return error.Invalid;
+            threads[number] = self.makeThread(&address, @intCast(number)) catch |err| {
+                errno.* = sys.errno();
+                return err;
+            };
+            self.threads = threads[0 .. number + 1];
+            port = address.port();
+        }
+        self.port = port;
+        return self;
+    }
+
+    fn makeThread(self: *Engine, address: *sys.Address, number: u32) CreateError!*Thread {
+        const reader = try self.slab.registerReader();
+        errdefer self.slab.unregisterReader(reader);
+        const thread = std.heap.c_allocator.create(Thread) catch return error.NoMemory;
+        errdefer std.heap.c_allocator.destroy(thread);
+        try thread.init(self, number, address, reader);
+        return thread;
+    }
+
+    fn dropThread(self: *Engine, thread: *Thread) void {
+        thread.deinit();
+        self.slab.unregisterReader(thread.reader);
+        std.heap.c_allocator.destroy(thread);
+    }
+
+    fn areValid(options: *const types.Options) bool {
+        return options.host != null and options.port <= 65535 and
+            options.thread_count >= 1 and options.thread_count <= types.thread_count_max and
+            options.connections_max >= 1 and options.connections_max <= types.connections_limit and
+            options.requests_in_flight_max >= 1 and
+            options.requests_in_flight_max <= types.requests_in_flight_limit and
+            options.request_line_bytes_max >= 16 and options.request_line_bytes_max <= header_bytes_ceiling and
+            options.header_bytes_max >= 16 and options.header_bytes_max <= header_bytes_ceiling and
+            options.field_count_max >= 1 and options.field_count_max <= request_parser.header_count_ceiling and
+            options.header_timeout_ms > 0 and options.idle_timeout_ms > 0 and
+            options.body_timeout_ms > 0 and options.send_timeout_ms > 0 and options.buffer_bytes_max > 0 and
+            options.access_ring_count <= 1 << 24 and options.access_text_bytes <= 1 << 30 and
+            (options.access_ring_count == 0 or std.math.isPowerOfTwo(options.access_ring_count));
+    }
+
+    /// Listen on an additional address, with one socket per thread. Must be called before `start`.
+    pub fn listen(self: *Engine, host: [*:0]const u8, port: u16) error{ Invalid, WrongState, System }!void {
+        if (self.state != .created) return error.WrongState;
+        for (self.threads) |thread| {
+            var address = sys.Address.parse(host, port) orelse return error.Invalid;
+            try thread.acceptor.listeners.open(thread.worker.epoll, &address);
+        }
+    }
+
+    pub fn start(self: *Engine) error{ WrongState, System }!void {
+        if (self.state != .created) return error.WrongState;
+        self.state = .running;
+        self.slab.arena.residency.io_threads.addListener(&self.loads);
+        for (self.threads) |thread| {
+            thread.handle = std.Thread.spawn(
+                .{ .stack_size = thread_stack_bytes },
+                Thread.run,
+                .{thread},
+            ) catch {
+                self.stop();
+                return error.System;
+            };
+        }
+    }
+
+    pub fn drain(self: *Engine) void {
+        self.is_draining.store(true, .release);
+        for (self.threads) |thread| thread.commands.wake();
+    }
+
+    /// Stop all threads and wait for them to exit. Idempotent.
+    pub fn stop(self: *Engine) void {
+        self.is_stopping.store(true, .release);
+        for (self.threads) |thread| thread.commands.wake();
+        for (self.threads) |thread| {
+            if (thread.handle) |handle| handle.join();
+            thread.handle = null;
+        }
+        if (self.state == .stopped) return;
+        self.state = .stopped;
+        self.slab.arena.residency.io_threads.removeListener(&self.loads);
+        // Release everything in the slab now, because it may be closed after this returns.
+        for (self.threads) |thread| {
+            thread.closeAll();
+            self.slab.unregisterReader(thread.reader);
+        }
+    }
+
+    pub fn destroy(self: *Engine) void {
+        self.stop();
+        const count = self.threads.len;
+        for (self.threads) |thread| {
+            thread.deinit();
+            std.heap.c_allocator.destroy(thread);
+        }
+        while (self.shared.events.pop()) |node| @as(*events.Blob, @fieldParentPtr("node", node)).destroy();
+        self.pools.deinit();
+        self.shared.events.deinit();
+        self.sites.deinit();
+        self.credentials.deinit();
+        std.heap.c_allocator.free(self.threads.ptr[0..count]);
+        std.heap.c_allocator.destroy(self);
+    }
+
+    // ------------------------------------------------------------ events
+
+    pub fn poll(self: *Engine, out: []*types.Event) usize {
+        var count: usize = 0;
+        while (count < out.len) {
+            const node = self.shared.events.pop() orelse node: {
+                self.shared.events.unsignal();
+                break :node self.shared.events.pop() orelse break;
+            };
+            out[count] = &@as(*events.Blob, @fieldParentPtr("node", node)).event;
+            count += 1;
+        }
+        // Events may remain, and `unsignal` may have cleared the descriptor, so signal it again.
+        if (count == out.len) self.shared.events.wake();
+        return count;
+    }
+
+    pub fn freeEvent(self: *Engine, event: *types.Event) void {
+        const blob: *events.Blob = @fieldParentPtr("event", event);
+        switch (event.kind) {
+            types.EventKind.closed => blob.slot.release(),
+            types.EventKind.report => _ = self.shared.report_count.fetchSub(1, .monotonic),
+            types.EventKind.body => if (blob.exchange) |exchange| {
+                const before = exchange.seen.bodies_out.fetchSub(1, .seq_cst);
+                if (before == exchange_of.bodies_out_max) self.resumeBody(event.request);
+            },
+            else => {},
+        }
+        blob.destroy();
+    }
+
+    fn resumeBody(self: *Engine, request: u64) void {
+        const thread = self.threadOf(request) orelse return;
+        const command = Command.create(.resume_body, request, "") orelse
+            @panic("out of memory resuming a body");
+        thread.commands.push(&command.node);
+    }
+
+    // ------------------------------------------------------------ commands
+
+    pub fn threadOf(self: *const Engine, request: u64) ?*Thread {
+        const number = request >> 56;
+        return if (number < self.threads.len) self.threads[@intCast(number)] else null;
+    }
+
+    fn exchangeOf(self: *const Engine, request: u64) ?*Exchange {
+        if (request == 0) return null;
+        const thread = self.threadOf(request) orelse return null;
+        const exchange = thread.worker.exchanges.find(events.indexOf(request)) orelse return null;
+        return if (exchange.seen.current.load(.acquire) == request) exchange else null;
+    }
+
+    pub fn post(self: *Engine, thread: *Thread, node: *queue_of.Node) void {
+        if (self.defers_wakes) {
+            thread.commands.pushQuietly(node);
+            thread.owes_wake = true;
+        } else {
+            thread.commands.push(node);
+        }
+    }
+
+    /// Wake the threads that received commands while wake-ups were deferred.
+    pub fn wake(self: *Engine) void {
+        for (self.threads) |thread| {
+            if (thread.owes_wake) {
+                thread.owes_wake = false;
+                thread.commands.wake();
+            }
+        }
+    }
+
+    fn send(self: *Engine, kind: CommandKind, request: u64, count: u64, bytes: []const u8) types.Status {
+        const command = Command.create(kind, request, bytes) orelse return types.no_memory;
+        command.count = count;
+        command.status = @truncate(count);
+        self.post(self.threadOf(request).?, &command.node);
+        return types.ok;
+    }
+
+    pub fn inform(self: *Engine, request: u64, status: u16, headers: []const u8) types.Status {
+        if (status < 100 or status > 199 or status == 101) return types.invalid;
+        if (headers.len > types.response_headers_bytes_max) return types.invalid;
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.responded_request == request) return types.wrong_state;
+        return self.send(.inform, request, status, headers);
+    }
+
+    pub fn read(self: *Engine, request: u64, count: u64) types.Status {
+        _ = self.exchangeOf(request) orelse return types.not_found;
+        return self.send(.read, request, count, "");
+    }
+
+    pub fn respond(self: *Engine, request: u64, spec: *const types.Response) types.Status {
+        if (spec.status < 200 or spec.status > 599 or spec.outcome >= types.Outcome.count) return types.invalid;
+        if (spec.headers_length > types.response_headers_bytes_max) return types.invalid;
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.responded_request == request) return types.wrong_state;
+        const headers: []const u8 = if (spec.headers) |pointer| pointer[0..spec.headers_length] else "";
+        const command = Command.create(.respond, request, headers) orelse return types.no_memory;
+        command.response = spec.*;
+        if (spec.object != 0) {
+            const object = self.slab.pinHandle(spec.object) orelse {
+                command.destroy();
+                return types.invalid;
+            };
+            if (!isInside(object, spec.offset, if (spec.length == types.length_unknown) 0 else spec.length)) {
+                self.slab.unpin(object);
+                command.destroy();
+                return types.invalid;
+            }
+            command.object = object;
+        }
+        exchange.seen.responded_request = request;
+        const thread = self.threadOf(request).?;
+        if (spec.flags & types.ResponseFlag.more != 0) {
+            thread.commands.pushQuietly(&command.node);
+        } else {
+            self.post(thread, &command.node);
+        }
+        return types.ok;
+    }
+
+    pub fn write(self: *Engine, request: u64, bytes: []const u8) types.Status {
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.responded_request != request) return types.wrong_state;
+        // An empty chunk would terminate a chunked body.
+        if (bytes.len == 0) return types.ok;
+        return self.send(.write, request, 0, bytes);
+    }
+
+    pub fn writeObject(self: *Engine, request: u64, handle: u64, offset: u64, length: u64) types.Status {
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.responded_request != request) return types.wrong_state;
+        if (length == 0) return types.ok;
+        const object = self.slab.pinHandle(handle) orelse return types.invalid;
+        const command = if (isInside(object, offset, length)) Command.create(.write, request, "") else {
+            self.slab.unpin(object);
+            return types.invalid;
+        };
+        const made = command orelse {
+            self.slab.unpin(object);
+            return types.no_memory;
+        };
+        made.object = object;
+        made.handle = handle;
+        made.offset = offset;
+        made.length = @intCast(length);
+        self.post(self.threadOf(request).?, &made.node);
+        return types.ok;
+    }
+
+    fn isInside(object: *const Object, offset: u64, length: u64) bool {
+        const end = std.math.add(u64, offset, length) catch return false;
+        const present = object.bodyLength();
+        return present == types.length_unknown or end <= present;
+    }
+
+    pub fn finish(self: *Engine, request: u64) types.Status {
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.responded_request != request) return types.wrong_state;
+        return self.send(.finish, request, 0, "");
+    }
+
+    pub fn abort(self: *Engine, request: u64) types.Status {
+        _ = self.exchangeOf(request) orelse return types.not_found;
+        return self.send(.abort, request, 0, "");
+    }
+
+    /// Turn a request into a tunnel to the origin socket `descriptor`, which the engine owns on
+    /// success.
+    pub fn tunnel(
+        self: *Engine,
+        request: u64,
+        descriptor: i32,
+        idle_ms: u32,
+        bytes: []const u8,
+        head_length: u64,
+    ) types.Status {
+        if (descriptor < 0 or idle_ms == 0 or head_length > bytes.len) return types.invalid;
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.responded_request == request) return types.wrong_state;
+        const command = Command.create(.tunnel, request, bytes) orelse return types.no_memory;
+        command.descriptor = descriptor;
+        command.count = idle_ms;
+        command.offset = head_length;
+        exchange.seen.responded_request = request;
+        self.post(self.threadOf(request).?, &command.node);
+        return types.ok;
+    }
+
+    pub fn notifyFill(self: *Engine, handle: u64) void {
+        for (self.threads) |thread| thread.worker.followers.notify(handle, &thread.commands);
+    }
+
+    fn notifyLoad(listener: *Listener, job: u32) void {
+        const self: *Engine = @alignCast(@fieldParentPtr("loads", listener));
+        self.notifyFill(job);
+    }
+
+    // ------------------------------------------------------------ access log and statistics
+
+    pub fn pollAccess(self: *Engine, out: []types.Access) usize {
+        var count: usize = 0;
+        for (self.threads) |thread| count += thread.worker.loop.access_ring.take(out[count..]);
+        return count;
+    }
+
+    pub fn pollAccessText(self: *Engine, out: []u8) usize {
+        var count: usize = 0;
+        for (self.threads) |thread| count += thread.worker.loop.text_ring.take(out[count..]);
+        return count;
+    }
+
+    pub fn readStats(self: *const Engine, out: *types.Stats) void {
+        out.* = .{};
+        for (self.threads) |thread| types.addCounters(types.Stats, out, &thread.worker.loop.stats);
+        out.requests_in_flight = self.shared.waiting.taken.load(.monotonic);
+        out.buffer_bytes = buffer_census.usedBytes(self.threads);
+        out.buffer_pressure = @intFromBool(self.shared.buffer_budget.isUnderPressure());
+    }
+};

@@ -1,0 +1,174 @@
+//! Per-thread context for request handlers during one event loop iteration.
+//!
+//! It holds the cached clocks, the active tables, the thread's counters and rings, and an output
+//! buffer that batches heads and small bodies for the link being served. It gives no access to
+//! sockets, sessions, epoll or other exchanges.
+
+const std = @import("std");
+const sys = @import("../sys.zig");
+const steady = @import("../wall_clock_offset.zig");
+const date = @import("../http/date.zig");
+const types = @import("../shared/abi_types.zig");
+const queue_of = @import("../shared/queue.zig");
+const site_counts = @import("../shared/site_response_counters.zig");
+const sites_of = @import("../rules/site_table.zig");
+const access_log_ring = @import("../shared/access_log_ring.zig");
+const Link = @import("../net/transport_interface.zig").Link;
+const Shared = @import("../shared/shared_state.zig").Shared;
+const Slab = @import("../slab/slab.zig").Slab;
+
+/// Size of the output buffer. It fits the largest response head plus a small body.
+const out_bytes = 131072;
+const batch_count_max = 64;
+
+/// Access record of a response in progress; request_logging.zig records it when the response ends.
+pub const Account = struct {
+    access: types.Access = .{},
+    started_us: u64 = 0,
+    timed_as: Timed = .nothing,
+    /// The site's counter row, set when the response ends.
+    row: u16 = 0,
+};
+
+/// The latency histogram that a response counts in. Rejections and tunnels count in none.
+pub const Timed = enum(u8) { hit, other, nothing };
+
+pub const LoopContext = struct {
+    slab: *Slab,
+    shared: *Shared,
+    /// Index of this thread.
+    number: u32,
+    stats: types.Stats align(128) = .{},
+    site_rows: []site_counts.Row = &.{},
+    access_ring: queue_of.Ring(types.Access) = .{},
+    text_ring: access_log_ring.Ring = .{},
+    /// Last serial issued, and requests remaining until the next one is sampled for the access log.
+    serial: u64 = 0,
+    text_countdown: u32 = 0,
+
+    /// Events for this thread's fast path, oldest first.
+    local_events: std.DoublyLinkedList = .{},
+
+    /// Generation of the site table that this thread has seen; see shared/rcu.zig.
+    sites_seen: std.atomic.Value(u64) = .init(0),
+    /// The site table for this iteration.
+    sites: *const sites_of.Table = undefined,
+    /// Whether TLS clients must present a certificate.
+    requires_certificate: bool = false,
+    /// The Alt-Svc header line; empty if HTTP/3 is disabled.
+    alt_svc: []const u8 = "",
+    is_draining: bool = false,
+
+    now_ms: u64 = 0,
+    /// Monotonic time in microseconds, updated at the start of an iteration and by each flush.
+    now_us: u64 = 0,
+    iteration_us: u64 = 0,
+    wall_iteration_us: u64 = 0,
+    wall_s: u64 = 0,
+    date_s: u64 = 0,
+    date_text: [date.imf_length]u8 = undefined,
+
+    out_length: usize = 0,
+    batch_count: usize = 0,
+    /// The target of the current request, if it had dot segments.
+    target: [types.key_bytes_max]u8 = undefined,
+    key: [types.key_bytes_max]u8 = undefined,
+    variant_key: [types.key_bytes_max]u8 = undefined,
+    /// Finished responses that are recorded after the next flush.
+    batch: [batch_count_max]Account = undefined,
+    out: [out_bytes]u8 = undefined,
+
+    // ------------------------------------------------------------ clocks
+
+    pub fn readClocks(self: *LoopContext) void {
+        self.iteration_us = sys.monotonicMicroseconds();
+        self.wall_iteration_us = sys.wallMicroseconds();
+        self.now_us = self.iteration_us;
+        self.now_ms = self.iteration_us / 1000;
+        self.wall_s = self.wall_iteration_us / 1_000_000;
+        steady.record(self.wall_iteration_us, sys.bootMicroseconds());
+        self.slab.eviction.clock_s.store(@intCast(self.wall_s), .monotonic);
+    }
+
+    pub fn readMonotonicClock(self: *LoopContext) void {
+        self.now_us = sys.monotonicMicroseconds();
+    }
+
+    /// Return the wall time of the latest clock read, in microseconds.
+    pub fn wallUs(self: *const LoopContext) u64 {
+        return self.wall_iteration_us + (self.now_us - self.iteration_us);
+    }
+
+    pub fn dateText(self: *LoopContext) []const u8 {
+        if (self.date_s != self.wall_s) {
+            self.date_s = self.wall_s;
+            date.format(&self.date_text, self.wall_s);
+        }
+        return &self.date_text;
+    }
+
+    // ------------------------------------------------------------ output
+
+    pub fn written(self: *LoopContext) []u8 {
+        return self.out[0..self.out_length];
+    }
+
+    /// Return space for at least `count` bytes at the end of the output for `link`.
+    pub fn reserve(self: *LoopContext, link: *Link, count: usize) []u8 {
+        if (self.out.len - self.out_length < count) self.spill(link);
+        return self.out[self.out_length..];
+    }
+
+    pub fn commit(self: *LoopContext, count: usize) void {
+        self.out_length += count;
+    }
+
+    pub fn emit(self: *LoopContext, link: *Link, bytes: []const u8) void {
+        @memcpy(self.reserve(link, bytes.len)[0..bytes.len], bytes);
+        self.commit(bytes.len);
+    }
+
+    /// Move the buffered output to the end of the link's pending bytes.
+    pub fn spill(self: *LoopContext, link: *Link) void {
+        if (!link.pending.append(self.written())) link.is_broken = true;
+        self.out_length = 0;
+    }
+
+    /// Add a fully buffered response to the batch. `row` comes from `Exchange.takeRow`.
+    pub fn addToBatch(self: *LoopContext, access: *const types.Access, timed_as: Timed, row: u16) void {
+        self.batch[self.batch_count] = .{ .access = access.*, .started_us = self.now_us, .timed_as = timed_as, .row = row };
+        self.batch_count += 1;
+    }
+
+    pub fn isBatchFull(self: *const LoopContext) bool {
+        return self.batch_count == batch_count_max or self.out_length > out_bytes / 2;
+    }
+
+    // ------------------------------------------------------------ rings
+
+    /// Allocate this thread's share of the access record and text rings. On error, the caller must
+    /// call `freeRings`.
+    pub fn makeRings(self: *LoopContext) error{NoMemory}!void {
+        const options = &self.shared.options;
+        self.site_rows = try site_counts.create();
+        if (options.access_text_bytes > 0) {
+            const count = shareOf(options.access_text_bytes, options);
+            const bytes = sys.malloc(count) orelse return error.NoMemory;
+            self.text_ring.bytes = @as([*]u8, @ptrCast(bytes))[0..count];
+        }
+        if (options.access_ring_count == 0) return;
+        const count = shareOf(options.access_ring_count, options);
+        const slots = sys.malloc(@as(usize, count) * @sizeOf(types.Access)) orelse return error.NoMemory;
+        self.access_ring.slots = @as([*]types.Access, @ptrCast(@alignCast(slots)))[0..count];
+    }
+
+    fn shareOf(amount: u32, options: *const types.Options) u32 {
+        return std.math.floorPowerOfTwo(u32, @max(amount / options.thread_count, 1));
+    }
+
+    pub fn freeRings(self: *LoopContext) void {
+        if (self.site_rows.len > 0) sys.free(self.site_rows.ptr);
+        if (self.access_ring.slots.len > 0) sys.free(self.access_ring.slots.ptr);
+        if (self.text_ring.bytes.len > 0) sys.free(self.text_ring.bytes.ptr);
+    }
+};

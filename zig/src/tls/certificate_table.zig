@@ -1,0 +1,230 @@
+//! Immutable table of server certificates and session ticket keys, published through
+//! shared/rcu.zig.
+//!
+//! A certificate is chosen by exact name, then by `*.parent`, and otherwise the first one is used.
+//! Python loads, validates and renews certificates before they get here.
+//!
+//! An OpenSSL context takes milliseconds to create, and there may be thousands. So a new table
+//! reuses its predecessor's contexts, and eagerly creates one for each kind of certificate, which
+//! rejects the table if OpenSSL finds that kind too weak. The others are created on first use, the
+//! only mutation of a published table.
+
+const std = @import("std");
+const openssl = @import("openssl.zig");
+const callbacks = @import("callbacks.zig");
+const ClientAuth = @import("client_auth.zig").ClientAuth;
+const Reader = @import("../shared/binary_reader.zig").Reader;
+
+/// Version of the format that Python serializes: version, ticket keys, client certificate policy,
+/// and then count-prefixed lists of certificates and challenges.
+pub const format_version = 4;
+const certificate_count_max = 65536;
+
+/// A session ticket key, in the 48-byte layout of nginx's `ssl_session_ticket_key`.
+pub const TicketKey = struct {
+    name: [16]u8,
+    cipher: [16]u8,
+    authentication: [16]u8,
+
+    fn read(text: []const u8) ?TicketKey {
+        if (text.len != 48) return null;
+        return .{ .name = text[0..16].*, .cipher = text[16..32].*, .authentication = text[32..48].* };
+    }
+};
+
+pub const Certificate = struct {
+    /// Lowercase server names. The wildcard in `*.example.org` matches one label.
+    names: []const []const u8,
+    /// The leaf and intermediate certificates, in PEM.
+    chain: []const u8,
+    key: []const u8,
+    /// The OCSP response to staple, in DER (RFC 6960), or empty.
+    staple: []const u8,
+    /// OpenSSL's key type ID, for RSA or ECDSA.
+    key_kind: c_int = 0,
+    /// Null until first use.
+    context: std.atomic.Value(?*openssl.SSL_CTX) = .init(null),
+
+    pub fn findContext(self: *const Certificate) ?*openssl.SSL_CTX {
+        return self.context.load(.acquire);
+    }
+
+    /// Return the OpenSSL context, creating it on first use, or null if OpenSSL rejects the
+    /// certificate. Lock-free: racing threads get the same context.
+    pub fn open(self: *Certificate) ?*openssl.SSL_CTX {
+        if (self.findContext()) |context| return context;
+        const made = makeContext(self.chain, self.key) orelse return null;
+        const first = self.context.cmpxchgStrong(null, made, .acq_rel, .acquire) orelse return made;
+        openssl.SSL_CTX_free(made);
+        return first;
+    }
+
+    fn takeOver(self: *Certificate, former: *const Certificate) void {
+        const context = former.findContext() orelse return;
+        if (!std.mem.eql(u8, self.chain, former.chain) or !std.mem.eql(u8, self.key, former.key)) return;
+        if (openssl.SSL_CTX_up_ref(context) == 1) self.context = .init(context);
+    }
+
+    fn deinit(self: *const Certificate) void {
+        openssl.SSL_CTX_free(self.findContext());
+    }
+};
+
+/// The certificates for one name: the first match, and the first match with a different key type.
+pub const Choice = struct { first: *Certificate, other: ?*Certificate = null };
+
+/// Certificates indexed by server name.
+const Index = struct {
+    all: std.ArrayList(Certificate) = .empty,
+    exact: std.StringHashMapUnmanaged(Choice) = .empty,
+    /// Wildcards, with `*.example.org` stored as `.example.org`.
+    below: std.StringHashMapUnmanaged(Choice) = .empty,
+
+    fn read(self: *Index, reader: *Reader, memory: std.mem.Allocator, former: *const Index) error{ Invalid, OutOfMemory }!void {
+        const count = try reader.word();
+        if (count > certificate_count_max) return error.Invalid;
+        // The maps hold pointers into this list.
+        try self.all.ensureTotalCapacityPrecise(memory, count);
+        var key_kinds: std.StringHashMapUnmanaged(c_int) = .empty;
+        for (0..count) |_| {
+            const names = try reader.texts(memory);
+            const chain = try reader.text();
+            const key = try reader.text();
+            const staple = try reader.text();
+            const kind = try reader.text();
+            const one = self.all.addOneAssumeCapacity();
+            one.* = .{ .names = names, .chain = chain, .key = key, .staple = staple };
+            if (former.findOwn(one)) |choice| {
+                one.takeOver(choice.first);
+                if (one.findContext() == null) if (choice.other) |other| one.takeOver(other);
+            }
+            one.key_kind = key_kinds.get(kind) orelse tried: {
+                const context = one.open() orelse return error.Invalid;
+                const key_kind = openssl.EVP_PKEY_get_base_id(openssl.SSL_CTX_get0_privatekey(context));
+                if (kind.len > 0) try key_kinds.put(memory, kind, key_kind);
+                break :tried key_kind;
+            };
+            for (names) |name| {
+                try enter(&self.exact, memory, name, one);
+                if (name.len > 1 and name[0] == '*') try enter(&self.below, memory, name[1..], one);
+            }
+        }
+    }
+
+    fn enter(map: *std.StringHashMapUnmanaged(Choice), memory: std.mem.Allocator, name: []const u8, one: *Certificate) !void {
+        const choice = (try map.getOrPutValue(memory, name, .{ .first = one })).value_ptr;
+        if (choice.other == null and choice.first.key_kind != one.key_kind) choice.other = one;
+    }
+
+    /// Return the certificates that serve the first name of `one`.
+    fn findOwn(self: *const Index, one: *const Certificate) ?Choice {
+        return if (one.names.len > 0) self.exact.get(one.names[0]) else null;
+    }
+
+    fn deinit(self: *const Index) void {
+        for (self.all.items) |*one| one.deinit();
+    }
+};
+
+pub const Table = struct {
+    arena: std.heap.ArenaAllocator,
+    /// The first key encrypts, and all of them decrypt.
+    ticket_keys: []const TicketKey = &.{},
+    clients: ClientAuth = .{},
+    certificates: Index = .{},
+    /// Challenge certificates for ALPN `acme-tls/1` (RFC 8737).
+    challenges: Index = .{},
+    generation: u64 = 0,
+    next: ?*Table = null,
+
+    /// Deserialize a table; empty `bytes` disable TLS. Contexts are reused from `former`, the
+    /// active table, if given.
+    pub fn create(bytes: []const u8, former: ?*const Table) error{ Invalid, OutOfMemory }!*Table {
+        const self = try std.heap.c_allocator.create(Table);
+        self.* = .{ .arena = .init(std.heap.c_allocator) };
+        errdefer self.destroy();
+        if (bytes.len > 0) try self.read(try self.arena.allocator().dupe(u8, bytes), former);
+        return self;
+    }
+
+    /// Free the table. Contexts are reference counted, so open connections keep theirs.
+    pub fn destroy(self: *Table) void {
+        self.certificates.deinit();
+        self.challenges.deinit();
+        self.clients.deinit();
+        self.arena.deinit();
+        std.heap.c_allocator.destroy(self);
+    }
+
+    /// Return the context that a handshake uses until the server name is known, or null if TLS is
+    /// disabled.
+    pub fn findFirstContext(self: *const Table) ?*openssl.SSL_CTX {
+        const all = self.certificates.all.items;
+        return if (all.len > 0) all[0].findContext() else null;
+    }
+
+    /// Return the certificates for a lowercase or empty server name, or null if TLS is disabled.
+    pub fn find(self: *const Table, name: []const u8) ?Choice {
+        const index = &self.certificates;
+        if (index.all.items.len == 0) return null;
+        if (index.exact.get(name)) |choice| return choice;
+        if (std.mem.indexOfScalar(u8, name, '.')) |dot| if (index.below.get(name[dot..])) |choice| return choice;
+        const first = &index.all.items[0];
+        return index.findOwn(first) orelse .{ .first = first };
+    }
+
+    pub fn findChallenge(self: *const Table, name: []const u8) ?Choice {
+        return self.challenges.exact.get(name);
+    }
+
+    fn read(self: *Table, bytes: []const u8, former: ?*const Table) error{ Invalid, OutOfMemory }!void {
+        const memory = self.arena.allocator();
+        var reader = Reader{ .bytes = bytes };
+        if (try reader.word() != format_version) return error.Invalid;
+        const keys = try reader.texts(memory);
+        if (keys.len == 0) return error.Invalid;
+        const ticket_keys = try memory.alloc(TicketKey, keys.len);
+        for (keys, ticket_keys) |text, *key| key.* = TicketKey.read(text) orelse return error.Invalid;
+        self.ticket_keys = ticket_keys;
+        try self.clients.read(&reader, memory);
+        try self.certificates.read(&reader, memory, if (former) |table| &table.certificates else &.{});
+        try self.challenges.read(&reader, memory, if (former) |table| &table.challenges else &.{});
+        if (!reader.isAtEnd()) return error.Invalid;
+    }
+};
+
+/// Create a server context. Returns null for invalid PEM, a mismatched key, or a key that OpenSSL
+/// finds too weak.
+fn makeContext(chain: []const u8, key_text: []const u8) ?*openssl.SSL_CTX {
+    defer openssl.ERR_clear_error();
+    const context = openssl.SSL_CTX_new(openssl.TLS_server_method()) orelse return null;
+    if (openssl.harden(context) and useChain(context, chain) and useKey(context, key_text)) {
+        callbacks.install(context);
+        return context;
+    }
+    openssl.SSL_CTX_free(context);
+    return null;
+}
+
+fn useChain(context: *openssl.SSL_CTX, text: []const u8) bool {
+    const bio = openssl.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return false) orelse return false;
+    defer _ = openssl.BIO_free(bio);
+    // Pass an empty password, or OpenSSL would prompt on the terminal.
+    const own = openssl.PEM_read_bio_X509(bio, null, null, @constCast("")) orelse return false;
+    defer openssl.X509_free(own);
+    if (openssl.SSL_CTX_use_certificate(context, own) != 1) return false;
+    while (openssl.PEM_read_bio_X509(bio, null, null, @constCast(""))) |above| {
+        if (openssl.addToChain(context, above)) continue;
+        openssl.X509_free(above);
+        return false;
+    }
+    return true;
+}
+
+fn useKey(context: *openssl.SSL_CTX, text: []const u8) bool {
+    const bio = openssl.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return false) orelse return false;
+    defer _ = openssl.BIO_free(bio);
+    const key = openssl.PEM_read_bio_PrivateKey(bio, null, null, @constCast("")) orelse return false;
+    defer openssl.EVP_PKEY_free(key);
+    return openssl.SSL_CTX_use_PrivateKey(context, key) == 1 and openssl.SSL_CTX_check_private_key(context) == 1;
+}

@@ -1,0 +1,324 @@
+//! Server-side TLS on one client connection, using OpenSSL with a custom BIO.
+//!
+//! All of the socket's I/O passes through the channel, so the HTTP code is the same with and
+//! without TLS. Written records are batched in a per-thread buffer and sent in one call. A read
+//! drains all complete records, because epoll cannot report data buffered in OpenSSL.
+//!
+//! See "TLS" in docs/development/internals/edge-engine.md.
+
+const std = @import("std");
+const sys = @import("../sys.zig");
+const types = @import("../shared/abi_types.zig");
+const callbacks = @import("callbacks.zig");
+const openssl = @import("openssl.zig");
+const credentials_of = @import("certificate_table.zig");
+const Descriptor = @import("../net/metered_socket.zig").Descriptor;
+const Received = sys.Received;
+const Pending = @import("../net/buffers.zig").Pending;
+
+/// Plaintext bytes in a full record (RFC 8446 section 5.1).
+const record_bytes = 16384;
+/// Plaintext encrypted and sent per call, enough for a 64 KiB body with headers. It also bounds the
+/// output held for a client that does not read.
+const burst_bytes = 5 * record_bytes;
+/// Ciphertext buffer size: one burst with its record overhead, plus handshake messages.
+const cipher_bytes = burst_bytes + 16384;
+/// Limit on unsent ciphertext, against a client that triggers TLS replies without reading them.
+const pending_bytes_max = 4 * cipher_bytes;
+/// The most plaintext that one socket read can yield, since OpenSSL's buffer holds one record and
+/// its header.
+pub const receive_bytes = record_bytes + 2048;
+/// ClientHellos per event loop iteration. Each costs a signature and perhaps a new context, so this
+/// bounds the delay to cache hits.
+const hellos_per_iteration_max = 8;
+
+/// State and scratch buffers shared by all TLS channels of a thread.
+pub const ThreadState = struct {
+    stats: *types.Stats,
+    /// The credentials table for this event loop iteration.
+    credentials: *const credentials_of.Table = undefined,
+    /// The generation of `credentials`; see shared/rcu.zig.
+    credentials_seen: std.atomic.Value(u64) = .init(0),
+    /// ClientHellos processed in this iteration.
+    hello_count: u32 = 0,
+    /// The ciphertext and the partly filled plaintext record of the channel being served.
+    cipher_length: usize = 0,
+    cipher: [cipher_bytes]u8 = undefined,
+    record: [record_bytes]u8 = undefined,
+
+    /// Whether further handshakes must wait for the next iteration.
+    pub fn isBusy(self: *const ThreadState) bool {
+        return self.hello_count >= hellos_per_iteration_max;
+    }
+};
+
+pub const Channel = struct {
+    ssl: *openssl.SSL,
+    thread_state: *ThreadState,
+    descriptor: *Descriptor,
+    /// Bytes that were received before TLS was detected.
+    early: []const u8 = "",
+    /// Ciphertext that the kernel has not accepted yet.
+    pending: Pending = .{},
+    may_receive: bool = false,
+    is_end: bool = false,
+    is_established: bool = false,
+    /// After a fatal error, OpenSSL allows only `SSL_free`.
+    is_failed: bool = false,
+    /// Whether the client requests an ACME TLS-ALPN challenge response instead of HTTP.
+    is_challenge: bool = false,
+
+    /// Create a channel for a socket. Returns null if there is no certificate or no memory.
+    pub fn create(thread_state: *ThreadState, descriptor: *Descriptor) ?*Channel {
+        const context = thread_state.credentials.findFirstContext() orelse return null;
+        const raw = sys.malloc(@sizeOf(Channel)) orelse return null;
+        const self: *Channel = @ptrCast(@alignCast(raw));
+        const ssl = openssl.SSL_new(context) orelse {
+            sys.free(raw);
+            return null;
+        };
+        self.* = .{ .ssl = ssl, .thread_state = thread_state, .descriptor = descriptor };
+        return self;
+    }
+
+    /// Start the handshake with the bytes already received. On false, the caller must close the
+    /// connection.
+    pub fn begin(self: *Channel, first: []const u8) bool {
+        const ssl = self.ssl;
+        self.early = first;
+        const bio = openssl.BIO_new(method orelse return false) orelse return false;
+        openssl.BIO_set_data(bio, self);
+        openssl.BIO_set_init(bio, 1);
+        openssl.SSL_set_bio(ssl, bio, bio);
+        openssl.SSL_set_accept_state(ssl);
+        if (openssl.SSL_set_ex_data(ssl, 0, self) != 1) return false;
+        // The client cannot continue before our reply, so any unconsumed bytes are an error.
+        const is_going = self.stepHandshake() and self.early.len == 0;
+        self.early = "";
+        return self.push() and is_going;
+    }
+
+    fn stepHandshake(self: *Channel) bool {
+        openssl.clearErrors();
+        const result = openssl.SSL_do_handshake(self.ssl);
+        return result == 1 or self.isWaitingForMore(result);
+    }
+
+    fn isWaitingForMore(self: *Channel, result: c_int) bool {
+        const code = openssl.SSL_get_error(self.ssl, result);
+        if (code == openssl.error_want_read) return true;
+        self.is_failed = code != openssl.error_zero_return;
+        return false;
+    }
+
+    /// Whether the handshake failed with client authentication enabled. The first request may
+    /// already have arrived (RFC 8446 section 2), so closing at once would send a reset that
+    /// discards the alert.
+    pub fn hasRejectedClient(self: *const Channel) bool {
+        return self.is_failed and !self.is_established and self.thread_state.credentials.clients.mode != .none;
+    }
+
+    /// Free the channel, first sending close_notify if possible.
+    pub fn destroy(self: *Channel) void {
+        if (!self.is_failed and self.is_established and !self.hasPendingCiphertext()) self.end();
+        self.pending.deinit();
+        openssl.SSL_free(self.ssl);
+        sys.free(self);
+    }
+
+    /// Send close_notify, so that the client can distinguish a normal close from truncation.
+    pub fn end(self: *Channel) void {
+        if (self.is_failed or !self.is_established) return;
+        openssl.clearErrors();
+        _ = openssl.SSL_shutdown(self.ssl);
+        _ = self.push();
+    }
+
+    // ------------------------------------------------------------ from the client
+
+    /// Read and decrypt into a buffer of at least `receive_bytes`.
+    pub fn receive(self: *Channel, buffer: []u8) Received {
+        std.debug.assert(buffer.len >= receive_bytes);
+        var count: usize = 0;
+        self.is_end = false;
+        var is_drained = false;
+        const state: Received = while (count < buffer.len) {
+            self.may_receive = !is_drained and buffer.len - count >= receive_bytes;
+            openssl.clearErrors();
+            const result = openssl.SSL_read(self.ssl, buffer[count..].ptr, @intCast(buffer.len - count));
+            if (result > 0) {
+                count += @intCast(result);
+                is_drained = is_drained or !self.may_receive;
+                // The common case is a single request. Skip the call that would only report no more
+                // data.
+                if (is_drained and openssl.SSL_has_pending(self.ssl) == 0) break .nothing;
+                continue;
+            }
+            if (self.isWaitingForMore(result)) break .nothing;
+            break if (self.is_failed) .failed else .end;
+        } else .nothing;
+        if (!self.is_established and openssl.SSL_is_init_finished(self.ssl) == 1) self.is_established = true;
+        // Send any alerts, tickets and remaining handshake messages.
+        if (!self.push()) return .failed;
+        if (self.is_challenge and count > 0) return .failed;
+        // Return the bytes that preceded an EOF or error. The next call reports it again.
+        return if (count > 0) .{ .bytes = count } else state;
+    }
+
+    /// Whether ALPN selected HTTP/2. Valid once the handshake is complete.
+    pub fn isHttp2(self: *const Channel) bool {
+        var name: ?[*]const u8 = null;
+        var length: c_uint = 0;
+        openssl.SSL_get0_alpn_selected(self.ssl, &name, &length);
+        return length == callbacks.protocol_http2.len;
+    }
+
+    /// Read ciphertext for OpenSSL. Returns the count, 0 on EOF, -1 on error, or null if it would
+    /// block.
+    fn take(self: *Channel, to: []u8) ?isize {
+        if (self.early.len > 0) {
+            const count = @min(self.early.len, to.len);
+            @memcpy(to[0..count], self.early[0..count]);
+            self.early = self.early[count..];
+            return @intCast(count);
+        }
+        if (!self.may_receive) return null;
+        const count = switch (self.descriptor.take(to, &self.thread_state.stats.bytes_received)) {
+            .bytes => |count| count,
+            .nothing => 0,
+            .end => {
+                self.is_end = true;
+                return 0;
+            },
+            .failed => return -1,
+        };
+        // A short read means that the socket is empty, so skip the call that would return EAGAIN.
+        if (count < to.len) self.may_receive = false;
+        return if (count == 0) null else @intCast(count);
+    }
+
+    // ------------------------------------------------------------ to the client
+
+    /// Whether unsent ciphertext prevents further writes.
+    pub fn hasPendingCiphertext(self: *const Channel) bool {
+        return self.pending.slice().len > 0;
+    }
+
+    /// Encrypt and send. Returns the plaintext bytes accepted, 0 while ciphertext is pending, or
+    /// null if the connection is broken.
+    pub fn send(self: *Channel, vectors: []const sys.Vector) ?usize {
+        if (self.hasPendingCiphertext()) return 0;
+        const count = self.encrypt(vectors) orelse return null;
+        return if (self.push()) count else null;
+    }
+
+    /// Encrypt up to one burst. Records span vectors, so headers and body can share one.
+    fn encrypt(self: *Channel, vectors: []const sys.Vector) ?usize {
+        const record = &self.thread_state.record;
+        var staged: usize = 0;
+        var count: usize = 0;
+        for (vectors) |vector| {
+            var rest = vector.base[0..@min(vector.length, burst_bytes - count)];
+            count += rest.len;
+            if (staged > 0 or rest.len < record_bytes) {
+                const filled = @min(record_bytes - staged, rest.len);
+                @memcpy(record[staged..][0..filled], rest[0..filled]);
+                staged += filled;
+                rest = rest[filled..];
+                if (staged < record_bytes) continue;
+                if (!self.write(record[0..staged])) return null;
+                staged = 0;
+            }
+            const full_bytes = rest.len - rest.len % record_bytes;
+            if (full_bytes > 0 and !self.write(rest[0..full_bytes])) return null;
+            staged = rest.len - full_bytes;
+            @memcpy(record[0..staged], rest[full_bytes..]);
+        }
+        if (staged > 0 and !self.write(record[0..staged])) return null;
+        return count;
+    }
+
+    fn write(self: *Channel, plain: []const u8) bool {
+        if (self.is_failed) return false;
+        openssl.clearErrors();
+        if (openssl.SSL_write(self.ssl, plain.ptr, @intCast(plain.len)) == plain.len) return true;
+        self.is_failed = true;
+        return false;
+    }
+
+    fn put(self: *Channel, bytes: []const u8) bool {
+        const thread_state = self.thread_state;
+        if (self.pending.slice().len > pending_bytes_max) return false;
+        if (thread_state.cipher.len - thread_state.cipher_length < bytes.len) {
+            const is_kept = self.pending.append(thread_state.cipher[0..thread_state.cipher_length]) and self.pending.append(bytes);
+            thread_state.cipher_length = 0;
+            return is_kept;
+        }
+        @memcpy(thread_state.cipher[thread_state.cipher_length..][0..bytes.len], bytes);
+        thread_state.cipher_length += bytes.len;
+        return true;
+    }
+
+    /// Send ciphertext, and buffer what the kernel does not accept. Returns false if the connection
+    /// is broken.
+    pub fn push(self: *Channel) bool {
+        const thread_state = self.thread_state;
+        const fresh = thread_state.cipher[0..thread_state.cipher_length];
+        thread_state.cipher_length = 0;
+        var vectors: [2]sys.Vector = undefined;
+        var vector_count: usize = 0;
+        for ([_][]const u8{ self.pending.slice(), fresh }) |part| if (part.len > 0) {
+            vectors[vector_count] = .{ .base = part.ptr, .length = part.len };
+            vector_count += 1;
+        };
+        if (vector_count == 0) return true;
+        const sent = self.descriptor.give(vectors[0..vector_count], &thread_state.stats.bytes_sent) orelse {
+            self.is_failed = true;
+            return false;
+        };
+        const waited = @min(self.pending.slice().len, sent);
+        self.pending.skip(waited);
+        return self.pending.append(fresh[sent - waited ..]);
+    }
+};
+
+// ---------------------------------------------------------------- custom BIO
+
+var method: ?*const openssl.BIO_METHOD = null;
+
+/// Create the BIO method before any thread starts. Returns false if out of memory.
+pub fn prepare() bool {
+    if (method != null) return true;
+    const made = openssl.BIO_meth_new(openssl.BIO_get_new_index() | openssl.bio_type_source_sink, "edge") orelse return false;
+    _ = openssl.BIO_meth_set_read(made, readBytes);
+    _ = openssl.BIO_meth_set_write(made, writeBytes);
+    _ = openssl.BIO_meth_set_ctrl(made, control);
+    method = made;
+    return true;
+}
+
+fn channelOf(bio: *openssl.BIO) *Channel {
+    return @ptrCast(@alignCast(openssl.BIO_get_data(bio).?));
+}
+
+fn readBytes(bio: *openssl.BIO, to: [*]u8, length: c_int) callconv(.c) c_int {
+    openssl.BIO_clear_flags(bio, openssl.bio_flags_all);
+    const result = channelOf(bio).take(to[0..@intCast(length)]) orelse {
+        openssl.BIO_set_flags(bio, openssl.bio_flags_read_retry);
+        return -1;
+    };
+    return @intCast(result);
+}
+
+fn writeBytes(bio: *openssl.BIO, from: [*]const u8, length: c_int) callconv(.c) c_int {
+    openssl.BIO_clear_flags(bio, openssl.bio_flags_all);
+    return if (channelOf(bio).put(from[0..@intCast(length)])) length else -1;
+}
+
+fn control(bio: *openssl.BIO, command: c_int, _: c_long, _: ?*anyopaque) callconv(.c) c_long {
+    return @intFromBool(switch (command) {
+        openssl.bio_ctrl_flush => true,
+        openssl.bio_ctrl_eof => channelOf(bio).is_end,
+        else => false,
+    });
+}
