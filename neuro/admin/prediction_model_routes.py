@@ -172,7 +172,7 @@ class ModelList(TypedDict):
 
 
 class ShownModel(KnownModel):
-    """A model with its training report and its URLs."""
+    """A prediction model with its training report and the URLs that it can predict."""
 
     report: Annotated[dict[str, Any], "Training report"]
     urls: list[str]

@@ -150,10 +150,9 @@ class SiteTable:
         return {"name": title, "hosts": list(site.hosts), "origins": origins}
 
     def open(self) -> list[SiteHandler]:
-        """Create the site handlers that are not deferred to their first request, and return all
-        handlers.
+        """Create the request handlers that are needed at startup, and return all existing handlers.
 
-        Sites whose handlers are deferred and have not been needed yet are omitted.
+        The handler of any other site is created at its first request.
         """
         wanted = (site for site in self._sites if site.handler or site.rules)
         return [site.handler or self._open(site) for site in wanted]

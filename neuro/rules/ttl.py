@@ -1,10 +1,10 @@
-"""Lifetimes that an operator gives to responses, by path and status.
+"""TTL rules of a site, which set the freshness lifetime of responses by path and status.
 
-Owns the translation of a rule into a targeted field of our own, which neuro.http then reads like
-CDN-Cache-Control (RFC 9213) and before it. So there is one set of freshness rules, and a rule of
-the configuration is one more voice in it. The field never leaves the node: an origin's field of
-that name is dropped, and neuro.cache does not store it. Grace has a field of its own: it holds
-also where the origin's lifetime stands.
+A rule is translated into an internal targeted header, which neuro.http evaluates like
+CDN-Cache-Control (RFC 9213) but with higher precedence. There is therefore only one implementation
+of freshness. The header never leaves the node: it is removed from origin responses, and is not
+stored. A rule's stale windows use a second header, because they also apply when the origin's TTL is
+kept.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""PPO learns on while the node runs: a child process for each update, and a file for the result.
+"""Online PPO training in a running node: starts one child process per update and saves the weights.
 
-Owns both, and what a failure costs: the steps of that update, and nothing else. Between updates
-there is no process. Never what is tried (neuro.tuning.core.ppo_exploration) or learned
-(neuro.train.online).
+No process runs between updates. A failed update loses only the experience that it was given.
+neuro.tuning.core.ppo_exploration collects the experience, and neuro.train.online computes the
+update.
 """
 
 from __future__ import annotations

@@ -92,10 +92,11 @@ def new_identity(
 
 
 def save_identity(disk: Disk, identity: Identity) -> None:
-    """Write the identity durably and in place, so that a member can start on a full disk.
+    """Durably write which member owns this data directory, to the identity file and its backup
+    copy.
 
-    At any moment, the file or its copy is intact. The file is written first, so it is the newer one
-    if both are intact.
+    Both are overwritten in place, so that a member can start on a full disk. At any moment, one of
+    them is intact. The main file is written first, so it is the newer one if both are intact.
 
     Raises:
         OSError: The write failed. A restart finds either the old or the new identity.

@@ -1,7 +1,8 @@
-"""Freshness: how old a response is and for how long it may be reused without asking.
+"""Age and freshness lifetime (TTL) of a response, and its windows for being served stale.
 
-Owns the arithmetic of RFC 9111 section 4.2 and the windows of RFC 5861. Never decides whether to
-store. All times are whole seconds of the wall clock, given by the caller.
+All times are wall-clock seconds, passed in by the caller.
+
+Source: RFC 9111 section 4.2, and RFC 5861.
 """
 
 from __future__ import annotations

@@ -243,7 +243,12 @@ class NodeStatus:
         return self._reloader.describe()
 
     async def reload(self, *, by: str, is_dry_run: bool) -> dict[str, Any]:
-        """Reload the configuration, and return the report as a JSON document."""
+        """Reload the configuration for the admin API, and return the list of changes as JSON.
+
+        Args:
+            by: Who requested the reload, for the log.
+            is_dry_run: Only report what would change.
+        """
         return (await self._reloader.run(by=by, is_dry_run=is_dry_run)).to_document()
 
     def _find_store(self) -> StoreStatus | None:

@@ -1,10 +1,10 @@
-"""One update of PPO, for the last layer of an adviser.
+"""One PPO update of the last layer of the learned policy, with a hand-written gradient.
 
-Owns the objective and its gradient, written out. Some dozen steps cannot teach thousands of
-weights, so the layers before stay as they are. There is no value function: a reward holds all that
-came of its window, less what the windows before it earned, and so is its advantage already.
+A few dozen steps cannot train thousands of weights, so the earlier layers stay fixed. There is no
+value function: each reward is the result of its window minus that of the preceding windows, so it
+already is the advantage.
 
-Source: arXiv 1707.06347, equations 7 and 9; the twin with torch is neuro.train.ppo.trainer.
+Source: arXiv 1707.06347, equations 7 and 9. The torch reference is neuro.train.ppo.trainer.
 """
 
 from __future__ import annotations

@@ -1086,7 +1086,7 @@ export interface Shared {
   counts: Record<string, number>;
 }
 
-/** A model with its training report and its URLs. */
+/** A prediction model with its training report and the URLs that it can predict. */
 export interface ShownModel {
   /** Model ID: a prefix of its hash */
   model: string;
