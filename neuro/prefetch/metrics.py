@@ -104,7 +104,7 @@ def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
 
 
 def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
-    """Yield the access pattern metrics for the `stats` from `neuro.server.cache_sharing_service`."""
+    """Yield the access pattern metrics for the `stats` of the cache sharing service."""
     yield GaugeMetricFamily(
         "neurocache_patterns_bytes",
         "Size of all nodes' access patterns in the KV store",
