@@ -116,8 +116,8 @@ def test_the_soak_finds_a_wrong_response(body: bytes, fault: str) -> None:
 @pytest.mark.parametrize(
     "change",
     [
-        {"asked": 999},
-        {"asked": 2_000},
+        {"origin_requests": 999},
+        {"origin_requests": 2_000},
         {"connections": 500},
         {"unvalidated": 500},
         {"unstored": miss_types.SAMPLE},
