@@ -35,12 +35,14 @@ _STOP_S: Final = 30.0
 class CacheNode:
     """One process; `start` it once."""
 
-    def __init__(self, directory: Path, origin_port: int, memory: str, *words: str) -> None:
+    def __init__(
+        self, directory: Path, origin_port: int, memory: str, *words: str, site_toml: str = ""
+    ) -> None:
         config = directory / "neurocache.toml"
         token = directory / "purge.token"
         token.write_text(PURGE_TOKEN, encoding="ascii")
         words = (*words, "--purge-token-file", str(token))
-        config.write_text(_CONFIG.format(port=origin_port), encoding="ascii")
+        config.write_text(_CONFIG.format(port=origin_port) + site_toml, encoding="ascii")
         self.port, admin_port = reserve_port(), reserve_port()
         self._log = directory / "node.log"
         self._command = [

@@ -234,7 +234,11 @@ async def slow(options: argparse.Namespace, directory: Path) -> str:
     await origin.start()
     # What is to be stored is fetched on when its client has left.
     words = [f"--origin-connections-max={2 * options.clients + 2}", "--shutdown-timeout=1s"]
-    node = CacheNode(directory, origin.port, options.memory, *_TIMEOUT_FLAGS, *words)
+    # On a busy host this origin counts as overloaded, and queued requests would never reach it.
+    site_toml = '[site.overload]\nmode = "off"\n'
+    node = CacheNode(
+        directory, origin.port, options.memory, *_TIMEOUT_FLAGS, *words, site_toml=site_toml
+    )
     streams: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
 
     async def hold(kind: bytes) -> float:
