@@ -61,6 +61,7 @@ if TYPE_CHECKING:
         bucket_of,
     )
     from neuro._core.object_location_table import ENTRY_BYTES, KEY_COUNTERS_ADDRESS, MetadataTable
+    from neuro._core.policy_network import PolicyNetwork
     from neuro._core.prefetch_model import (
         EXPERTS,
         INPUT_COUNT,
@@ -109,6 +110,7 @@ _UNLINKED_MODULES = (
     "neuro._core.frame",
     "neuro._core.load_generator",
     "neuro._core.object_location_table",
+    "neuro._core.policy_network",
     "neuro._core.prefetch_model",
 )
 """Cython modules that do not link the native library, so that clients need not load it."""
@@ -138,6 +140,7 @@ _MODULE_OF_NAME = {
         "bucket_of"
     ),
     "neuro._core.object_location_table": "ENTRY_BYTES KEY_COUNTERS_ADDRESS MetadataTable",
+    "neuro._core.policy_network": "PolicyNetwork",
     "neuro._core.prefetch_model": "EXPERTS INPUT_COUNT WEIGHT_COUNT SequenceModel run_weights",
 }
 _MODULES = {name: module for module, names in _MODULE_OF_NAME.items() for name in names.split()}

@@ -23,6 +23,7 @@ from neuro.engine.buffer_memory_monitor import BufferMonitor
 from neuro.explain.request_dry_run import Explainer
 from neuro.fastpath.engine_event_handler import FastPath
 from neuro.http.caching.cache_status import CacheStatus
+from neuro.learning.agent import Agent
 from neuro.objects.api import ObjectApi
 from neuro.objects.cluster_blob_transfer import ClusterBlobs
 from neuro.objects.cluster_read_write import PeerObjects
@@ -63,6 +64,7 @@ from neuro.upstream.stats_summary import collect_origin_stats
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
+    from pathlib import Path
 
     from neuro.clock import Clock
     from neuro.engine.access_log_feed import AccessSubscription
@@ -101,7 +103,9 @@ class EdgeService:
         *,
         clock: Clock,
         purge_log: LocalPurgeLog | None = None,
+        data_dir: Path | None = None,
     ) -> None:
+        self.agent = Agent(data_dir)
         self._settings = settings
         self._clock = clock
         self._store = store
@@ -232,6 +236,7 @@ class EdgeService:
         self._fast_path.start()
         self._bridge.start()
         self._buffer_monitor.start()
+        self.agent.start()
         if self.prediction is not None:
             self.prediction.start()
 
@@ -300,6 +305,7 @@ class EdgeService:
         if self.purger is not None:
             await self.purger.stop()
         await self._background.stop()
+        await self.agent.stop()
         for pool in self._pools.values():
             pool.close()
         await self.overload.stop()

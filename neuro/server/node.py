@@ -404,7 +404,13 @@ class Node:
         self, settings: EdgeSettings, store: ObjectStore, purge_log: LocalPurgeLog
     ) -> EdgeService:
         try:
-            return EdgeService(settings, store, clock=self._clock, purge_log=purge_log)
+            return EdgeService(
+                settings,
+                store,
+                clock=self._clock,
+                purge_log=purge_log,
+                data_dir=self._config.node.data_dir,
+            )
         except OSError as error:
             raise describe_bind_error(error, self._config.edge.bind, "--edge") from error
 

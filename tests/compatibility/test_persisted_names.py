@@ -63,6 +63,8 @@ CONSTANTS = {
     # Files in the data directory
     "overload.admission_registry:FILE_NAME": "quiet",
     "rollout.canary_cache_isolation:PENDING_PURGE_FILE": "in-doubt",  # dialect: ok
+    "learning.agent:FILE_NAME": "policy.json",
+    "learning.agent:FORMAT": "neurocache-policy-1",
     "tuning.service:TRAINED_NAME": "adviser.json",  # dialect: ok
     "tuning.online_learning:NAME": "learned",
     "server.reports.stats_sampler:FILE_NAME": "history",

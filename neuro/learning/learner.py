@@ -1,0 +1,219 @@
+"""Online PPO for one two-action decision, and the choice between it and the baseline policy.
+
+Rewards are in avoided client waits. Not acting earns 0. Acting earns its *benefit* if it succeeds:
+the waits that it avoided, weighted by origin latency. If it fails, it costs the *price*, which the
+caller sets from the state of its budget. The learned policy acts if its odds of success exceed the
+price. Training draws the prices at random, so one network serves every state of the budget.
+
+Both policies are scored on every outcome, with the actions that they chose before it was known.
+The learned policy is in effect while its recent reward is the higher one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from math import isfinite, log
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+
+from neuro import native
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+UPDATE_SAMPLES: Final = 64
+"""Outcomes between two PPO updates. An update takes about 1 ms."""
+SCORE_SAMPLES: Final = 4_096
+"""Time constant of the recent reward, in outcomes."""
+CURVE_POINTS_MAX: Final = 64
+
+Mode = Literal["auto", "baseline", "learned"]
+"""Which policy decides. A node uses `auto`, the better one; the others serve for comparisons."""
+
+
+class Decision(NamedTuple):
+    """Definition of a decision."""
+
+    name: str
+    feature_count: int
+    """At most 64. Features should be of order 1; the network limits them to +-16."""
+    price_min: float
+    price_max: float
+    """Range of the prices that the policy is trained for, in client waits."""
+    version: int = 1
+    """Incremented when the meaning of the features changes, which discards saved weights."""
+
+
+class Choice(NamedTuple):
+    """One decision that was made, kept by the caller until its outcome is known."""
+
+    features: Sequence[float]
+    prior: float
+    price: float
+    baseline_acts: bool
+    learned_acts: bool
+    acts: bool
+    """The action of the policy in effect."""
+
+
+@dataclass(slots=True)
+class Score:
+    """Cumulative result of one policy."""
+
+    successes: int = 0
+    failures: int = 0
+    """Outcomes for which the policy chose to act, by result."""
+    reward: float = 0.0
+
+    def add(self, reward: float) -> None:
+        """Count an outcome for which the policy chose to act."""
+        self.successes += reward > 0
+        self.failures += reward <= 0
+        self.reward += reward
+
+
+class CurvePoint(NamedTuple):
+    """Cumulative rewards after a number of outcomes."""
+
+    samples: int
+    baseline: float
+    learned: float
+
+
+@dataclass(frozen=True, slots=True)
+class LearnerStatus:
+    """Snapshot of a learner. All but `updates` and `recent_gain` count from the node's start."""
+
+    name: str
+    policy: Literal["baseline", "learned"]
+    """The policy in effect."""
+    samples: int
+    learned_samples: int
+    """Outcomes observed while the learned policy was in effect."""
+    updates: int
+    recent_gain: float
+    """Recent reward of the learned policy minus that of the baseline, per outcome."""
+    baseline: Score
+    learned: Score
+    chosen: Score
+    """Result of whichever policy was in effect for each decision."""
+    curve: tuple[CurvePoint, ...]
+    """Learning curve: at most 64 evenly spaced points, oldest first."""
+
+
+class Learner:
+    """The learned policy of one decision, with its score against the baseline.
+
+    Memory is fixed: 16,384 samples of 4 bytes per feature. Call `decide` and `observe` from one
+    thread; `status` and `export` may be called from another.
+    """
+
+    def __init__(self, decision: Decision, seed: int = 0, mode: Mode = "auto") -> None:
+        self.decision = decision
+        self.mode = mode
+        self.network = native.PolicyNetwork(
+            decision.feature_count, decision.price_min, decision.price_max, seed
+        )
+        self._samples = self._learned_samples = 0
+        self._gain = self._gain_samples = 0.0
+        self._baseline, self._learned, self._chosen = Score(), Score(), Score()
+        self._curve: list[CurvePoint] = []
+        self._curve_step = UPDATE_SAMPLES
+
+    @property
+    def is_learned_active(self) -> bool:
+        """Whether the learned policy is in effect."""
+        return self._gain > 0 if self.mode == "auto" else self.mode == "learned"
+
+    def decide(
+        self, features: Sequence[float], prior: float, price: float, *, baseline_acts: bool
+    ) -> Choice:
+        """Choose an action. Has no side effects.
+
+        Args:
+            prior: Log odds of success as estimated without learning, which the network corrects.
+            price: Cost of acting in vain, in client waits. Positive; infinity forbids acting.
+            baseline_acts: The baseline policy's action.
+        """
+        learned_acts = self.network.log_odds(features, prior) > log(price)
+        acts = learned_acts if self.is_learned_active else baseline_acts
+        return Choice(features, prior, price, baseline_acts, learned_acts, acts)
+
+    def observe(self, choice: Choice, benefit: float) -> None:
+        """Score both policies on the outcome of a choice, and learn from it.
+
+        Call this whichever action was taken.
+
+        Args:
+            benefit: Waits that acting avoided or would have avoided, in units of the typical origin
+                latency. 0 if acting failed or would have failed.
+        """
+        reward = benefit if benefit > 0 else -min(choice.price, self.decision.price_max)
+        if choice.baseline_acts:
+            self._baseline.add(reward)
+        if choice.learned_acts:
+            self._learned.add(reward)
+        if choice.acts:
+            self._chosen.add(reward)
+        self._samples += 1
+        self._learned_samples += self.is_learned_active
+        self._gain += reward * (choice.learned_acts - choice.baseline_acts)
+        self._gain -= self._gain / SCORE_SAMPLES
+        self._gain_samples += 1 - self._gain_samples / SCORE_SAMPLES
+        self.network.add_sample(choice.features, choice.prior, benefit)
+        if self._samples % UPDATE_SAMPLES == 0:
+            self._update()
+        if self._samples % self._curve_step == 0:
+            self._extend_curve()
+
+    def status(self) -> LearnerStatus:
+        """Return a snapshot of the scores and the learning curve."""
+        return LearnerStatus(
+            name=self.decision.name,
+            policy="learned" if self.is_learned_active else "baseline",
+            samples=self._samples,
+            learned_samples=self._learned_samples,
+            updates=self.network.updates,
+            recent_gain=self._gain / max(1.0, self._gain_samples),
+            baseline=replace(self._baseline),
+            learned=replace(self._learned),
+            chosen=replace(self._chosen),
+            curve=tuple(self._curve),
+        )
+
+    def export(self) -> dict[str, Any]:
+        """Return the weights and the recent score as JSON data."""
+        return {
+            "version": self.decision.version,
+            "updates": self.network.updates,
+            "gain": self._gain,
+            "gain_samples": self._gain_samples,
+            "weights": self.network.get_weights(),
+        }
+
+    def restore(self, state: Any) -> None:
+        """Continue from the result of `export`.
+
+        Raises:
+            ValueError: `state` is malformed or is for other features. Nothing was changed.
+        """
+        try:
+            if state["version"] != self.decision.version:
+                raise ValueError(
+                    f"got version {state['version']!r}, expected {self.decision.version}"
+                )
+            gain, gain_samples = float(state["gain"]), float(state["gain_samples"])
+            if not isfinite(gain + gain_samples):
+                raise ValueError("the score is not a finite number")
+            self.network.set_weights(state["weights"], state["updates"])
+        except (KeyError, TypeError, OverflowError) as error:
+            raise ValueError(f"missing or malformed field: {error}") from error
+        self._gain, self._gain_samples = gain, gain_samples
+
+    def _update(self) -> None:
+        self.network.update(self.network.draw_batch())
+
+    def _extend_curve(self) -> None:
+        point = CurvePoint(self._samples, self._baseline.reward, self._learned.reward)
+        self._curve.append(point)
+        if len(self._curve) == CURVE_POINTS_MAX:
+            self._curve, self._curve_step = self._curve[1::2], 2 * self._curve_step
