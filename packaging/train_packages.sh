@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Installs torch, onnxruntime and gymnasium for the GPT-2 and PPO tests.
+# Installs torch and onnxruntime for the GPT-2 and PPO tests.
 # NEUROCACHE_SKIP_TORCH=1 skips them. With NEUROCACHE_REQUIRE_ALL=1, ending without them is an error.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 python=.venv/bin/python
 
-if "$python" -c 'from importlib.metadata import version as v; v("torch"), v("onnxruntime"), v("gymnasium")' 2>/dev/null; then
+if "$python" -c 'from importlib.metadata import version as v; v("torch"), v("onnxruntime")' 2>/dev/null; then
     exit
 fi
 

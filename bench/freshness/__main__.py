@@ -1,8 +1,8 @@
 """Benchmark of the staleness budget: client waits with and without it, on held-out logs.
 
 Run `python -m bench.freshness --traces DIR [--check] [--write]`. The scenarios are the same in
-every run. Without `--traces`, it simulates one day of a synthetic blog as a smoke test. Training is
-in `neuro.train.policy`, and `report` renders the page.
+every run. Without `--traces`, it simulates one day of a synthetic blog as a smoke test. The
+simulator is in `neuro.train.policy`, and `report` renders the page.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, Final
 from bench.freshness import client_models, report, traces
 from bench.results import PAGES, save_results
 from neuro.stale.budget import PROJECTED_ONE_IN
-from neuro.train.policy.evaluation import explore, play, sum_costs
 from neuro.train.policy.prediction_annotated_trace import HORIZONS_S, annotate
 from neuro.train.policy.scenario_sampler import KINDS, sample_scenario
 from neuro.train.policy.scenario_simulation import (
@@ -24,29 +23,24 @@ from neuro.train.policy.scenario_simulation import (
     OFF,
     WINDOW,
     Conditions,
+    Features,
     Scenario,
     Simulation,
 )
-from neuro.tuning.core.ppo_network_inference import load_policies, path_of, read_weights
-from neuro.tuning.core.tuning_policy_interface import RULE, Action
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from neuro.train.policy.prediction_annotated_trace import Traffic
     from neuro.train.policy.scenario_simulation import Window
-    from neuro.tuning.core.tuning_policy_interface import ActionPolicy
 
 LIFETIME_S: Final = 300
 COUNT: Final = 120
 WINDOWS: Final = 24
-NOT_STALE: Final = Action(stale_risks=OFF.stale_risks)
-PPO: Final = read_weights(path_of("ppo").read_bytes())
+NOT_STALE: Final = Features(stale=False)
 
 
-def measure_site(
-    name: str, traffic: Traffic, changed: traces.Changed, policies: Sequence[ActionPolicy]
-) -> dict[str, Any]:
+def measure_site(name: str, traffic: Traffic, changed: traces.Changed) -> dict[str, Any]:
     """Simulate a full log with its real content changes.
 
     Results are percentages of the requests in the last third of the log.
@@ -62,9 +56,7 @@ def measure_site(
         "off": unset.simulate(OFF),
         "ahead": [today.step() for _ in range(unset.window_count)],
         "budget": budget.simulate(NO_PREFETCH),
-        "both": budget.simulate(RULE),
-        "practice": explore(PPO, budget, Random(name)),
-        **{learned_policy.name: play(learned_policy, budget) for learned_policy in policies},
+        "both": budget.simulate(),
     }
     first = unset.window_count * 2 // 3
 
@@ -91,22 +83,18 @@ def measure_site(
     }
 
 
-def measure_scenario(
-    scenario: Scenario, policies: Sequence[ActionPolicy], random: Random
-) -> dict[str, Any]:
+def measure_scenario(scenario: Scenario) -> dict[str, Any]:
     """Return each policy's cost and hits in one scenario, and whether it met the budget."""
     one_in = scenario.conditions[0].one_in
     plays = {
         "off": scenario.simulate(OFF),
-        "ahead": scenario.simulate(NOT_STALE if one_in else RULE),
-        "both": scenario.simulate(RULE),
-        "practice": explore(PPO, scenario, random) if one_in else scenario.simulate(RULE),
-        **{learned_policy.name: play(learned_policy, scenario) for learned_policy in policies},
+        "ahead": scenario.simulate(NOT_STALE) if one_in else scenario.simulate(),
+        "both": scenario.simulate(),
     }
     requests = WINDOW * scenario.window_count
     return {
         "one_in": one_in,
-        "cost": {way: sum_costs(windows) for way, windows in plays.items()},
+        "cost": {way: sum(window.cost for window in windows) for way, windows in plays.items()},
         "hits": {
             way: 100 - 100 * sum(window.waits for window in windows) / requests
             for way, windows in plays.items()
@@ -119,14 +107,14 @@ def measure_scenario(
 
 
 def measure_scenarios(
-    traffic: Mapping[str, Mapping[int, Traffic]], count: int, policies: Sequence[ActionPolicy]
+    traffic: Mapping[str, Mapping[int, Traffic]], count: int
 ) -> list[dict[str, Any]]:
     """Measure the same number of scenarios of each kind."""
     random, rows = Random(2), []
     for number in range(count):
         kind = KINDS[number % len(KINDS)]
         scenario = sample_scenario(random, traffic, kind, WINDOWS)
-        measured = measure_scenario(scenario, policies, Random(number))
+        measured = measure_scenario(scenario)
         rows.append({"kind": kind, "name": scenario.name, **measured})
         if len(rows) % 20 == 0:
             print(f"{len(rows)} scenarios", file=sys.stderr, flush=True)
@@ -152,7 +140,7 @@ def main(arguments: list[str] | None = None) -> int:
         sites[name] = traces.load(name, options.traces), traces.infer_changes(name, options.traces)
     drawn_from = list(traces.COUNTS) if options.traces else ["blog"]
     drawn_from = drawn_from if options.count else []
-    treatments, policies = client_models.probe_treatments(), load_policies()
+    treatments = client_models.probe_treatments()
     traffic = {}
     for name in dict.fromkeys([*sites, *drawn_from]):
         visits = sites[name][0] if name in sites else traces.load(name, options.traces)
@@ -160,12 +148,10 @@ def main(arguments: list[str] | None = None) -> int:
         traffic[name] = annotate(client_models.treat(visits, treatments), horizons_s)
     results = {
         "sites": [
-            measure_site(name, traffic[name][LIFETIME_S], changed, policies)
+            measure_site(name, traffic[name][LIFETIME_S], changed)
             for name, (_, changed) in sites.items()
         ],
-        "scenarios": measure_scenarios(
-            {name: traffic[name] for name in drawn_from}, options.count, policies
-        ),
+        "scenarios": measure_scenarios({name: traffic[name] for name in drawn_from}, options.count),
     }
     text = report.render(results, treatments.values())
     print(text)

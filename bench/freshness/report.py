@@ -5,7 +5,7 @@ from __future__ import annotations
 from statistics import fmean
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.tuning.core.policy_switchback_experiment import find_bounds
+from neuro.train.confidence_interval import find_bounds
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -23,8 +23,6 @@ WAYS: Final = {
     "ahead": "prefetch (default)",
     "budget": "budget only",
     "both": "both",
-    "practice": "**both, with exploration** (default with a budget)",
-    "ppo": "both, with the learned policy",
 }
 
 _INTRODUCTION = """# Staleness budget and prefetch
@@ -32,7 +30,7 @@ _INTRODUCTION = """# Staleness budget and prefetch
 This benchmark measures how many requests are served without waiting for the origin, with
 prefetch, a staleness budget, or both. It runs NeuroCache's predictor, prefetch threshold,
 budget and policy in a simulated cache of unlimited size. The traces are public logs that are
-not part of this repository. The learned policy (PPO) was trained on synthetic sites only.
+not part of this repository.
 
 Each client uses one of 3 browsers; 80% have analytics cookies, and 4% are logged in. The
 simulation treats each client type as a real node did in the same run. That node learned from
@@ -78,10 +76,7 @@ def render(results: dict[str, Any], treatments: Collection[Treatment]) -> str:
     lines += ["", "## Targets", "", "| metric | target | measured | result |", "|---|---|---|---|"]
     for name, target, value, is_met in _check_targets(results):
         lines.append(f"| {name} | {target} | {value} | {'met' if is_met else MISSED} |")
-    hits = {  # Gains from exploration are random.
-        site["name"]: min(site["ways"][way]["hits"] for way in ("both", "practice"))
-        for site in results["sites"]
-    }
+    hits = {site["name"]: site["ways"]["both"]["hits"] for site in results["sites"]}
     short = ", ".join(name for name, share in hits.items() if share < HITS_AIM) or "none"
     return "\n".join([*lines, "", f"No-wait goal: {HITS_AIM} per log. Below it: {short}.\n"])
 
@@ -108,8 +103,6 @@ def _render_scenarios(rows: list[dict[str, Any]]) -> Iterator[str]:
         ("prefetch vs. off", "ahead", "off", rows),
         ("both vs. off", "both", "off", rows),
         ("both vs. prefetch, with a budget", "both", "ahead", with_budget),
-        ("exploration vs. none, with a budget", "practice", "both", with_budget),
-        ("learned vs. baseline policy", "ppo", "both", rows),
     ]
     for name, ours, theirs, chosen in pairs:
         if chosen and ours in chosen[0]["cost"]:
@@ -117,17 +110,11 @@ def _render_scenarios(rows: list[dict[str, Any]]) -> Iterator[str]:
             cells = [_format_interval(_compute_savings(group, ours, theirs)) for group in groups]
             worst = min(_compute_savings(chosen, ours, theirs))
             yield f"| {name} | {' | '.join(cells)} | {worst:+.1f} |"
-    if "ppo" in rows[0]["cost"]:
-        is_better = find_bounds(_compute_savings(rows, "ppo", "both"))[0] > 0
-        yield ""
-        negation = "" if is_better else "**not** "
-        yield f"The learned policy is {negation}significantly better than the baseline."
-        yield "A node starts with the baseline and tests a learned policy only if the two differ."
 
 
 def _check_targets(results: dict[str, Any]) -> Iterator[tuple[str, str, str, bool]]:
     for site in results["sites"]:
-        name, row = site["name"], site["ways"]["practice"]
+        name, row = site["name"], site["ways"]["both"]
         hits, extra, least = row["hits"], row["extra"], HITS_MIN[name]
         outdated = max(row["outdated"], row["outdated_ever"])
         yield f"{name}: no wait", f">= {least}", f"{hits:.1f}", hits >= least
@@ -139,8 +126,8 @@ def _check_targets(results: dict[str, Any]) -> Iterator[tuple[str, str, str, boo
     yield "largest fraction of a budget used", "<= 1", f"{spent:.2f}", spent <= 1
     for way, name in (("ahead", "no budget"), ("off", "off")):
         worst = {
-            "hits": min(row["hits"]["practice"] - row["hits"][way] for row in rows),
-            "cost": min(_compute_savings(rows, "practice", way)),
+            "hits": min(row["hits"]["both"] - row["hits"][way] for row in rows),
+            "cost": min(_compute_savings(rows, "both", way)),
         }
         for what, value in worst.items():
             target = f">= -{LOSS_MAX}"

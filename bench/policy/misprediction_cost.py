@@ -1,4 +1,4 @@
-"""Measures the cost of a bad learned policy or predictor, and the CPU overhead of tuning.
+"""Measures the cost of a bad predictor, and the CPU overhead of tuning.
 
 Run `python -m bench.policy.misprediction_cost --traces DIR [--write]`. Public logs are replayed
 through the simulated cache of `bench.prediction`, controlled by a node's tuning policy. `--write`
@@ -12,14 +12,11 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import math
 import sys
 import tempfile
 import time
-from itertools import pairwise
 from pathlib import Path
-from random import Random
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from bench.policy import report
 from bench.prediction import traces
@@ -34,23 +31,10 @@ from neuro.server.node import Node
 from neuro.tuning.core.controller import (
     WINDOW_REQUESTS,
     WINDOW_S,
-    Fetches,
     NodeStats,
     PolicySettings,
     TuningController,
 )
-from neuro.tuning.core.ppo_network_inference import Layer, LearnedPolicy
-from neuro.tuning.core.tuning_policy_interface import (
-    CHOICE_COUNTS,
-    INPUT_COUNT,
-    Action,
-    Observation,
-)
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from neuro.tuning.core.tuning_policy_interface import ActionPolicy
 
 WITH_CLOCK: Final = ("nasa", "epa", "cran")
 REQUESTS_MAX: Final = 40_000
@@ -60,16 +44,6 @@ ORIGIN_WORK: Final = 0.25
 P_MIN: Final = 0.03
 LIE: Final = 0.99
 TURNS: Final = 2_000
-
-
-class Saboteur:
-    """A worst-case learned policy that never prefetches."""
-
-    name = "saboteur"
-
-    def advise(self, _: Observation) -> Action:
-        """Return the action that disables prefetching, regardless of the observation."""
-        return Action(refresh_threshold=math.inf, prefetch_threshold=math.inf)
 
 
 class OverconfidentPredictor(RefreshTable):
@@ -84,9 +58,6 @@ class Variant(NamedTuple):
     """One cache configuration in the comparison."""
 
     name: str
-    policies: Sequence[ActionPolicy] = ()
-    is_tried_at_once: bool = False
-    """Skips the initial waiting period that a node starts with."""
     has_faulty_predictor: bool = False
     is_off: bool = False
 
@@ -94,8 +65,6 @@ class Variant(NamedTuple):
 VARIANTS: Final = (
     Variant("off", is_off=True),
     Variant("rule"),
-    Variant("saboteur", (Saboteur(),)),
-    Variant("saboteur in charge", (Saboteur(),), is_tried_at_once=True),
     Variant("liar", has_faulty_predictor=True),
 )
 
@@ -106,14 +75,8 @@ class GovernedCell(Cell):
     def __init__(self, variant: Variant, capacity_bytes: int, sizes: list[int]) -> None:
         super().__init__(Method(variant.name, 0.0, True, True), capacity_bytes, LIFETIME_S, sizes)
         self.variant = variant
-        self.policy = TuningController(
-            PolicySettings(origin_cost=f"{ORIGIN_WORK}"), 0, variant.policies
-        )
+        self.policy = TuningController(PolicySettings(origin_cost=f"{ORIGIN_WORK}"), 0)
         self.budget.ledger = self.policy.reward
-        self.out_after = 0
-        """Requests until a switchback test ended; 0 if none ran or it is still running."""
-        if variant.is_tried_at_once:
-            self.policy.trials[0].begin()
         if variant.has_faulty_predictor:
             self._refresh = OverconfidentPredictor()
         if variant.is_off:
@@ -125,16 +88,9 @@ class GovernedCell(Cell):
         """Process one client request, then let the policy update."""
         super().request(url, now_s)
         counters = self.counters
-        done = Fetches(counters.fetched, counters.used, 0)
-        stats = NodeStats(counters.requests, counters.hits, counters.bytes, prefetched=done)
+        stats = NodeStats(counters.requests, counters.hits, counters.bytes)
         if self.policy.observe(stats, now_s, now_s):
             self._steer()
-            if (
-                self.variant.is_tried_at_once
-                and not self.out_after
-                and not self.policy.trials[0].is_on
-            ):
-                self.out_after = counters.requests
 
     def _steer(self) -> None:
         knobs = self.policy.knobs
@@ -155,7 +111,7 @@ class GovernedCell(Cell):
 
 
 def measure_harm(trace: traces.Trace) -> dict[str, Any]:
-    """Replay a trace with each configuration, and return its cost and switchback test length."""
+    """Replay a trace with each configuration, and return its cost."""
     requests = trace.requests[:REQUESTS_MAX]
     numbers: dict[str, int] = {}
     for request in requests:
@@ -191,28 +147,12 @@ def measure_harm(trace: traces.Trace) -> dict[str, Any]:
         "name": trace.name,
         "requests": len(requests),
         "costs": {cell.variant.name: round(cell.cost, 4) for cell in cells},
-        "out_after": {cell.variant.name: cell.out_after for cell in cells if cell.out_after},
     }
 
 
 def measure_window() -> float:
-    """Return the CPU microseconds needed to close a window, with two learned policies of usual
-    size.
-    """
-    random = Random(1)
-
-    def sample(count: int) -> list[float]:
-        return [random.gauss(0, 0.1) for _ in range(count)]
-
-    sizes = (INPUT_COUNT, 32, 32, sum(CHOICE_COUNTS))
-    layers = [
-        Layer([sample(before) for _ in range(size)], sample(size))
-        for before, size in pairwise(sizes)
-    ]
-    flat = [0.0] * INPUT_COUNT, [1.0] * INPUT_COUNT
-    policy = TuningController(
-        PolicySettings(), 0, [LearnedPolicy(name, *flat, layers) for name in ("one", "two")]
-    )
+    """Return the CPU microseconds needed to close a window."""
+    policy = TuningController(PolicySettings(), 0)
     began_s = time.thread_time()
     for window in range(1, TURNS + 1):
         stats = NodeStats(WINDOW_REQUESTS * window, 200 * window, 10**6 * window)

@@ -62,17 +62,11 @@ traffic.
 """
 _HARM = """## Worst case for the prefetch policy
 
-Cost per request if the learned policy or the predictor is deliberately wrong
+Cost per request if the predictor is deliberately wrong
 (`python -m bench.policy.misprediction_cost --traces DIR --write`). A client wait costs 1, and an
 origin request costs 0.25. The TTL is 5 minutes, and the cache holds 10% of the total bytes.
 
-- **bad policy**: a learned policy that never allows a prefetch. Like any learned policy, it is
-  first tested after 50 windows.
-- **bad policy, no delay**: the same policy, tested from the first request, which a real node
-  never does. Until it is rejected, it is active 1/12 of the time: for the first 5 windows of
-  250 requests, then for 5 of every 60. The first windows weigh more in a short log.
-- **bad predictor**: the predictor assigns probability 0.99 to every candidate. It is compared
-  with prefetch off.
+The *bad predictor* assigns probability 0.99 to every candidate. It is compared with prefetch off.
 """
 
 
@@ -186,28 +180,22 @@ def _speed(result: dict[str, Any]) -> Iterator[str]:
 
 def render_harm(harm: dict[str, Any]) -> Iterator[str]:
     """Yield the Markdown lines for the results of `misprediction_cost`."""
-    yield (
-        "| log | requests | off | baseline | bad policy | bad policy, no delay "
-        "| rejected after | bad predictor |"
-    )
-    yield "|---|---|---|---|---|---|---|---|"
+    yield "| log | requests | off | baseline | bad predictor |"
+    yield "|---|---|---|---|---|"
     for trace in harm["traces"]:
         costs = trace["costs"]
 
         def compare(name: str, base: str, costs: dict[str, float] = costs) -> str:
             return f"{costs[name]:.4f} ({100 * (costs[name] / costs[base] - 1):+.2f}%)"
 
-        out_after = trace["out_after"].get("saboteur in charge", 0)
         yield (
             f"| {trace['name']} | {trace['requests']:,} | {costs['off']:.4f} "
-            f"| {compare('rule', 'off')} | {compare('saboteur', 'rule')} "
-            f"| {compare('saboteur in charge', 'rule')} "
-            f"| {f'{out_after:,} requests' if out_after else '-'} | {compare('liar', 'off')} |"
+            f"| {compare('rule', 'off')} | {compare('liar', 'off')} |"
         )
     share = harm["turn_us"] / 1e6 + harm["window_us"] / 1e6 / WINDOW_S
     yield ""
     yield (
         f"A node samples its state every second ({harm['turn_us']} us of CPU time) and decides at "
-        f"most every {WINDOW_S:.0f} s (2 learned policies: {harm['window_us']} us), in total "
+        f"most every {WINDOW_S:.0f} s ({harm['window_us']} us), in total "
         f"{100 * share:.3f}% of a core."
     )

@@ -134,12 +134,12 @@ def print_completion(shell: Literal["bash", "zsh", "fish"]) -> None:
     context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
 )
 def run_train_job(
-    job: Literal["gpt", "online", "policy"],
+    job: Literal["gpt"],
     args: Annotated[list[str] | None, typer.Argument()] = None,
 ) -> None:
     """Run a training job in this process, passing the remaining arguments to it.
 
-    Nodes, `ctl model train` and `ctl policy train` start their training processes this way.
+    `ctl` starts its training processes this way.
     """
     module = importlib.import_module(f"neuro.train.{job}.job")  # May load PyTorch.
     raise typer.Exit(int(module.main(args or [])))

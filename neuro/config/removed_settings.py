@@ -29,6 +29,8 @@ REMOVED_KEYS: Final = {
     "prediction.extra_requests_percent": "policy.origin_cost",
     "prediction.wasted_bytes_percent": "policy.origin_cost",
     "prediction.horizon": "",
+    "policy.weights_file": "policy.online_learning",
+    "policy.adviser_file": "policy.online_learning",  # dialect: ok
     "site.timeouts.bytes_per_s_min": "site.timeouts.total",
     "site.timeouts.upload_bytes_per_s_min": "",
     "site.retry.budget_percent": "site.retry.attempts_max",

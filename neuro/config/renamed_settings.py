@@ -69,7 +69,6 @@ ALIASES: Final = (
     RenamedKey("policy", "own_requests_max", "prefetch_requests_max"),
     RenamedKey("policy", "own_bytes_max", "prefetch_bytes_max"),
     RenamedKey("policy", "practice", "online_learning"),  # dialect: ok
-    RenamedKey("policy", "adviser_file", "weights_file"),  # dialect: ok
     RenamedKey("site.key", "harmless_headers", "ignored_headers"),  # dialect: ok
     RenamedKey("site.key", "harmless_cookies", "ignored_cookies"),  # dialect: ok
     RenamedValue("site.cache.profile", "careful", "strict"),

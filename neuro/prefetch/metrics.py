@@ -147,7 +147,7 @@ def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
 
 
 class PolicyCollector(Collector):
-    """Prometheus collector for tuning knobs, stale responses and online learning."""
+    """Prometheus collector for tuning knobs and stale responses."""
 
     def __init__(self, get_state: Callable[[], Mapping[str, Any]]) -> None:
         self._get_state = get_state
@@ -186,12 +186,3 @@ class PolicyCollector(Collector):
         for result in ("confirmed", "outdated"):
             stale.add_metric([result], totals[result])
         yield stale
-        updates = CounterMetricFamily(
-            "neurocache_policy_updates",
-            "Online learning (PPO) updates: `succeeded`, including those before a "
-            "restart, and `failed`",
-            labels=["result"],
-        )
-        updates.add_metric(["succeeded"], state["learning"]["updates"])
-        updates.add_metric(["failed"], state["learning"]["failures"])
-        yield updates

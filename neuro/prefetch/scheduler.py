@@ -105,7 +105,7 @@ class PrefetchScheduler:
     def apply_settings(self, limits: PrefetchParameters) -> None:
         """Apply new prefetch thresholds, budgets and rate limits from the tuning policy."""
         # An object of mean size is admitted at twice the break-even odds, because a candidate is
-        # offered again when it becomes likelier (docs/development/internals/learned-policy.md).
+        # offered again when it becomes likelier (docs/development/internals/prefetch-policy.md).
         self._budget.floor = limits.origin_cost
         self._budget.set_budgets(Budgets(limits.extra_requests, wasted_bytes=limits.wasted_bytes))
         self._budget.multipliers["refresh"] = limits.refresh_threshold
@@ -121,16 +121,6 @@ class PrefetchScheduler:
     def set_ledger(self, ledger: Ledger) -> None:
         """Set the ledger that is notified of each admitted prefetch and its result."""
         self._budget.ledger = ledger
-
-    def get_outcomes(self) -> tuple[Outcomes, tuple[Outcomes, ...], float]:
-        """Return the counters of used and wasted background fetches, for the tuning policy.
-
-        Returns:
-            The counters of refresh-ahead; the counters of prefetched next requests, subresources
-            and sequential URLs; and the unspent fraction of the emptiest prefetch budget.
-        """
-        predicted = self._next, self._subresources, self._successors
-        return self._refresh_ahead.outcomes, predicted, min(self._budget.fills)
 
     def start(self) -> None:
         """Start the refresh-ahead loop and, if enabled, next-request prediction."""
@@ -233,8 +223,8 @@ class PrefetchScheduler:
         return b""
 
     async def _tick(self) -> None:
-        get_outcomes, size_bytes, misses = self._hit_counters.take_totals()
-        self._budget.record_requests(get_outcomes, size_bytes, misses)
+        requests, size_bytes, misses = self._hit_counters.take_totals()
+        self._budget.record_requests(requests, size_bytes, misses)
         for index, handle in enumerate(self._hit_counters.take_new(), 1):
             if index % TRACKED_AT_ONCE == 0:
                 await asyncio.sleep(0)

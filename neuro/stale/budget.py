@@ -14,9 +14,8 @@ Source: RFC 9111 section 4.2.4; docs/development/decisions/0291-adaptive-ttl.md.
 from __future__ import annotations
 
 from collections import OrderedDict
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from math import exp, expm1
-from operator import sub
 from typing import Final, NamedTuple
 
 KINDS: Final = ("page", "code", "media", "data")
@@ -98,31 +97,6 @@ class Tally:
 
 
 @dataclass(slots=True)
-class StaleStats:
-    """Cumulative statistics of a node's active staleness budgets, used for policy tuning."""
-
-    served_stale: int = 0
-    lost: float = 0.0
-    """Cost of the outdated responses, in client waits."""
-    revalidated: tuple[int, ...] = (0,) * len(KINDS)
-    changed: tuple[int, ...] = (0,) * len(KINDS)
-    fill: float = 0.0
-    """Fill level of the most recently used budget, up to 1."""
-    risk_max: float = 0.0
-    """Maximum risk per response of the most recently used budget."""
-
-    def since(self, before: StaleStats) -> StaleStats:
-        """Return the change in the counters since the snapshot `before`."""
-        return replace(
-            self,
-            served_stale=self.served_stale - before.served_stale,
-            lost=self.lost - before.lost,
-            revalidated=tuple(map(sub, self.revalidated, before.revalidated)),
-            changed=tuple(map(sub, self.changed, before.changed)),
-        )
-
-
-@dataclass(slots=True)
 class _Rate:
     changes: float = 0.0
     watched_s: float = 0.0
@@ -152,17 +126,10 @@ class _Suspicion:
 
 
 class StalenessState:
-    """State shared by a node's staleness budgets: risk multipliers, statistics and histories."""
+    """State shared by a node's staleness budgets: the change history of each object."""
 
     def __init__(self) -> None:
-        self.risk_multipliers: tuple[float, ...] = (1.0,) * len(KINDS)
-        """Multiplier of the baseline risk limit for each content kind."""
-        self.stats = StaleStats()
         self.histories: OrderedDict[int, _Rate] = OrderedDict()
-
-    def read(self) -> StaleStats:
-        """Return a snapshot of the staleness statistics."""
-        return replace(self.stats)
 
 
 class StalenessBudget:
@@ -223,11 +190,7 @@ class StalenessBudget:
         suspicion = self._suspicions[cached.kind]
         if cached.born_s <= (suspicion.since_s if suspicion.weight else suspicion.deployed_s):
             return False
-        risk_multiplier = self._node.risk_multipliers[cached.kind]
-        return (
-            self._find_risk(cached, now_s)
-            < self.risk_max * risk_multiplier * self._level / self._capacity
-        )
+        return self._find_risk(cached, now_s) < self.risk_max * self._level / self._capacity
 
     def charge(self, count: int = 1) -> None:
         """Deduct `count` responses served stale from the budget, assuming that they were outdated.
@@ -236,7 +199,6 @@ class StalenessBudget:
         """
         self._level -= count
         self.tally.served_stale += count
-        self._node.stats.served_stale += count * self.is_active
 
     def settle(self, count: int, *, is_changed: bool) -> None:
         """Record the revalidation result for an object that was served stale `count` times.
@@ -246,7 +208,6 @@ class StalenessBudget:
         """
         if is_changed:
             self.tally.outdated += count
-            self._node.stats.lost += count * self.is_active / self.risk_max
         else:
             self.tally.confirmed += count
             self._level = min(self._capacity, self._level + count)
@@ -267,7 +228,6 @@ class StalenessBudget:
         age_s = now_s - cached.born_s
         if age_s <= 0:
             return
-        self._count(cached.kind, is_changed=is_changed)
         self._touches = min(_TOUCHES_MAX, self._touches + 1 / _TOUCH_REVALIDATIONS)
         if cached.born_s <= self._suspicions[cached.kind].deployed_s and is_changed:
             return  # A deployment says nothing about this object's rate.
@@ -332,15 +292,3 @@ class StalenessBudget:
             suspicion.weight += _SUSPICION
             if suspicion.weight >= _DEPLOY:
                 suspicion.deployed_s, suspicion.weight = now_s, 0
-
-    def _count(self, kind: int, *, is_changed: bool) -> None:
-        if not self.is_active:
-            return
-        stats = self._node.stats
-        stats.revalidated = _add(stats.revalidated, kind, 1)
-        stats.changed = _add(stats.changed, kind, is_changed)
-        stats.fill, stats.risk_max = self._level / self._capacity, self.risk_max
-
-
-def _add(counts: tuple[int, ...], at: int, count: int) -> tuple[int, ...]:
-    return (*counts[:at], counts[at] + count, *counts[at + 1 :])

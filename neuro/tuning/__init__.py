@@ -1,5 +1,4 @@
-"""Run-time tuning of eviction, prefetching and stale serving.
+"""Run-time tuning of eviction and prefetching.
 
 `service` feeds a node's counters to the controller in `core` and applies the resulting knob values.
-`online_learning` runs PPO updates of the learned policy.
 """

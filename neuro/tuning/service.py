@@ -1,48 +1,31 @@
 """Connects the tuning controller (`neuro.tuning.core`) to a running node.
 
-The service reads the node's counters, applies knob values to eviction, prefetching and stale
-serving, and logs changes. It also stores uploaded policy weights.
+The service reads the node's counters, applies knob values to eviction and prefetching, and logs
+changes.
 """
 
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from neuro.engine.settings import PrefetchParameters
-from neuro.stale.budget import KINDS
-from neuro.storage.atomic_files import replace_file
 from neuro.tasks import keep_running
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
-from neuro.tuning.core.controller import Fetches, NodeStats, PolicySettings, TuningController
+from neuro.tuning.core.controller import NodeStats, PolicySettings, TuningController
 from neuro.tuning.core.knobs import KnobInvalid
-from neuro.tuning.core.ppo_network_inference import (
-    SHIPPED,
-    WeightsConfigured,
-    WeightsInvalid,
-    load_policies,
-    path_of,
-    read_weights,
-)
-from neuro.tuning.online_learning import OnlineLearning
 
 if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.config import Config
-    from neuro.prefetch.predictors.prefetch_budget import Outcomes
     from neuro.prefetch.scheduler import PrefetchScheduler
     from neuro.stale.serve_stale import StaleRegistry
     from neuro.storage import ObjectStore
-    from neuro.tuning.core.tuning_policy_interface import ActionPolicy
 
 _log = logging.getLogger("neuro.tuning.core")
 
 TICK_S: Final = 1.0
-TRAINED_NAME: Final = "adviser.json"
-"""File in the data directory with the weights from `neurocache ctl policy train`."""
 _MS_PER_S: Final = 1_000
 
 
@@ -61,7 +44,7 @@ class TuningEdge(Protocol):
 
 
 class TuningService:
-    """Background service that tunes a node's eviction, prefetching and stale serving."""
+    """Background service that tunes a node's eviction and prefetching."""
 
     def __init__(self, config: Config, edge: TuningEdge, store: ObjectStore, clock: Clock) -> None:
         self._edge = edge
@@ -69,12 +52,6 @@ class TuningService:
         self._clock = clock
         self._eviction_policy = config.cache.eviction_policy
         self._controller = TuningController(read_settings(config), self._now_s())
-        self._weights_file = config.policy.weights_file
-        self._trained_file = config.node.data_dir / TRAINED_NAME
-        self._upload_lock = asyncio.Lock()
-        self._controller.set_learned_policies(self._load_learned_policies())
-        self._learning = OnlineLearning(config.node.data_dir)
-        self._switch_learning(config)
         if edge.prediction is not None:
             edge.prediction.set_ledger(self._controller.reward)
         self._task: asyncio.Task[None] | None = None
@@ -85,19 +62,15 @@ class TuningService:
         self._task = keep_running(self._run, "policy")
 
     async def stop(self) -> None:
-        """Stop the tuning task and online learning. Idempotent."""
+        """Stop the tuning task. Idempotent."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
             await asyncio.wait([task])
-        await self._learning.stop()
 
     def configure(self, config: Config) -> None:
         """Apply a reloaded configuration to the tuning policy, keeping all learned state."""
         self._eviction_policy = config.cache.eviction_policy
-        self._weights_file = config.policy.weights_file
-        self._controller.set_learned_policies(self._load_learned_policies())
-        self._switch_learning(config)
         self._controller.configure(read_settings(config), self._now_s())
         self._apply_knobs()
 
@@ -122,69 +95,15 @@ class TuningService:
 
     def describe(self) -> dict[str, Any]:
         """Return the tuning state, as served by `GET /api/v1/policy`."""
-        parts = {"stale": self._edge.stale_budget.describe(), "learning": self._learning.describe()}
-        return self._controller.describe() | parts
-
-    def get_weights(self) -> dict[str, Any]:
-        """Return the policy weights to fine-tune from: the last trained ones, or the built-in.
-
-        Raises:
-            WeightsConfigured: The weights are set by `policy.weights_file`.
-        """
-        self._check_free()
-        for file in (self._trained_file, path_of(SHIPPED[0])):
-            with suppress(OSError, WeightsInvalid):
-                data = file.read_bytes()
-                read_weights(data)
-                document: dict[str, Any] = json.loads(data)
-                return document
-        raise WeightsInvalid(
-            "no policy weights found: this build includes none, and none were trained"
-        )
-
-    async def upload_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """Store new policy weights, make them the candidate policy, and return the tuning state.
-
-        Raises:
-            WeightsInvalid: `data` is not a valid weights file. Nothing was changed.
-            WeightsConfigured: The weights are set by `policy.weights_file`. Nothing was changed.
-            OSError: The file cannot be written.
-        """
-        self._check_free()
-        read_weights(data)
-        async with self._upload_lock:  # Concurrent uploads would write the same file.
-            await asyncio.to_thread(replace_file, self._trained_file, data)
-            self._controller.set_learned_policies(self._load_learned_policies())
-        _log.info("policy weights uploaded", extra={"by": by})
-        return self.describe()
+        return self._controller.describe() | {"stale": self._edge.stale_budget.describe()}
 
     def tick(self) -> None:
         """Read the node's counters, and update the knobs if a window has ended."""
         monotonic_s = self._clock.monotonic_ms() / _MS_PER_S
         if self._controller.observe(self._read_stats(), monotonic_s, self._now_s()):
             self._apply_knobs()
-            self._learning.poll()
 
     # ------------------------------------------------------------- helpers
-
-    def _switch_learning(self, config: Config) -> None:
-        rules = (rule for site in config.sites for rule in site.stale)
-        has_budget = config.policy.outdated_max > 0 or any(rule.outdated_max for rule in rules)
-        self._learning.switch(is_on=config.policy.online_learning and has_budget)
-        self._controller.exploration = self._learning.practice
-
-    def _check_free(self) -> None:
-        if self._weights_file is not None:
-            raise WeightsConfigured(
-                "this node's policy weights are set by `policy.weights_file` "
-                f"(`{self._weights_file}`): train that file with `--file FILE`, then load it with "
-                "`neurocache ctl config reload`"
-            )
-
-    def _load_learned_policies(self) -> list[ActionPolicy]:
-        if self._weights_file is None and self._trained_file.exists():
-            return load_policies(self._trained_file, "trained")
-        return load_policies(self._weights_file)
 
     def _now_s(self) -> float:
         return self._clock.wall_ms() / _MS_PER_S
@@ -197,15 +116,7 @@ class TuningService:
     def _read_stats(self) -> NodeStats:
         engine = self._edge.stats()
         outcomes = engine["outcomes"]
-        refreshed, prefetched, budget_fill = Fetches(), Fetches(), 1.0
-        if self._edge.prediction is not None:
-            refreshes, others, budget_fill = self._edge.prediction.get_outcomes()
-            refreshed, prefetched = sum_fetches(refreshes), sum_fetches(*others)
         return NodeStats(
-            refreshed=refreshed,
-            prefetched=prefetched,
-            budget_fill=budget_fill,
-            stale=self._edge.stale_budget.staleness.read(),
             requests=sum(outcomes[name] for name in LOOKUP_OUTCOMES),
             hits=sum(outcomes[name] for name in HIT_OUTCOMES),
             sent_bytes=engine["bytes_sent"],
@@ -224,9 +135,6 @@ class TuningService:
         knobs = self._controller.knobs
         if not self._store.slab.closed:
             self._store.set_eviction(self._eviction_policy, round(knobs["eviction_goal"]))
-        self._edge.stale_budget.staleness.risk_multipliers = tuple(
-            knobs[f"{kind}_stale_risk"] for kind in KINDS
-        )
         if self._edge.prediction is not None:
             self._edge.prediction.apply_settings(
                 PrefetchParameters(
@@ -239,15 +147,6 @@ class TuningService:
                     bytes_per_min_max=knobs["prefetch_bytes"],
                 )
             )
-
-
-def sum_fetches(*outcomes: Outcomes) -> Fetches:
-    """Add up the fetched, used and wasted counts of several kinds of prefetch."""
-    return Fetches(
-        sum(each.fetched for each in outcomes),
-        sum(each.used for each in outcomes),
-        sum(each.wasted for each in outcomes),
-    )
 
 
 def read_settings(config: Config) -> PolicySettings:

@@ -13,7 +13,6 @@ from neuro.errors import ClusterChangeRejected
 from neuro.http.bearer_auth import Tokens
 from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.tuning.core.knobs import Knobs
-from neuro.tuning.core.ppo_network_inference import WeightsConfigured, WeightsInvalid
 from neuro.units import Address
 
 if TYPE_CHECKING:
@@ -36,7 +35,6 @@ class FakeView:
         self.models = None
         self.revisions = None
         self.knobs = Knobs(0)
-        self.adviser = b"shipped"
 
     def get_unready_reasons(self) -> list[str]:
         return self.reasons
@@ -77,17 +75,6 @@ class FakeView:
     def change_policy(self, document: Any, *, by: str) -> dict[str, Any]:
         self.knobs.change(document["set"], [], 0)
         return {"by": by, **self.knobs.describe()}
-
-    def export_weights(self) -> dict[str, Any]:
-        if self.adviser == b"the operator's":
-            raise WeightsConfigured("it is the operator's")
-        return {"made": self.adviser.decode()}
-
-    async def import_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
-        if not data:
-            raise WeightsInvalid("it is empty")
-        self.adviser = data
-        return {"by": by}
 
     def describe_prediction(self) -> dict[str, Any]:
         return {"enabled": False}

@@ -183,20 +183,3 @@ async def test_setting_a_knob_requires_the_token(admin: Admin) -> None:
         assert "from 0 to 100" in refused.json()["error"]
     found = await admin.get(PATH)
     assert found.json()["knobs"][0]["value"] == 30
-
-
-async def test_uploading_policy_weights_requires_the_token(admin: Admin) -> None:
-    path = f"{PATH}/weights"
-    async with httpx.AsyncClient(base_url=admin.url, trust_env=False) as client:
-        # Rejected before the training, not after it.
-        assert (await client.get(path)).status_code == 403
-        assert (await client.post(path, content=b"taught")).status_code == 403
-        client.headers["authorization"] = f"Bearer {TOKEN}"
-        assert (await client.get(path)).json() == {"made": "shipped"}
-        assert (await client.post(path, content=b"taught")).json() == {"by": "admin 127.0.0.1"}
-        refused = await client.post(path, content=b"")
-        assert (refused.status_code, refused.json()["code"]) == (400, "weights_invalid")
-        assert (await client.get(path)).json() == {"made": "taught"}
-        admin.view.adviser = b"the operator's"
-        refused = await client.get(path)
-    assert (refused.status_code, refused.json()["code"]) == (409, "weights_configured")

@@ -66,13 +66,13 @@ def test_the_benchmark_of_peers_runs() -> None:
     assert "| 64 KiB |" in peer_fetch.render(rows)
 
 
-def test_bad_policy_costs_nothing_at_first_and_bad_predictor_little() -> None:
+def test_bad_predictor_costs_little() -> None:
     found = misprediction_cost.measure_harm(traces.generated(visits=120))
     costs = found["costs"]
-    assert costs["saboteur"] == costs["rule"] < costs["off"]
+    assert costs["rule"] < costs["off"]
     assert costs["liar"] < 1.03 * costs["off"]
     text = "\n".join(render_harm({"traces": [found], "turn_us": 20, "window_us": 400}))
-    assert "(+0.00%)" in text
+    assert "| bad predictor |" in text
     assert "0.010% of a core" in text
 
 

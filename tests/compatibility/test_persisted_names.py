@@ -65,8 +65,6 @@ CONSTANTS = {
     "rollout.canary_cache_isolation:PENDING_PURGE_FILE": "in-doubt",  # dialect: ok
     "learning.agent:FILE_NAME": "policy.json",
     "learning.agent:FORMAT": "neurocache-policy-1",
-    "tuning.service:TRAINED_NAME": "adviser.json",  # dialect: ok
-    "tuning.online_learning:NAME": "learned",
     "server.reports.stats_sampler:FILE_NAME": "history",
     "server.auth_token_loader:TOKEN_NAME": "token",
     "cluster.service.raft_member_lifecycle:DIRECTORY_NAME": "raft",
@@ -82,7 +80,6 @@ CONSTANTS = {
     "prefetch.predictors.model_store:DIRECTORY_NAME": "models",
     "cli.setup.join:_REDEEMED_FILE_NAME": "invitation",  # dialect: ok
     # Format names
-    "tuning.core.ppo_network_inference:FORMAT": "neurocache-adviser-2",  # dialect: ok
     "prefetch.predictors.model_card:CARD_NAME": "neurocache",
 }
 JOIN_FIELDS = {

@@ -39,7 +39,6 @@ profile = "<careful|strict>"
 <own_requests_max|prefetch_requests_max> = 5
 <own_bytes_max|prefetch_bytes_max> = "1MiB"
 <practice|online_learning> = false
-<adviser_file|weights_file> = "empty"
 [[site]]
 hosts = ["a.test"]
 origins = ["http://127.0.0.1:9"]
@@ -96,7 +95,9 @@ def test_every_old_name_gives_the_same_settings_as_its_new_name() -> None:
 
 
 def test_stored_revision_with_old_names_gives_the_same_settings(tmp_path: Path) -> None:
-    node, texts = load(), [spell(SHARED_SETTINGS, old=old) for old in (True, False)]
+    removed = '<adviser_file|weights_file> = "empty"\n[[site]]'
+    template = SHARED_SETTINGS.replace("[[site]]", removed, 1)
+    node, texts = load(), [spell(template, old=old) for old in (True, False)]
     old, new = (
         node.with_shared(Revision(text, {"empty": b""}).to_shared_text(tmp_path, "revision 4"))
         for text in texts
@@ -122,7 +123,6 @@ def test_old_flags_and_variables_keep_their_names() -> None:
         *("--edge-also", "--edge-check-every", "--dns-answers-per-s", "--enrolled"),
         *("--first-config", "--prediction-pace", "--policy-origin-work", "--policy-lifetimes"),
         *("--policy-own-requests-max", "--policy-own-bytes-max", "--policy-practice"),
-        "--policy-adviser-file",
     }
     assert ("--enrolled", True) in {(extra.flag, extra.is_switch) for extra in EXTRA_FLAGS}
     loaded = load("", {"--prediction-pace": "4"}, {"NEUROCACHE_POLICY_PRACTICE": "no"})

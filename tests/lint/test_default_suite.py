@@ -48,8 +48,6 @@ FEATURES = {
         "node_that_starts_during_a_surge_detects_and_reports_it",
     ),
     "peer sharing": ("peers/test_sharing", "objects_and_pages_of_one_node_are_had_from_any"),
-    "PPO in a node": ("tuning/test_exploration", "only_a_node_with_a_budget_learns_online"),
-    "PPO training": ("train/test_ppo", "it_learns_to_walk_a_corridor"),
     "prefetch": ("prefetch/test_prefetch", "next_page_is_prefetched_before_it_is_requested"),
     "purge": ("purge/test_node", "each_kind_of_purge_takes_out"),
     "Raft simulation": ("sim/test_simulator", "fresh_seeds_pass"),

@@ -219,7 +219,7 @@ def collect_all() -> list[Metric]:
     registry.register(DnsCollector(lambda: dns))
     registry.register(OverloadCollector(overload_state))
     registry.register(PurgeCollector(PurgeStats))
-    parts = {"stale": {"active": Tally().describe()}, "learning": {"updates": 0, "failures": 0}}
+    parts = {"stale": {"active": Tally().describe()}}
     registry.register(
         PolicyCollector(lambda: TuningController(PolicySettings(), 0).describe() | parts)
     )

@@ -13,7 +13,6 @@ from neuro.tuning.core.knobs import Knobs
         ("origin_price", "origin_cost"),  # dialect: ok
         ("refresh_caution", "refresh_threshold"),  # dialect: ok
         ("prefetch_caution", "prefetch_threshold"),  # dialect: ok
-        ("media_daring", "media_stale_risk"),  # dialect: ok
         ("own_requests", "prefetch_requests"),  # dialect: ok
         ("own_bytes", "prefetch_bytes"),  # dialect: ok
     ],

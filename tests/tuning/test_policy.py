@@ -12,7 +12,7 @@ from neuro.tuning.core.controller import BUSY_WINDOWS, NodeStats, PolicySettings
 from neuro.tuning.core.knobs import KNOBS, OFF, KnobInvalid, Knobs
 from neuro.tuning.core.origin_slowdown_cost import compute_median
 from neuro.tuning.core.prefetch_guardrail import PAUSE_WINDOWS, RESET_AFTER_WINDOWS, Guardrail
-from neuro.tuning.core.prefetch_reward import CREDIT_START, KNOWN_AFTER_S, RewardLedger
+from neuro.tuning.core.prefetch_reward import CREDIT_START, RewardLedger
 
 BUCKETS = 32
 PRICE = 0.25
@@ -155,7 +155,7 @@ def row(knobs: Knobs, name: str) -> dict[str, object]:
 
 def test_operator_override_wins_and_keeps_the_learned_value() -> None:
     knobs = Knobs(0)
-    knobs.decide("refresh_threshold", 1.6, "learned", "it pays", 10)
+    knobs.decide("refresh_threshold", 1.6, "baseline", "it pays", 10)
     knobs.configure({"refresh_threshold": 4}, 20)
     assert (knobs["refresh_threshold"], knobs.is_free("refresh_threshold")) == (4, False)
     knobs.change({"refresh_threshold": "off"}, [], 30)
@@ -203,8 +203,8 @@ def test_each_change_of_a_value_is_reported_once_with_its_reason() -> None:
 
 def test_a_program_cannot_leave_the_bounds() -> None:
     knobs = Knobs(0)
-    knobs.decide("eviction_goal", 1_000, "learned", "", 1)
-    knobs.decide("refresh_threshold", -math.inf, "learned", "", 1)
+    knobs.decide("eviction_goal", 1_000, "baseline", "", 1)
+    knobs.decide("refresh_threshold", -math.inf, "baseline", "", 1)
     assert (knobs["eviction_goal"], knobs["refresh_threshold"]) == (100, 0.5)
 
 
@@ -243,28 +243,17 @@ def admit_prefetch(account: RewardLedger) -> PrefetchRecord:
     return copy
 
 
-def test_reward_goes_to_the_deciding_window_once_known() -> None:
+def test_reward_counts_in_the_window_in_which_it_is_known() -> None:
     account = RewardLedger(PRICE)
     saving, useless = admit_prefetch(account), admit_prefetch(account)
-    page = account.end_window(100, 60, PRICE, 10).window
+    assert account.end_window(100, 60, PRICE).reward == 0
     saving.saved = 1
     account.record_ended(saving, was_fetched=True)
-    assert not page.is_known(10)
     account.record_ended(useless, was_fetched=True)
-    assert page.is_known(10)
-    assert page.reward == 1 - PRICE
-    window = account.end_window(100, 60, PRICE, 20)
-    assert (window.reward, window.window.reward) == (1 - PRICE, 0)
+    window = account.end_window(100, 60, PRICE)
+    assert window.reward == 1 - PRICE
     assert window.baseline_cost == 41 * (1 + PRICE), "the saved one would have been a miss"
     assert account.describe(50)["total_ms"] == 38  # 0.75 waits of 50 ms
-
-
-def test_a_page_is_closed_after_an_hour_whatever_its_copies_do() -> None:
-    account = RewardLedger(PRICE)
-    admit_prefetch(account)
-    page = account.end_window(100, 60, PRICE, 10).window
-    assert not page.is_known(KNOWN_AFTER_S)
-    assert page.is_known(KNOWN_AFTER_S + 10)
 
 
 def test_what_was_never_fetched_cost_nothing() -> None:

@@ -1,4 +1,4 @@
-"""Schemas of the tuning endpoints: knobs, rewards, learned policies and staleness budgets."""
+"""Schemas of the tuning endpoints: knobs, rewards and staleness budgets."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Knob(TypedDict):
     minimum: float
     maximum: float
     may_be_off: bool
-    set_by: Literal["operator", "baseline", "learned", "guardrail"]
+    set_by: Literal["operator", "baseline", "guardrail"]
     since: Annotated[str, "Time of the last change, RFC 3339"]
     reason: str
 
@@ -57,22 +57,6 @@ class Reward(TypedDict):
     total_ms: Annotated[float, "The total as client waiting time"]
     per_request: float | None
     latest: Annotated[list[float], "Reward per request in recent windows, oldest first"]
-
-
-class LearnedPolicy(TypedDict):
-    """A learned policy. It alternates with the baseline policy in a switchback test and becomes
-    active if its reward is significantly higher."""
-
-    name: str
-    state: Annotated[str, "`waiting`, `trial`, `active` or `failed`"]
-    windows: int
-    windows_needed: int
-    differs: Annotated[
-        float | None, "Share of windows in which its action differs from the baseline's"
-    ]
-    gain: Annotated[float | None, "Reward per request above the baseline; null until measured"]
-    lower: Annotated[float | None, "Lower 95% confidence bound of the gain"]
-    upper: Annotated[float | None, "Upper 95% confidence bound of the gain"]
 
 
 class Guardrail(TypedDict):
@@ -121,36 +105,18 @@ class Stale(TypedDict):
     ]
 
 
-class Learning(TypedDict):
-    """Progress of online learning (PPO) on this node's traffic."""
-
-    is_on: Annotated[bool, "Requires a staleness budget and `policy.online_learning`"]
-    updates: Annotated[
-        int, "Updates of the policy named `learned`, including those before a restart"
-    ]
-    steps: Annotated[int, "Exploration windows collected for the next update"]
-    steps_needed: int
-    failures: Annotated[int, "Failed updates since the node started"]
-    is_failing: Annotated[bool, "Whether the last update failed; the log has the reason"]
-
-
 class Policy(TypedDict):
-    """The node's tuning state: goal, active policy, knobs and rewards."""
+    """The node's tuning state: goal, knobs and rewards."""
 
     schema_version: int
     goal: Literal["hits", "bytes", "latency"]
     origin_cost: str
     cost: OriginCost
-    active: Annotated[
-        str, "`baseline`, `guardrail`, `exploration`, or the name of a learned policy"
-    ]
     knobs: list[Knob]
     decisions: Annotated[list[KnobDecision], "Up to 200 knob changes, newest first"]
     reward: NotRequired[Reward]
-    learned_policies: NotRequired[list[LearnedPolicy]]
     guardrail: NotRequired[Guardrail]
     stale: NotRequired[Stale]
-    learning: NotRequired[Learning]
 
 
 class KnobRequest(TypedDict, total=False):
@@ -158,23 +124,3 @@ class KnobRequest(TypedDict, total=False):
 
     set: Annotated[dict[str, float | str], "Value by knob name: a number, or `off`"]
     reset: Annotated[list[str], "Knobs to return to automatic control"]
-
-
-class WeightsLayer(TypedDict):
-    """One layer of the policy network."""
-
-    weights: Annotated[list[list[float]], "One row per output"]
-    biases: list[float]
-
-
-class WeightsFile(TypedDict):
-    """The weights file of a learned policy."""
-
-    format: str
-    name: str
-    made: Annotated[
-        dict[str, str | float], "Provenance: the program and data that produced the weights"
-    ]
-    means: Annotated[list[float], "Mean of each input during training"]
-    deviations: Annotated[list[float], "Standard deviation of each input during training"]
-    layers: list[WeightsLayer]

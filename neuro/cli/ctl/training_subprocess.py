@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from neuro.cli.admin_client import AdminClient
 
 _HINTS: Final = {
-    "weights_invalid": "pass a `--file` that does not exist yet, to start from the bundled weights",
     "missing": "install the training dependencies, see docs/guides/prefetch/training-models.md",
     "too_little": "pass more access logs, or wait until the node has recorded more sessions",
 }

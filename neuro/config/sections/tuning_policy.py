@@ -3,16 +3,13 @@
 `neuro.tuning.core.goal_and_cost_presets` translates the presets to numbers.
 """
 
-# ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
-
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from pathlib import Path
 
 from neuro.config.option_declaration import option
-from neuro.config.value_types import BOOLEAN, INTEGER, ONE_IN, PATH, SIZE, ValueType, choice
+from neuro.config.value_types import BOOLEAN, INTEGER, ONE_IN, SIZE, ValueType, choice
 from neuro.errors import UnitError
 
 ORIGIN_COST_PRESETS = ("low", "normal", "high")
@@ -97,16 +94,8 @@ class PolicyConfig:
     )
     online_learning: bool = option(
         BOOLEAN,
-        "If a staleness budget (`outdated_max`) is set, let reinforcement learning (PPO) explore "
-        "other stale risks and prefetch thresholds on 1/12 of the requests, within your budgets, "
-        "and learn from the results",
-        reason="a learned policy is used only if it outperforms the baseline policy",
+        "Let reinforcement learning (PPO) learn from the node's traffic, and make per-object "
+        "decisions within your budgets",
+        reason="a learned policy is used only while it outperforms the baseline policy",
         default=True,
-    )
-    weights_file: Path | None = option(
-        PATH,
-        "File with the weights of your own learned policy, in addition to the built-in one. The "
-        "node compares it with the baseline policy in a switchback test. A reload reads the file "
-        "again",
-        default_text="the file that `ctl policy train` writes to `node.data_dir`, if it exists",
     )

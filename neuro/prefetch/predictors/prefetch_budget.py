@@ -11,7 +11,7 @@ them. The threshold rises as the emptiest bucket drains, so it settles where spe
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass, field
-from typing import Any, Final, Literal, Protocol
+from typing import Final, Literal, Protocol
 
 Reason = Literal["refresh", "prefetch"]
 """Reason for a background fetch: the object is about to expire, or is predicted to be requested."""
@@ -57,8 +57,8 @@ class PrefetchRecord:
     was_used: bool = False
     saved: int = 0
     """Misses that this prefetch avoided."""
-    window: Any = None
-    """The ledger's window record for this prefetch."""
+    origin_cost: float = 0.0
+    """Cost of the origin request in client waits, which the ledger sets at admission."""
 
     def record_hit(self, now_s: float, lifetime_s: float) -> None:
         """Record a hit on the prefetched object, whose TTL is `lifetime_s`.

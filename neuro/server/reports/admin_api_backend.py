@@ -230,14 +230,6 @@ class NodeStatus:
         """
         return {} if self._policy is None else self._policy.change(document, by=by)
 
-    def export_weights(self) -> dict[str, Any]:
-        """Return the neural network weights of the cache tuning policy, for further training."""
-        return {} if self._policy is None else self._policy.get_weights()
-
-    async def import_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """Load uploaded weights for the cache tuning policy, and test them on live traffic."""
-        return {} if self._policy is None else await self._policy.upload_weights(data, by=by)
-
     def describe_config(self) -> dict[str, str]:
         """Return the active option values by path, with origin credentials redacted."""
         return self._reloader.describe()

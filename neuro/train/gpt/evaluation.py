@@ -15,10 +15,10 @@ import numpy as np
 from neuro.prefetch.predictors.gpt_predictor import ModelPredictor
 from neuro.prefetch.predictors.online_predictor import Predictor
 from neuro.prefetch.predictors.onnx_inference import OTHER, SPECIAL_COUNT
+from neuro.train.confidence_interval import find_bounds
 from neuro.train.log_reader import is_page
 from neuro.train.policy.prediction_annotated_trace import Access, Traffic, annotate
 from neuro.train.policy.scenario_simulation import WINDOW, Conditions, Scenario
-from neuro.tuning.core.policy_switchback_experiment import find_bounds
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

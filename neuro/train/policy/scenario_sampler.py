@@ -1,4 +1,4 @@
-"""Random training scenarios: origin costs, budgets, TTLs, content changes and origin load.
+"""Random scenarios: origin costs, budgets, TTLs, content changes and origin load.
 
 Content changes are synthetic, because access logs do not record them.
 """
@@ -38,7 +38,7 @@ WINDOWS: Final = 24
 def sample_scenario(
     random: Random, traffic: Mapping[str, Mapping[int, Traffic]], kind: str, windows: int = WINDOWS
 ) -> Scenario:
-    """Sample a random training scenario: a slice of traffic with TTLs, costs and content changes.
+    """Sample a random scenario: a slice of traffic with TTLs, costs and content changes.
 
     Args:
         traffic: Annotated traces by site name, then by prediction horizon.
@@ -85,10 +85,7 @@ def _sample_changes(random: Random, traffic: Traffic) -> list[Changes]:
 
 def _slow_down(random: Random, scenario: Scenario) -> Scenario:
     """Limit the origin's capacity near its peak load, and add other load in the middle third."""
-    rates = sorted(
-        window.fetches / WINDOW * window.observation.requests_per_s
-        for window in scenario.simulate(OFF)
-    )
+    rates = sorted(window.fetches / window.duration_s for window in scenario.simulate(OFF))
     capacity = rates[len(rates) * 19 // 20] / random.uniform(0.3, 0.6)
     usual = scenario.conditions[0]._replace(origin_capacity=capacity)
     busy = usual._replace(origin_load=random.uniform(0.3, 0.7))

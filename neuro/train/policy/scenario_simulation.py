@@ -13,34 +13,40 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.prefetch.predictors.prefetch_budget import Budgets
-from neuro.stale.budget import KINDS
 from neuro.train.policy.simulated_cache import CacheCounters, SimulatedCache
 from neuro.tuning.core.controller import (
     WINDOW_REQUESTS,
     WINDOW_S,
-    Fetches,
     NodeStats,
     PolicySettings,
     TuningController,
 )
 from neuro.tuning.core.goal_and_cost_presets import parse_origin_cost
-from neuro.tuning.core.tuning_policy_interface import RULE, Action
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.prefetch.predictors.prefetch_budget import Outcomes
     from neuro.train.policy.prediction_annotated_trace import Traffic
     from neuro.train.policy.simulated_cache import Changes
-    from neuro.tuning.core.tuning_policy_interface import ActionPolicy, Observation
 
 WINDOW: Final = WINDOW_REQUESTS
 INTERVALS: Final = 5
 INTERVAL_REQUESTS: Final = WINDOW // INTERVALS
 """Requests after which a node notices that its origin is slow."""
-NO_PREFETCH: Final = Action(refresh_threshold=inf, prefetch_threshold=inf)
-OFF: Final = replace(NO_PREFETCH, stale_risks=(0.0,) * len(KINDS))
-"""Action that disables both prefetching and serving stale."""
+
+
+class Features(NamedTuple):
+    """The features that are enabled in a simulation."""
+
+    prefetch: bool = True
+    """Prefetching and refresh-ahead."""
+    stale: bool = True
+    """Serving stale, if the conditions include a staleness budget."""
+
+
+ALL: Final = Features()
+NO_PREFETCH: Final = Features(prefetch=False)
+OFF: Final = Features(prefetch=False, stale=False)
 
 
 class Conditions(NamedTuple):
@@ -56,9 +62,9 @@ class Conditions(NamedTuple):
 
 
 class Window(NamedTuple):
-    """Result of simulating 250 requests: the tuning policy's input, cost and event counts."""
+    """Result of simulating 250 requests: duration, cost and event counts."""
 
-    observation: Observation
+    duration_s: float
     cost: float
     """Cost per request, in client waits."""
     waits: int
@@ -77,35 +83,34 @@ class Scenario:
     changes: Sequence[Changes]
     conditions: dict[int, Conditions]
     """Conditions keyed by the window in which they take effect, starting with 0."""
-    _windows: dict[Action, list[Window]] = field(default_factory=dict, init=False)
+    _windows: dict[Features, list[Window]] = field(default_factory=dict, init=False)
 
     @property
     def window_count(self) -> int:
         """Number of complete windows in the traffic."""
         return len(self.traffic.requests) // WINDOW
 
-    def simulate(self, action: Action = RULE) -> list[Window]:
-        """Simulate the whole scenario with one fixed tuning action, and return each window's
-        result.
-
-        The default action leaves the baseline policy's settings unchanged. Results are cached per
-        action.
-        """
-        if action not in self._windows:
-            simulation = Simulation(self)
-            self._windows[action] = [simulation.step(action) for _ in range(self.window_count)]
-        return self._windows[action]
+    def simulate(self, features: Features = ALL) -> list[Window]:
+        """Simulate the whole scenario, and return each window's result. Results are cached."""
+        if features not in self._windows:
+            simulation = Simulation(self, features)
+            self._windows[features] = [simulation.step() for _ in range(self.window_count)]
+        return self._windows[features]
 
 
 class Simulation:
-    """One run of a scenario, stepped window by window. The guardrail can override actions."""
+    """One run of a scenario, stepped window by window."""
 
-    def __init__(self, scenario: Scenario, learned_policies: Sequence[ActionPolicy] = ()) -> None:
-        """Start a run. `learned_policies` are those that the simulated node tests by itself."""
+    def __init__(self, scenario: Scenario, features: Features = ALL) -> None:
         self.cache = SimulatedCache(
             scenario.traffic.objects, scenario.lifetimes_s, scenario.changes
         )
-        self.policy = TuningController(PolicySettings(), 0, learned_policies)
+        self.policy = TuningController(PolicySettings(), 0)
+        if not features.prefetch:
+            self.policy.knobs.change(
+                {"refresh_threshold": "off", "prefetch_threshold": "off"}, [], 0
+            )
+        self._features = features
         self.cache.prefetch_budget.ledger = self.policy.reward
         self._scenario = scenario
         self._conditions = scenario.conditions[0]
@@ -114,29 +119,26 @@ class Simulation:
         self._fetches = deque[int](maxlen=INTERVALS)
         """Origin requests in each of the most recent intervals."""
 
-    def step(self, action: Action = RULE) -> Window:
-        """Simulate the next window with this action, and return its observation and cost."""
+    def step(self) -> Window:
+        """Simulate the next window, and return its result."""
         cache, policy = self.cache, self.policy
         if (conditions := self._scenario.conditions.get(self._at // WINDOW)) is not None:
             self._conditions = conditions
             policy.configure(PolicySettings(origin_cost=conditions.origin_cost), 0)
-            cache.budget.set_limit(conditions.one_in)
-        policy.set_baseline_action(action, 0)
+            cache.budget.set_limit(conditions.one_in if self._features.stale else 0)
         self._apply_knobs()
         before = replace(cache.counters)
         waited = sum(self._run_interval() for _ in range(INTERVALS))
         requests = self._scenario.traffic.requests
         passed_s = requests[self._at - 1].at_s - requests[max(0, self._at - WINDOW - 1)].at_s
-        self._passed_s += max(WINDOW_S + 1, passed_s)
+        duration_s = max(WINDOW_S + 1, passed_s)
+        self._passed_s += duration_s
         policy.observe(self._read(cache.counters), self._passed_s, 0)
-        assert policy.last_observation is not None
         fetches = cache.counters.fetches - before.fetches
         outdated = cache.counters.outdated - before.outdated
         work = parse_origin_cost(self._conditions.origin_cost) * fetches
         cost = (waited + work + outdated / cache.budget.risk_max) / WINDOW
-        return Window(
-            policy.last_observation, cost, cache.counters.waits - before.waits, fetches, outdated
-        )
+        return Window(duration_s, cost, cache.counters.waits - before.waits, fetches, outdated)
 
     def _apply_knobs(self) -> None:
         """Apply the knobs to the simulated cache, as `neuro.tuning.service` does."""
@@ -146,7 +148,6 @@ class Simulation:
         budget.set_budgets(Budgets(extra, wasted_bytes=wasted))
         budget.multipliers["refresh"] = knobs["refresh_threshold"]
         budget.multipliers["prefetch"] = knobs["prefetch_threshold"]
-        self.cache.staleness.risk_multipliers = tuple(knobs[f"{kind}_stale_risk"] for kind in KINDS)
 
     def _run_interval(self) -> float:
         """Simulate one interval, and return the waiting time in waits for an unloaded origin."""
@@ -163,16 +164,9 @@ class Simulation:
         return (cache.counters.waits - waits) * cache.origin.factor
 
     def _read(self, counters: CacheCounters) -> NodeStats:
-        def count(outcomes: Outcomes) -> Fetches:
-            return Fetches(outcomes.fetched, outcomes.used, outcomes.wasted)
-
         return NodeStats(
             requests=counters.requests,
             hits=counters.requests - counters.waits,
             sent_bytes=counters.sent_bytes,
             first_bytes={"": tuple(self.cache.origin.histogram)},
-            refreshed=count(self.cache.refresh_ahead.outcomes),
-            prefetched=count(self.cache.predicted),
-            budget_fill=min(self.cache.prefetch_budget.fills),
-            stale=self.cache.staleness.read(),
         )

@@ -4,9 +4,9 @@ Each knob takes its value from the first of these sources that sets it:
 
 1. An operator override (`neurocache ctl policy set`), until `reset` or a restart.
 2. The configuration, which a reload replaces.
-3. The node itself: the baseline policy, a learned policy or the guardrail.
+3. The node itself: its rules (`baseline`) or the guardrail.
 
-Learned values therefore survive a reload, and never override the operator.
+The node's own values therefore survive a reload, and never override the operator.
 """
 
 from __future__ import annotations
@@ -18,12 +18,11 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from neuro.errors import NeuroCacheError
-from neuro.stale.budget import KINDS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-By = Literal["operator", "baseline", "learned", "guardrail"]
+By = Literal["operator", "baseline", "guardrail"]
 
 OFF: Final = math.inf
 """Threshold multiplier that disables fetching. It is shown and entered as `off`."""
@@ -89,14 +88,6 @@ KNOBS: Final = {
             "multiplier of the admission threshold for prefetching; higher prefetches less",
             *("x", 0.5, 100, 1, True),
         ),
-        *(
-            Knob(
-                f"{kind}_stale_risk",
-                f"multiplier of the risk accepted when serving stale {kind} responses",
-                *("x", 0, 10, 1),
-            )
-            for kind in KINDS
-        ),
         Knob(
             "extra_requests",
             "budget for background requests, as a share of client requests to origins",
@@ -123,7 +114,6 @@ KNOB_ALIASES: Final = {
     "origin_price": "origin_cost",  # dialect: ok
     "refresh_caution": "refresh_threshold",  # dialect: ok
     "prefetch_caution": "prefetch_threshold",  # dialect: ok
-    **{f"{kind}_daring": f"{kind}_stale_risk" for kind in KINDS},  # dialect: ok
     "own_requests": "prefetch_requests",  # dialect: ok
     "own_bytes": "prefetch_bytes",  # dialect: ok
 }
@@ -187,13 +177,10 @@ class Knobs:
         self._states = {name: _State(knob.start, now_s) for name, knob in KNOBS.items()}
         self._decisions: deque[Decision] = deque(maxlen=DECISIONS_MAX)
         self._unlogged: list[Decision] = []
-        self.exploration_values: Mapping[str, float] = {}
-        """Exploration values for the current window. They are too frequent to log as changes."""
 
     def __getitem__(self, name: str) -> float:
         """Return the effective value of a knob."""
-        value = self._states[name].value
-        return self.exploration_values.get(name, value) if self.is_free(name) else value
+        return self._states[name].value
 
     def is_free(self, name: str) -> bool:
         """Whether the node may tune this knob, because the operator has not set it."""

@@ -1,8 +1,8 @@
 """Online measurement of the reward of prefetching, in client waits.
 
 An avoided miss saves one wait and one origin request, and each prefetch costs one origin request.
-Its reward is `saved * (1 + cost) - cost`, credited to the window in which it was admitted, whenever
-it settles. On public logs, this correlates with the true gain at r = 0.93 to 1.0.
+Its reward is `saved * (1 + cost) - cost`, at the origin cost that applied when it was admitted.
+On public logs, this correlates with the true gain at r = 0.93 to 1.0.
 
 Unsettled prefetches count as lost. They may not exceed the recent reward plus 1% of the baseline
 cost to clients and origins, which bounds the harm of wrong predictions.
@@ -11,56 +11,15 @@ cost to clients and origins, which bounds the harm of wrong predictions.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
+from typing import Any, Final, NamedTuple, Protocol
 
 REPORTED_WINDOWS: Final = 60
 """Number of recent windows whose rewards are reported."""
-KNOWN_AFTER_S: Final = 3_600.0
-"""Time after which a window's reward is final, even if its prefetches are still cached."""
 CREDIT_START: Final = 50.0
 """Initial credit in client waits: 200 prefetches at the default origin cost."""
 LOSS_MAX: Final = 0.01
 CREDIT_WINDOWS: Final = 200
 """Time constant, in windows, with which accumulated credit decays."""
-
-
-@dataclass(slots=True, eq=False)
-class WindowRecord:
-    """Traffic counts and accumulated reward of one tuning window."""
-
-    origin_cost: float
-    """Cost of one origin request, in client waits."""
-    requests: int = 0
-    baseline_hits: float = 0.0
-    """Hits that did not depend on prefetching."""
-    ended_s: float = 0.0
-    open: int = 0
-    """Prefetches that are not yet settled."""
-    reward: float = 0.0
-    """Reward of the prefetches admitted in this window."""
-    stale_reward: float = 0.0
-    """Reward of stale responses: waits avoided, minus the cost of outdated responses."""
-
-    def is_known(self, now_s: float) -> bool:
-        """Whether this traffic window's prefetch reward is final.
-
-        It is once the window has ended and either the results of all its prefetches are known or
-        `KNOWN_AFTER_S` has passed.
-        """
-        return bool(self.ended_s) and (not self.open or now_s - self.ended_s >= KNOWN_AFTER_S)
-
-
-def mean_reward(windows: Sequence[WindowRecord]) -> float:
-    """Return the net benefit per request of prefetching and serving stale in these windows.
-
-    The unit is one avoided client wait for a cache miss.
-    """
-    reward = sum(window.reward + window.stale_reward for window in windows)
-    return reward / max(1, sum(window.requests for window in windows))
 
 
 class WindowResult(NamedTuple):
@@ -69,7 +28,6 @@ class WindowResult(NamedTuple):
     The unit of both is one client's wait for a cache miss.
     """
 
-    window: WindowRecord
     reward: float
     """Reward settled during the window, regardless of when the prefetches were admitted."""
     baseline_cost: float
@@ -79,7 +37,7 @@ class WindowResult(NamedTuple):
 class PrefetchRecordLike(Protocol):
     """The fields of a prefetch record that reward accounting needs."""
 
-    window: Any
+    origin_cost: float
     saved: int
 
 
@@ -87,7 +45,7 @@ class RewardLedger:
     """Account of the benefit and cost of a node's prefetches, which caps the possible loss."""
 
     def __init__(self, origin_cost: float) -> None:
-        self.window = WindowRecord(origin_cost)
+        self._origin_cost = origin_cost
         self.saved = self.unused = self.fetched = self.requests = self.windows = 0
         self.reward = 0.0
         self._window_reward = 0.0
@@ -102,13 +60,12 @@ class RewardLedger:
         The allowance is the recent net benefit of prefetching plus 1% of the cost without
         prefetching.
         """
-        return self._credit >= self._at_risk + self.window.origin_cost
+        return self._credit >= self._at_risk + self._origin_cost
 
     def record_admitted(self, record: PrefetchRecordLike) -> None:
-        """Assign a new prefetch to the current traffic window, and count it as a possible loss."""
-        record.window = self.window
-        self.window.open += 1
-        self._at_risk += self.window.origin_cost
+        """Count a new prefetch as a possible loss."""
+        record.origin_cost = self._origin_cost
+        self._at_risk += self._origin_cost
 
     def record_ended(self, record: PrefetchRecordLike, *, was_fetched: bool) -> None:
         """Replace a prefetch's possible loss with its actual net benefit, now that the result is
@@ -117,39 +74,33 @@ class RewardLedger:
         `was_fetched` is False if the request was never sent, so that it has neither cost nor
         benefit.
         """
-        window = record.window
-        window.open -= 1
-        self._at_risk -= window.origin_cost
+        self._at_risk -= record.origin_cost
         if was_fetched:
             self._add_saved(record.saved)
             self.fetched += 1
             self.unused += not record.saved
-            self._add_reward(window, record.saved * (1 + window.origin_cost) - window.origin_cost)
+            self._add_reward(record.saved * (1 + record.origin_cost) - record.origin_cost)
 
     def record_lost_hits(self, count: int) -> None:
         """Charge the current window for misses caused by fetching an object early."""
         self._add_saved(-count)
-        self._add_reward(self.window, -count * (1 + self.window.origin_cost))
+        self._add_reward(-count * (1 + self._origin_cost))
 
-    def end_window(
-        self, requests: int, hits: int, origin_cost: float, now_s: float
-    ) -> WindowResult:
+    def end_window(self, requests: int, hits: int, origin_cost: float) -> WindowResult:
         """Close the current window, start the next, and return the closed window's result.
 
         Args:
             requests: Client requests in the window, of which `hits` did not wait for an origin.
             origin_cost: Cost of one origin request in the next window.
         """
-        window, self.window = self.window, WindowRecord(origin_cost)
-        window.requests, window.ended_s = requests, now_s
-        window.baseline_hits = hits - self._saved_now
+        baseline_cost = (requests - hits + self._saved_now) * (1 + self._origin_cost)
+        self._origin_cost = origin_cost
         reward, self._window_reward, self._saved_now = self._window_reward, 0.0, 0
         self.windows += 1
         self.requests += requests
         self._latest.append(reward / max(1, requests))
-        baseline_cost = (requests - window.baseline_hits) * (1 + window.origin_cost)
         self._credit += LOSS_MAX * baseline_cost - self._credit / CREDIT_WINDOWS
-        return WindowResult(window, reward, baseline_cost)
+        return WindowResult(reward, baseline_cost)
 
     def describe(self, wait_ms: float) -> dict[str, Any]:
         """Return the cumulative reward statistics as JSON data.
@@ -173,8 +124,7 @@ class RewardLedger:
         self.saved += count
         self._saved_now += count
 
-    def _add_reward(self, window: WindowRecord, amount: float) -> None:
-        window.reward += amount
+    def _add_reward(self, amount: float) -> None:
         self._credit += amount
         self.reward += amount
         self._window_reward += amount

@@ -391,7 +391,7 @@ export interface Knob {
   minimum: number;
   maximum: number;
   may_be_off: boolean;
-  set_by: "operator" | "baseline" | "learned" | "guardrail";
+  set_by: "operator" | "baseline" | "guardrail";
   /** Time of the last change, RFC 3339 */
   since: string;
   reason: string;
@@ -445,38 +445,6 @@ export interface KnownModel {
 /** The current leader. */
 export interface Leader {
   leader: number;
-}
-
-/** A learned policy. It alternates with the baseline policy in a switchback test and becomes     active if its reward is significantly higher. */
-export interface LearnedPolicy {
-  name: string;
-  /** `waiting`, `trial`, `active` or `failed` */
-  state: string;
-  windows: number;
-  windows_needed: number;
-  /** Share of windows in which its action differs from the baseline's */
-  differs: number | null;
-  /** Reward per request above the baseline; null until measured */
-  gain: number | null;
-  /** Lower 95% confidence bound of the gain */
-  lower: number | null;
-  /** Upper 95% confidence bound of the gain */
-  upper: number | null;
-}
-
-/** Progress of online learning (PPO) on this node's traffic. */
-export interface Learning {
-  /** Requires a staleness budget and `policy.online_learning` */
-  is_on: boolean;
-  /** Updates of the policy named `learned`, including those before a restart */
-  updates: number;
-  /** Exploration windows collected for the next update */
-  steps: number;
-  steps_needed: number;
-  /** Failed updates since the node started */
-  failures: number;
-  /** Whether the last update failed; the log has the reason */
-  is_failing: boolean;
 }
 
 /** The event that the dashboard receives every second. */
@@ -742,22 +710,18 @@ export interface Patterns {
   sessions: Pattern[];
 }
 
-/** The node's tuning state: goal, active policy, knobs and rewards. */
+/** The node's tuning state: goal, knobs and rewards. */
 export interface Policy {
   schema_version: number;
   goal: "hits" | "bytes" | "latency";
   origin_cost: string;
   cost: OriginCost;
-  /** `baseline`, `guardrail`, `exploration`, or the name of a learned policy */
-  active: string;
   knobs: Knob[];
   /** Up to 200 knob changes, newest first */
   decisions: KnobDecision[];
   reward?: Reward;
-  learned_policies?: LearnedPolicy[];
   guardrail?: Guardrail;
   stale?: Stale;
-  learning?: Learning;
 }
 
 /** Prefetch results and the remaining prefetch budgets. */
@@ -1465,26 +1429,6 @@ export interface Warning {
   code: string;
   text: string;
   fix: string;
-}
-
-/** The weights file of a learned policy. */
-export interface WeightsFile {
-  format: string;
-  name: string;
-  /** Provenance: the program and data that produced the weights */
-  made: Record<string, string | number>;
-  /** Mean of each input during training */
-  means: number[];
-  /** Standard deviation of each input during training */
-  deviations: number[];
-  layers: WeightsLayer[];
-}
-
-/** One layer of the policy network. */
-export interface WeightsLayer {
-  /** One row per output */
-  weights: number[][];
-  biases: number[];
 }
 
 /** A node in the DNS zone. */

@@ -5,7 +5,6 @@ import { useState } from "react";
 import type { Knob, Policy, Stale } from "../logic/api_types.ts";
 import { age, bytes, clock, count, latency, NONE, percent, tick } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
-import { LearnedPolicies } from "../components/learned_policy_comparison.tsx";
 import { Command } from "../components/cli_command.tsx";
 import { Name } from "../components/setting_name.tsx";
 import { type Action, ActionForm } from "../components/confirm_action.tsx";
@@ -25,7 +24,7 @@ const PREFETCH_KNOBS = ["refresh_threshold", "prefetch_threshold"];
 
 export function Learning({ live, site }: PageProps) {
   const policy = live.policy!;
-  const { learned_policies: policies = [], guardrail, stale } = policy;
+  const { guardrail, stale } = policy;
   const { can_operate } = useSession();
   const [action, setAction] = useState<Action | null>(null);
   return (
@@ -48,7 +47,6 @@ export function Learning({ live, site }: PageProps) {
         <summary>Policy details</summary>
         <PolicyTiles policy={policy} />
         {stale && !site && <StalenessBudgets rows={stale.budgets} />}
-        {policies.length > 0 && <LearnedPolicies policies={policies} />}
         <Knobs knobs={policy.knobs} now={live.now} />
         <Decisions policy={policy} />
       </details>
@@ -102,13 +100,12 @@ function StalenessBudgets({ rows }: { rows: Stale["budgets"] }) {
 }
 
 function PolicyTiles({ policy }: { policy: Policy }) {
-  const { reward, learning } = policy;
+  const { reward } = policy;
   return (
     <dl className="tiles">
       <Tile name="Goal" value={GOALS[policy.goal]} note={GOAL_NOTES[policy.goal]} />
       <Tile name="Origin request cost" value={policy.origin_cost} note={`${policy.cost.now.toPrecision(2)} × the cost of one client miss`} />
-      <Tile name="Active policy" value={formatPolicyName(policy.active)} note={describeGuardrail(policy)} />
-      {learning && <Tile name="PPO updates" value={learning.is_on ? count(learning.updates) : "off"} note={describeLearning(learning)} />}
+      {policy.guardrail && <Tile name="Guardrail trips" value={count(policy.guardrail.trips)} note="times that prefetching was suspended" />}
       {reward && (
         <>
           <Tile name="Misses avoided" value={count(reward.saved)} note={`${count(reward.unused)} prefetches wasted`} />
@@ -117,23 +114,6 @@ function PolicyTiles({ policy }: { policy: Policy }) {
       )}
     </dl>
   );
-}
-
-/** Return the display name of a policy. */
-export function formatPolicyName(name: string): string {
-  return { guardrail: "none (guardrail)", ppo: "PPO", learned: "PPO", exploration: "PPO (exploration)" }[name] ?? name;
-}
-
-function describeLearning({ is_on, is_failing, steps, steps_needed }: NonNullable<Policy["learning"]>): string {
-  if (!is_on) return "requires a staleness budget and policy.online_learning";
-  if (is_failing) return "the last update failed; see the node's log";
-  return `${count(steps)} of ${count(steps_needed)} exploration windows for the next update`;
-}
-
-function describeGuardrail({ guardrail, active }: Policy): string {
-  if (active === "guardrail") return "the guardrail has suspended prefetching";
-  if (!guardrail) return "";
-  return guardrail.trips ? `guardrail trips: ${count(guardrail.trips)}` : "the guardrail has not tripped";
 }
 
 /** One on/off switch for both prefetching and refresh-ahead. */

@@ -11,7 +11,6 @@ import { Graph } from "../components/next_requests_graph.tsx";
 import { NextRequests } from "../components/predicted_urls.tsx";
 import { useTop } from "../components/site_selector.tsx";
 import { RatioBar, Table } from "../components/table.tsx";
-import { formatPolicyName } from "./learning.tsx";
 import { Tile } from "./objects.tsx";
 import type { PageProps } from "./index.ts";
 
@@ -48,7 +47,6 @@ export function Predictions({ live, query, site }: PageProps) {
       </dl>
       {live.policy && (
         <p className="notice">
-          Active prefetch policy: <b>{formatPolicyName(live.policy.active)}</b>.{" "}
           <a href={makeHref("learning")}>View the policy or disable prefetching</a>
         </p>
       )}

@@ -1,4 +1,4 @@
-"""Simulated clients, origin and objects for measuring the total cost of a policy.
+"""Tests that a faulty predictor costs little, with simulated clients, origin and objects.
 
 The admission threshold, the TTLs and the policy are the production code.
 """
@@ -8,17 +8,11 @@ from __future__ import annotations
 import random
 from bisect import bisect
 from itertools import accumulate
-from typing import TYPE_CHECKING
 
 from neuro.prefetch.predictors.prefetch_budget import Budgets
 from neuro.prefetch.predictors.refresh_ahead import RefreshTable
-from neuro.tuning.core.controller import Fetches, NodeStats, PolicySettings, TuningController
+from neuro.tuning.core.controller import NodeStats, PolicySettings, TuningController
 from tests.prefetch.predictors.test_refresh_ahead import Site
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from neuro.tuning.core.tuning_policy_interface import ActionPolicy
 
 OBJECTS = 400
 REQUESTS_PER_S = 50
@@ -40,7 +34,6 @@ class SimulatedNode(Site):
 
     def __init__(
         self,
-        learned_policies: Sequence[ActionPolicy] = (),
         *,
         fixed_probability: float | None = None,
         forgotten_after_s: float = 1e9,
@@ -52,7 +45,7 @@ class SimulatedNode(Site):
             forgotten_after_s: Time after which clients move on to other objects.
         """
         super().__init__()
-        self.policy = TuningController(PolicySettings(), 0, learned_policies)
+        self.policy = TuningController(PolicySettings(), 0)
         self.price.ledger = self.policy.reward
         self.forgotten_after_s = forgotten_after_s
         self.luck = random.Random(7)
@@ -85,10 +78,17 @@ class SimulatedNode(Site):
         return (misses + 0.25 * (misses + own)) / requests
 
     def read(self) -> NodeStats:
-        done = self.lifetimes.outcomes
         return NodeStats(
             requests=self.hits + self.misses,
             hits=self.hits,
-            refreshed=Fetches(self.own, done.used, done.wasted),
-            budget_fill=min(self.price.fills),
         )
+
+
+def test_a_predictor_that_lies_costs_little() -> None:
+    requests = 15_000
+    without = SimulatedNode(forgotten_after_s=30)  # Objects are popular only briefly.
+    lied_to = SimulatedNode(fixed_probability=0.99, forgotten_after_s=30)
+    without.policy.knobs.change({"refresh_threshold": "off"}, [], 0)
+    without.steer()
+    assert lied_to.play(requests) < 1.03 * without.play(requests)
+    assert lied_to.own > 100
