@@ -137,7 +137,7 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     sites = {"blog": traces.make_blog() if options.traces else traces.make_blog(2, 500)}
     for name in ("epa", "nasa") if options.traces else ():
-        sites[name] = traces.load(name, options.traces), traces.infer_changes(name, options.traces)
+        sites[name] = traces.load_site(name, options.traces)
     drawn_from = list(traces.COUNTS) if options.traces else ["blog"]
     drawn_from = drawn_from if options.count else []
     treatments = client_models.probe_treatments()

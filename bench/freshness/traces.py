@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
+from collections.abc import Iterable
 from itertools import accumulate, groupby
 from pathlib import Path
 from random import Random
 
 from bench.prediction import traces
+from neuro.train.policy.change_inference import infer_changes
 from neuro.train.policy.prediction_annotated_trace import Access
 from neuro.train.policy.scenario_sampler import sample_times
 
@@ -27,6 +29,8 @@ COUNTS = {
 }
 """Requests to use from the start of each log: all of them, or as many as take seconds to predict.
 """
+SITES = ("epa", "nasa", "nasa-august", "semicomplete", "wordpress-2016")
+"""The logs that have timestamps and response sizes."""
 _DAYS = {"worldcup98": 1, "bms": 2}
 _DAY_S = 86_400
 _POSTS = 500
@@ -46,27 +50,16 @@ def load(name: str, folder: Path) -> list[Access]:
     return _assign_timestamps(visits, _DAYS[name]) if name in _DAYS else _spread(visits)
 
 
-def infer_changes(name: str, folder: Path) -> Changed:
-    """Infer from logged response sizes when each URL changed.
+def load_site(name: str, folder: Path) -> tuple[list[Access], Changed]:
+    """Load a complete log of `SITES` from the trace directory, with its inferred changes."""
+    return prepare(traces.SOURCES[name].read(folder))
 
-    A new size seen twice in a row is a new version; a single occurrence is an aborted download. The
-    change is placed halfway between the last request with the old size and the first with the new
-    one.
-    """
-    seen: dict[str, list[tuple[int, int]]] = defaultdict(list)
-    for request in traces.SOURCES[name].read(folder):
-        if request.size_bytes:
-            seen[request.url].append((request.at_s, request.size_bytes))
-    changed: Changed = defaultdict(list)
-    for url, rows in seen.items():
-        rows.sort()
-        last_s, current = rows[0]
-        for (at_s, size), (_, following) in zip(rows, [*rows[1:], (0, 0)], strict=True):
-            if size != current and size == following:
-                changed[url].append((last_s + at_s) / 2)
-                current = size
-            last_s = at_s if size == current else last_s
-    return changed
+
+def prepare(requests: Iterable[traces.Request]) -> tuple[list[Access], Changed]:
+    """Order a log's requests, give each URL its largest size, and infer when it changed."""
+    logged = sorted(requests, key=lambda request: request.at_s)
+    visits = [Access(*each) for each in traces.assemble("", logged, has_clock=True).requests]
+    return _spread(visits), infer_changes(Access(*each) for each in logged)
 
 
 def make_blog(days: int = 7, visits_a_day: int = 3_000) -> tuple[list[Access], Changed]:

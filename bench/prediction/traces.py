@@ -13,7 +13,9 @@ import random
 import re
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
-from itertools import islice
+from functools import partial
+from http import HTTPStatus
+from itertools import accumulate, groupby, islice, pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -61,8 +63,8 @@ def _bytes_of(text: str) -> int:
     return int(text) if text.isdigit() else 0
 
 
-def _nasa(folder: Path) -> Iterator[Request]:
-    rows = _lines(folder / "nasa-http-1995" / "nasa_19950701.tsv.gz")
+def _nasa(day: str, folder: Path) -> Iterator[Request]:
+    rows = _lines(folder / "nasa-http-1995" / f"nasa_{day}.tsv.gz")
     next(rows)
     for row in rows:
         host, _, time, method, url, status, size = row.rstrip("\n").split("\t")[:7]
@@ -117,6 +119,35 @@ def _youtube(folder: Path) -> Iterator[Request]:
         yield Request(int(float(time)), client, f"/{video}", 1, False)
 
 
+def read_log(path: Path) -> Iterator[Request]:
+    """Read a Common, Combined or JSON access log, optionally compressed. A 304 has size 0."""
+    with path.open("rb") as file:
+        for r in AccessLogReader(file):
+            if r.method == "GET" and str(r.status) in _CACHEABLE:
+                size_bytes = r.size_bytes * (r.status == HTTPStatus.OK)
+                yield Request(int(r.time_s), r.client, r.url, size_bytes, is_page(r.url))
+
+
+def _wordpress(folder: Path) -> Iterator[Request]:
+    return read_log(folder / "wordpress-2016" / "access.log.gz")
+
+
+def _semicomplete(folder: Path) -> Iterator[Request]:
+    """Read a blog's log whose order is true, but whose minutes and seconds are scrambled.
+
+    Each hour's requests are spread over that hour. Subresources follow their client's previous
+    request after 0.3 s.
+    """
+    requests = read_log(folder / "semicomplete-2015" / "access.log.gz")
+    for hour, group in groupby(requests, key=lambda request: request.at_s // 3_600):
+        rows = list(group)
+        follows = [False, *(b.client == a.client and not b.is_page for a, b in pairwise(rows))]
+        pause_s = (3_599 - 0.3 * sum(follows)) / follows.count(False)
+        offsets_s = accumulate(0.3 if each else pause_s for each in follows)
+        for row, offset_s in zip(rows, offsets_s, strict=True):
+            yield row._replace(at_s=hour * 3_600 + int(offset_s))
+
+
 class _Source(NamedTuple):
     read: Callable[[Path], Iterator[Request]]
     has_clock: bool
@@ -124,7 +155,10 @@ class _Source(NamedTuple):
 
 
 SOURCES = {
-    "nasa": _Source(_nasa, has_clock=True),
+    "nasa": _Source(partial(_nasa, "19950701"), has_clock=True),
+    "nasa-august": _Source(partial(_nasa, "19950801"), has_clock=True),
+    "semicomplete": _Source(_semicomplete, has_clock=True),
+    "wordpress-2016": _Source(_wordpress, has_clock=True),
     "epa": _Source(_epa, has_clock=True),
     "cran": _Source(_cran, has_clock=True),
     "youtube": _Source(_youtube, has_clock=True),
@@ -159,13 +193,7 @@ def load_log(path: Path) -> Trace:
     Raises:
         OSError: The file is missing.
     """
-    with path.open("rb") as file:
-        requests = [
-            Request(int(r.time_s), r.client, r.url, r.size_bytes, is_page(r.url))
-            for r in AccessLogReader(file)
-            if r.method == "GET" and str(r.status) in _CACHEABLE
-        ]
-    return assemble(path.name, requests, has_clock=True)
+    return assemble(path.name, list(read_log(path)), has_clock=True)
 
 
 def generated(visits: int = 250, seed: int = 1) -> Trace:

@@ -162,9 +162,7 @@ class EdgeService:
         self._checked = self._handler.sites
         self.access = AccessFeed(self._engine.poll_access)
         self._buffer_monitor = BufferMonitor(self._engine, settings.listen.buffer_bytes_max)
-        self.stale_budget = StaleRegistry(
-            store.slab, self.access, clock, lambda: self._handler.sites
-        )
+        self.stale_budget = StaleRegistry(store.slab, self.access, clock, lambda: self.sites)
         self._storage.on_purge = self.stale_budget.record_purge
         self.prediction = self._make_prediction()
 

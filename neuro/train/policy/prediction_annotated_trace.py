@@ -15,7 +15,7 @@ from neuro.prefetch.predictors.online_predictor import (
     Predictor,
     PredictorOptions,
 )
-from neuro.stale.budget import CODE, MEDIA, PAGE
+from neuro.stale.budget import CODE, DATA, MEDIA, PAGE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -24,7 +24,8 @@ PROBABILITY_MIN: Final = 0.05
 """Probability below which a candidate is never admitted."""
 HORIZONS_S: Final = (60, 300)
 """Prediction horizons for sites with these TTLs or longer. A real node adapts its horizon."""
-_CODE: Final = (".css", ".js", ".mjs", ".woff", ".woff2", ".ttf")
+_CODE: Final = (".css", ".js", ".mjs", ".woff", ".woff2", ".ttf", ".eot")
+_DOWNLOADS: Final = (".pdf", ".zip", ".gz", ".jar")
 
 
 class Access(NamedTuple):
@@ -115,6 +116,9 @@ def _annotate(accesses: Sequence[Access], horizon_s: int) -> Traffic:
 
 def guess_kind(access: Access) -> int:
     """Guess a request's content kind from its URL, since logs have no media types."""
-    if access.is_page:
-        return PAGE
-    return CODE if access.url.partition("?")[0].endswith(_CODE) else MEDIA
+    path = access.url.partition("#")[0].partition("?")[0].lower()
+    if path.endswith(_CODE):
+        return CODE
+    if path.endswith(_DOWNLOADS):
+        return DATA
+    return PAGE if access.is_page else MEDIA
