@@ -46,6 +46,8 @@ class RequestEvent:
     is_report: bool
     fetch: int
     payload: bytes
+    remainder: tuple[int, int, int, int] | None
+    """For NC_EVENT_REMAINDER: the status sent, the manifest's handle, an offset and a length."""
 
 @final
 class BodyEvent:

@@ -58,6 +58,9 @@ cdef extern from "neurocache.h" nogil:
         nc_slab *, const nc_purge_rules *, int32_t, nc_purge_report *) noexcept
     nc_status nc_slab_hash(nc_slab *, const uint8_t *, uint64_t, uint64_t *) noexcept
     uint64_t nc_slab_reclaim(nc_slab *) noexcept
+    uint64_t nc_slice_key(const uint8_t *, uint64_t, uint64_t, uint64_t, uint8_t *) noexcept
+    uint32_t nc_slice_nonce(const uint8_t *, uint64_t, uint64_t *) noexcept
+    uint64_t nc_slice_length(uint64_t, uint64_t, uint64_t) noexcept
     void nc_slab_read_stats(nc_slab *, nc_slab_stats *) noexcept
     uint32_t nc_slab_read_pages(nc_slab *, uint32_t, uint32_t, nc_page_info *) noexcept
     nc_status nc_policy_defaults(uint32_t, nc_policy *) noexcept
@@ -477,6 +480,25 @@ cdef list pages_list(nc_slab *slab, uint32_t first, uint32_t count):
         first += found
         count -= found
     return result
+
+
+def slice_key(bytes manifest_key not None, uint64_t nonce, uint64_t number):
+    """Return the cache key of slice `number`, or None if it would be too long."""
+    cdef bytes out = PyBytes_FromStringAndSize(NULL, NC_KEY_BYTES_MAX)
+    cdef uint64_t length = nc_slice_key(
+        bytes_of(manifest_key), len(manifest_key), nonce, number, <uint8_t *>bytes_of(out))
+    return out[:length] if length else None
+
+
+def slice_nonce(bytes key not None):
+    """Return the manifest's nonce from a slice key, or None for any other key."""
+    cdef uint64_t nonce = 0
+    return nonce if nc_slice_nonce(bytes_of(key), len(key), &nonce) else None
+
+
+def slice_length(uint64_t number, uint64_t slice_bytes, uint64_t total_bytes):
+    """Return the length of slice `number`, which is 0 beyond the last slice."""
+    return nc_slice_length(number, slice_bytes, total_bytes)
 
 
 def crc32c(data, uint32_t value=0):

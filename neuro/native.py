@@ -95,6 +95,9 @@ if TYPE_CHECKING:
         poll_changes,
         purge_enforce,
         purge_sweep,
+        slice_key,
+        slice_length,
+        slice_nonce,
         watch_changes,
     )
     from neuro._core.wal_fsync_thread import SyncThread
@@ -119,7 +122,7 @@ _MODULE_OF_NAME = {
         "ANY_COOKIE AUTHORIZED_OK BODILESS KEY_BYTES_MAX NEEDS_PYTHON PAGE_BYTES PREFETCHED "
         "TIME_NEVER VARIANTS POLICIES Fill Object Simulator Slab SOFT_PURGED TAGGED crc32c "
         "policy_defaults purge_enforce purge_sweep watch_changes poll_changes "
-        "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED"
+        "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED slice_key slice_length slice_nonce"
     ),
     "neuro._core.wal_fsync_thread": "SyncThread",
     "neuro._core.engine": (

@@ -7,6 +7,7 @@ cdef extern from "neurocache.h" nogil:
         NC_EVENT_FETCH, NC_EVENT_REPORT, NC_EVENT_EXTRA_BYTES
         NC_EVENT_LAST, NC_EVENT_OBJECT_API, NC_EVENT_HAS_BODY, NC_EVENT_EXPECTS_100
         NC_EVENT_STALE_HIT, NC_EVENT_PEER_LOOPBACK, NC_EVENT_UPGRADE, NC_EVENT_RELAYED
+        NC_EVENT_REMAINDER
         NC_SCHEME_HTTPS
         NC_OUTCOME_HIT, NC_OUTCOME_MISS, NC_OUTCOME_REVALIDATED, NC_OUTCOME_STALE
         NC_OUTCOME_COLLAPSED, NC_OUTCOME_BYPASS, NC_OUTCOME_ERROR, NC_OUTCOME_OBJECT_API
@@ -26,6 +27,9 @@ cdef extern from "neurocache.h" nogil:
         uint32_t access_ring_count, access_text_bytes, client_bytes_per_s_min, proxy_protocol
         uint32_t alt_svc_port
         uint64_t buffer_bytes_max
+
+    ctypedef struct nc_remainder:
+        uint64_t manifest, offset, length
 
     ctypedef struct nc_header:
         uint32_t name_offset, name_length, value_offset, value_length

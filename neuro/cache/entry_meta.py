@@ -65,8 +65,8 @@ class EntryMeta:
     # For a stored 206: the offset of its body in the representation, and the representation's size.
     part_offset: int = 0
     complete_length: int = 0
-    # For a slice manifest (neuro.cache.slices.slice_layout): the slice size and the slice keys'
-    # nonce.
+    # For a slice manifest: the slice size and the slice keys' nonce. The engine reads these two and
+    # `complete_length` by position (zig/src/slab/slice_layout.zig).
     slice_bytes: int = 0
     slice_nonce: int = 0
     groups: tuple[bytes, ...] = ()

@@ -223,13 +223,6 @@ def variant_key(primary: bytes, nonce: int, suffix: bytes) -> bytes | None:
     return key if len(key) <= KEY_BYTES_MAX else None
 
 
-def nonce_of(key: bytes, name: bytes) -> int | None:
-    """Return the nonce of a variant key whose first selecting header is `name`; otherwise None."""
-    nonce, _, suffix = key.removeprefix(_VARIANT_PREFIX).partition(b":")
-    is_match = key.startswith(_VARIANT_PREFIX) and suffix.startswith(b"%d:%b" % (len(name), name))
-    return int(nonce) if is_match else None
-
-
 def is_blob_key(key: bytes) -> bool:
     """Whether an object API key is in the internal namespace that only nodes may access."""
     return key.startswith(object_key(BLOB_PATH_PREFIX))

@@ -313,6 +313,7 @@ def _describe_stored(found: LookupResult | None, now_s: int) -> dict[str, Any] |
         return None
     stored: StoredResponse = found.stored
     meta = stored.meta
+    flags = stored.flags & ~NEEDS_PYTHON if meta.slice_bytes else stored.flags
     return {
         "key": _text(stored.key),
         "is_variant": not stored.key.startswith((*SITE_PREFIXES, OBJECT_PREFIX)),
@@ -329,7 +330,7 @@ def _describe_stored(found: LookupResult | None, now_s: int) -> dict[str, Any] |
         },
         "tags": [_text(tag) for tag in meta.tags],
         "groups": [_text(group) for group in meta.groups],
-        "flags": [text for bit, text in _FLAGS if stored.flags & bit],
+        "flags": [text for bit, text in _FLAGS if flags & bit],
         "headers": [[_text(name), _text(value)] for name, value in stored.fields],
         "cache_control": {
             name: _text(value)

@@ -364,12 +364,19 @@ class CacheStorage:
 
     def acquire(self, key: bytes, marker: StoredResponse | None) -> LookupResult | None:
         """The response stored at this very key; the caller releases it."""
-        pinned = self._store.slab.acquire(key)
+        return self._read(self._store.slab.acquire(key), marker)
+
+    def acquire_handle(self, handle: int) -> LookupResult | None:
+        """Return the response with this handle, even if it is purged. The caller releases it."""
+        return self._read(self._store.slab.pin(handle), None)
+
+    def _read(self, pinned: Object | None, marker: StoredResponse | None) -> LookupResult | None:
         if pinned is None:
             return None
         try:
             stored = StoredResponse.from_object(pinned)
         except (EntryMalformed, InvalidHeaderError) as error:
+            key = pinned.key
             pinned.release()
             self._store.delete(key)
             _log.warning("unreadable object removed from the cache", extra={"reason": str(error)})

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from neuro.cache import WORDS, Outcome
 from neuro.errors import NeuroCacheError
+from neuro.http.content.ranges import Span
 from neuro.http.headers import Header, Headers
 
 if TYPE_CHECKING:
@@ -126,6 +127,7 @@ class ClientExchange:
         "log_reasons",
         "pages",
         "reason",
+        "remainder",
         "request",
         "requeue",
         "sent",
@@ -157,6 +159,8 @@ class ClientExchange:
         self.pages: tuple[Page, ...] = ()
         self.reason = ""  # The reason shown in the access log.
         self.sent = (0, 0)  # Status and outcome, once they are sent.
+        self.remainder: tuple[int, Span] | None = None
+        """After `resume`: the handle of the manifest, and the bytes that are still to be sent."""
         self.log_reasons: dict[int, str] | None = None
         self.decisions: DecisionLog | None = None  # Log that records the decision.
         self.collapse_key = request.key  # Key for request collapsing.
@@ -229,6 +233,12 @@ class ClientExchange:
         """Send an informational (1xx) response other than 101. Source: RFC 9110 section 15.2."""
         if self._stage is _Stage.WAITING:
             self._engine.inform(self.request.request, status, Headers(headers).to_bytes())
+
+    def resume(self, status: int, manifest_handle: int, offset: int, length: int) -> None:
+        """Take over a sliced hit that the engine has begun. Continue with `write` and `finish`."""
+        self.remainder = (manifest_handle, Span(offset, length))
+        self._stage = _Stage.STARTED
+        self.sent = (status, Outcome.HIT)
 
     def send_bytes(
         self, status: int, headers: Headers, body: bytes, *, outcome: int, close: bool = False

@@ -165,6 +165,8 @@ class Dispatcher:
         exchange.requeue = self._requeue
         self._exchanges[exchange.request.request] = exchange
         self._queue.add(exchange)
+        if exchange.request.remainder is not None:
+            exchange.resume(*exchange.request.remainder)
         if exchange.request.fetch:
             self._fast_path.take_over(exchange)
 

@@ -88,6 +88,20 @@ class Router:
 
     async def __call__(self, exchange: ClientExchange) -> None:
         """Route one request and send its response."""
+        if exchange.remainder is not None:
+            await self._resume(exchange)
+        else:
+            await self._route(exchange)
+
+    async def _resume(self, exchange: ClientExchange) -> None:
+        """Continue a response that the engine began, and to which it has applied the rules."""
+        site = self.sites.find(exchange.request.authority)
+        if site is None:
+            exchange.abort()
+        else:
+            await site.resume(exchange)
+
+    async def _route(self, exchange: ClientExchange) -> None:
         request = exchange.request
         if request.peer_is_loopback and not (request.is_relayed or self._has_warned):
             self._warn_of_proxy(exchange)

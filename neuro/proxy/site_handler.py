@@ -137,6 +137,13 @@ class SiteHandler:
             if waited_for is None:
                 return
 
+    async def resume(self, exchange: ClientExchange) -> None:
+        """Send the remainder of a sliced response for which the engine found no next slice."""
+        headers = self.rules.without_password(exchange.headers)
+        await self._responder.slice_sender.resume(
+            exchange, self.request_origin(exchange.request, headers)
+        )
+
     async def _handle_round(
         self,
         exchange: ClientExchange,

@@ -73,7 +73,7 @@ class Responder:
         self._line = line
         self._policy = policy
         self._clock = clock
-        self._sender = sender
+        self.slice_sender = sender
         self._tunnels = tunnels
         self._start_run = start_run
 
@@ -125,7 +125,7 @@ class Responder:
             status = stored_status(plan, source.status, detail=b"slice")
             reply = build_reply(request, source.found.stored, now_s, status)
             try:
-                await self._sender.reply(exchange, request, source.found, reply, Outcome.MISS)
+                await self.slice_sender.reply(exchange, request, source.found, reply, Outcome.MISS)
             finally:
                 source.found.release()
             return
@@ -140,7 +140,7 @@ class Responder:
         else:
             exchange.reason = source.serve.reason
             reply, outcome = source.serve.reply, source.serve.outcome
-        await self._sender.reply(exchange, request, found, reply, outcome)
+        await self.slice_sender.reply(exchange, request, found, reply, outcome)
 
     async def _relay(
         self, exchange: ClientExchange, request: CacheRequest, plan: Plan, source: Relayed
@@ -230,7 +230,9 @@ class Responder:
         )
         exchange.reason = fallback.reason
         if isinstance(fallback, Serve) and found is not None:
-            await self._sender.reply(exchange, request, found, fallback.reply, fallback.outcome)
+            await self.slice_sender.reply(
+                exchange, request, found, fallback.reply, fallback.outcome
+            )
             return
         if isinstance(error, RequestShed):
             send_shed_response(exchange, error, now_s=now_s)

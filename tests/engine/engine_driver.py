@@ -210,6 +210,7 @@ class EngineDriver:
         fields_304: bytes = FIELDS_304,
         last_modified_s: int = LAST_MODIFIED_S,
         stale_while_revalidate_s: int = 0,
+        meta: bytes = b"",
     ) -> bytes:
         """Store a response for http://HOST + `path` (or for `key`) and return its body."""
         now = int(time.time())
@@ -219,7 +220,7 @@ class EngineDriver:
             status=status,
             headers=headers,
             headers_304=fields_304,
-            meta=b"",
+            meta=meta,
             body_length=len(body),
             etag_offset=max(etag_offset, 0),
             etag_length=len(ETAG) if etag_offset >= 0 else 0,

@@ -127,7 +127,7 @@ void nc_slab_read_recovery(nc_slab *slab, nc_recovery *out);
 
 /* Object flags. They control what the edge engine may do with an object without Python. */
 enum {
-    NC_OBJECT_NEEDS_PYTHON = 1u << 0, /* never served natively, such as a Vary marker */
+    NC_OBJECT_NEEDS_PYTHON = 1u << 0, /* its body is never served natively: Vary marker, manifest */
     /* May be served to requests with Authorization (RFC 9111 section 3.5). */
     NC_OBJECT_AUTHORIZED_OK = 1u << 1,
     NC_OBJECT_BODILESS = 1u << 2,     /* the status has no body (204, 304) */
@@ -358,6 +358,17 @@ nc_status nc_slab_hash(nc_slab *slab, const uint8_t *key, uint64_t key_length, u
 /* Free retired objects that no longer have readers. Cheap; fills call it automatically. */
 uint64_t nc_slab_reclaim(nc_slab *slab);
 
+/*
+ * Sliced objects (slab/slice_layout.zig). nc_slice_key writes the cache key of slice `number` and
+ * returns its length, or 0 if it is too long.
+ */
+uint64_t nc_slice_key(const uint8_t *manifest_key, uint64_t key_length, uint64_t nonce, uint64_t number,
+                      uint8_t out[NC_KEY_BYTES_MAX]);
+/* Read the manifest's nonce from a slice key and return 1. Returns 0 for any other key. */
+uint32_t nc_slice_nonce(const uint8_t *key, uint64_t key_length, uint64_t *out);
+/* Return the length of slice `number`: less than slice_bytes for the last slice, and 0 beyond it. */
+uint64_t nc_slice_length(uint64_t number, uint64_t slice_bytes, uint64_t total_bytes);
+
 #define NC_SIZE_CLASS_COUNT_MAX 48
 
 typedef struct nc_size_class_stats {
@@ -586,7 +597,17 @@ enum { /* nc_event.flags */
     NC_EVENT_UPGRADE = 1u << 6,       /* WebSocket upgrade; the connection's last request */
     NC_EVENT_RELAYED = 1u << 7,       /* the peer is a trusted proxy */
     NC_EVENT_EXTRA_BYTES = 1u << 8,   /* FETCH: the origin sent more bytes than it declared */
+    /*
+     * REQUEST: the engine has sent the head (see `status`) and part of the body of a sliced object,
+     * and the next slice is missing. The payload is an nc_remainder. Write those bytes and finish,
+     * or abort; nc_request_respond fails.
+     */
+    NC_EVENT_REMAINDER = 1u << 9,
 };
+typedef struct nc_remainder {
+    nc_object manifest;      /* pinned until the request ends */
+    uint64_t offset, length; /* position in the complete body */
+} nc_remainder;
 enum { NC_SCHEME_HTTP = 0, NC_SCHEME_HTTPS = 1 }; /* nc_event.scheme */
 #define NC_WRITE_HIGH_BYTES 262144u
 #define NC_WRITE_LOW_BYTES 65536u

@@ -56,6 +56,7 @@ comptime {
         _ = @import("slab/slab_abi.zig");
         _ = @import("slab/purge_abi.zig");
         _ = @import("slab/change_feed_abi.zig");
+        _ = @import("slab/slice_layout.zig");
         _ = @import("slab/maintenance/eviction_simulator_abi.zig");
         _ = @import("engine/abi.zig");
         _ = @import("http3/ngtcp2.zig");

@@ -8,7 +8,8 @@ origin becomes a slice only under the same strong validator and the same length,
 never mixed.
 
 Freshness, validation and purges concern the manifest; a purge finds the slices too, by the primary
-key and the tags that they carry. Never copies bytes.
+key and the tags that they carry. Never copies bytes. The key format and the slice lengths are
+defined in zig/src/slab/slice_layout.zig.
 
 Source: RFC 9110 sections 13.1.5 (If-Range), 14.2 and 15.3.7;
 docs/development/decisions/0097-slices.md.
@@ -22,6 +23,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
+from neuro import native
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import (
     NEEDS_PYTHON,
@@ -30,7 +32,6 @@ from neuro.cache.http_messages import (
     OriginResponse,
     StoredResponse,
 )
-from neuro.cache.key import nonce_of, primary_of, variant_key, variant_suffix
 from neuro.cache.request_outcome_types import Fetch, Revalidate, StorePlan
 from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.cache.slices.partial_content import read_part, strong_validator
@@ -42,8 +43,6 @@ UNSLICEABLE_TTL_MS: Final = 600_000
 """An origin may learn to answer ranges, and a URL may get a validator."""
 
 _POSITION_MAX: Final = 1 << 60  # no file ends there, and some clients name the largest number
-# No field has such a name, so no key of a variant looks like this.
-_NAME: Final = b":slice"
 _CONDITIONALS: Final = (
     *(b"if-none-match", b"if-modified-since", b"if-match", b"if-unmodified-since"),
     *(b"range", b"if-range"),
@@ -66,8 +65,7 @@ def is_manifest(stored: StoredResponse) -> bool:
 
 def slice_span(number: int, slice_bytes: int, total: int) -> Span:
     """Where a slice lies; the last one may be shorter."""
-    offset = number * slice_bytes
-    return Span(offset, min(slice_bytes, total - offset))
+    return Span(number * slice_bytes, native.slice_length(number, slice_bytes, total))
 
 
 def pieces_of(span: Span, slice_bytes: int) -> Iterator[Piece]:
@@ -82,13 +80,7 @@ def pieces_of(span: Span, slice_bytes: int) -> Iterator[Piece]:
 
 def slice_key(manifest: StoredResponse, number: int) -> bytes | None:
     """The key of a slice; None where it would be too long. Purges know it by its primary key."""
-    suffix = variant_suffix((_NAME,), (b"%d" % number,))
-    return variant_key(primary_of(manifest.key), manifest.meta.slice_nonce, suffix)
-
-
-def nonce_of_slice(key: bytes) -> int | None:
-    """The `slice_nonce` of the manifest that a key lies below; None where it is no slice's."""
-    return nonce_of(key, _NAME)
+    return native.slice_key(manifest.key, manifest.meta.slice_nonce, number)
 
 
 def slice_plan(manifest: StoredResponse, number: int) -> StorePlan | None:

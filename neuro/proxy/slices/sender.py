@@ -77,6 +77,29 @@ class SliceSender:
         except UpstreamError as error:
             send_origin_error(exchange, error, now_s=self._clock.wall_s())
 
+    async def resume(self, exchange: ClientExchange, request: CacheRequest) -> None:
+        """Send `exchange.remainder`, in the version of its manifest.
+
+        If the manifest has been purged or replaced, the bytes are not stored, because no later
+        request could find them.
+        """
+        remainder = exchange.remainder
+        found = None if remainder is None else self._store.pin_manifest(remainder[0])
+        if remainder is None or found is None:
+            exchange.abort()
+            return
+        meta = found.stored.meta
+        job = SliceJob(
+            exchange.request, request.for_coding_of(meta).for_all(meta.vary_names), found
+        )
+        job.is_begun = True
+        try:
+            may_store = self._store.is_current(found.stored)
+            await self._send(exchange, job, [remainder[1]], may_store=may_store)
+        finally:
+            job.leave()
+            found.release()
+
     async def _respond(
         self,
         exchange: ClientExchange,
@@ -188,10 +211,15 @@ class SliceSender:
             response.close()
 
     async def _send(
-        self, exchange: ClientExchange, job: SliceJob, items: list[bytes | Span]
+        self,
+        exchange: ClientExchange,
+        job: SliceJob,
+        items: list[bytes | Span],
+        *,
+        may_store: bool = True,
     ) -> None:
         """The body; what breaks on the way cuts the client, who must not take it for the whole."""
-        walk = _Walk(self._store, job, self._stored_bytes_max)
+        walk = _Walk(self._store, job, self._stored_bytes_max if may_store else 0)
         try:
             for item in items:
                 if isinstance(item, bytes):

@@ -133,17 +133,25 @@ class SliceStore:
             self._want(run, plan.first, own)
         return found
 
+    def pin_manifest(self, handle: int) -> LookupResult | None:
+        """Return the manifest with this handle, or None if it is gone. The caller releases it."""
+        return self._storage.acquire_handle(handle)
+
+    def is_current(self, manifest: StoredResponse) -> bool:
+        """Whether new requests still find the slices of this manifest."""
+        present = self._storage.acquire(manifest.key, None)
+        if present is None:
+            return False
+        present.release()
+        return present.stored.meta.slice_nonce == manifest.meta.slice_nonce
+
     def _end_manifest(self, job: SliceJob, result: SliceCheck) -> None:
         """Nobody begins with it any more, unless there is a newer one already."""
         known, now_ms = job.manifest, self._clock.monotonic_ms()
         primary = primary_of(known.key)
         if result is SliceCheck.REFUSED:
             self._unsliceable.add(primary, now_ms)
-        present = self._storage.acquire(known.key, None)
-        if present is None:
-            return
-        present.release()
-        if present.stored.meta.slice_nonce != known.meta.slice_nonce:
+        if not self.is_current(known):
             return
         self._storage.delete((known.key,))
         if self._changes.holds(primary, now_ms):

@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from neuro.cache.entry_meta import EntryMalformed, EntryMeta
 from neuro.cache.http_messages import TIME_MAX_S
 from neuro.cache.key import primary_of, url_of
-from neuro.cache.slices.slice_layout import nonce_of_slice
-from neuro.native import VARIANTS
+from neuro.native import VARIANTS, slice_nonce
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -100,7 +99,7 @@ async def search_objects(
         row = _read(pinned, wanted)
         if row is None or (is_wanted is not None and not is_wanted(row.url)):
             pass
-        elif (nonce := nonce_of_slice(pinned.key)) is not None:
+        elif (nonce := slice_nonce(pinned.key)) is not None:
             sizes[nonce] += row.size
             # Slices without a manifest use memory but cannot be served, so show them as expired.
             files.setdefault(nonce, row._replace(expires_s=now_s, is_variant=False))

@@ -33,6 +33,7 @@ from neuro.cache.slices.slice_layout import (
 )
 from neuro.http.content.ranges import Span, Unsatisfiable, make_frame, parse_ranges
 from neuro.http.headers import Headers
+from neuro.native import KEY_BYTES_MAX, slice_nonce
 
 NOW_S = 1_800_000_000
 SIZES = st.integers(1, 50)
@@ -94,6 +95,14 @@ def test_keys_of_slices_are_distinct_and_purges_find_them(
     assert primary_of(key) == stored.key
     assert (key == slice_key(stored, other)) is (one == other)
     assert key != slice_key(manifest(10**9, 100, nonce=nonce + 1, key=stored.key), one)
+
+
+def test_slice_keys_keep_the_format_of_existing_cache_files() -> None:
+    expected = b"vary:7:6::slice2:1210:http://a/x"
+    assert slice_key(manifest(10**9, 100), 12) == expected
+    assert slice_key(manifest(10**9, 100, key=b"vary:3:1:a-10:http://a/x"), 12) == expected
+    assert (slice_nonce(expected), slice_nonce(b"vary:3:1:a-10:http://a/x")) == (7, None)
+    assert slice_key(manifest(10**9, 100, key=b"a" * KEY_BYTES_MAX), 0) is None
 
 
 @given(SIZES, TOTALS, st.integers(0, 20))

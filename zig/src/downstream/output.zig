@@ -123,12 +123,12 @@ pub fn proceed(worker: *Worker, socket: *Socket) void {
                 const is_untimed = worker.options.client_bytes_per_s_min == 0;
                 min_data_rate.block(worker, link, is_untimed and socket.sent_in_iteration > 0);
                 if (link.awaited == .body) link.awaited = .nothing;
-                if (!notifyWritable(worker, exchange)) return teardown.closeSocket(worker, socket);
+                if (!events.requestBodyBytes(&worker.loop, exchange)) return teardown.closeSocket(worker, socket);
                 break;
             },
             .starved => {
                 link.is_blocked = false;
-                if (!notifyWritable(worker, exchange)) return teardown.closeSocket(worker, socket);
+                if (!events.requestBodyBytes(&worker.loop, exchange)) return teardown.closeSocket(worker, socket);
                 if (exchange.source.isAwaitingData() and !worker.followers.park(worker.loop.slab, exchange)) continue;
                 break;
             },
@@ -150,10 +150,6 @@ pub fn proceed(worker: *Worker, socket: *Socket) void {
         }
     }
     settle(worker, socket, exchange);
-}
-
-fn notifyWritable(worker: *Worker, exchange: *Exchange) bool {
-    return !exchange.source.takeWritable() or events.pushWritable(&worker.loop, exchange);
 }
 
 fn endResponse(worker: *Worker, socket: *Socket, exchange: *Exchange) void {

@@ -81,7 +81,7 @@ pub fn pull(stream: *Stream, out: []u8) session_of.PullResult {
         count += take(worker, stream, &vectors, out[count..]);
     } else if (isOver(stream)) .finished else .more;
     stream.parent.?.moved += count;
-    if (exchange.source.takeWritable() and !events.pushWritable(&worker.loop, exchange)) return fail(stream);
+    if (!events.requestBodyBytes(&worker.loop, exchange)) return fail(stream);
     switch (state) {
         // Send the bytes copied so far before failing.
         .failed => if (count == 0) return fail(stream),
@@ -121,7 +121,7 @@ fn isOver(stream: *const Stream) bool {
     if (stream.link.pending.slice().len > 0) return false;
     return switch (source.kind) {
         .none => true,
-        .object => source.position == source.end,
+        .object => source.position == source.end and !source.hasMoreSlices(),
         .stream => source.is_finished and source.first == null,
     };
 }

@@ -272,7 +272,11 @@ fn addLink(sample: *Sample, link: *const Link) void {
 }
 
 fn addExchange(sample: *Sample, exchange: *const Exchange) void {
-    if (exchange.request == 0) return;
+    if (exchange.request == 0) {
+        // A response that spans several slices keeps a copy of the request.
+        if (exchange.source.walk != null) sample.base_bytes += exchange.head_bytes;
+        return;
+    }
     // Python keeps the headers in the engine's event and as its own objects.
     sample.base_bytes += request_bytes + 2 * @as(u64, exchange.head_bytes);
     if (exchange.tunnel) |pipe| {

@@ -197,7 +197,10 @@ pub const Engine = struct {
                 self.shared.events.unsignal();
                 break :node self.shared.events.pop() orelse break;
             };
-            out[count] = &@as(*events.Blob, @fieldParentPtr("node", node)).event;
+            const blob: *events.Blob = @fieldParentPtr("node", node);
+            // The engine has already sent the head of this response.
+            if (blob.event.flags & types.EventFlag.remainder != 0) blob.exchange.?.seen.responded_request = blob.event.request;
+            out[count] = &blob.event;
             count += 1;
         }
         // Events may remain, and `unsignal` may have cleared the descriptor, so signal it again.

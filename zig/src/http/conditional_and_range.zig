@@ -22,7 +22,21 @@ pub const Stored = struct {
 
 pub const Range = struct { first: u64, last: u64 };
 
-pub const Decision = union(enum) { full, not_modified, partial: Range, unsatisfiable };
+pub const Decision = union(enum) {
+    full,
+    not_modified,
+    partial: Range,
+    unsatisfiable,
+
+    /// Return the offset of the first selected byte of a body of `length` bytes, and one past the last.
+    pub fn bounds(self: Decision, length: u64) [2]u64 {
+        return switch (self) {
+            .full => .{ 0, length },
+            .partial => |range| .{ range.first, range.last + 1 },
+            .not_modified, .unsatisfiable => .{ 0, 0 },
+        };
+    }
+};
 
 /// Choose how to serve a GET or HEAD from a stored response, in the order of RFC 9110 section
 /// 13.2.2. Preconditions apply to any 2xx, and ranges only to 200.

@@ -1,4 +1,4 @@
-//! Source of a response body: a slab object, or chunks queued by Python.
+//! Source of a response body: a slab object, a sequence of slices, or chunks queued by Python.
 //!
 //! Tracks the position, the framing (plain or chunked) and the pin. It does no I/O: `gather` lists
 //! the next bytes, and `advance` records how many the kernel accepted.
@@ -17,6 +17,7 @@ const eviction = @import("../slab/maintenance/eviction.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const DirectBuffer = @import("../disk/direct_io.zig").DirectBuffer;
 const ReadAhead = @import("read_ahead.zig").ReadAhead;
+const Walk = @import("sliced_body.zig").Walk;
 const Span = @import("../disk/residency_bitmap.zig").Span;
 const Slab = slab_of.Slab;
 const Object = slab_of.Object;
@@ -64,6 +65,8 @@ pub const Source = struct {
     run_end: u64 = 0,
     /// One past the last byte to send; `length_unknown` for a fill without a declared length.
     end: u64 = 0,
+    /// For a body that spans several slices: the slices after `object`.
+    walk: ?*Walk = null,
 
     first: ?*Command = null,
     last: ?*Command = null,
@@ -99,12 +102,37 @@ pub const Source = struct {
     /// Append the next body bytes, up to about `budget`, to `vectors` without consuming them.
     pub fn gather(self: *Source, slab: *Slab, vectors: *Vectors, budget: usize) State {
         self.awaited.mask = 0;
+        if (self.position == self.end and self.hasMoreSlices()) self.nextSlice(slab);
         if (self.read_ahead.isDue()) self.requestReadAhead(slab);
         return switch (self.kind) {
             .none => .finished,
             .object => self.gatherObject(slab, vectors, budget),
             .stream => self.gatherStream(slab, vectors, budget),
         };
+    }
+
+    /// Whether more slices follow the current object.
+    pub fn hasMoreSlices(self: *const Source) bool {
+        return self.kind == .object and self.walk != null and !self.walk.?.cursor.isDone();
+    }
+
+    /// Replace the slice that has been sent with the next one. If that is missing, become a stream
+    /// for the remainder, which `Walk.handOver` requests from Python.
+    fn nextSlice(self: *Source, slab: *Slab) void {
+        self.releaseDirectBuffer(slab);
+        if (self.is_pinned) slab.unpin(self.object.?);
+        const cursor = &self.walk.?.cursor;
+        const part = cursor.take(slab) orelse {
+            self.* = .{ .kind = .stream, .declared_length = cursor.end - cursor.at, .sent = self.sent, .walk = self.walk };
+            return;
+        };
+        slab.pin(part.object);
+        self.is_pinned = true;
+        self.object = part.object;
+        self.handle = slab.handleOf(part.object);
+        self.position = part.first;
+        self.run_end = part.first;
+        self.end = part.end;
     }
 
     fn gatherObject(self: *Source, slab: *Slab, vectors: *Vectors, budget: usize) State {
@@ -196,7 +224,12 @@ pub const Source = struct {
     fn requestReadAhead(self: *Source, slab: *Slab) void {
         var left: u64 = self.read_ahead.window_bytes;
         self.read_ahead.left_bytes = self.read_ahead.window_bytes;
-        if (self.kind == .object) return bodies.request(slab, self.object.?, self.position, @min(self.end, self.position + left));
+        if (self.kind == .object) {
+            const end = @min(self.end, self.position + left);
+            bodies.request(slab, self.object.?, self.position, end);
+            if (self.walk) |walk| walk.cursor.readAhead(slab, self.position + left - end);
+            return;
+        }
         var item = self.first;
         while (item) |command| : (item = command.following) {
             const count = @min(left, command.length - command.taken);
@@ -410,6 +443,7 @@ pub const Source = struct {
     pub fn release(self: *Source, slab: *Slab) void {
         self.releaseDirectBuffer(slab);
         if (self.is_pinned) slab.unpin(self.object.?);
+        if (self.walk) |walk| walk.destroy(slab);
         while (self.first) |command| {
             self.first = command.following;
             drop(slab, command);

@@ -21,6 +21,5 @@ pub fn tryServe(loop: *LoopContext, exchange: *Exchange, request: *Request, own:
     if (!hit.isNative(loop, site, request)) return false;
     const object = hit.select(loop, request, site, primary, key) orelse return false;
     if (hit.checkReuse(loop, request, object) != .fresh) return false;
-    hit.serveHit(loop, exchange, request, object, hash, site, serial, false);
-    return true;
+    return hit.serveHit(loop, exchange, request, object, hash, site, serial, false);
 }

@@ -17,6 +17,8 @@ const accounting = @import("request_logging.zig");
 const browser_prefetch = @import("browser_prefetch.zig");
 const shareability = @import("credentialed_request_check.zig");
 const read_while_write = @import("read_while_write.zig");
+const sliced_body = @import("sliced_body.zig");
+const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 const date_rebase = @import("date_rebase.zig");
 const quarantine = @import("../slab/maintenance/corruption_check.zig");
 const variant = @import("variant.zig");
@@ -68,9 +70,9 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
     if (found) |primary| if (isNative(loop, site, request)) {
         if (select(loop, request, site, primary, key)) |object| switch (checkReuse(loop, request, object)) {
             .python => {},
-            .fresh => return serveHit(loop, exchange, request, object, hash, site, serial, false),
-            .stale => if (!mayRevalidate(loop, exchange, request, site, object))
-                return serveHit(loop, exchange, request, object, hash, site, serial, true),
+            .fresh => if (serveHit(loop, exchange, request, object, hash, site, serial, false)) return,
+            .stale => if (!mayRevalidate(loop, exchange, request, site, object) and
+                serveHit(loop, exchange, request, object, hash, site, serial, true)) return,
         };
     };
     if (isNative(loop, site, request) and read_while_write.tryJoin(loop, exchange, request, key, hash, site, serial)) return;
@@ -119,7 +121,8 @@ pub fn select(loop: *LoopContext, request: *const Request, site: *const Site, pr
 const Reuse = enum { python, fresh, stale };
 
 pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Object) Reuse {
-    if (object.flags() & object_of.flag_needs_python != 0) return .python;
+    // Manifests always have the flag. With `born` at 0, only Python can compute the age.
+    if (object.flags() & object_of.flag_needs_python != 0 and (object.born() == 0 or SliceLayout.of(object) == null)) return .python;
     if (!shareability.includes(request, object)) return .python;
     if (object.state() != .live) return .python;
     if (request.method != .head and !quarantine.isServable(loop.slab, object, loop.stats.requests)) return .python;
@@ -144,6 +147,7 @@ fn mayRevalidate(loop: *LoopContext, exchange: *const Exchange, request: *const 
     return loop.shared.leases.tryTake(object.hash, loop.now_ms);
 }
 
+/// Respond from a cached object. Returns false, with nothing sent, if a slice of it is missing.
 pub fn serveHit(
     loop: *LoopContext,
     exchange: *Exchange,
@@ -153,9 +157,9 @@ pub fn serveHit(
     site: *const Site,
     serial: u64,
     is_stale: bool,
-) void {
-    loop.slab.touch(object);
-    const length = object.bodyLength();
+) bool {
+    const layout = SliceLayout.of(object);
+    const length = if (layout) |sliced| sliced.total_bytes else object.bodyLength();
     const decision = conditional.decide(request, .{
         .status = object.status(),
         .headers = object.headers(),
@@ -163,11 +167,19 @@ pub fn serveHit(
         .last_modified_s = object.lastModified(),
         .length = length,
     }, loop.wall_s);
+    const first, const end = decision.bounds(length);
+    const has_body = !exchange.is_head_method and first != end and object.flags() & object_of.flag_bodiless == 0;
+    var part = sliced_body.Part{ .object = object, .first = first, .end = if (has_body) end else first };
+    if (has_body) if (layout) |sliced| {
+        part = sliced_body.open(loop, exchange, request, site, object, sliced, first, end) orelse return false;
+    };
+    loop.slab.touch(object);
     types.bump(&loop.stats.hits_native, 1);
     var access = types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
-        .object = loop.slab.handleOf(object),
+        // Only an object that holds the entire response body is reported.
+        .object = if (layout == null or (has_body and part.walk == null)) loop.slab.handleOf(part.object) else 0,
         .outcome = if (is_stale) types.Outcome.stale else if (object.takePrefetched())
             types.Outcome.prefetched
         else
@@ -176,8 +188,6 @@ pub fn serveHit(
         .flags = access_flags.flagsOf(exchange, request),
         .serial = serial,
     };
-    var first: u64 = 0;
-    var end: u64 = length;
     switch (decision) {
         .full => {},
         .not_modified => {
@@ -185,17 +195,12 @@ pub fn serveHit(
             access.flags |= types.AccessFlag.not_modified;
             types.bump(&loop.stats.hits_not_modified, 1);
         },
-        .partial => |range| {
-            first = range.first;
-            end = range.last + 1;
+        .partial => {
             access.status = 206;
             access.flags |= types.AccessFlag.partial;
             types.bump(&loop.stats.hits_partial, 1);
         },
-        .unsatisfiable => {
-            access.status = 416;
-            end = 0;
-        },
+        .unsatisfiable => access.status = 416,
     }
     const x_cache = if (site.flags & SiteFlag.x_cache == 0 or request.is_object_api)
         ""
@@ -204,10 +209,9 @@ pub fn serveHit(
         types.Outcome.stale => "X-Cache: STALE\r\n",
         else => "X-Cache: HIT\r\n",
     };
-    writeHitHead(loop, exchange, object, decision, &access, end - first, x_cache);
-    const has_body = !exchange.is_head_method and access.status != 304 and
-        object.flags() & object_of.flag_bodiless == 0;
-    sendHitBody(loop, exchange, object, &access, first, if (has_body) end else first);
+    writeHitHead(loop, exchange, object, decision, &access, length, x_cache);
+    sendHitBody(loop, exchange, part, &access);
+    return true;
 }
 
 fn writeHitHead(
@@ -216,9 +220,10 @@ fn writeHitHead(
     object: *const Object,
     decision: conditional.Decision,
     access: *const types.Access,
-    length: u64,
+    total_bytes: u64,
     x_cache: []const u8,
 ) void {
+    const first, const end = decision.bounds(total_bytes);
     const status = access.status;
     const headers: []const u8 = switch (decision) {
         .not_modified => object.headers304(),
@@ -227,7 +232,7 @@ fn writeHitHead(
     };
     var writer = Writer{ .buffer = loop.reserve(exchange.link, headers.len + head_overhead_bytes_max) };
     writer.statusLine(status);
-    if (status != 304 and object.flags() & object_of.flag_bodiless == 0) writer.contentLength(length);
+    if (status != 304 and object.flags() & object_of.flag_bodiless == 0) writer.contentLength(end - first);
     switch (decision) {
         .partial => |range| {
             writer.text("Content-Range: bytes ");
@@ -235,12 +240,12 @@ fn writeHitHead(
             writer.text("-");
             writer.number(range.last);
             writer.text("/");
-            writer.number(object.bodyLength());
+            writer.number(total_bytes);
             writer.text("\r\n");
         },
         .unsatisfiable => {
             writer.text("Content-Range: bytes */");
-            writer.number(object.bodyLength());
+            writer.number(total_bytes);
             writer.text("\r\nDate: ");
             writer.text(loop.dateText());
             writer.text("\r\n");
@@ -271,10 +276,11 @@ fn writeHitHead(
     loop.commit(writer.length);
 }
 
-fn sendHitBody(loop: *LoopContext, exchange: *Exchange, object: *Object, access: *types.Access, first: u64, end: u64) void {
+fn sendHitBody(loop: *LoopContext, exchange: *Exchange, part: sliced_body.Part, access: *types.Access) void {
+    const object, const first, const end = .{ part.object, part.first, part.end };
     // A stream's body is pulled later, when the stream is scheduled.
     const is_short = end - first <= copied_body_bytes_max and (exchange.link.carrier == .socket or end == first);
-    if (is_short and bodies.findAbsent(loop.slab, object, first, end) == null) {
+    if (is_short and part.walk == null and bodies.findAbsent(loop.slab, object, first, end) == null) {
         bodies.recordAccess(loop.slab, object, first, end, false);
         var at = first;
         while (at < end) {
@@ -291,10 +297,11 @@ fn sendHitBody(loop: *LoopContext, exchange: *Exchange, object: *Object, access:
     exchange.source = .{
         .kind = .object,
         .object = object,
-        .handle = access.object,
+        .handle = loop.slab.handleOf(object),
         .position = first,
         .run_end = first,
         .end = end,
+        .walk = part.walk,
     };
 }
 

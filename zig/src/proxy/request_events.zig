@@ -74,6 +74,19 @@ pub fn pushRequest(
     hash: Hash,
     is_known: bool,
 ) bool {
+    sendRequest(loop, exchange, createRequest(loop, exchange, request, key, hash, is_known) orelse return false);
+    return true;
+}
+
+/// Emit an event from `createRequest`.
+pub fn sendRequest(loop: *LoopContext, exchange: *Exchange, blob: *Blob) void {
+    exchange.request = blob.event.request;
+    exchange.seen.current.store(exchange.request, .release);
+    send(loop, exchange, blob);
+}
+
+/// Create a REQUEST event without emitting it. Returns null if out of memory.
+pub fn createRequest(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, is_known: bool) ?*Blob {
     const head = request.head;
     const header_table_bytes = head.headers.len * @sizeOf(Field);
     const authority = request.authority.slice();
@@ -86,9 +99,8 @@ pub fn pushRequest(
     const generation = if (exchange.generation == std.math.maxInt(u32)) 1 else exchange.generation + 1;
     const name = @as(u64, loop.number) << 56 | @as(u64, exchange.index) << 32 | generation;
     const parsed_bytes: usize = if (exchange.is_fast_path) @sizeOf(Request) else 0;
-    const blob = Blob.create(types.EventKind.request, exchange, parsed_bytes + header_table_bytes + data_bytes) orelse return false;
+    const blob = Blob.create(types.EventKind.request, exchange, parsed_bytes + header_table_bytes + data_bytes) orelse return null;
     exchange.generation = generation;
-    exchange.request = name;
     const event = &blob.event;
     const tail = blob.tail(parsed_bytes + header_table_bytes + data_bytes)[parsed_bytes..];
     @memcpy(tail[0..header_table_bytes], std.mem.sliceAsBytes(head.headers));
@@ -129,9 +141,7 @@ pub fn pushRequest(
         .client_address = exchange.client.address.bytes,
     };
     if (exchange.is_fast_path) copyRequest(blob.parsedRequest(), request, event);
-    exchange.seen.current.store(name, .release);
-    send(loop, exchange, blob);
-    return true;
+    return blob;
 }
 
 /// Copy the parsed request so that it points into the event. The connection's buffer is reused
@@ -192,8 +202,13 @@ pub const BodyBuilder = struct {
     }
 };
 
-/// Emit a WRITABLE event. Returns false if out of memory.
-pub fn pushWritable(loop: *LoopContext, exchange: *Exchange) bool {
+/// Ask Python for more of the response body if the source needs it: with a WRITABLE event, or for
+/// the remainder of a sliced object. Returns false if the response must be aborted.
+pub fn requestBodyBytes(loop: *LoopContext, exchange: *Exchange) bool {
+    const source = &exchange.source;
+    if (source.kind != .stream) return true;
+    if (source.walk) |walk| if (!walk.handOver(loop, exchange)) return false;
+    if (!source.takeWritable()) return true;
     const blob = Blob.create(types.EventKind.writable, exchange, 0) orelse return false;
     send(loop, exchange, blob);
     return true;

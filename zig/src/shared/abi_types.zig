@@ -91,7 +91,10 @@ pub const EventFlag = struct {
     pub const upgrade: u16 = 1 << 6;
     pub const relayed: u16 = 1 << 7;
     pub const extra_bytes: u16 = 1 << 8;
+    pub const remainder: u16 = 1 << 9;
 };
+
+pub const Remainder = extern struct { manifest: u64, offset: u64, length: u64 };
 
 pub const Event = extern struct {
     request: u64 = 0,

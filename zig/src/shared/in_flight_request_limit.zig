@@ -18,7 +18,7 @@ const Slab = @import("../slab/slab.zig").Slab;
 const row_length = 4096;
 
 /// Hashes of the client, its network and the site; 0 if not applicable.
-const QuotaKeys = [3]u64;
+pub const QuotaKeys = [3]u64;
 /// Quotas as multiples of the free slots. A client can hold 4/5 of all slots, a network 8/9 and a
 /// site 16/17, so each level leaves some for the next.
 const free_multiples = [3]u32{ 4, 8, 16 };
