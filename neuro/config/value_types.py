@@ -350,15 +350,16 @@ class ArrayType(ValueType):
     """Value type for a TOML array whose items have the same type. It is parsed into a tuple."""
 
     item: ValueType | None = None
+    items_max: int = ITEMS_MAX
 
     def parse_toml(self, value: object) -> Any:
         if not isinstance(value, list):
             raise UnitError(
                 f"expected {self.expected}, found {describe_toml_type(value)}", text=str(value)
             )
-        if len(value) > ITEMS_MAX:
+        if len(value) > self.items_max:
             raise UnitError(
-                f"too many items: found {len(value)}, expected at most {ITEMS_MAX}", text=""
+                f"too many items: found {len(value)}, expected at most {self.items_max}", text=""
             )
         item_kind: Any = self.item
         return tuple(item_kind.parse_toml(item) for item in value)

@@ -290,7 +290,12 @@ class NetworkSet:
     __slots__ = ("_networks",)
 
     def __init__(self, networks: Iterable[Network]) -> None:
-        self._networks = tuple(networks)
+        # The leading bits of each network, by IP version and number of host bits.
+        self._networks: dict[tuple[int, int], set[int]] = {}
+        for network in networks:
+            host_bits = network.max_prefixlen - network.prefixlen
+            prefixes = self._networks.setdefault((network.version, host_bits), set())
+            prefixes.add(int(network.network_address) >> host_bits)
 
     def __bool__(self) -> bool:
         return bool(self._networks)
@@ -302,7 +307,8 @@ class NetworkSet:
         if isinstance(numeric, ipaddress.IPv6Address) and numeric.ipv4_mapped is not None:
             numeric = numeric.ipv4_mapped
         return any(
-            network.version == numeric.version and numeric in network for network in self._networks
+            version == numeric.version and int(numeric) >> host_bits in prefixes
+            for (version, host_bits), prefixes in self._networks.items()
         )
 
 

@@ -47,6 +47,7 @@ YEAR_MS = 365 * DAY_MS
 ERROR_PAGE_BYTES_MAX = 1 << 20
 _PATHS = array(PATH_PATTERN, plural="path patterns")
 _HEADERS = array(HEADER_PATTERN, plural="header names")
+_ACCESS_LIST = array(NETWORK, plural="networks", items_max=250_000)
 _CORS_NAMES = array(ALLOWED_HEADER_PATTERN, plural="header names")
 
 
@@ -482,12 +483,12 @@ class AccessConfig:
     """
 
     allow: tuple[Network, ...] = option(
-        array(NETWORK, plural="networks"),
-        "IP addresses and networks that are allowed. If empty, all are allowed",
+        _ACCESS_LIST,
+        "IP addresses and networks that are allowed, up to 250,000. If empty, all are allowed",
         default=(),
     )
     deny: tuple[Network, ...] = option(
-        array(NETWORK, plural="networks"), "IP addresses and networks that are blocked", default=()
+        _ACCESS_LIST, "IP addresses and networks that are blocked, up to 250,000", default=()
     )
     password_file: Path | None = option(
         PATH,

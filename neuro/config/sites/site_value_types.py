@@ -10,7 +10,7 @@ import re
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from neuro.config.value_types import ORIGIN_URL, ArrayType, ValueType, describe_toml_type
+from neuro.config.value_types import ITEMS_MAX, ORIGIN_URL, ArrayType, ValueType, describe_toml_type
 from neuro.errors import UnitError
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
@@ -105,7 +105,7 @@ class OriginType(ValueType):
         return OriginEntry(ORIGIN_URL.parse_toml(value.get("url", "")), weight, backup)
 
 
-def array(item: ValueType, *, plural: str) -> ValueType:
+def array(item: ValueType, *, plural: str, items_max: int = ITEMS_MAX) -> ValueType:
     """Return the value type for an array of `item`. `plural` names the items in messages."""
     return ArrayType(
         f"array of {plural}",
@@ -114,6 +114,7 @@ def array(item: ValueType, *, plural: str) -> ValueType:
         item.parse,
         lambda values: ", ".join(item.format(value) for value in values) or "none",
         item=item,
+        items_max=items_max,
     )
 
 
