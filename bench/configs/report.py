@@ -1,0 +1,150 @@
+"""Results of the configuration benchmark: medians per cell, tables and targets."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from statistics import geometric_mean, median
+from typing import TYPE_CHECKING, Final
+
+from bench.configs.columns import WITHOUT_ORIGIN
+from bench.configs.rows import ROWS
+from bench.hits.servers import OURS
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+ENGINE_SHARE_MIN: Final = 0.99
+MEAN_RATIO_MAX: Final = 1.0
+CELL_RATIO_MAX: Final = 1.5
+
+
+@dataclass(frozen=True)
+class Run:
+    """One measurement of one cell on one server. All values are totals."""
+
+    row: str
+    column: str
+    server: str
+    requests: int
+    wrong_statuses: int
+    cpu_us: int
+    origin_requests: int
+    slow_path_requests: int
+
+    @property
+    def needs_no_origin(self) -> bool:
+        """Whether the cell is a cache hit or a synthetic response."""
+        return self.column in WITHOUT_ORIGIN and ROWS[self.row].is_cached
+
+    @property
+    def error(self) -> str:
+        """Why the run did not measure what its column says; empty if it is valid."""
+        tolerated = self.requests // 100  # A rate limit lets a few requests pass.
+        if not self.requests:
+            return "wrk did not finish"
+        if self.wrong_statuses > tolerated:
+            return f"{self.wrong_statuses} of {self.requests} responses had another status"
+        if self.needs_no_origin and self.origin_requests > tolerated:
+            return f"{self.origin_requests} origin requests for {self.requests} responses"
+        return ""
+
+
+@dataclass(frozen=True)
+class Result:
+    """The median CPU time per request of one cell, and its share served without Python."""
+
+    row: str
+    column: str
+    needs_no_origin: bool
+    engine_share: float
+    cpu_us: float
+    nginx_cpu_us: float
+    is_valid: bool
+
+    @property
+    def ratio(self) -> float:
+        """The node's CPU time relative to nginx's."""
+        return self.cpu_us / self.nginx_cpu_us
+
+
+def summarize(runs: Sequence[Run]) -> list[Result]:
+    """Combine the runs of each cell."""
+    cells: dict[tuple[str, str], list[Run]] = {}
+    for run in runs:
+        cells.setdefault((run.row, run.column), []).append(run)
+    results = []
+    for (row, column), both in cells.items():
+        ours = [run for run in both if run.server == OURS]
+        theirs = [run for run in both if run.server != OURS]
+        requests = max(1, sum(run.requests for run in ours))
+        share = max(0.0, 1 - sum(run.slow_path_requests for run in ours) / requests)
+        cpu_us, nginx_cpu_us = (
+            median(max(1, run.cpu_us) / max(1, run.requests) for run in each)
+            for each in (ours, theirs)
+        )
+        is_valid = not any(run.error for run in both)
+        results.append(
+            Result(row, column, both[0].needs_no_origin, share, cpu_us, nginx_cpu_us, is_valid)
+        )
+    return results
+
+
+def to_markdown(results: Sequence[Result]) -> str:
+    """Render a summary and a table for the cells that have targets, and for all others."""
+    lines = [
+        "Each cell has the CPU time per request in us for NeuroCache / nginx, and the share of",
+        "requests served without Python. Cells below 99% are bold.",
+    ]
+    for title, needs_no_origin in (
+        ("Hits and synthetic responses", True),
+        ("Other requests", False),
+    ):
+        if part := [result for result in results if result.needs_no_origin == needs_no_origin]:
+            lines += ["", f"## {title}", "", *_render_summary(part), "", *_render_table(part)]
+    return "\n".join(lines) + "\n"
+
+
+def list_missed_targets(results: Sequence[Result]) -> list[str]:
+    """Describe the missed targets, which apply to hits and synthetic responses."""
+    judged = [result for result in results if result.needs_no_origin]
+    missed = []
+    for result in judged:
+        if result.engine_share < ENGINE_SHARE_MIN:
+            missed.append(
+                f"{result.row}, {result.column}: {result.engine_share:.1%} without Python"
+            )
+        if result.ratio > CELL_RATIO_MAX:
+            missed.append(f"{result.row}, {result.column}: {result.ratio:.2f} times nginx")
+    if judged and (mean := geometric_mean(result.ratio for result in judged)) >= MEAN_RATIO_MAX:
+        missed.append(f"geometric mean: {mean:.2f} times nginx")
+    return missed
+
+
+def _render_summary(results: Sequence[Result]) -> list[str]:
+    worst = max(results, key=lambda result: result.ratio)
+    in_engine = sum(result.engine_share >= ENGINE_SHARE_MIN for result in results)
+    mean = geometric_mean(result.ratio for result in results)
+    return [
+        f"- Served without Python (at least 99%): {in_engine} of {len(results)} cells.",
+        f"- Geometric mean of the CPU time: {mean:.2f} times nginx's.",
+        f"- Worst cell: `{worst.row}`, `{worst.column}`, {worst.ratio:.2f} times nginx's.",
+    ]
+
+
+def _render_table(results: Sequence[Result]) -> list[str]:
+    cells = {(result.row, result.column): _render_cell(result) for result in results}
+    columns = list(dict.fromkeys(column for _, column in cells))
+    return [
+        f"| Configuration | {' | '.join(columns)} |",
+        f"|---|{'---:|' * len(columns)}",
+        *(
+            f"| {row} | {' | '.join(cells.get((row, column), '') for column in columns)} |"
+            for row in dict.fromkeys(row for row, _ in cells)
+        ),
+    ]
+
+
+def _render_cell(result: Result) -> str:
+    text = f"{result.cpu_us:.0f} / {result.nginx_cpu_us:.0f} ({result.engine_share:.0%})"
+    text = text if result.engine_share >= ENGINE_SHARE_MIN else f"**{text}**"
+    return text if result.is_valid else f"{text} (wrong)"

@@ -1,0 +1,158 @@
+"""The servers of the configuration benchmark: the origin, a node and nginx, configured by rows."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import hashlib
+import json
+import sys
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from bench.configs.rows import CREDENTIALS, SIGNING_SECRET
+from bench.hits import servers
+from bench.hits.servers import MEMORY_BYTES, Server
+from bench.misses import servers as miss_servers
+from neuro.rules.signed_urls import sign
+from tests.ports import reserve_port
+
+if TYPE_CHECKING:
+    from bench.configs.rows import Row
+
+_EXPIRES_S: Final = 4_000_000_000
+_READY_TIMEOUT_S: Final = 120.0
+_KEEP_ALIVE: Final = "keepalive 64; keepalive_requests 1000000000;"
+
+
+def _fill_in(server: Server, text: str) -> str:
+    values = {"files": server.folder.parent, "folder": server.folder, "origin": server.origin_port}
+    for name, value in values.items():
+        text = text.replace(f"{{{name}}}", str(value))
+    return text
+
+
+class Origin(Server):
+    """The origin. It also writes the files that the rows reference, next to its directory."""
+
+    name = "origin"
+    program = "taskset"
+
+    def command(self) -> list[str]:
+        """Write the shared files, and return the command that runs origin.py."""
+        certificate = miss_servers.write_certificate(self)
+        certificate.chmod(0o600)
+        for name, text in {
+            "password": CREDENTIALS,
+            "htpasswd": CREDENTIALS.replace(":", ":{PLAIN}"),
+            "secret": SIGNING_SECRET,
+            "error.html": "<h1>Unavailable</h1>",
+        }.items():
+            (self.folder.parent / name).touch(0o600)
+            (self.folder.parent / name).write_text(f"{text}\n")
+        script = Path(__file__).with_name("origin.py")
+        return [sys.executable, str(script), str(self.port), str(certificate)]
+
+
+@dataclass
+class Node(miss_servers.Node):
+    """A node with one site per row. The rows must have the same flags."""
+
+    rows: tuple[Row, ...] = ()
+
+    def command(self) -> list[str]:
+        """Write the sites and return the command."""
+        sites = "".join(
+            f'[[site]]\nhosts = ["{row.host}"]\norigins = {json.dumps(row.origins)}\n{row.toml}\n'
+            for row in self.rows
+        )
+        self.config = _fill_in(self, sites)
+        return [*super().command(), *(_fill_in(self, flag) for flag in self.rows[0].flags)]
+
+    def stop(self) -> None:
+        """Kill the node. A graceful shutdown would take longer than the measurements of a row."""
+        if self.process is not None:
+            self.process.kill()
+        super().stop()
+
+    def wait_until_ready(self) -> None:
+        """Wait until the node's KV store has a leader.
+
+        Raises:
+            RuntimeError: The node did not become ready.
+        """
+        deadline = time.monotonic() + _READY_TIMEOUT_S
+        while time.monotonic() < deadline:
+            with contextlib.suppress(OSError):  # The admin port opens after the edge port.
+                if self.read_metrics().get("store_ready"):
+                    return
+            time.sleep(0.05)
+        raise RuntimeError(f"the node is not ready: {(self.folder / 'log.txt').read_text()}")
+
+    def count_slow_path(self) -> int:
+        """Return the number of requests that the engine has passed to Python."""
+        return int(self.read_metrics()["slow_path_requests_total"])
+
+    def sign_url(self, host: str, path: str) -> str:
+        """Return `path` with the signature that this server requires."""
+        return sign(SIGNING_SECRET.encode(), "k", host.encode(), path.encode(), _EXPIRES_S).decode()
+
+
+@dataclass(kw_only=True)
+class Nginx(servers.Nginx):
+    """nginx, configured for the same job as a node with `row`.
+
+    Attributes:
+        peer_port: A second nginx, which caches the paths below `/peer/` instead of this one.
+    """
+
+    row: Row
+    peer_port: int = 0
+    gzip_port: int = field(default_factory=reserve_port)
+
+    def sites(self) -> str:
+        """Return the configuration of the row."""
+        row, pem = self.row, miss_servers.write_certificate(self)
+        origins = " ".join(f"server {url.partition('//')[2]};" for url in row.origins)
+        upstream, more, locations = f"{row.origins[0].partition(':')[0]}://origin", "", ""
+        if row.is_compressed:
+            # nginx compresses after its cache, so a second server compresses what is to be cached.
+            gzip = "gzip on; gzip_proxied any; gzip_vary on;"
+            more = f"""upstream gzip {{ server 127.0.0.1:{self.gzip_port}; {_KEEP_ALIVE} }}
+  server {{ listen 127.0.0.1:{self.gzip_port}; {gzip} location / {{ proxy_pass {upstream}; }} }}"""
+            locations = f"""
+    location ~ /(cart|account|big)/ {{ {gzip} {row.nginx} proxy_pass {upstream}; }}"""
+            upstream = "http://gzip"
+        if self.peer_port:
+            more = f"upstream peer {{ server 127.0.0.1:{self.peer_port}; {_KEEP_ALIVE} }}"
+            locations = "location /peer/ { proxy_cache off; proxy_pass http://peer; }"
+        text = f"""
+  sendfile on; tcp_nopush on;
+  ssl_certificate {pem}; ssl_certificate_key {pem}; ssl_protocols TLSv1.3;
+  proxy_cache_path {self.folder}/cache keys_zone=main:16m max_size={MEMORY_BYTES} inactive=1h
+    use_temp_path=off;
+  map $args $clean_args {{ ~^(.*)(utm_[a-z]+|gclid|fbclid)=[^&]*&?(.*)$ $1$3; default $args; }}
+  upstream origin {{ {origins} {_KEEP_ALIVE} }}
+  proxy_http_version 1.1; proxy_buffers 16 16k; proxy_buffer_size 16k;
+  proxy_set_header Connection ""; proxy_set_header Host $host;
+  proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Proto $scheme;
+  {row.nginx_http} {more}
+  server {{
+    listen 127.0.0.1:{self.port} {"ssl" * row.uses_tls};
+    error_page 497 =308 https://$host$request_uri;
+    proxy_cache main; proxy_cache_lock on; proxy_cache_revalidate on;
+    proxy_cache_use_stale error timeout updating; proxy_cache_background_update on; {locations}
+    location / {{ {row.nginx} proxy_pass {upstream}; }}
+  }}"""
+        return _fill_in(self, text)
+
+    def command(self) -> list[str]:
+        """Enable the JIT compiler for regular expressions, and return the command."""
+        return [*super().command(), "-g", "pcre_jit on;"]
+
+    def sign_url(self, _host: str, path: str) -> str:
+        """Return `path` with the signature that `secure_link` requires."""
+        digest = hashlib.md5(f"{_EXPIRES_S}{path} {SIGNING_SECRET}".encode()).digest()
+        return f"{path}?e={_EXPIRES_S}&s={base64.urlsafe_b64encode(digest).decode().rstrip('=')}"

@@ -1,0 +1,178 @@
+"""Which cells of `make bench-configs` the engine serves without Python, and the benchmark's checks.
+
+The counts need neither nginx nor timing: a few requests per cell go to nodes with one site per row.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from bench.configs import report, run
+from bench.configs.cells import Cell
+from bench.configs.columns import WITHOUT_ORIGIN
+from bench.configs.rows import ROWS, Row
+from bench.configs.servers import Node, Origin
+from bench.hits.run import running
+from bench.misses.servers import start
+from neuro.cli.local.site_config_templates import RECIPES
+
+SLOW_PATH_CELLS = {
+    "default": "stale new-tagged new-via",
+    "https": "stale redirect",
+    "wordpress": "stale set-cookie logged-in new",
+    "django": "hit 304 range 404 stale set-cookie logged-in new",
+    "nextjs": "stale set-cookie logged-in new",
+    "php": "stale set-cookie logged-in new",
+    "webdav": "hit 304 range 404 stale set-cookie logged-in new",
+    "mirror": "set-cookie logged-in new",
+    "video": "stale set-cookie logged-in new",
+    "response-headers": "stale",
+    "response-headers-path": "stale set-cookie logged-in new",
+    "request-headers": "stale set-cookie logged-in new",
+    "cors-any": "stale set-cookie logged-in new",
+    "cors-listed": "hit 304 range 404 stale set-cookie logged-in new",
+    "compression": "stale set-cookie logged-in new",
+    "rate-limit": "hit 304 range 404 stale set-cookie logged-in new",
+    "rate-limit-exceeded": "429",
+    "deny-1": "hit 304 range 404 stale set-cookie logged-in new 403",
+    "deny-1000": "hit 304 range 404 403",
+    "deny-100000": "hit 304 range 404 403",
+    "user-agent": "hit 304 range 404 stale set-cookie logged-in new 403",
+    "rules-100": "hit 304 range 404 stale set-cookie logged-in new 403 redirect",
+    "password": "hit 304 range 404 stale set-cookie logged-in new 401",
+    "signed-urls": "hit 304 range 404 stale set-cookie logged-in new",
+    "redirect": "stale redirect",
+    "redirect-utf8-urls": "hit 304 range 404 stale set-cookie logged-in new",
+    "rewrite": "stale set-cookie logged-in new",
+    "cookie-bypass": "hit 304 range 404 stale set-cookie logged-in new",
+    "signed-in-bypass": "stale logged-in",
+    "ttl-rule": "stale set-cookie logged-in new",
+    "query-key": "stale",
+    "device-key": "hit 304 range 404 stale set-cookie logged-in new",
+    "error-page": "stale",
+    "two-origins": "stale set-cookie logged-in new",
+    "health-checks": "stale",
+    "https-origin": "stale",
+    "access-log": "stale",
+    "trusted-proxies": "stale",
+    "staleness-budget": "stale set-cookie logged-in new",
+}
+"""The columns of each row that still need Python. Remove a cell when the engine serves it."""
+
+SINGLE_NODE_ROWS = [name for name, row in ROWS.items() if row.nodes == 1]
+UNTESTED_COLUMNS = ("new-2MB", "new-300kB")
+"""The path of a large miss depends on how fast its body arrives."""
+REQUESTS = 2
+ATTEMPTS = 3
+"""A miss uses Python while its templates are installed, or if the origin happens to be slow."""
+HIT = report.Run("default", "hit", "neurocache", 1_000, 0, 30_000, 0, 0)
+NGINX_HIT = replace(HIT, server="nginx", cpu_us=60_000)
+
+Plan = list[tuple[Cell, list[str]]]
+
+
+@pytest.fixture(scope="module")
+def plans() -> Iterator[dict[str, Plan]]:
+    """Yield the prepared cells of each row. Rows with the same flags share a node."""
+    groups: dict[tuple[str, ...], list[Row]] = {}
+    for name in SINGLE_NODE_ROWS:
+        groups.setdefault(ROWS[name].flags, []).append(ROWS[name])
+    core = min(os.sched_getaffinity(0))
+    with running([], (), core, core, Origin) as (origin, _), contextlib.ExitStack() as stack:
+        nodes = [
+            Node(
+                origin.folder.parent / f"node-{index}",
+                origin.port,
+                (),
+                core,
+                launcher=("env",),
+                rows=tuple(rows),
+            )
+            for index, rows in enumerate(groups.values())
+        ]
+        start(stack, *nodes)
+        prepared: dict[str, Plan] = {}
+        for node in nodes:
+            node.wait_until_ready()
+            for row in node.rows:
+                columns = [
+                    replace(column, urls=min(column.urls, 1))
+                    for column in row.columns
+                    if column.name not in UNTESTED_COLUMNS
+                ]
+                cells = [Cell(row, column, [node]) for column in columns]
+                prepared[row.name] = [(cell, cell.prepare(REQUESTS * ATTEMPTS)) for cell in cells]
+        yield prepared
+
+
+def is_served_without_python(cell: Cell, targets: list[str]) -> bool:
+    (node,), column = cell.servers, cell.column
+    assert isinstance(node, Node)
+    cell.wait_until_stale()
+    if column.urls:
+        targets = targets * REQUESTS * ATTEMPTS
+    before = node.count_slow_path()
+    for first in range(0, len(targets), REQUESTS):
+        statuses = {response.status for response in cell.send(targets[first : first + REQUESTS])}
+        if column.status == 429 and len(statuses) > 1:
+            before = node.count_slow_path()
+            continue  # The limit admits one request per minute.
+        assert statuses == {column.status}, column.name
+        if before == (before := node.count_slow_path()):
+            return True
+        if column.name in WITHOUT_ORIGIN:
+            break
+    return False
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", SINGLE_NODE_ROWS)
+def test_only_the_listed_cells_use_python(plans: dict[str, Plan], name: str) -> None:
+    found = [each[0].column.name for each in plans[name] if not is_served_without_python(*each)]
+    assert " ".join(found) == SLOW_PATH_CELLS.get(name, "")
+
+
+def test_every_recipe_has_a_row() -> None:
+    assert set(RECIPES) <= set(ROWS)
+
+
+@pytest.mark.slow
+@pytest.mark.needs("wrk", "taskset", "nginx")
+def test_benchmark_measures_a_node_and_nginx(tmp_path: Path) -> None:
+    file = tmp_path / "results.json"
+    arguments = "--rows rules-100 --columns hit 403 redirect new --rounds 1 --seconds 0.05"
+    assert run.main([*arguments.split(), "--json", str(file)]) == 0
+    cells = json.loads(file.read_text())["cells"]
+    assert [cell["column"] for cell in cells] == ["hit", "new", "403", "redirect"]
+
+
+@pytest.mark.parametrize(
+    "change", [{"requests": 0}, {"wrong_statuses": 11}, {"origin_requests": 11}]
+)
+def test_invalid_run_is_marked(change: dict[str, int]) -> None:
+    assert "| 30 / 60 (100%) |" in report.to_markdown(report.summarize([HIT, NGINX_HIT]))
+    invalid = replace(NGINX_HIT, **change)  # type: ignore[arg-type]
+    assert "(wrong)" in report.to_markdown(report.summarize([HIT, invalid]))
+
+
+@pytest.mark.parametrize(
+    ("ours", "missed"),
+    [
+        (replace(HIT, slow_path_requests=9), []),
+        (replace(HIT, slow_path_requests=11), ["default, hit: 98.9% without Python"]),
+        (replace(HIT, cpu_us=60_000), ["geometric mean: 1.00 times nginx"]),
+        (
+            replace(HIT, cpu_us=96_000),
+            ["default, hit: 1.60 times nginx", "geometric mean: 1.60 times nginx"],
+        ),
+    ],
+)
+def test_missed_targets_are_listed(ours: report.Run, missed: list[str]) -> None:
+    assert report.list_missed_targets(report.summarize([ours, NGINX_HIT])) == missed
