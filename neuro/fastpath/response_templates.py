@@ -149,6 +149,7 @@ def _check(site: SiteHandler, upcall: ResponseUpcall) -> None:
         own = Headers(signature.lines)
         is_repeated = any(len(own.get_all(name)) > 1 for name in _BY_VALIDITY)
         _require(not is_repeated and not own.has_any(_READ_NAMES))
+        _require((rules.config.purge.tag_header or "").lower().encode("ascii") not in own)
         _require(not rules.x_cache or b"x-cache" not in own)
     _require(status not in (206, 416) and not site.origins.settings.is_failure(status))
     _require(upcall.revalidated is None or not fields.has_any(SET_COOKIE_HEADERS))

@@ -23,6 +23,7 @@ from neuro.http.proxying.forwarding_headers import (
 from neuro.http.proxying.implicit_vary import normalize_feed_reader
 from neuro.http.proxying.request_header_classification import ADDRESSES, unkeyed_names
 from neuro.overload.admission import Admission
+from neuro.proxy.application_tags import translate_tag_header
 from neuro.upstream.request import METHODS_WITH_CONTENT, UPGRADE, UpstreamRequest
 
 if TYPE_CHECKING:
@@ -152,6 +153,7 @@ class Forwarder:
         """
         head = response.head
         fields = client_response_fields(head.fields, self.cdn_id, head.minor_version)
+        fields = translate_tag_header(fields, self._rules.config.purge)
         if facts.authority:
             client_side = facts.scheme + b"://" + facts.authority
             own_name = self._rules.config.origin_host

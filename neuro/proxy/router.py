@@ -52,14 +52,20 @@ _METHODS: Final = (b"Allow", b"GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
 RULES_PATH: Final = b"/.neurocache/next/"
 """Path prefix of a site's speculation rules, followed by the path of the page that they are for."""
 
-PURGE: Final = b"PURGE"
-
 
 class RequestHandler(Protocol):
     """An endpoint that the router delegates requests to, such as the object API."""
 
     async def handle(self, exchange: ClientExchange) -> None:
         """Process the request of `exchange` and send its response."""
+
+
+class PurgeHandler(RequestHandler, Protocol):
+    """The endpoint for purge requests."""
+
+    @property
+    def methods(self) -> tuple[bytes, ...]:
+        """The request methods that it handles."""
 
 
 class Router:
@@ -72,7 +78,7 @@ class Router:
         sites: SiteTable,
         cdn_id: bytes,
         clock: Clock,
-        purge_method: RequestHandler | None = None,
+        purge_method: PurgeHandler | None = None,
     ) -> None:
         self._purge_method = purge_method
         self.object_api = object_api
@@ -118,7 +124,7 @@ class Router:
             exchange.reason = "readiness"
             send_text(exchange, status, text, now_s=self._clock.wall_s(), outcome=Outcome.BYPASS)
             return
-        if request.method == PURGE and self._purge_method is not None:
+        if self._purge_method is not None and request.method in self._purge_method.methods:
             await self._purge_method.handle(exchange)
             return
         if request.method in (b"CONNECT", b"TRACE"):

@@ -1,4 +1,4 @@
-"""Authorization and handling of HTTP PURGE requests on the edge listener.
+"""Authorization and handling of HTTP PURGE and BAN requests on the edge listener.
 
 Applications use this to purge what they have just changed. `purger` applies the purge.
 """
@@ -36,6 +36,19 @@ class PurgeMethod:
         self._tokens = tokens
         self._clock = clock
         self._clients = self._proxies = NetworkSet(())
+        self._tag_headers: list[bytes] = []
+
+    @property
+    def methods(self) -> tuple[bytes, ...]:
+        """The methods that are purges. BAN goes to the origin unless a site has `[site.purge]`."""
+        return (b"PURGE", b"BAN") if self._tag_headers else (b"PURGE",)
+
+    def set_tag_headers(self, names: Iterable[bytes]) -> None:
+        """Set the lowercase request headers that list tags to purge; empty names are ignored.
+
+        They apply to every host, because applications often send the node's address as `Host`.
+        """
+        self._tag_headers = sorted(set(filter(None, names)))
 
     def set_allowed_clients(
         self, clients: Iterable[Network], *, proxies: Iterable[Network]
@@ -51,7 +64,9 @@ class PurgeMethod:
         info = exchange.request
         url = "http://" + (info.authority + info.target).decode("latin-1")
         try:
-            purge_request = parse_method(url, exchange.headers)
+            purge_request = parse_method(
+                url, exchange.headers, self._tag_headers, is_ban=info.method == b"BAN"
+            )
             if purge_request.is_dry_run:
                 report = await self._purger.dry_run(
                     purge_request.selectors, is_soft=purge_request.is_soft

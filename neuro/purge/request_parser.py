@@ -14,9 +14,10 @@ from neuro.cache.purge_rule import (
     parse_selector,
 )
 from neuro.http.caching.surrogate_headers import parse_tags
+from neuro.proxy.application_tags import make_all_tag, make_overflow_tag
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from neuro.http.headers import Headers
 
@@ -38,6 +39,9 @@ _FOREIGN_HEADERS: Final = (
 """Headers with which plugins for other caches select something other than the request URL."""
 _PREFIX_PATTERN: Final = re.compile(r"((?:[^\\^$*+?()\[\]{}|]|\\\W)*)(?:\.\*|\(\.\*\))\$?")
 """Matches a regular expression that only specifies a URL prefix. Dots are taken literally."""
+_TAG_BOUNDARY: Final = re.compile(r"\(\^\|\\?[, s]\)|\(\\?[, s]\|\$\)|\(\$\|\\?[, s]\)|\\b")
+"""Matches the anchors that applications put around a tag, such as `(^|,)` and `(,|$)`."""
+_LITERAL_TAG: Final = re.compile(r"(?:[^\\^$*+?()\[\]{}]|\\\W)+")
 _HINT: Final = "set the `NeuroCache-Purge` header to url, prefix, host, tag or all"
 
 
@@ -120,19 +124,30 @@ def _parse_pattern(kind: str, text: str) -> Selector:
     return Selector(SelectorKind.PREFIX, prefix)
 
 
-def parse_method(url: str, headers: Headers) -> PurgeRequest:
-    """Parse an HTTP PURGE request from its URL and headers.
+def parse_method(
+    url: str, headers: Headers, tag_headers: Sequence[bytes] = (), *, is_ban: bool = False
+) -> PurgeRequest:
+    """Parse an HTTP PURGE or BAN request from its URL and headers.
 
     `NeuroCache-Purge` is `url` (the default), `prefix`, `host`, `all` or `tag`; tags come from
     `Surrogate-Key` or `Cache-Tag`. `NeuroCache-Purge-Soft: 1` and `NeuroCache-Purge-Dry-Run: 1` set
     the options.
+
+    Args:
+        tag_headers: The values of `site.purge.request_header`. Without `NeuroCache-Purge`, such a
+            header selects the tags that it lists. A BAN request needs one of the two.
 
     Raises:
         PurgeInvalid: A header has an unsupported value, or nothing is selected.
     """
     what = (headers.combined(PURGE_KIND) or b"").decode("latin-1").lower()
     selectors: tuple[Selector, ...]
-    if not what:
+    if not what and (names := [name for name in tag_headers if name in headers]):
+        selectors = tuple(each for name in names for each in _read_tag_list(name, headers))
+    elif not what and is_ban:
+        expected = " or ".join(f"`{name.decode()}`" for name in tag_headers)
+        raise PurgeInvalid(f"BAN is supported only for tags: list them in the {expected} header")
+    elif not what:
         selectors = (_read_plugin(url, headers),)
     elif what == SelectorKind.TAG:
         selectors = tuple(
@@ -152,6 +167,25 @@ def parse_method(url: str, headers: Headers) -> PurgeRequest:
     return PurgeRequest(selectors, _is_on(headers, SOFT), _is_on(headers, DRY_RUN))
 
 
+def _read_tag_list(name: bytes, headers: Headers) -> list[Selector]:
+    """Parse a header that Varnish would match against the tags as a regular expression.
+
+    Only alternatives of literal tags are supported, and `.*` for all. Dots are taken literally.
+    """
+    text = (headers.combined(name) or b"").decode("latin-1")
+    if text in (".*", ".+"):
+        return [Selector(SelectorKind.TAG, make_all_tag(name))]
+    words = (word.strip("()") for word in re.split(r"[|,\s]", _TAG_BOUNDARY.sub("", text)))
+    tags = list(dict.fromkeys(filter(None, words)))
+    if not tags or not all(map(_LITERAL_TAG.fullmatch, tags)):
+        raise PurgeInvalid(
+            f"unsupported pattern `{text[:80]}` in the `{name.decode()}` header, so nothing was "
+            "purged; list complete tags, such as `a|b`, or send `.*`"
+        )
+    selectors = [parse_selector(SelectorKind.TAG, re.sub(r"\\(.)", r"\1", tag)) for tag in tags]
+    return [*selectors, Selector(SelectorKind.TAG, make_overflow_tag(name))]
+
+
 def _read_plugin(url: str, headers: Headers) -> Selector:
     """Parse a request from a Varnish or nginx purge plugin.
 
@@ -161,7 +195,8 @@ def _read_plugin(url: str, headers: Headers) -> Selector:
     for name in _FOREIGN_HEADERS:
         if name in headers:
             raise PurgeInvalid(
-                f"purging by the `{name.decode()}` header alone is not supported; {_HINT}"
+                f"purging by the `{name.decode()}` header alone is not supported; {_HINT}. "
+                "If the header lists tags, name it in `[site.purge]`"
             )
     method = (headers.combined(b"x-purge-method") or b"default").decode("latin-1").lower()
     if method not in ("default", "exact", "regex"):

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 _TABLES: Final = (
     *("origin_host", "pass_host", "key", "cache", "ttl", "rewrite", "request_headers"),
-    *("response_headers", "compression", "cors", "error_page"),
+    *("response_headers", "compression", "cors", "error_page", "purge"),
 )
 _INHERITED: Final = (
     *("profile", "default_ttl_s", "negative_ttl_s", "heuristic_percent", "heuristic_max_s"),

@@ -438,6 +438,9 @@ class EdgeService:
             self._purge_method.set_allowed_clients(
                 settings.purge_from, proxies=settings.trusted_proxies
             )
+            self._purge_method.set_tag_headers(
+                site.rules.purge.request_header_name for site in settings.sites if site.rules
+            )
         self._handler.objects_https = HttpsRules(redirects=settings.requires_client_certificates)
 
     def _open_site(self, site: SiteSettings, rules: SiteRules) -> SiteHandler:

@@ -19,6 +19,7 @@ from neuro.config.sites.origins import (
     TimeoutsConfig,
 )
 from neuro.config.sites.overload_and_client_rules import ClientRule, OverloadConfig
+from neuro.config.sites.purge import PurgeConfig
 from neuro.config.sites.rules import (
     DAY_MS,
     YEAR_MS,
@@ -344,6 +345,7 @@ class SiteConfig:
     breaker: BreakerConfig = table(BreakerConfig)
     key: KeyConfig = table(KeyConfig)
     cache: SiteCacheConfig = table(SiteCacheConfig)
+    purge: PurgeConfig = table(PurgeConfig)
     ttl: tuple[TtlRule, ...] = tables(TtlRule)
     stale: tuple[StaleRule, ...] = tables(StaleRule)
     bypass: tuple[BypassRule, ...] = tables(BypassRule)
