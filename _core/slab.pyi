@@ -165,6 +165,8 @@ class Object:
     ) -> None: ...
     def set_prefetched(self) -> None:
         """Mark the object as prefetched, so that its next hit counts as a prefetch hit."""
+    def set_retained(self, is_retained: bool, /) -> None:
+        """Set whether the object competes for space after it expires, or is evicted first."""
     def confirm(self) -> None:
         """Mark this object as the durable replacement of older objects with the same key.
 

@@ -45,6 +45,7 @@ cdef extern from "neurocache.h" nogil:
         nc_slab *, nc_object, uint32_t, uint32_t, uint32_t, uint32_t) noexcept
     nc_status nc_object_delete(nc_slab *, const uint8_t *, uint64_t) noexcept
     nc_status nc_object_set_prefetched(nc_slab *, nc_object) noexcept
+    nc_status nc_object_set_retained(nc_slab *, nc_object, uint32_t) noexcept
     nc_status nc_object_confirm(nc_slab *, nc_object) noexcept
     nc_status nc_slab_flush(nc_slab *) noexcept
     void nc_slab_read_recovery(nc_slab *, nc_recovery *) noexcept

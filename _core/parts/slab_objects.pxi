@@ -166,6 +166,11 @@ cdef class Object:
         self.describe()
         check_status(nc_object_set_prefetched(self.slab.pointer, self.object_handle), "mark")
 
+    def set_retained(self, bint is_retained):
+        """Set whether the object competes for space after it expires, or is evicted first."""
+        self.describe()
+        check_status(nc_object_set_retained(self.slab.pointer, self.object_handle, is_retained), "mark")
+
     def confirm(self):
         """Ensure that no older object with this key survives a crash after the next flush."""
         self.describe()

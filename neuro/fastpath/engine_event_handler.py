@@ -164,7 +164,7 @@ class FastPath:
         if is_kept and site.stale_server.find_budget(key) is not None:
             request = site.request_origin(facts, Headers(facts.headers))
             site.stale_server.record_fast_path_fetch(
-                request, report.weight, was_stale=reason == "stale"
+                request, report.weight, taken_ms / 1_000, was_stale=reason == "stale"
             )
         if self._handler.on_response is not None:
             exchange = ClientExchange(self._engine, facts)

@@ -19,7 +19,7 @@ from neuro.tasks import finish_in_thread, keep_running
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from neuro.learning.learner import Decision, LearnerStatus
+    from neuro.learning.learner import Decision, LearnerStatus, Mode
 
 _log = logging.getLogger("neuro.learning")
 
@@ -58,6 +58,7 @@ class Agent:
     def __init__(self, data_dir: Path | None) -> None:
         self._file = None if data_dir is None else data_dir / FILE_NAME
         self._learners: dict[str, Learner] = {}
+        self._mode: Mode = "auto"
         self._saved = self._load()
         self._save_lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
@@ -65,13 +66,19 @@ class Agent:
     def learner(self, decision: Decision) -> Learner:
         """Return the learner of a decision. The first call creates it from the saved weights."""
         if decision.name not in self._learners:
-            learner = self._learners[decision.name] = Learner(decision)
+            learner = self._learners[decision.name] = Learner(decision, mode=self._mode)
             if decision.name in self._saved:
                 try:
                     learner.restore(self._saved[decision.name])
                 except ValueError as error:
                     self._log_unusable(f"{decision.name}: {error}")
         return self._learners[decision.name]
+
+    def set_learning(self, *, is_on: bool) -> None:
+        """Turn learning on or off. While it is off, the baseline policies decide."""
+        self._mode = "auto" if is_on else "baseline"
+        for learner in self._learners.values():
+            learner.mode = self._mode
 
     def status(self) -> list[LearnerStatus]:
         """Return the status of each learner, in the order of their creation."""

@@ -26,8 +26,10 @@ SCORE_SAMPLES: Final = 4_096
 """Time constant of the recent reward, in outcomes."""
 CURVE_POINTS_MAX: Final = 64
 
-Mode = Literal["auto", "baseline", "learned"]
-"""Which policy decides. A node uses `auto`, the better one; the others serve for comparisons."""
+Mode = Literal["auto", "baseline", "learned", "frozen"]
+"""Which policy decides: `auto` is the better one, and `frozen` is the learned one without updates.
+`baseline` makes no updates either.
+"""
 
 
 class Decision(NamedTuple):
@@ -122,7 +124,7 @@ class Learner:
     @property
     def is_learned_active(self) -> bool:
         """Whether the learned policy is in effect."""
-        return self._gain > 0 if self.mode == "auto" else self.mode == "learned"
+        return self._gain > 0 if self.mode == "auto" else self.mode != "baseline"
 
     def decide(
         self, features: Sequence[float], prior: float, price: float, *, baseline_acts: bool
@@ -160,7 +162,7 @@ class Learner:
         self._gain -= self._gain / SCORE_SAMPLES
         self._gain_samples += 1 - self._gain_samples / SCORE_SAMPLES
         self.network.add_sample(choice.features, choice.prior, benefit)
-        if self._samples % UPDATE_SAMPLES == 0:
+        if self._samples % UPDATE_SAMPLES == 0 and self.mode in ("auto", "learned"):
             self._update()
         if self._samples % self._curve_step == 0:
             self._extend_curve()

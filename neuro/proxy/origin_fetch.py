@@ -159,9 +159,11 @@ class OriginFetcher:
         leader: int = _ALONE,
     ) -> FetchResult:
         """Asks other nodes, then the origin, and carries out what neuro.cache decides."""
+        started_ms = self._clock.monotonic_ms()
         result = await self._fetch(facts, request, plan, found, inform, leader)
-        if found is not None and found.stored is plan.stored:
-            self.stale_server.record_result(facts, request, found, result)
+        latency_s = (self._clock.monotonic_ms() - started_ms) / 1_000
+        replaced = found if found is not None and found.stored is plan.stored else None
+        self.stale_server.record_result(facts, request, replaced, result, latency_s)
         return result
 
     async def _fetch(

@@ -162,7 +162,7 @@ class EdgeService:
         self._checked = self._handler.sites
         self.access = AccessFeed(self._engine.poll_access)
         self._buffer_monitor = BufferMonitor(self._engine, settings.listen.buffer_bytes_max)
-        self.stale_budget = StaleRegistry(store.slab, self.access, clock, lambda: self.sites)
+        self.stale_budget = self._make_stale_registry()
         self._storage.on_purge = self.stale_budget.record_purge
         self.prediction = self._make_prediction()
 
@@ -442,6 +442,10 @@ class EdgeService:
                 site.rules.purge.request_header_name for site in settings.sites if site.rules
             )
         self._handler.objects_https = HttpsRules(redirects=settings.requires_client_certificates)
+
+    def _make_stale_registry(self) -> StaleRegistry:
+        slab = self._store.slab
+        return StaleRegistry(slab, self.agent, self.access, self._clock, lambda: self.sites)
 
     def _open_site(self, site: SiteSettings, rules: SiteRules) -> SiteHandler:
         origin_settings = site.all_origins

@@ -4,9 +4,12 @@ The budget is a token bucket. Each request adds the allowed fraction of outdated
 stale response takes one token, which is refunded if revalidation finds the object unchanged. The
 limit therefore holds however wrong the estimates are; they only affect how many waits are avoided.
 
-Change rates are learned from revalidations per site, per content kind and per object. An improbable
-change or a purge suggests a deployment or an edit. Older objects of that kind are then revalidated
-before serving, until several turn out unchanged.
+Two policies can spend the budget: the baseline, which estimates change rates per site, content kind
+and object, and the PPO agent (`neuro.learning`), which observes `change_history`. Every
+revalidation scores both, and the better one decides. Neither overrides the following rule.
+
+An improbable change or a purge suggests a deployment or an edit. Older objects of that kind are
+then revalidated before serving, until several turn out unchanged.
 
 Source: RFC 9111 section 4.2.4; docs/development/decisions/0291-adaptive-ttl.md.
 """
@@ -15,12 +18,15 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from dataclasses import dataclass
-from math import exp, expm1
-from typing import Final, NamedTuple
+from math import exp, expm1, inf
+from typing import TYPE_CHECKING, Final
 
-KINDS: Final = ("page", "code", "media", "data")
-"""Content kinds: documents; styles, scripts and fonts; images, audio and video; the rest."""
-PAGE, CODE, MEDIA, DATA = range(len(KINDS))
+from neuro.learning.learner import Learner
+from neuro.stale.change_history import DATA, DURATION, KINDS, PAGE, ChangeHistory, ChangeTables
+
+if TYPE_CHECKING:
+    from neuro.stale.change_history import CachedCopy
+
 PROJECTED_ONE_IN: Final = 1_000
 """Budget (1 in N responses) whose effect is projected when none is configured."""
 STALE_S_MAX: Final = 86_400
@@ -52,20 +58,13 @@ _DEPLOY: Final = 10
 """Suspicion that indicates a deployment (about 4 improbable changes in a row). Older objects are
 then never served stale.
 """
+_LATENCY_FLOOR_S: Final = 0.01
+"""Added to origin latencies before they are compared, since smaller differences do not matter."""
+_LATENCY_RATIO_MAX: Final = 4.0
+_LATENCY_SAMPLES: Final = 256
 _TOUCH_REVALIDATIONS: Final = 30
 _TOUCHES_MAX: Final = 10.0
 """Burst of purges or POSTs that raise suspicion; after that, one per 30 revalidations does."""
-
-
-class CachedCopy(NamedTuple):
-    """Identity, content kind and freshness times of a cached object."""
-
-    url_hash: int
-    """Hash of the object's URL."""
-    kind: int
-    born_s: float
-    """When the origin generated or last revalidated it."""
-    expires_s: float
 
 
 @dataclass(slots=True)
@@ -126,10 +125,20 @@ class _Suspicion:
 
 
 class StalenessState:
-    """State shared by a node's staleness budgets: the change history of each object."""
+    """State shared by a node's staleness budgets: the learned policy and the change histories."""
 
-    def __init__(self) -> None:
+    def __init__(self, learner: Learner | None = None) -> None:
+        self.learner = learner or Learner(DURATION)
+        self.tables = ChangeTables()
         self.histories: OrderedDict[int, _Rate] = OrderedDict()
+        self._latency_s, self._latency_count = 0.0, 0
+
+    def weigh_latency(self, latency_s: float) -> float:
+        """Record an origin latency, and return its ratio to the node's mean, from 1/4 to 4."""
+        self._latency_count = min(_LATENCY_SAMPLES, self._latency_count + 1)
+        self._latency_s += (latency_s - self._latency_s) / self._latency_count
+        ratio = (latency_s + _LATENCY_FLOOR_S) / (self._latency_s + _LATENCY_FLOOR_S)
+        return min(_LATENCY_RATIO_MAX, max(1 / _LATENCY_RATIO_MAX, ratio))
 
 
 class StalenessBudget:
@@ -140,6 +149,7 @@ class StalenessBudget:
 
     def __init__(self, node: StalenessState) -> None:
         self._node = node
+        self._history = ChangeHistory(node.tables)
         self._site = _Rate()
         # Per kind, the rates of objects never revalidated, never changed, and changed.
         self._kinds = [(_Rate(), _Rate(), _Rate()) for _ in KINDS]
@@ -185,52 +195,60 @@ class StalenessBudget:
         is spent. The result is False if the budget is empty, the object expired too long ago, or it
         predates a suspected edit or deployment.
         """
-        if self._level < 1 or now_s - cached.expires_s > STALE_S_MAX:
+        price = self._price(cached, now_s, self._level)
+        if price == inf:
             return False
-        suspicion = self._suspicions[cached.kind]
-        if cached.born_s <= (suspicion.since_s if suspicion.weight else suspicion.deployed_s):
-            return False
-        return self._find_risk(cached, now_s) < self.risk_max * self._level / self._capacity
+        if not self._node.learner.is_learned_active:
+            return self._find_risk(cached, now_s) < 1 / price
+        features, prior = self._history.describe(cached, now_s)
+        return self._node.learner.decide(features, prior, price, baseline_acts=False).acts
+
+    def estimate_log_odds(self, cached: CachedCopy, at_s: float) -> float:
+        """Return the log odds, from counts alone, that an object is still unchanged at `at_s`."""
+        return self._history.describe(cached, at_s)[1]
 
     def charge(self, count: int = 1) -> None:
         """Deduct `count` responses served stale from the budget, assuming that they were outdated.
 
-        `settle` refunds them if revalidation finds the content unchanged.
+        `learn` refunds them if revalidation finds the content unchanged.
         """
         self._level -= count
         self.tally.served_stale += count
 
-    def settle(self, count: int, *, is_changed: bool) -> None:
-        """Record the revalidation result for an object that was served stale `count` times.
+    def learn(
+        self,
+        cached: CachedCopy,
+        now_s: float,
+        *,
+        is_changed: bool,
+        served_stale: int = 0,
+        waited: int = 0,
+        latency_s: float = 0.0,
+    ) -> None:
+        """Settle the budget with the result of a revalidation, and score and train both policies.
 
-        If the content has changed, those responses count as outdated. Otherwise their charge is
-        refunded to the budget.
+        An inactive budget counts what it would have done for the clients that waited.
+
+        Args:
+            served_stale: Responses that were charged for this object.
+            waited: Clients that waited, although their requests allow a stale response.
+            latency_s: How long the revalidation took.
         """
-        if is_changed:
-            self.tally.outdated += count
-        else:
-            self.tally.confirmed += count
-            self._level = min(self._capacity, self._level + count)
-
-    def simulate(self, cached: CachedCopy, now_s: float, count: int, *, is_changed: bool) -> None:
-        """Count what an active budget would have done for `count` clients that waited for
-        revalidation.
-
-        This projects the benefit of enabling the budget. `is_changed` is the revalidation's result.
-        Call this before `learn`.
-        """
-        if self.may_serve_stale(cached, now_s):
-            self.charge(count)
-            self.settle(count, is_changed=is_changed)
-
-    def learn(self, cached: CachedCopy, now_s: float, *, is_changed: bool) -> None:
-        """Update the estimated change rates with the result of revalidating an object."""
+        if waited and not self.is_active and self.may_serve_stale(cached, now_s):
+            served_stale = waited
+            self.charge(waited)
+        # Both policies are scored at the level that they saw, which does not depend on the result.
+        # Without a client there was no decision, and the sample only serves for training.
+        level = self._level + served_stale if served_stale or waited else 0
+        price = self._price(cached, now_s, level)
+        self._settle(served_stale, is_changed=is_changed)
         age_s = now_s - cached.born_s
         if age_s <= 0:
             return
         self._touches = min(_TOUCHES_MAX, self._touches + 1 / _TOUCH_REVALIDATIONS)
         if cached.born_s <= self._suspicions[cached.kind].deployed_s and is_changed:
             return  # A deployment says nothing about this object's rate.
+        self._observe(cached, now_s, price, latency_s, is_changed=is_changed)
         histories = self._node.histories
         own = histories.get(cached.url_hash)
         if own is None or not own.in_a_row:
@@ -268,6 +286,34 @@ class StalenessBudget:
     @property
     def _capacity(self) -> float:
         return max(CAPACITY_MIN, self._recent_income)
+
+    def _settle(self, count: int, *, is_changed: bool) -> None:
+        if is_changed:
+            self.tally.outdated += count
+        else:
+            self.tally.confirmed += count
+            self._level = min(self._capacity, self._level + count)
+
+    def _observe(
+        self, cached: CachedCopy, now_s: float, price: float, latency_s: float, *, is_changed: bool
+    ) -> None:
+        learner, (features, prior) = self._node.learner, self._history.describe(cached, now_s)
+        baseline_acts = self._find_risk(cached, now_s) < 1 / price
+        choice = learner.decide(features, prior, price, baseline_acts=baseline_acts)
+        benefit = self._node.weigh_latency(latency_s)
+        # The score uses the price at a full budget. Higher prices only ration the budget, and would
+        # let a single outdated response decide which policy is in effect.
+        learner.observe(choice._replace(price=1 / self.risk_max), 0.0 if is_changed else benefit)
+        self._history.record(cached, now_s, prior, is_changed=is_changed)
+
+    def _price(self, cached: CachedCopy, now_s: float, level: float) -> float:
+        """Return the cost of an outdated response in waits; infinite if no policy may risk one."""
+        if level < 1 or now_s - cached.expires_s > STALE_S_MAX:
+            return inf
+        suspicion = self._suspicions[cached.kind]
+        if cached.born_s <= (suspicion.since_s if suspicion.weight else suspicion.deployed_s):
+            return inf
+        return max(1.0, self._capacity / level) / self.risk_max
 
     def _find_kind(self, cached: CachedCopy, own: _Rate | None) -> _Rate:
         return self._kinds[cached.kind][0 if own is None else 1 + (own.changes > 0)]

@@ -10,7 +10,7 @@ from __future__ import annotations
 import zlib
 from collections import OrderedDict
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from neuro import native
 from neuro.cache import EntryMalformed, Fetch, Outcome, Revalidate, StoredResponse
@@ -28,17 +28,9 @@ from neuro.errors import InvalidHeaderError
 from neuro.proxy.background_request import BackgroundFetchRejected
 from neuro.proxy.fetch_result import Failed, Filling, Freshened, Streaming
 from neuro.rules.matchers import PathSet, normal_path, path_of
-from neuro.stale.budget import (
-    CODE,
-    DATA,
-    MEDIA,
-    PAGE,
-    PROJECTED_ONE_IN,
-    CachedCopy,
-    StalenessBudget,
-    StalenessState,
-    Tally,
-)
+from neuro.stale.budget import PROJECTED_ONE_IN, StalenessBudget, StalenessState, Tally
+from neuro.stale.change_history import CODE, DATA, DURATION, MEDIA, PAGE, CachedCopy, url_pattern
+from neuro.stale.retention import EVICT, Fetched, RetentionPolicy
 from neuro.storage.async_slab_io import is_resident
 
 if TYPE_CHECKING:
@@ -49,6 +41,7 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
+    from neuro.learning.agent import Agent
     from neuro.native import Object, RequestEvent, Slab
     from neuro.proxy.background_revalidation import BackgroundRevalidator
     from neuro.proxy.fetch_result import FetchResult
@@ -116,9 +109,17 @@ class StaleRegistry:
     """Registry of a node's staleness budgets, which keeps them across configuration reloads."""
 
     def __init__(
-        self, slab: Slab, feed: AccessFeed, clock: Clock, get_sites: Callable[[], SiteTable]
+        self,
+        slab: Slab,
+        agent: Agent,
+        feed: AccessFeed,
+        clock: Clock,
+        get_sites: Callable[[], SiteTable],
     ) -> None:
-        self.staleness = StalenessState()
+        self.staleness = StalenessState(agent.learner(DURATION))
+        self._retention = RetentionPolicy(
+            agent.learner(EVICT), cast("int", slab.stats()["arena_bytes"])
+        )
         self.clock = clock
         self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
         self.fast_path_fetches: OrderedDict[int, tuple[CachedCopy, Version]] = OrderedDict()
@@ -181,6 +182,26 @@ class StaleRegistry:
             finally:
                 pinned.release()
         return None
+
+    def decide_retention(self, stored: StoredResponse, budget: StalenessBudget) -> None:
+        """Decide whether a response that was just fetched is retained after it expires.
+
+        Without an active budget nothing would be served stale, so the decision only trains.
+        """
+        if (pinned := self._slab.acquire(stored.key, touch=False)) is None:
+            return
+        try:
+            fetched = Fetched(
+                hash(stored.key),
+                _to_cached_copy(stored)._replace(size_bytes=pinned.body_length or 0),
+                max(stored.stale_while_revalidate_s, stored.stale_if_error_s),
+                bool(pinned.etag or pinned.last_modified),
+            )
+            is_retained = self._retention.decide(fetched, budget, self.now_s)
+            if pinned.state == "live":
+                pinned.set_retained(is_retained and budget.is_active)
+        finally:
+            pinned.release()
 
     def record_purge(self, purge: Purge) -> None:
         """Notify the affected sites' staleness budgets of a purge, so that they serve stale less
@@ -278,7 +299,7 @@ class SiteStaleness:
         Returns None if there is no budget, or if the match depends on how the path is normalized.
         """
         if self._paths:
-            path = path_of(b"/" + url_of(primary_of(key)).partition(b"://")[2].partition(b"/")[2])
+            path = path_of(_target_of(primary_of(key)))
             for paths, budget in zip(self._paths, self._budgets, strict=False):
                 if paths.protects(path):
                     return budget if paths.covers(path, normal_path(path)) else None
@@ -357,41 +378,58 @@ class SiteStaleness:
                 budget.record_edit(name, self._registry.now_s)
 
     def record_result(
-        self, info: RequestEvent, request: CacheRequest, found: LookupResult, result: FetchResult
+        self,
+        info: RequestEvent,
+        request: CacheRequest,
+        found: LookupResult | None,
+        result: FetchResult,
+        latency_s: float,
     ) -> None:
-        """Update the estimates of how often content changes, after an expired object was fetched
-        again.
+        """Learn from a fetch whether the content had changed, and decide on retention.
 
         Args:
-            found: The cached object from before the fetch.
+            found: The cached object from before the fetch, if there was one.
             result: The result of the fetch from the origin or a peer.
+            latency_s: Time until the response headers arrived.
         """
-        stored, budget = found.stored, self.find_budget(found.stored.key)
-        if budget is None or found.pinned is None or not may_use_stale_budget(stored, self._policy):
+        if (budget := self.find_budget(request.key)) is None:
             return
+        old = None
+        if found is not None and may_use_stale_budget(found.stored, self._policy):
+            old = found.pinned
         is_client = not is_background_request(info) and not peer_node_of(info)
-        has_waited = is_client and not budget.is_active and may_borrow(request)
-        key, cached = stored.key, _to_cached_copy(stored)
+        waited = int(is_client and may_borrow(request))
 
         def learn(*, is_changed: bool) -> None:
+            assert found is not None
+            key, cached = found.stored.key, _to_cached_copy(found.stored)
             self._registry.fast_path_fetches.pop(hash(key), None)
-            self._learn(budget, key, cached, int(has_waited), is_changed=is_changed)
+            self._learn(budget, key, cached, waited, latency_s, is_changed=is_changed)
 
         if isinstance(result, Freshened):
-            learn(is_changed=False)
+            if old is not None:
+                learn(is_changed=False)
+            self._decide_retention(result.stored, budget)
         elif request.is_personal:
             return  # The response may be personalized.
         elif isinstance(result, Filling):
-            if result.run.stored.born_s < stored.born_s + bool(result.peer):
-                return  # The peer or upstream cache has nothing newer.
-            before = Version.read(found.pinned)
-            result.run.when_whole(lambda new: learn(is_changed=before.differs(Version.read(new))))
-        elif _is_gone_or_private(result) and not request.unkeyed:
+            stored, before = result.run.stored, None
+            # A peer or an upstream cache may have nothing newer.
+            if found and old and stored.born_s >= found.stored.born_s + bool(result.peer):
+                before = Version.read(old)
+
+            def finish(new: Object) -> None:
+                if before is not None:
+                    learn(is_changed=before.differs(Version.read(new)))
+                self._decide_retention(stored, budget)
+
+            result.run.when_whole(finish)
+        elif found and old and _is_gone_or_private(result) and not request.unkeyed:
             learn(is_changed=True)
-            self.withhold(stored)
+            self.withhold(found.stored)
 
     def record_fast_path_fetch(
-        self, request: CacheRequest, weight: int, *, was_stale: bool
+        self, request: CacheRequest, weight: int, latency_s: float, *, was_stale: bool
     ) -> None:
         """Update the estimates of how often content changes, from a fetch that the engine made
         itself.
@@ -412,9 +450,15 @@ class SiteStaleness:
         if before is not None and was_stale:
             waited = weight * may_borrow(request)
             is_changed = version.differs(before[1])
-            self._learn(budget, stored.key, before[0], waited, is_changed=is_changed)
+            self._learn(budget, stored.key, before[0], waited, latency_s, is_changed=is_changed)
+        if weight == 1:  # Otherwise the object's next fetch is likely to be missed.
+            self._registry.decide_retention(stored, budget)
 
     # ------------------------------------------------------------- helpers
+
+    def _decide_retention(self, stored: StoredResponse, budget: StalenessBudget) -> None:
+        if may_use_stale_budget(stored, self._policy):
+            self._registry.decide_retention(stored, budget)
 
     def _find_pending(self, stored: StoredResponse) -> _PendingStale | None:
         pending = self._registry.pending_stale.get(hash(stored.key))
@@ -426,25 +470,38 @@ class SiteStaleness:
         key: bytes,
         cached: CachedCopy,
         waited: int,
+        latency_s: float,
         *,
         is_changed: bool,
     ) -> None:
         now_s, pending = self._registry.now_s, self._registry.pending_stale.get(hash(key))
+        served_stale = 0
         if pending is not None and pending.born_s == cached.born_s:
-            count, pending.count = pending.count, 0
-            if pending.tally is budget.tally:
-                budget.settle(count, is_changed=is_changed)
+            served_stale, pending.count = pending.count * (pending.tally is budget.tally), 0
             if not is_changed:  # Otherwise the entry keeps blocking the outdated object.
                 del self._registry.pending_stale[hash(key)]
-        if waited and not budget.is_active:
-            budget.simulate(cached, now_s, waited, is_changed=is_changed)
-        budget.learn(cached, now_s, is_changed=is_changed)
+        budget.learn(
+            cached,
+            now_s,
+            is_changed=is_changed,
+            served_stale=served_stale,
+            waited=waited,
+            latency_s=latency_s,
+        )
 
 
 def _to_cached_copy(stored: StoredResponse) -> CachedCopy:
     media_type = (stored.fields.get(b"content-type") or b"").lower()
     kind = next((kind for kind, starts in _KINDS if media_type.startswith(starts)), DATA)
-    return CachedCopy(hash(primary_of(stored.key)), kind, stored.born_s, stored.expires_s)
+    key = primary_of(stored.key)
+    pattern = url_pattern(_target_of(key))
+    return CachedCopy(
+        hash(key), kind, stored.born_s, stored.expires_s, pattern, stored.body_length or 0
+    )
+
+
+def _target_of(primary_key: bytes) -> bytes:
+    return b"/" + url_of(primary_key).partition(b"://")[2].partition(b"/")[2]
 
 
 def _is_gone_or_private(result: FetchResult) -> bool:

@@ -19,6 +19,7 @@ from neuro.tuning.core.knobs import KnobInvalid
 if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.config import Config
+    from neuro.learning.agent import Agent
     from neuro.prefetch.scheduler import PrefetchScheduler
     from neuro.stale.serve_stale import StaleRegistry
     from neuro.storage import ObjectStore
@@ -31,6 +32,9 @@ _MS_PER_S: Final = 1_000
 
 class TuningEdge(Protocol):
     """The parts of the edge service that the tuning policy observes and adjusts."""
+
+    @property
+    def agent(self) -> Agent: ...
 
     @property
     def prediction(self) -> PrefetchScheduler | None: ...
@@ -54,6 +58,7 @@ class TuningService:
         self._controller = TuningController(read_settings(config), self._now_s())
         if edge.prediction is not None:
             edge.prediction.set_ledger(self._controller.reward)
+        edge.agent.set_learning(is_on=config.policy.online_learning)
         self._task: asyncio.Task[None] | None = None
         self._apply_knobs()
 
@@ -71,6 +76,7 @@ class TuningService:
     def configure(self, config: Config) -> None:
         """Apply a reloaded configuration to the tuning policy, keeping all learned state."""
         self._eviction_policy = config.cache.eviction_policy
+        self._edge.agent.set_learning(is_on=config.policy.online_learning)
         self._controller.configure(read_settings(config), self._now_s())
         self._apply_knobs()
 

@@ -7,15 +7,9 @@ from typing import TYPE_CHECKING
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.stale.budget import (
-    CAPACITY_MIN,
-    MEDIA,
-    PAGE,
-    STALE_S_MAX,
-    CachedCopy,
-    StalenessBudget,
-    StalenessState,
-)
+from neuro.learning.learner import Learner, Mode
+from neuro.stale.budget import CAPACITY_MIN, STALE_S_MAX, StalenessBudget, StalenessState
+from neuro.stale.change_history import DURATION, MEDIA, PAGE, CachedCopy
 
 if TYPE_CHECKING:
     from collections.abc import Container
@@ -27,8 +21,9 @@ PAGES = 100
 class Site:
     """Simulated site. Each round requests every object once after it expired, plus 50 hits."""
 
-    def __init__(self, one_in: int = 1_000) -> None:
-        self.budget = StalenessBudget(StalenessState())
+    def __init__(self, one_in: int = 1_000, mode: Mode = "auto") -> None:
+        self.state = StalenessState(Learner(DURATION, mode=mode))
+        self.budget = StalenessBudget(self.state)
         self.budget.set_limit(one_in)
         self.now_s = 1e6
         self.born_s = [self.now_s] * PAGES
@@ -44,11 +39,16 @@ class Site:
             self.now_s += 1
             held = self.hold(page)
             self.budget.record_requests(50, self.now_s)
-            if self.budget.may_serve_stale(held, self.now_s):
+            if is_stale := self.budget.may_serve_stale(held, self.now_s):
                 served_stale.append(page)
                 self.budget.charge()
-                self.budget.settle(1, is_changed=page in changed)
-            self.budget.learn(held, self.now_s, is_changed=page in changed)
+            self.budget.learn(
+                held,
+                self.now_s,
+                is_changed=page in changed,
+                served_stale=is_stale,
+                waited=not is_stale,
+            )
             self.born_s[page] = self.now_s
         return served_stale
 
@@ -74,7 +74,7 @@ def test_outdated_responses_never_exceed_the_budget(steps: list[tuple[int, int, 
             served_stale += 1
         tally = budget.tally
         assert tally.outdated + served_stale <= tally.requests / 10
-        budget.settle(served_stale, is_changed=is_changed)
+        budget.learn(held, held.born_s, is_changed=is_changed, served_stale=served_stale)
 
 
 def test_unused_budget_does_not_accumulate_without_bound() -> None:

@@ -263,6 +263,9 @@ nc_status nc_object_refresh(nc_slab *slab, nc_object object, uint32_t born, uint
                             uint32_t stale_while_revalidate_s, uint32_t stale_if_error_s);
 /* Set NC_OBJECT_PREFETCHED on a LIVE object after a refresh-ahead. */
 nc_status nc_object_set_prefetched(nc_slab *slab, nc_object object);
+/* Set whether a LIVE object competes for space for a day after it expires, instead of being
+ * evicted first. */
+nc_status nc_object_set_retained(nc_slab *slab, nc_object object, uint32_t is_retained);
 /*
  * Remove a key from the index, or return NC_NOT_FOUND. Responses in progress complete. After the
  * next nc_slab_flush, no crash can bring back an earlier object for the key.

@@ -10,7 +10,7 @@ from collections import defaultdict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from neuro.stale.budget import PAGE
+from neuro.stale.change_history import PAGE
 from neuro.train.policy.prediction_annotated_trace import guess_kind
 
 if TYPE_CHECKING:

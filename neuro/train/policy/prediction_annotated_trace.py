@@ -15,7 +15,7 @@ from neuro.prefetch.predictors.online_predictor import (
     Predictor,
     PredictorOptions,
 )
-from neuro.stale.budget import CODE, DATA, MEDIA, PAGE
+from neuro.stale.change_history import CODE, DATA, MEDIA, PAGE, CachedCopy, url_pattern
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -58,7 +58,13 @@ class TraceObject(NamedTuple):
     url: str
     size_bytes: int
     kind: int
-    """Index into `neuro.stale.budget.KINDS`."""
+    """Index into `neuro.stale.change_history.KINDS`."""
+
+    def to_cached_copy(self, number: int, now_s: float, ttl_s: float) -> CachedCopy:
+        """Describe a copy that is stored now. `number` is the object's index."""
+        path = self.url[max(0, self.url.find("/")) :].partition("#")[0]  # Without host and variant.
+        pattern = url_pattern(path.encode(errors="replace"))
+        return CachedCopy(number, self.kind, now_s, now_s + ttl_s, pattern, self.size_bytes)
 
 
 class Traffic(NamedTuple):

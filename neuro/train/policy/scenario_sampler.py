@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from neuro.stale.budget import CODE, PAGE
+from neuro.stale.change_history import CODE, PAGE
 from neuro.train.policy.prediction_annotated_trace import HORIZONS_S, Request, Traffic
 from neuro.train.policy.scenario_simulation import OFF, WINDOW, Conditions, Scenario
 from neuro.tuning.core.goal_and_cost_presets import ORIGIN_COSTS

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.prefetch.predictors.prefetch_budget import Outcomes, PrefetchBudget
 from neuro.prefetch.predictors.refresh_ahead import ObjectState, RefreshAhead
-from neuro.stale.budget import CachedCopy, StalenessBudget, StalenessState
+from neuro.stale.budget import StalenessBudget, StalenessState
 from neuro.train.policy.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
 
 if TYPE_CHECKING:
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
     from neuro.prefetch.predictors.prefetch_budget import PrefetchRecord
     from neuro.prefetch.predictors.refresh_ahead import DueRefresh
+    from neuro.stale.change_history import CachedCopy
     from neuro.train.policy.prediction_annotated_trace import Request, TraceObject
 
 Changes = tuple[float, ...] | None
@@ -228,11 +229,14 @@ class SimulatedCache:
         is_changed = True
         if (old := self._stored.get(number)) is not None:
             is_changed = self._has_changed(old, now_s)
-            self.budget.settle(fetch.served_stale, is_changed=is_changed)
-            if fetch.waited and not self.budget.is_active:
-                self.budget.simulate(old.cached, now_s, 1, is_changed=is_changed)
-            self.budget.learn(old.cached, now_s, is_changed=is_changed)
-        cached = CachedCopy(number, item.kind, now_s, now_s + self._lifetimes_s[number])
+            self.budget.learn(
+                old.cached,
+                now_s,
+                is_changed=is_changed,
+                served_stale=fetch.served_stale,
+                waited=min(1, fetch.waited),
+            )
+        cached = item.to_cached_copy(number, now_s, self._lifetimes_s[number])
         stored = self._stored[number] = _Stored(number, cached, len(self._handles) + 1)
         self._handles[stored.handle] = stored
         size_bytes = item.size_bytes * is_changed

@@ -63,6 +63,8 @@ pub const mark_unverified: u8 = 1 << 3;
 pub const mark_moved: u8 = 1 << 4;
 /// The body is corrupt or unreadable, and is never served again.
 pub const mark_damaged: u8 = 1 << 5;
+/// The object is not evicted first when it has expired, because it may be served stale.
+pub const mark_retained: u8 = 1 << 6;
 /// Storage for `flag_any_cookie`.
 pub const mark_any_cookie: u8 = flag_any_cookie;
 
@@ -237,6 +239,12 @@ pub const Object = extern struct {
     /// Set NC_OBJECT_PREFETCHED, so that the next hit counts as the first after a refresh-ahead.
     pub fn setPrefetched(self: *Object) void {
         _ = self.code_word.fetchOr(flag_prefetched, .monotonic);
+    }
+    pub fn isRetained(self: *const Object) bool {
+        return self.marks.load(.monotonic) & mark_retained != 0;
+    }
+    pub fn setRetained(self: *Object, is_retained: bool) void {
+        _ = if (is_retained) self.marks.fetchOr(mark_retained, .monotonic) else self.marks.fetchAnd(~mark_retained, .monotonic);
     }
     /// Set the status code and flags. Call after setting `marks` and before exposing the object.
     pub fn setCode(self: *Object, status_code: u16, flag_set: u16) void {

@@ -356,6 +356,13 @@ export fn nc_object_set_prefetched(slab: *Slab, handle: u64) Status {
     return .ok;
 }
 
+export fn nc_object_set_retained(slab: *Slab, handle: u64, is_retained: u32) Status {
+    const object = pinned(slab, handle) orelse return .not_found;
+    if (object.state() != .live) return .wrong_state;
+    object.setRetained(is_retained != 0);
+    return .ok;
+}
+
 export fn nc_object_delete(slab: *Slab, key: ?[*]const u8, key_length: u64) Status {
     if (key == null or key_length == 0 or key_length > object_module.key_bytes_max) return .invalid;
     catalog.delete(slab, slice(key, key_length)) catch |reason| return statusOf(reason);

@@ -35,6 +35,8 @@ const compared_count = 16;
 /// An expired object with a validator can be revalidated, so it is kept for this long or for its
 /// freshness lifetime, whichever is longer.
 const validator_grace_s = 3600;
+/// How long a retained object is kept after it expires: STALE_S_MAX in neuro/stale/budget.py.
+const retained_grace_s = 86_400;
 
 /// Adapter that presents the slab as a store (eviction/list.zig) to the policies.
 pub const Store = struct {
@@ -285,6 +287,7 @@ pub const Eviction = struct {
 
 /// Return the wall-clock second at which an object becomes useless: after its freshness lifetime,
 /// its stale windows (RFC 5861) and, if it has a validator, a grace period for revalidation.
+/// A retained object stays useful for as long as a staleness budget may serve it.
 pub fn uselessFrom(object: *const Object) u32 {
     const expires = object.expires();
     if (expires == std.math.maxInt(u32)) return expires;
@@ -292,5 +295,6 @@ pub fn uselessFrom(object: *const Object) u32 {
     if (object.etag_length != 0 or object.lastModified() != 0) {
         grace = @max(grace, @max(expires -| object.born(), validator_grace_s));
     }
+    if (object.isRetained()) grace = @max(grace, retained_grace_s);
     return expires +| grace;
 }

@@ -202,7 +202,7 @@ fn restore(slab: *Slab, object: *Object) bool {
     }
     if (!claimAll(slab, object)) return supersede(self);
     object.pins.store(0, .monotonic);
-    const lasting = object_module.mark_extents | object_module.mark_unverified | object_module.mark_any_cookie;
+    const lasting = object_module.mark_extents | object_module.mark_unverified | object_module.mark_any_cookie | object_module.mark_retained;
     object.marks.store(object.marks.load(.monotonic) & lasting, .monotonic);
     if (self.is_suspect or quarantine.isShort(object)) _ = object.marks.fetchOr(object_module.mark_unverified, .monotonic);
     if (is_stale and object.expires() > object.born()) {

@@ -319,7 +319,7 @@ fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     const to = slab.pages.object(ref);
     to.hits.store(from.hits.load(.monotonic), .monotonic);
     to.size_class = from.size_class;
-    const lasting = object_module.mark_extents | object_module.mark_any_cookie;
+    const lasting = object_module.mark_extents | object_module.mark_any_cookie | object_module.mark_retained;
     to.marks.store(from.marks.load(.monotonic) & lasting, .monotonic);
     to.body_crc32c = from.body_crc32c;
     to.hash = from.hash;
