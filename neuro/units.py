@@ -122,6 +122,14 @@ def parse_duration_ms(text: str) -> int:
     return total_ms
 
 
+def format_age(seconds: float) -> str:
+    """Format a duration in its largest unit that gives at least 2, such as `90s` or `3h`."""
+    for unit, size_s in (("d", 86_400), ("h", 3_600), ("m", 60)):
+        if seconds >= 2 * size_s:
+            return f"{seconds // size_s:.0f}{unit}"
+    return f"{seconds:.0f}s"
+
+
 def format_duration_ms(duration_ms: int) -> str:
     """Format milliseconds exactly, such as `1h30m`, the inverse of `parse_duration_ms`."""
     parts = []

@@ -311,4 +311,5 @@ class Revisions(TypedDict):
         list[int],
         "Nodes that use a local configuration or run a version without cluster configuration",
     ]
+    down_nodes: Annotated[list[int], "Members that are down. They catch up when they return"]
     replay: Annotated[list[str], "How the newest revision affects the recent requests of all nodes"]

@@ -32,6 +32,10 @@ class MembersView(Protocol):
         """Remove member `node` from the cluster permanently, and return the remaining members."""
         ...
 
+    async def forget_member(self, node: int, *, by: str) -> dict[str, Any]:
+        """Stop counting `node` as a member of a cluster on etcd, and return the remaining IDs."""
+        ...
+
     async def drain(self, *, is_drained: bool, by: str) -> dict[str, Any]:
         """Take this node out of rotation or put it back, and return its readiness."""
         ...
@@ -73,6 +77,19 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
         code="members_invalid",
         body=MemberRequest,
         response_type=MemberList,
+        errors=_ERRORS,
+    )
+    yield Operation(
+        path="/api/v1/members/forget",
+        method="POST",
+        text="Stop counting a node that is down as a member of a cluster on etcd, like "
+        "`neurocache ctl members forget`",
+        run=_change(view.forget_member),
+        access=Access.OPERATE,
+        what="cluster changes",
+        code="members_invalid",
+        body=MemberRequest,
+        response_type=NodeList,
         errors=_ERRORS,
     )
     yield Operation(
@@ -126,6 +143,12 @@ class Leader(TypedDict):
     """The current leader."""
 
     leader: int
+
+
+class NodeList(TypedDict):
+    """The IDs of the members of a cluster on etcd."""
+
+    nodes: list[int]
 
 
 class KnownMember(TypedDict):

@@ -148,6 +148,10 @@ class DnsService:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._stop_listening()
 
+    def get_states(self) -> dict[int, str]:
+        """Return the health state of each node in the zone, by ID; empty without a zone."""
+        return self._health
+
     def describe(self) -> dict[str, Any] | None:
         """Return the DNS section of the status document, or None if no zone is configured."""
         zone = self._get_config().zone

@@ -132,6 +132,9 @@ class RevisionCommands:
             "unmanaged_nodes": sorted(
                 {node.id for node in self._parts.plane.nodes()} - live.keys()
             ),
+            "down_nodes": sorted(
+                {*self._parts.plane.cache_nodes} - {*live, *self._parts.plane.list_leases()}
+            ),
             "replay": summarize_replay(row for report in reports.values() for row in report.replay),
         }
 

@@ -36,7 +36,9 @@ CLUSTER_TIMEOUT_S: Final = 15.0
 nodes that start at the same time.
 """
 POLL_S: Final = 0.25
-UNREACHABLE_REASONS: Final = frozenset(("store_no_leader", "store_ended", "etcd_unreachable"))
+UNREACHABLE_REASONS: Final = frozenset(
+    ("store_no_leader", "store_ended", "etcd_unreachable", "etcd_read_only")
+)
 """Reason codes that mean the cluster is unreachable, so the wait could be unbounded."""
 
 

@@ -336,6 +336,11 @@ class EdgeService:
         """Return the counters and state of each origin, by URL."""
         return collect_origin_stats(self._pools.values(), self._origins.values())
 
+    async def can_connect(self, url: str) -> bool:
+        """Whether the configured origin with this URL accepts a test connection, including TLS."""
+        pool = next((each for each in self._pools.values() if each.settings.url == url), None)
+        return pool is None or not await pool.probe()
+
     def describe_prediction(self) -> dict[str, Any] | None:
         """Return the prediction and prefetch status, or None if prediction is disabled."""
         return None if self.prediction is None else self.prediction.describe()

@@ -27,12 +27,14 @@ from neuro.prefetch.metrics import PolicyCollector, PrefetchCollector
 from neuro.prefetch.model_sync import run_model_sync
 from neuro.prefetch.sessionizer import GAP_MS, SessionLimits
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
+from neuro.server.access_log_controller import AccessLogController
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_service import EdgeService
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from neuro.server.reload import Reloader, log_deprecated_settings
 from neuro.server.reports.admin_api_backend import NodeStatus
 from neuro.server.reports.capacity_monitor import CapacityMonitor
+from neuro.server.reports.member_monitor import MemberMonitor
 from neuro.server.reports.object_search import search_objects
 from neuro.server.reports.site_analytics import SiteAnalytics
 from neuro.server.reports.stats_sampler import StatsSampler
@@ -46,10 +48,9 @@ from neuro.server.startup_resources import (
     warn_about_old_data_dir,
 )
 from neuro.storage import ObjectStore
-from neuro.telemetry.access_log import AccessLog
-from neuro.telemetry.access_log_tail import AccessTap
 from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
+from neuro.telemetry.member_health_schema import MemberCollector
 from neuro.telemetry.metrics import NodeMetrics
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
 from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
@@ -62,7 +63,6 @@ from neuro.units import Address, format_size_bytes
 if TYPE_CHECKING:
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
-    from neuro.config.sections.log import LogConfig
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -169,7 +169,9 @@ class Node:
             stack.push_async_callback(self.control.stop)
             self._share(self.control, edge, store, listener)
         status.revisions = await self._follow_revisions(stack, edge, store)
-        await https.start(self.control, self._join_cdn(stack, edge, status))
+        dns = self._join_cdn(stack, edge, status)
+        await https.start(self.control, dns)
+        self._monitor_members(stack, status, sampler, dns)
         status.describe_https, status.describe_failures = https.describe, self._failures.describe
         status.edge_address = str(self.edge_address)
         status.admin_address = str(self.admin_address)
@@ -211,6 +213,26 @@ class Node:
         status.analytics.start()
         stack.push_async_callback(status.analytics.stop)
         return dns
+
+    def _monitor_members(
+        self,
+        stack: contextlib.AsyncExitStack,
+        status: NodeStatus,
+        sampler: StatsSampler,
+        dns: DnsService,
+    ) -> None:
+        """Start reporting this node's health to the cluster, and tracking that of the others."""
+        monitor = MemberMonitor(
+            self._config.node,
+            self.control,
+            sampler.health,
+            self._clock,
+            find_reasons=status.find_member_reasons,
+            find_dns_states=dns.get_states,
+        )
+        monitor.start()
+        stack.push_async_callback(monitor.stop)
+        status.list_members = monitor.list_members
 
     async def _start_store(self, stack: contextlib.AsyncExitStack) -> ObjectStore:
         """Open the object store, and start its restore logger and capacity monitor."""
@@ -417,11 +439,14 @@ class Node:
     def _make_status(
         self, edge: EdgeService, store: ObjectStore, lag: LoopLag, sampler: StatsSampler
     ) -> NodeStatus:
+        def read_upstream_stats() -> dict[str, dict[str, Any]]:
+            return sampler.health.mark_unreachable(edge.upstream_stats())
+
         metrics = NodeMetrics(
             version=neuro.__version__,
             engine_stats=edge.stats,
             slab_stats=store.slab.stats,
-            upstream_stats=edge.upstream_stats,
+            upstream_stats=read_upstream_stats,
             loop_lag=lag,
             log_records_dropped=self._log_records_dropped,
             store_stats=self._find_store_stats,
@@ -431,6 +456,9 @@ class Node:
         metrics.registry.register(EtcdCollector(self._find_etcd_stats))
         metrics.registry.register(OverloadCollector(edge.overload.describe))
         metrics.registry.register(PurgeCollector(lambda: self.shared))
+        metrics.registry.register(
+            MemberCollector(lambda: self.status.list_members() if self.status else [])
+        )
         metrics.registry.register(SiteCollector(edge.read_site_counts))
         metrics.registry.register(DnsCollector(lambda: self._dns.describe() if self._dns else None))
         metrics.registry.register(
@@ -453,7 +481,7 @@ class Node:
             engine_stats=edge.stats,
             slab_stats=lambda: {**store.slab.stats(), "policy": store.slab.policy()},
             slab_pages=store.slab.pages,
-            upstream_stats=edge.upstream_stats,
+            upstream_stats=read_upstream_stats,
             reloader=self.reloader,
             edge_explain=edge.explainer.explain,
             costs=edge.costs,
@@ -520,76 +548,3 @@ def get_admin_names(config: Config) -> frozenset[str]:
     peers = config.cluster.peers or ()
     own = [peer.raft.host.lower() for peer in peers if peer.node == config.node.id]
     return frozenset((socket.gethostname().lower(), *own, *certified, *config.admin.names))
-
-
-# -- Runtime control of the access log. While it is neither written nor streamed, it adds no cost to
-# a hit.
-
-
-class AccessLogController:
-    """Controller that starts and stops the access log at run time.
-
-    Its `tap`, which streams live entries to admin API clients, stays the same when the log
-    restarts.
-    """
-
-    def __init__(self, edge: EdgeService) -> None:
-        self._edge = edge
-        self._config: LogConfig | None = None
-        self._log: AccessLog | None = None
-        self.tap = AccessTap(on_change=self._on_listeners)
-
-    def apply(self, config: LogConfig) -> None:
-        """Reconfigure the access log.
-
-        Raises:
-            OSError: The file cannot be opened. The previous settings stay in effect.
-        """
-        old, self._config = self._config, config
-        if old is not None and old == config:
-            return
-        try:
-            self._change()
-        except OSError:
-            self._config = old
-            raise
-
-    def reopen(self) -> None:
-        """Reopen the access log file after log rotation."""
-        if self._log is not None:
-            self._log.reopen()
-
-    def stop(self) -> None:
-        """Flush the access log and stop it permanently. Idempotent."""
-        self._config = None
-        self._end()
-
-    def _on_listeners(self) -> None:
-        config = self._config
-        if config is None or config.access:
-            return
-        if self.tap.has_subscribers != (self._log is not None):
-            self._change()
-
-    def _end(self) -> None:
-        if self._log is not None:
-            self._log.stop()
-            self._log = None
-
-    def _change(self) -> None:
-        config = self._config
-        log = None
-        if config is not None and (config.access or self.tap.has_subscribers):
-            log = AccessLog(
-                self._edge.drain_access_log,
-                log_format=config.access_format,
-                file=config.access_file,
-                clients=config.access_clients,
-                tap=self.tap,
-                is_written=config.access,
-            )
-        self._end()
-        self._log = log
-        self._edge.set_access_sampling(config.access_sample if config is not None and log else 0)
-        if log is not None:
-            log.start()

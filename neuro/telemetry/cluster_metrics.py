@@ -32,6 +32,10 @@ _US_PER_S = 1_000_000
 
 _ETCD_GAUGES: Final = (
     ("following", "1 while the node's etcd watch is receiving updates"),
+    (
+        "writable",
+        "0 while etcd rejects the node's writes, for example because it is over its quota",
+    ),
     ("revision", "Last etcd revision that the node has applied"),
     ("log_bytes", "Approximate size of the cluster's log in etcd since the last state snapshot"),
 )

@@ -431,7 +431,7 @@ def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metri
     )
     up = GaugeMetricFamily(
         "neurocache_origin_up",
-        "1 if the origin is considered up and receives requests",
+        "0 if the origin is unreachable, or if health checks or the circuit breaker exclude it",
         labels=["origin"],
     )
     durations = []

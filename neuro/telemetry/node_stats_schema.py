@@ -145,7 +145,11 @@ class Origin(TypedDict):
         "(all failed) or `idle` (none). Connection errors and 5xx responses count as "
         "failures",
     ]
-    state: Annotated[str, "`up`, or the reason why the origin receives no requests"]
+    state: Annotated[
+        str,
+        "`up`; `unreachable` (it still receives requests, but they fail); or why it receives "
+        "none: `down` (health checks), `open` or `half-open` (circuit breaker)",
+    ]
     weight: int
     requests: Annotated[int, Counter("origin_requests", "Requests sent to the origin")]
     errors: Annotated[int, "Connection errors"]

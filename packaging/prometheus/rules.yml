@@ -94,6 +94,38 @@ groups:
           summary: "The certificate of {{ $labels.host }} expires in {{ $value | humanizeDuration }}"
           command: neurocache doctor
 
+  - name: neurocache-members
+    # Every node reports on every member, so these rules merge the views of all instances.
+    rules:
+      - alert: NeuroCacheMemberDown
+        expr: max without (instance) (neurocache_member_state{state="down"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Node {{ $labels.member }} is down or cut off from the cluster"
+          command: neurocache ctl status
+      - alert: NeuroCacheMemberWithoutOrigin
+        expr: max without (instance) (neurocache_member_state{state="no_origin"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Node {{ $labels.member }} cannot reach an origin"
+          command: neurocache ctl status
+      - alert: NeuroCacheMemberLagging
+        expr: max without (instance) (neurocache_member_state{state="lagging"}) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.member }} is behind the cluster and may miss purges or configuration changes"
+          command: neurocache ctl status
+      - alert: NeuroCacheEtcdUnavailable
+        expr: neurocache_etcd_following * neurocache_etcd_writable == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot read from or write to etcd: purges fail"
+          command: neurocache ctl status
+
   - name: neurocache-store
     rules:
       - alert: NeuroCacheMemberCertificateExpiring

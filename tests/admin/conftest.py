@@ -118,6 +118,9 @@ class FakeView:
     async def transfer_leadership(self, node: int, *, by: str) -> dict[str, Any]:
         return {"leader": node}
 
+    async def forget_member(self, node: int, *, by: str) -> dict[str, Any]:
+        return {"nodes": []}
+
     async def remove_member(self, node: int, *, by: str) -> dict[str, Any]:
         if node == LAST_NODE:
             raise ClusterChangeRejected("the cluster would stop", reason="invalid_change")

@@ -152,9 +152,9 @@ def test_doctor_shows_the_acme_server_error(
 @pytest.mark.parametrize(
     ("versions", "silent_s", "levels"),
     [
-        ((2, 2, 2), 0, ["ok"]),
-        ((2, 1, 2), 0, ["warn"]),
-        ((2, 2, 2), 37, ["warn", "ok"]),
+        ((2, 2, 2), 0, ["ok", "ok"]),
+        ((2, 1, 2), 0, ["ok", "warn"]),
+        ((2, 2, 2), 37, ["warn", "warn", "ok"]),
         ((2,), None, []),
     ],
 )
@@ -164,15 +164,15 @@ def test_doctor_names_members_that_are_silent_or_run_an_older_build(
     levels: list[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    members = [
-        {"node": node, "version": known, "silent_s": silent_s if node == 2 else None}
-        for node, known in enumerate(versions, 1)
-    ]
-    document = json.dumps({"store": {"members": members}}).encode()
+    members = [{"node": node, "version": known} for node, known in enumerate(versions, 1)]
+    health = [{"node": node, "state": "up"} for node in range(1, len(versions) + 1)]
+    if silent_s:
+        health[1] |= {"state": "down", "last_seen_s": silent_s}
+    document = json.dumps({"members": health, "store": {"members": members}}).encode()
     monkeypatch.setattr(doctor_checks, "fetch", lambda *_, **__: (200, document))
     found = list(doctor_checks.check_members(load_config({}, {}).config))
     assert [finding.level for finding in found] == levels
-    assert all("node 2" in finding.text for finding in found if finding.level == "warn")
+    assert all("node 2" in finding.text for finding in found[1:] if finding.level == "warn")
 
 
 def test_bug_report_is_anonymized(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:

@@ -47,10 +47,11 @@ def test_ctl_uses_the_node_and_certificate_of_the_config_file(
         assert ctl.run("members", "add", "3", f"127.0.0.1:{absent}", *PATIENT) == exit_codes.OK
         wait_until(lambda: node.get_json("/api/v1/status")[1]["shared"]["nodes"], "it shares")
         assert ctl.run("status", "-o", "table", *PATIENT) == exit_codes.OK
-        assert [line.split() for line in ctl.out.splitlines()[3:]] == [
-            ["NODE", "ROLE", "ADDRESS", "SHARES"],
-            ["2", "leader", f"127.0.0.1:{raft}", "yes"],
-            ["3", "learner", f"127.0.0.1:{absent}", "no"],
+        assert ctl.out.splitlines()[0] == "degraded: 1 of 2 members up"
+        assert [line.split()[:3] for line in ctl.out.splitlines()[2:5]] == [
+            ["NODE", "STATE", "ROLE"],
+            ["2", "up", "leader"],
+            ["3", "down", "learner"],
         ]
 
         # With an explicit endpoint the file is not used, and the flags of `serve` are accepted.

@@ -112,7 +112,7 @@ def test_status_and_metrics_tell_of_etcd_and_there_is_no_store(
     assert json.dumps(document)
     wait_until(lambda: len(node.get_json("/api/v1/status")[1]["shared"]["nodes"]) > 1, "others")
     assert main(["ctl", "status", "--admin", str(node.admin), "-o", "table", "--timeout=60s"]) == 0
-    assert capsys.readouterr().out.splitlines()[3].split() == ["NODE", "ADDRESS"]
+    assert capsys.readouterr().out.splitlines()[0].endswith(": 2 of 2 members up")
 
 
 @pytest.mark.slow

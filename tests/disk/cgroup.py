@@ -49,6 +49,32 @@ def limit_memory(limit_bytes: int) -> Iterator[MemoryCgroup]:
         folder.rmdir()
 
 
+@contextlib.contextmanager
+def limit_reads(pid: int, file: Path, reads_per_s: int) -> Iterator[None]:
+    """Limit the rate at which a process reads from the disk that holds `file`.
+
+    Raises:
+        OSError: That requires root, the I/O controller and a block device.
+    """
+    number = file.stat().st_dev
+    device = Path(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}").resolve()
+    disk = ((device.parent if (device / "partition").exists() else device) / "dev").read_text()
+    root = _ROOT if _IS_UNIFIED else _ROOT / "blkio"
+    folder = root / f"neurocache-{os.getpid()}-{next(_numbers)}"
+    folder.mkdir()
+    try:
+        if _IS_UNIFIED:
+            (folder / "io.max").write_text(f"{disk.strip()} riops={reads_per_s}")
+        else:
+            (folder / "blkio.throttle.read_iops_device").write_text(f"{disk.strip()} {reads_per_s}")
+        (folder / "cgroup.procs").write_text(str(pid))
+        yield
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            (root / "cgroup.procs").write_text(str(pid))
+        folder.rmdir()
+
+
 def cgroup_skip_reason() -> str:
     """Return why memory cannot be limited here, or an empty string if it can."""
     try:

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cli.ctl.status import _print_remarks
+from neuro.cli.ctl.status import _describe_node
 from neuro.cli.local.doctor_checks import CheckResult, check_cache
 from neuro.cli.main import main
 from neuro.config import cache_sizing, load_config
@@ -22,8 +22,11 @@ from neuro.server.reports.alerts import evaluate_alerts
 from neuro.server.reports.capacity_monitor import STEPS, CapacityMonitor, check_counters
 from neuro.server.startup_resources import RestoreLogger
 from neuro.storage import ObjectStore, RestoreStatus
+from neuro.units import Address
+from tests.manual_clock import ManualClock
 from tests.nodes.node_process import served
 from tests.ports import reserve_port
+from tests.server.test_status import make_status
 from tests.slab.slab_driver import MIB
 from tests.telemetry.samples import slab_stats
 
@@ -74,7 +77,7 @@ def test_tmpfs_is_never_reported_as_disk(
         assert b"\nneurocache_cache_memory_max_bytes 1.6777216e+07" in metrics
         assert main(["ctl", "status", "-o", "table", "--admin", str(node.admin)]) == 0
     told = capsys.readouterr()
-    assert ("/ 24 MiB" in told.out, "/ 16 MiB" in told.out, "tmpfs" in told.err) == (True,) * 3
+    assert all(text in told.out for text in ("of 24 MiB", "of 16 MiB", "tmpfs"))
 
 
 @pytest.fixture
@@ -149,14 +152,16 @@ class SlowScan(ObjectStore):
 
 
 async def test_a_long_scan_says_how_much_it_has_found_so_far(
-    folder: Path, caplog: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str], until: Any
+    folder: Path, caplog: pytest.LogCaptureFixture, until: Any
 ) -> None:
     caplog.set_level(logging.INFO, "neuro.server")
     with contextlib.closing(SlowScan.open(8 * MIB)) as store:
         watch = CapacityMonitor(load_config({"--data": str(folder)}, {}).config.node, store)
         await watch.check()
-        _print_remarks(watch.describe())
-        assert "7 objects, 3 MiB found so far" in capsys.readouterr().out
+        document = make_status(ManualClock(), {}).describe()
+        document["slab"] |= watch.describe()
+        lines = _describe_node(Address("127.0.0.1", 9001), document)
+        assert lines["restore"] == "7 objects, 3 MiB found so far"
         RestoreLogger(store).start()
         store.found = dataclasses.replace(store.found, objects=8, duration_us=9_000_000)
         await until(lambda: len(caplog.records) == 2)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from typing import TYPE_CHECKING
@@ -11,6 +12,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import neuro
+from neuro.units import format_size_rounded
 from tests.nodes.node_process import (
     ServedNode,
     clean_environment,
@@ -108,12 +110,13 @@ def test_the_object_api_stores_and_the_status_counts_it(node: ServedNode) -> Non
 def test_status_has_the_same_values_in_every_format(node: ServedNode) -> None:
     document = json.loads(ctl(node, "status", "-o", "json").stdout)
     plain = ctl(node, "status", "-o", "plain").stdout
-    rows = dict(line.split(" ", 1) for line in plain.splitlines())
-    assert rows["version"] == document["version"] == neuro.__version__
-    assert rows["slab.arena_bytes"] == str(document["slab"]["arena_bytes"])
-    header, row = ctl(node, "status", "-o", "table").stdout.splitlines()
-    assert header.split()[:3] == ["ENDPOINT", "ID", "VERSION"]
-    assert row.split()[:3] == [str(node.admin), "1", neuro.__version__]
+    assert plain.splitlines()[0] == ("degraded" if document["alerts"] else "healthy")
+    assert len(plain.splitlines()) < 12
+    assert document["version"] == neuro.__version__
+    assert f"1 at {node.admin}, version {neuro.__version__}," in plain
+    assert f" of {format_size_rounded(document['slab']['arena_bytes'])};" in plain
+    table = ctl(node, "status", "-o", "table").stdout
+    assert re.sub(r"\d+", "", table) == re.sub(r"\d+", "", plain)
 
 
 def test_the_status_page_is_served(node: ServedNode) -> None:

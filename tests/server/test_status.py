@@ -16,8 +16,6 @@ from neuro.server.reports.object_search import ROWS_MAX, search_objects
 from neuro.server.reports.stats_sampler import (
     BLOCK_RECORDS_MAX,
     NAMES_KEPT,
-    WINDOW_SAMPLES,
-    OriginHealth,
     StatsSampler,
     TopTraffic,
 )
@@ -100,20 +98,6 @@ def test_the_hit_ratio_counts_only_what_could_have_hit() -> None:
     assert describe_cache(engine_stats(), slab_stats())["hit_ratio"] is None
 
 
-def test_origin_health_uses_the_last_30_seconds() -> None:
-    health = OriginHealth()
-    stats = upstream_stats(errors={"upstream_timeout": 3})
-    assert health.classify("o", upstream_stats()) == "idle"
-    assert health.classify("o", stats) == "failing"
-    for _ in range(WINDOW_SAMPLES):
-        health.sample({"o": stats})
-    assert health.classify("o", stats) == "idle"
-    stats["status_class"][2] = 1
-    assert health.classify("o", stats) == "ok"
-    stats["status_class"][5] = 1
-    assert health.classify("o", stats) == "degraded"
-
-
 def test_slab_map_says_where_to_go_on() -> None:
     status = make_status(ManualClock(), {})
     status._slab_stats = lambda: slab_stats(pages_total=1, arena_bytes=2 << 20)
@@ -130,6 +114,8 @@ def test_slab_map_says_where_to_go_on() -> None:
 
 def status(**changes: Any) -> dict[str, Any]:
     return {
+        "id": "1",
+        "members": [],
         "reasons": [],
         "slab": {},
         "origins": [],
@@ -140,8 +126,7 @@ def status(**changes: Any) -> dict[str, Any]:
 
 
 def member(**changes: Any) -> dict[str, Any]:
-    known = {"node": 2, "client_address": "10.0.0.2:3002", "silent_s": 0.1, "lag": 0}
-    return known | {"version": 2} | changes
+    return {"node": 2, "version": 2} | changes
 
 
 def store(**changes: Any) -> dict[str, Any]:
@@ -158,6 +143,12 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
     rows = evaluate_alerts(
         status(
             reasons=["draining", "something_new"],
+            members=[
+                {"node": 1, "state": "draining"},
+                {"node": 2, "state": "down", "last_seen_s": 60.0},
+                {"node": 3, "state": "lagging", "reasons": ["log_behind"]},
+                {"node": 4, "state": "up"},
+            ],
             origins=[
                 {"url": "http://a", "state": "up", "health": "degraded"},
                 {"url": "http://b", "state": "up", "health": "failing"},
@@ -166,12 +157,7 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
             store=store(
                 reasons=["store_no_leader"],
                 alarms=[{"node": 3, "kind": "no_space"}],
-                members=[
-                    member(silent_s=60.0),
-                    member(lag=99_999),
-                    member(silent_s=None, lag=None),
-                    member(node=3, version=1),
-                ],
+                members=[member(), member(node=3, version=1)],
                 disk={"sync_p99_s": 0.5},
             ),
             https={

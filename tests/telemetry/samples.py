@@ -15,9 +15,11 @@ from neuro.prefetch.metrics import PolicyCollector, PrefetchCollector
 from neuro.prefetch.predictors.prefetch_budget import Outcomes
 from neuro.prefetch.predictors.prefetch_queue import PrefetchQueue
 from neuro.prefetch.sessionizer import REASONS
+from neuro.server.reports.member_health import ClusterView, evaluate_members
 from neuro.stale.budget import Tally
 from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
+from neuro.telemetry.member_health_schema import MemberCollector
 from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
 from neuro.telemetry.metrics_docs_generator import render_metrics_reference
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
@@ -147,7 +149,11 @@ def pattern_stats() -> dict[str, Any]:
 def etcd_stats() -> dict[str, Any]:
     """What a node says of its control plane in etcd."""
     names = ("revision", "log_bytes", "requests", "failures", "restores", "states_stored")
-    return {"following": True, **{name: number for number, name in enumerate(names, 21)}}
+    return {
+        "following": True,
+        "writable": True,
+        **{name: number for number, name in enumerate(names, 21)},
+    }
 
 
 class PurgeStats:
@@ -219,6 +225,8 @@ def collect_all() -> list[Metric]:
     registry.register(DnsCollector(lambda: dns))
     registry.register(OverloadCollector(overload_state))
     registry.register(PurgeCollector(PurgeStats))
+    view = ClusterView(own=1, roles={1: "leader"}, reports={})
+    registry.register(MemberCollector(lambda: evaluate_members(view)))
     parts = {"stale": {"active": Tally().describe()}}
     registry.register(
         PolicyCollector(lambda: TuningController(PolicySettings(), 0).describe() | parts)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, NotRequired, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from neuro.admin.schemas.prediction import Prediction
-from neuro.admin.schemas.status import Status
+from neuro.admin.schemas.status import Alert, Status
 from neuro.admin.schemas.tuning import Policy
 from neuro.overload.stats_schema import Overload
 
@@ -35,14 +35,6 @@ class History(TypedDict):
     schema_version: int
     columns: list[str]
     tiers: list[Tier]
-
-
-class Alert(TypedDict):
-    """A problem that needs an operator's attention."""
-
-    level: Literal["error", "warning"]
-    text: str
-    command: Annotated[str, "Command that shows details or fixes the problem"]
 
 
 class LiveEvent(TypedDict):

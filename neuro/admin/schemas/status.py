@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Literal, NotRequired, TypedDict
 
 from neuro.telemetry.kv_stats_schema import Store
+from neuro.telemetry.member_health_schema import MemberHealth
 from neuro.telemetry.node_stats_schema import Cache, Edge, Origin, Slab
 
 Certificate = TypedDict(
@@ -78,6 +79,14 @@ class Dns(TypedDict):
     queries: Annotated[dict[str, int], "Query counts: `udp`, `tcp` and `limited` (rate limited)"]
 
 
+class Alert(TypedDict):
+    """A problem that needs an operator's attention."""
+
+    level: Literal["error", "warning"]
+    text: str
+    command: Annotated[str, "Command that shows details or fixes the problem"]
+
+
 class Status(TypedDict):
     """The current state of a node."""
 
@@ -88,6 +97,8 @@ class Status(TypedDict):
     uptime_s: float
     ready: bool
     reasons: Annotated[list[str], "Why the node is not ready, as in `/readyz`"]
+    members: Annotated[list[MemberHealth], "All members of the cluster, including this node"]
+    alerts: Annotated[list[Alert], "Current problems of this node and the cluster, errors first"]
     failures: NotRequired[Failures | None]
     edge: Edge
     https: NotRequired[Https | None]

@@ -229,7 +229,8 @@ def _report_result(
         if row["decision"]:
             print(row["decision"])
         count = sum(node["revision"] >= number for node in history["nodes"])
-        print(f"revision {number} is active on {count} of {len(history['nodes'])} nodes")
+        total = sum(len(history.get(key, ())) for key in ("nodes", "unmanaged_nodes", "down_nodes"))
+        print(f"revision {number} is active on {count} of {total} nodes")
     elif is_stopped:
         print(f"revision {number} was stopped; revision {history['stable']} stays active")
     else:
@@ -243,6 +244,10 @@ def _report_result(
 
 
 def _warn_about_nodes(history: dict[str, Any]) -> None:
+    print_warnings(
+        f"node {node} is down: it applies the active revision when it returns"
+        for node in history.get("down_nodes", ())
+    )
     print_warnings(
         f"node {node['node']} is behind: {node['error']}"
         for node in history["nodes"]

@@ -12,7 +12,7 @@ from neuro.cli import exit_codes
 from neuro.cli.admin_client import fetch
 from neuro.cli.ctl import join_tokens
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
-from neuro.cli.ctl.options import Output
+from neuro.cli.ctl.options import Node, Output
 from neuro.cli.option_value_parsers import duration, duration_ms, whole_number
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
@@ -98,6 +98,15 @@ def remove(*, node: NodeId, cluster: Cluster, output: Output) -> None:
     """Remove a member. Its ID can never be used again."""
     _warn_about_delegation(cluster, node)
     _change(cluster, output, kind="remove", node=node)
+
+
+@members.command("forget", examples=["ctl members forget 3"])
+def forget(*, member: NodeId, node: Node, output: Output) -> None:
+    """Stop reporting a node as down that has left a cluster on etcd.
+
+    The node counts as a member again if it returns. With the built-in Raft, use `remove`.
+    """
+    print_one(output, ("nodes",), node.post("/api/v1/members/forget", {"node": member}))
 
 
 @members.command("promote", examples=["ctl members promote 4"])

@@ -1,6 +1,5 @@
 """`neurocache ctl status` and `health`: the state of one node, or of each cluster member."""
 
-import json
 import os
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -9,11 +8,10 @@ import typer
 from neuro.cli import exit_codes
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import AdminOption, NodeIdOption, Output, TokenFileOption, connect_node
-from neuro.cli.error_output import print_warnings
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App
 from neuro.cluster.protocol.errors import ClientError
-from neuro.units import Address, format_size_rounded, parse_address
+from neuro.units import Address, format_age, format_size_rounded, parse_address
 
 if TYPE_CHECKING:
     from neuro.cli.admin_client import AdminClient
@@ -23,6 +21,7 @@ MEMBER_STATUS: Final = (
     "endpoint", "node", "role", "term", "leader", "commit_index", "applied_index", "revision",
     "keys", "alarms", "version",
 )  # fmt: skip
+ALERTS_SHOWN_MAX: Final = 10
 _HTTP_OK: Final = 200
 _HTTP_UNAVAILABLE: Final = 503
 
@@ -46,9 +45,10 @@ def show_status(
     cluster: Cluster,
     output: Output,
 ) -> None:
-    """Show a node's cache usage, traffic and cluster members.
+    """Show the health of a node and of each cluster member, and the node's cache usage.
 
-    With `--endpoints` or `--cluster`, show the Raft status of each member instead.
+    `--output json` prints all details. With `--endpoints` or `--cluster`, show the Raft status of
+    each member instead.
     """
     if all_members or _selects_members(ctx):
         _print_member_status(_connect_each(cluster, all_members=all_members), output)
@@ -57,15 +57,8 @@ def show_status(
     document = node.fetch_json("/api/v1/status", _HTTP_OK)
     if output in ("json", "jsonl"):
         print_json(output, document)
-    elif output == "table":
-        _print_table(_summarize(node.address, document))
-        if len(members := _list_members(document)) > 1:
-            print()
-            print_rows("table", tuple(members[0]), members)
-        _print_remarks(document["slab"])
     else:
-        for name, value in _flatten("", document):
-            print(name, value)
+        _print_summary(node.address, document)
 
 
 @app.command(
@@ -177,52 +170,61 @@ def _check_members(clients: list["BlockingClient"], output: str) -> None:
         raise typer.Exit(exit_codes.UNHEALTHY)
 
 
-def _summarize(address: Address, document: dict[str, Any]) -> dict[str, str]:
-    """Return the row of `status -o table`."""
-    cache = document["cache"]
-    ratio = cache["hit_ratio"]
-    used = format_size_rounded(cache["bytes"])
-    slab = document["slab"]
-    size = format_size_rounded(slab["arena_bytes"])
-    memory = (slab[key] for key in ("memory_bytes", "memory_bytes_max") if key in slab)
+def _print_summary(address: Address, document: dict[str, Any]) -> None:
+    """Print the overall health, the members, the alerts and the node's own figures."""
+    members, alerts = document.get("members", ()), document.get("alerts", ())  # Not in older nodes.
+    health = "degraded" if alerts else "healthy" if "alerts" in document else "ready"
+    if not document["ready"]:
+        health = f"not ready ({', '.join(document['reasons'])})"
+    if len(members) > 1:
+        up_count = sum(member["state"] == "up" for member in members)
+        print(f"{health}: {up_count} of {len(members)} members up\n")
+        rows = [_format_member(member) for member in members]
+        print_rows("table", tuple(rows[0]), rows)
+    else:
+        print(health)
+    print()
+    for alert in alerts[:ALERTS_SHOWN_MAX]:
+        is_this_command = alert["command"] == "neurocache ctl status"
+        hint = "" if is_this_command else f" (see `{alert['command']}`)"
+        print(f"{alert['level']}: {alert['text']}{hint}")
+    if len(alerts) > ALERTS_SHOWN_MAX:
+        print(f"and {len(alerts) - ALERTS_SHOWN_MAX} more (see `neurocache ctl status -o json`)")
+    if alerts:
+        print()
+    for name, text in _describe_node(address, document).items():
+        print(f"{name:<9}{text}")
+
+
+def _format_member(member: dict[str, Any]) -> dict[str, Any]:
+    seen_s = member["last_seen_s"]
     return {
-        "ENDPOINT": str(address),
-        "ID": document["id"],
-        "VERSION": document["version"],
-        "READY": "yes" if document["ready"] else ",".join(document["reasons"]),
-        "UPTIME": f"{document['uptime_s']:.0f}s",
-        "OBJECTS": str(cache["objects"]),
-        "STORED/SIZE": f"{used} / {size}",
-        "IN-MEMORY": " / ".join(map(format_size_rounded, memory)) or "-",
-        "HIT%": "-" if ratio is None else f"{100 * ratio:.1f}",
-        "REQUESTS": str(document["edge"]["requests"]),
-        "CONNECTIONS": str(document["edge"]["connections_open"]),
+        **{name: member[name] or "-" for name in ("node", "state", "role", "region", "version")},
+        "dns": member["dns"] or "-",
+        "last_seen": "-" if seen_s is None else f"{format_age(seen_s)} ago",
     }
 
 
-def _print_remarks(slab: dict[str, Any]) -> None:
-    """Print the recovery progress and warnings, which older nodes do not send."""
+def _describe_node(address: Address, document: dict[str, Any]) -> dict[str, str]:
+    cache, slab, edge, origins = (document[key] for key in ("cache", "slab", "edge", "origins"))
+    size, ratio = format_size_rounded, cache["hit_ratio"]
+    lines = {
+        "node": f"{document['id']} at {address}, version {document['version']}, "
+        f"running for {format_age(document['uptime_s'])}",
+        "cache": f"{cache['objects']} objects, "
+        f"{size(cache['bytes'])} of {size(slab['arena_bytes'])}",
+        "traffic": f"{edge['requests']} requests, {edge['connections_open']} open connections, "
+        f"hit ratio {'-' if ratio is None else f'{100 * ratio:.1f}%'}",
+    }
+    if "memory_bytes_max" in slab:
+        lines["cache"] += (
+            f"; in memory {size(slab['memory_bytes'])} of {size(slab['memory_bytes_max'])}"
+        )
     if found := slab.get("restoring"):
-        size = format_size_rounded(found["bytes"])
-        print(f"\nrestoring the cache: {found['objects']} objects, {size} found so far")
-    print_warnings(f"{each['text']}\n  try: {each['fix']}" for each in slab.get("warnings", ()))
-
-
-def _list_members(document: dict[str, Any]) -> list[dict[str, Any]]:
-    """List the members as this node knows them; with etcd, the live nodes."""
-    live = (document["shared"] or {}).get("nodes", [])
-    if document["store"] is None:
-        return [{"node": each["node"], "address": each["content_address"]} for each in live]
-    sharing = {each["node"] for each in live}
-    return [
-        {
-            "node": member["node"],
-            "role": "leader" if member["leader"] else member["kind"],
-            "address": member["raft_address"],
-            "shares": member["node"] in sharing,
-        }
-        for member in document["store"]["members"]
-    ]
+        lines["restore"] = f"{found['objects']} objects, {size(found['bytes'])} found so far"
+    if origins:
+        lines["origins"] = f"{sum(each['state'] == 'up' for each in origins)} of {len(origins)} up"
+    return lines
 
 
 def _print_table(row: dict[str, str]) -> None:
@@ -230,14 +232,3 @@ def _print_table(row: dict[str, str]) -> None:
     for cells in (row.keys(), row.values()):
         text = "  ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=True))
         print(text.rstrip())
-
-
-def _flatten(prefix: str, value: Any) -> list[tuple[str, str]]:
-    """Return the dotted names and values of a document, in order; list items by index."""
-    if isinstance(value, dict):
-        items = [(f"{prefix}.{name}" if prefix else name, item) for name, item in value.items()]
-    elif isinstance(value, list):
-        items = [(f"{prefix}.{index}", item) for index, item in enumerate(value)]
-    else:
-        return [(prefix, json.dumps(value) if not isinstance(value, str) else value)]
-    return [row for name, item in items for row in _flatten(name, item)]

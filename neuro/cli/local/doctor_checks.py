@@ -25,6 +25,7 @@ from neuro.config import cache_sizing
 from neuro.dns.peer_probes import is_local_address
 from neuro.errors import AdminError, ConfigError, StartError
 from neuro.fd_limits import RESERVED_FDS
+from neuro.server.reports.alerts import describe_member
 from neuro.units import format_size_rounded
 
 if TYPE_CHECKING:
@@ -37,8 +38,6 @@ Level = Literal["ok", "warn", "fail"]
 SYNC_COUNT: Final = 5
 SYNC_MS_MAX: Final = 50
 """Raft heartbeats wait for the disk, so a slower disk causes elections under load."""
-UNRESPONSIVE_S_MAX: Final = 10
-"""The dashboard uses the same threshold."""
 _MS_PER_S: Final = 1_000
 _OPERATIONS_GUIDE: Final = "docs/guides/cluster/cluster-operations.md"
 _FIXES: Final = {
@@ -59,6 +58,19 @@ _FIXES: Final = {
     "and an ID that has never been used",
     "draining": "none needed: the node is draining before it stops",
     "purges_failing": "free up space on the disk that holds the data directory",
+    "store_cannot_vote": "start all initial members of a new cluster; after a disk loss, wait "
+    "until the node has caught up, and do not stop another voter before that",
+    "etcd_read_only": "`neurocache ctl status` shows etcd's error; if etcd is over its quota, "
+    "compact and defragment it, then run `etcdctl alarm disarm`",
+    "no_origin": "start the origin, or check the route and the firewall between it and this host",
+}
+_MEMBER_FIXES: Final = {
+    "down": "start the node; if it is gone permanently, run `neurocache ctl members replace` or "
+    "`remove` (with etcd: `forget`)",
+    "draining": "if it is not shutting down, run `neurocache ctl drain --undo` on that node",
+    "lagging": "if this persists, run `neurocache doctor` on that node",
+    "no_origin": "start the origin, or check the route and the firewall between it and that node",
+    "unknown": "reconnect this node to the cluster, or run this command on another node",
 }
 
 
@@ -290,26 +302,23 @@ def check_certificates(config: Config) -> Iterator[CheckResult]:
 
 
 def check_members(config: Config) -> Iterator[CheckResult]:
-    """Check that all members respond and support the same features.
-
-    This requires a running node. Only the leader knows which members are unresponsive.
-    """
+    """Check that all members are up and support the same features. Requires a running node."""
     try:
-        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)
-        members = json.loads(body)["store"]["members"]
-        versions = {int(member["node"]): int(member["version"]) for member in members}
-        silent = {int(member["node"]): float(member["silent_s"] or 0) for member in members}
-    except (AdminError, ValueError, KeyError, TypeError):
+        status = json.loads(fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)[1])
+        members = status.get("members", ())
+        problems = [
+            CheckResult("warn", "members", describe_member(each), _MEMBER_FIXES[each["state"]])
+            for each in members
+            if each["state"] != "up"
+        ]
+        builds = status["store"]["members"] if status["store"] else ()
+        versions = {int(member["node"]): int(member["version"]) for member in builds}
+    except (AdminError, ValueError, KeyError, TypeError, AttributeError):
         return
-    for node, silent_s in silent.items():
-        if silent_s > UNRESPONSIVE_S_MAX:
-            text = f"node {node} has not responded for {silent_s:.0f} s"
-            yield CheckResult(
-                "warn",
-                "members",
-                text,
-                "start the node, or remove it with `neurocache ctl members remove`",
-            )
+    if len(members) > 1:
+        text = f"{len(members) - len(problems)} of {len(members)} members are up"
+        yield CheckResult("warn" if problems else "ok", "members", text)
+        yield from problems
     old = [str(node) for node, version in versions.items() if 0 < version < max(versions.values())]
     if old:
         text = f"node {', '.join(old)} runs an older build; newer cluster features are disabled"

@@ -12,6 +12,7 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Any
 
+from neuro.cluster.control_plane import member_reports
 from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, NodeRegistration
 from neuro.cluster.control_plane.purge_log import ClusterPurgeLog
 from neuro.cluster.control_plane.replicated_log import LeaseLost
@@ -22,7 +23,7 @@ from neuro.cluster.metadata.control_plane_interfaces import NodeInfo
 from neuro.errors import NeuroCacheError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
     from neuro.cluster.control_plane.replicated_log import ReplicatedLog
     from neuro.cluster.metadata import NodeRecord
@@ -50,6 +51,7 @@ class ClusterControlPlane:
         self.purges = ClusterPurgeLog(log, self.member, self._settings)
         self.patterns = ClusterPatterns(log, propose_ms=self._settings.propose_ms)
         self.secrets = ClusterSecrets(log, propose_ms=self._settings.propose_ms)
+        self._reports = member_reports.MemberReports()
         self._seen: tuple[NodeRegistry, int] | None = None
         self._seen_nodes: tuple[NodeInfo, ...] = ()
         self._leave: Callable[[], None] | None = None
@@ -149,6 +151,29 @@ class ClusterControlPlane:
     def register_again(self) -> None:
         """Drop this node's lease and register again, which withdraws all its announced objects."""
         self.member.lose_lease(self.member.epoch)
+
+    # ------------------------------------------------------------- member health
+
+    @property
+    def cache_nodes(self) -> Collection[int]:
+        """IDs of the members that run a cache, including those that are down."""
+        return self._log.cache_nodes
+
+    def list_leases(self) -> dict[int, NodeRecord]:
+        """Return the registry record of each node that holds a lease, by ID."""
+        return {record.node: record for record in self._log.machine.registry.live()}
+
+    def read_reports(self) -> Mapping[int, member_reports.MemberReport]:
+        """Return the last health report of each current or former member, by ID."""
+        return self._reports.read(self._log.machine.secrets)
+
+    async def write_report(self, node: int, report: member_reports.MemberReport) -> None:
+        """Replace the health report of a member.
+
+        Raises:
+            ReplicaError: The write was not confirmed.
+        """
+        await self.secrets.put(f"{member_reports.PREFIX}{node}", report.to_bytes())
 
     # ------------------------------------------------------------- log
 

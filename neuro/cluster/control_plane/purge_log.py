@@ -202,17 +202,14 @@ class ClusterPurgeLog:
         pending: list[int] = []
         down: list[int] = []
         nodes, own = self._log.machine.registry.nodes, self._log.node
-        removed = self._log.removed
-        for record in nodes.values():
-            if record.node in removed:
-                continue  # It receives no more purges and knows that (`has_left`).
-            position = self.position if record.node == own else record.position
-            if not record.is_alive and record.node != own:
-                down.append(record.node)
+        for node in {own, *self._log.cache_nodes}:
+            record = nodes.get(node)
+            if node == own:
+                (applied if self.position >= sequence else pending).append(node)
+            elif record is None or not record.is_alive:
+                down.append(node)
             else:
-                (applied if position >= sequence else pending).append(record.node)
-        if own not in nodes:
-            (applied if self.position >= sequence else pending).append(own)
+                (applied if record.position >= sequence else pending).append(node)
         return PurgeProgress(*(tuple(sorted(ids)) for ids in (applied, pending, down)))
 
     async def _become_current(self) -> None:

@@ -64,9 +64,9 @@ class RaftLog:
         return blake2b(name.encode(), digest_size=_IDENTITY_BYTES).digest()
 
     @property
-    def removed(self) -> Collection[int]:
-        """IDs of the nodes permanently removed from the cluster."""
-        return self._replica.status().configuration.removed
+    def cache_nodes(self) -> Collection[int]:
+        """IDs of the members that have ever registered, which a witness does not."""
+        return self.machine.registry.nodes.keys() & self._replica.status().configuration.members()
 
     async def wait_removal(self) -> None:
         """Wait until this node has been removed from the cluster."""

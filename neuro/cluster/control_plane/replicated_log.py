@@ -65,8 +65,8 @@ class ReplicatedLog(Protocol):
         ...
 
     @property
-    def removed(self) -> Collection[int]:
-        """IDs of permanently removed nodes, even if the state machine still lists them."""
+    def cache_nodes(self) -> Collection[int]:
+        """IDs of the members that run a cache, including those that are down."""
         ...
 
     async def wait_removal(self) -> None:

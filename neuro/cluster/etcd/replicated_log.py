@@ -17,6 +17,7 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.control_plane.callback_list import Signal
+from neuro.cluster.control_plane.member_reports import MemberReports
 from neuro.cluster.control_plane.replicated_log import (
     NO_IDENTITY,
     LeaseLost,
@@ -33,7 +34,7 @@ from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from neuro.cluster.etcd.client import EtcdClient
     from neuro.cluster.kv import CommandResult
@@ -71,8 +72,9 @@ class EtcdLog:
         self.restore_count = 0
         self.last_error = "not connected to etcd yet"
         """Why the watch is not working, or empty while it is."""
-        self.removed = ()
-        """Always empty: the etcd backend does not record permanent removals."""
+        self.write_error = ""
+        """Why etcd rejected the last lease request, for example over its quota; else empty."""
+        self._reports = MemberReports()
         self._is_loaded = False  # Also False while the state must be reloaded.
         self._lease = 0
         self._is_complete = True
@@ -104,6 +106,14 @@ class EtcdLog:
         return self._is_loaded and not self.last_error and bool(live) and live[0].node == self.node
 
     # ------------------------------------------------------------- ReplicatedLog
+
+    @property
+    def cache_nodes(self) -> Collection[int]:
+        """IDs of the nodes that have ever registered, except those that an operator forgot."""
+        registry, reports = self.machine.registry, self._reports.read(self.machine.secrets)
+        forgotten = {node for node, report in reports.items() if report.is_forgotten}
+        live = {record.node for record in registry.live()}
+        return ({*registry.nodes, *reports} - forgotten) | live
 
     async def wait_removal(self) -> None:
         """Wait forever, because the etcd backend does not record removals."""
@@ -137,15 +147,25 @@ class EtcdLog:
                 if op is Op.LEAVE:
                     await self._client.revoke_lease(self._lease)
                     return {}
-                if op is Op.RENEW:
-                    return await self._renew(body)
-                if op is Op.JOIN:
-                    return await self._join(body)
+                if op in (Op.RENEW, Op.JOIN):
+                    return await self._keep_lease(op, body)
                 return await self._append(op, epoch, body)
         except TimeoutError as error:
             self._client.is_healthy = False
             kind = OutcomeUnknown if is_begun else LogUnavailable
             raise kind("the request to etcd timed out") from error
+
+    async def _keep_lease(self, op: Op, body: bytes) -> dict[str, Any]:
+        """Join or renew. These writes are periodic, so they show whether etcd accepts writes."""
+        try:
+            result = await (self._join(body) if op is Op.JOIN else self._renew(body))
+        except EtcdRejected as error:
+            if error.message != self.write_error:
+                _log.warning("etcd rejects writes", extra={"reason": error.message})
+            self.write_error = error.message
+            raise
+        self.write_error = ""
+        return result
 
     async def _join(self, body: bytes) -> dict[str, Any]:
         ttl_ms, load, _ = commands.JOIN_HEAD.unpack_from(body)

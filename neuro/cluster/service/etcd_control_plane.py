@@ -159,8 +159,10 @@ class EtcdControlPlane:
         return [] if self.plane is None else [node.id for node in self.plane.nodes()]
 
     def find_faults(self) -> Sequence[str]:
-        """Return `["etcd_unreachable"]` if this node gets no updates from etcd, else `[]`."""
-        return ["etcd_unreachable"] if self._log is None or self._log.last_error else []
+        """Return `etcd_unreachable` or `etcd_read_only` if this node gets no updates from etcd."""
+        if self._log is None or self._log.last_error:
+            return ["etcd_unreachable"]
+        return ["etcd_read_only"] if self._log.write_error else []
 
     def describe(self) -> dict[str, Any]:
         """Return the state of the etcd connection, for the status document and metrics."""
@@ -171,7 +173,8 @@ class EtcdControlPlane:
             "kind": "etcd",
             "endpoint": client.endpoint,
             "following": not log.last_error,
-            "error": log.last_error,
+            "writable": not log.write_error,
+            "error": log.last_error or log.write_error,
             "revision": log.revision,
             "log_bytes": log.log_bytes,
             "requests": client.request_count,

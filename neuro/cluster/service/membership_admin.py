@@ -8,8 +8,9 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from neuro.cluster.control_plane.member_reports import MemberReport
 from neuro.cluster.protocol.errors import ClientError
-from neuro.errors import ClusterChangeRejected
+from neuro.errors import ClusterChangeRejected, NeuroCacheError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -47,6 +48,33 @@ class MembershipAdmin:
             ClusterChangeRejected: The removal failed, or its outcome is unknown.
         """
         return await self._call(by, "member_change", changes=[{"kind": "remove", "node": node}])
+
+    async def forget(self, node: int, *, by: str) -> dict[str, Any]:
+        """Stop counting a node that is down as a member of a cluster on etcd, until it returns.
+
+        Raises:
+            ClusterChangeRejected: The cluster uses Raft, the node is running, or the write failed.
+        """
+        control = self._find_control()
+        if control is None or control.plane is None or self._find_member() is not None:
+            text = (
+                "this node does not use etcd: remove a member with `neurocache ctl members remove`"
+            )
+            raise ClusterChangeRejected(text, reason="no_etcd")
+        plane = control.plane
+        if node not in plane.cache_nodes:
+            raise ClusterChangeRejected(f"node {node} is not a member", reason="change_invalid")
+        if node in plane.list_leases():
+            text = f"node {node} is running: stop it first, and wait until it is reported as down"
+            raise ClusterChangeRejected(text, reason="change_invalid")
+        try:
+            await plane.write_report(node, MemberReport(is_forgotten=True))
+        except NeuroCacheError as error:
+            raise ClusterChangeRejected(
+                error.message, reason=error.code, is_certain=False
+            ) from error
+        _log.warning("cluster membership changed", extra={"by": by, "op": "forget", "member": node})
+        return {"nodes": sorted(plane.cache_nodes)}
 
     async def drain(self, *, is_drained: bool, by: str) -> None:
         """Drain this node by failing `/readyz` and giving up leadership, or end the drain."""

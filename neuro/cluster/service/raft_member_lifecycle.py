@@ -185,10 +185,10 @@ class RaftControlPlane:
         stack.push_async_callback(plane.stop)
         return plane
 
-    def open_client(self, timeout_ms: int) -> Client:
-        """Create a KV client that connects to this member and follows redirects to the leader."""
+    def open_client(self, timeout_ms: int, address: str = "") -> Client:
+        """Create a KV client that follows redirects, starting at `address` or at this member."""
         tls = None if self.content_tls is None else self.content_tls.client
-        return Client([self.client_address], timeout_ms=timeout_ms, tls=tls)
+        return Client([address or self.client_address], timeout_ms=timeout_ms, tls=tls)
 
     async def resign(self) -> None:
         """Transfer leadership to another voter if this member is the leader."""

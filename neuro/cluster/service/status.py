@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro.cluster.replica_interfaces import split_member_address
 from neuro.raft import Role
@@ -18,9 +18,21 @@ if TYPE_CHECKING:
     from neuro.cluster.replica_interfaces import ReplicaStatus
     from neuro.cluster.transport import MemberTransport
     from neuro.raft import LogIndex, NodeId, Term
+    from neuro.telemetry.member_health_schema import MemberRole
 
 CHANGES_MAX: Final = 100
 _MS_PER_S: Final = 1_000
+
+
+class ReplicationProgress(NamedTuple):
+    """A member's progress as its Raft leader sees it."""
+
+    node: int
+    has_replied: bool
+    """Whether it has acknowledged an entry to this leader. If not, the other values are guesses."""
+    silent_ms: int
+    lag: int
+    """Log entries that it lacks."""
 
 
 class StoreStatus:
@@ -44,6 +56,37 @@ class StoreStatus:
         self.has_caught_up = False
         """Whether a linearizable read has succeeded since startup."""
 
+    @property
+    def can_vote(self) -> bool:
+        """False while a member that started with an empty disk stays out of elections."""
+        return not self._driver.vote_gate.is_voteless
+
+    @property
+    def leader_address(self) -> str:
+        """The client address of the leader, or an empty string if it is not known."""
+        return split_member_address(self._driver.status().leader.address)[1]
+
+    def list_roles(self) -> dict[int, MemberRole]:
+        """Return the role of every member, by ID."""
+        node = self._driver.node
+        leader = 0 if self._driver.is_over else node.leader
+        return {
+            member: "leader" if member == leader else _kind_of(member, node.configuration)
+            for member in node.configuration.members()
+        }
+
+    def list_replication_progress(self) -> list[ReplicationProgress]:
+        """Return the progress of the other members if this one is the leader, or else nothing."""
+        node = self._driver.node
+        if self._driver.is_over or node.leader != node.id:
+            return []
+        return [
+            ReplicationProgress(
+                peer.node, peer.match_index > 0, peer.silent_ms, node.last_index - peer.match_index
+            )
+            for peer in self._driver.status().peers
+        ]
+
     def find_faults(self) -> Sequence[str]:
         """Return why this node may be missing cluster updates, or an empty list if it is current.
 
@@ -66,6 +109,8 @@ class StoreStatus:
             reasons.append("store_no_leader")
         if not self.has_caught_up:
             reasons.append("store_starting")
+        if not self.can_vote:
+            reasons.append("store_cannot_vote")
         if driver.is_corrupt:
             reasons.append("store_corrupt")
         if driver.node.is_removed:
@@ -180,7 +225,7 @@ class StoreStatus:
         return rows
 
 
-def _kind_of(member: int, configuration: Any) -> str:
+def _kind_of(member: int, configuration: Any) -> MemberRole:
     if member in configuration.witnesses:
         return "witness"
     return "voter" if configuration.is_voter(member) else "learner"

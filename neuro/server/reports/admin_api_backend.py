@@ -38,12 +38,18 @@ if TYPE_CHECKING:
     from neuro.server.reports.site_analytics import SiteAnalytics
     from neuro.server.reports.stats_sampler import StatsSampler
     from neuro.telemetry.access_log_tail import AccessTap
+    from neuro.telemetry.member_health_schema import MemberHealth
     from neuro.tuning.service import TuningService
 
 SCHEMA_VERSION = 2
 ALERT_WINDOW_MINUTES = 3
 """Minutes of history that alert rules evaluate."""
 _US_PER_S = 1_000_000
+_MEMBER_WARNINGS = {
+    "down": "member_down",
+    "lagging": "member_lagging",
+    "no_origin": "member_without_origin",
+}
 
 
 class NodeStatus:
@@ -103,6 +109,7 @@ class NodeStatus:
         self.analytics: SiteAnalytics | None = None
         self.describe_dns: Callable[[], Mapping[str, Any] | None] = lambda: None
         self.describe_failures: Callable[[], Mapping[str, Any] | None] = lambda: None
+        self.list_members: Callable[[], list[MemberHealth]] = list
         self._started_wall_ms = clock.wall_ms()
         self._started_ms = clock.monotonic_ms()
         self.edge_address = ""
@@ -121,10 +128,14 @@ class NodeStatus:
             reasons.append("slab_closed")
         if not self.is_edge_listening:
             reasons.append("edge_not_listening")
+        store = self._find_store()
         if (shared := self._find_shared()) is not None:
             reasons += shared.find_unready_reasons()
-        elif (store := self._find_store()) is not None:  # A witness has only a KV store.
+        elif store is not None:  # A witness has only a KV store.
             reasons += store.find_faults()
+        if store is not None and not store.can_vote:
+            # A rolling restart must not take the next voter away while this one does not count.
+            reasons.append("store_cannot_vote")
         if self.revisions is not None and self.revisions.reconciler.is_missing:
             reasons.append("config_missing")
         if self._purger is not None and self._purger.is_disk_failing:
@@ -137,15 +148,26 @@ class NodeStatus:
 
     def get_warnings(self) -> Sequence[str]:
         """Return the codes of problems that do not make the node unready."""
+        warnings = self._find_lag_warnings()
+        if self._capacity_monitor is not None:
+            warnings += [warning.code for warning in self._capacity_monitor.warnings]
+        for member in self.list_members():
+            if member["node"] != self._node_id:
+                warnings.append(_MEMBER_WARNINGS.get(member["state"], ""))
+            elif member["unreachable_origins"]:
+                warnings.append("no_origin")
+        return [code for code in dict.fromkeys(warnings) if code]
+
+    def find_member_reasons(self) -> Sequence[str]:
+        """Return the codes of why this node is not ready or is behind the cluster."""
+        return [*self.get_unready_reasons(), *self._find_lag_warnings()]
+
+    def _find_lag_warnings(self) -> list[str]:
         shared = self._find_shared()
-        own = (
-            []
-            if self._capacity_monitor is None
-            else [warning.code for warning in self._capacity_monitor.warnings]
-        )
+        warnings = [] if shared is None else list(shared.find_warnings())
         if self.revisions is not None and self.revisions.reconciler.apply_error:
-            own.append("config_behind")
-        return own if shared is None else [*shared.find_warnings(), *own]
+            warnings.append("config_behind")
+        return warnings
 
     async def purge(self, document: Any, *, by: str) -> dict[str, Any]:
         """Run the purge request in a JSON document, and return its report. `by` is the requester.
@@ -265,6 +287,10 @@ class NodeStatus:
         """Permanently remove member `node` from the cluster."""
         return await self.cluster.remove(node, by=by)
 
+    async def forget_member(self, node: int, *, by: str) -> dict[str, Any]:
+        """Stop counting `node`, which is down, as a member of a cluster on etcd."""
+        return await self.cluster.forget(node, by=by)
+
     async def drain(self, *, is_drained: bool, by: str) -> dict[str, Any]:
         """Take the node out of rotation or put it back, and return its resulting readiness."""
         await self.cluster.drain(is_drained=is_drained, by=by)
@@ -297,11 +323,10 @@ class NodeStatus:
     def describe_live(self) -> dict[str, Any]:
         """Return the once-per-second dashboard update: rates, alerts and status."""
         status, overload = self.describe(), self.describe_overload()
-        minutes = self._sampler.history.minutes(ALERT_WINDOW_MINUTES)
         return {
             "now": self._clock.wall_ms() / 1_000,
             "points": self._sampler.history.newest(),
-            "alerts": evaluate_alerts(status, minutes, overload["origins"]),
+            "alerts": status["alerts"],
             "overload": overload,
             "status": status,
             "prediction": self.describe_prediction(),
@@ -366,7 +391,7 @@ class NodeStatus:
         control, store, shared = self._find_control(), self._find_store(), self._find_shared()
         reasons = self.get_unready_reasons()
         started = datetime.fromtimestamp(self._started_wall_ms / 1_000, UTC)
-        return {
+        document = {
             "schema_version": SCHEMA_VERSION,
             "id": str(self._node_id),
             "version": self._version,
@@ -374,6 +399,7 @@ class NodeStatus:
             "uptime_s": (self._clock.monotonic_ms() - self._started_ms) / 1_000,
             "ready": not reasons,
             "reasons": list(reasons),
+            "members": self.list_members(),
             "failures": self.describe_failures(),
             "edge": {"address": self.edge_address, **copy_stats(Edge, engine)},
             "https": self.describe_https(),
@@ -400,6 +426,9 @@ class NodeStatus:
             "shared": shared.describe() if shared is not None else None,
             "revision": None if self.revisions is None else self.revisions.reconciler.describe(),
         }
+        minutes = self._sampler.history.minutes(ALERT_WINDOW_MINUTES)
+        overloads = self.describe_overload()["origins"]
+        return document | {"alerts": evaluate_alerts(document, minutes, overloads)}
 
     def _describe_origin(self, origin: str, stats: Mapping[str, Any]) -> dict[str, Any]:
         responses = sum(stats["first_byte"])

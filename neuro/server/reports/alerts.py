@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.units import format_age
+
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
@@ -15,9 +17,6 @@ ERRORS_SHARE_MAX: Final = 0.01
 """Share of recent responses that may be 5xx. Occasional origin errors below this are normal."""
 REQUESTS_MIN: Final = 20
 """Minimum number of requests for the error rate to be meaningful."""
-SILENT_S_MAX: Final = 10.0
-LAG_MAX: Final = 10_000
-"""Raft entries that a member may lag behind: a few seconds of writes at full speed."""
 SYNC_S_MAX: Final = 0.1
 """Limit for the p99 of WAL fsync. A slower disk causes leader changes."""
 FAILURE_S: Final = 3_600.0
@@ -60,6 +59,8 @@ _STORE_REASONS: Final = {
     "requests",
     "store_ended": "the Raft member of this node has failed, so the node misses purges: "
     "fix the cause given in its log, then restart the node",
+    "store_cannot_vote": "this member started with an empty disk, and cannot vote until it has "
+    "caught up with a leader or reached all initial members",
     "store_removed": "this member was removed from the cluster",
 }
 
@@ -79,7 +80,7 @@ def evaluate_alerts(
     Returns:
         Rows with `level` (`error` or `warning`), `text` and `command`.
     """
-    rows = [*_check_node(status), *_check_error_rate(minutes)]
+    rows = [*_check_node(status), *_check_members(status), *_check_error_rate(minutes)]
     rows += [
         _make_overload_alert(overload)
         for overload in overloads
@@ -146,7 +147,7 @@ def _make_expiry_alert(subject: str, days_left: float, command: str) -> Row:
 
 def _check_node(status: Mapping[str, Any]) -> Iterator[Row]:
     for reason in status["reasons"]:
-        if reason in _STORE_REASONS or reason == "etcd_unreachable":
+        if reason in _STORE_REASONS or reason.startswith("etcd_"):
             continue  # Reported separately, even if the node is ready.
         text, command = _REASONS.get(reason, (reason.replace("_", " "), "neurocache ctl health"))
         yield "error", text, command
@@ -164,6 +165,28 @@ def _check_node(status: Mapping[str, Any]) -> Iterator[Row]:
     if shared is not None and shared.get("purge_catchup") and status.get("ready"):
         text = "objects cached before the restart are not served until missed purges are applied"
         yield "warning", text, "neurocache ctl health"
+
+
+def _check_members(status: Mapping[str, Any]) -> Iterator[Row]:
+    """Report the other members. This node's problems have more specific rules."""
+    for member in status["members"]:
+        if str(member["node"]) != status["id"] and member["state"] != "up":
+            level = "error" if member["state"] in ("down", "no_origin") else "warning"
+            yield level, describe_member(member), "neurocache ctl status"
+
+
+def describe_member(member: Mapping[str, Any]) -> str:
+    """Describe the state of a member in one sentence, given its row in the status document."""
+    name, state = f"node {member['node']}", member["state"]
+    if state == "no_origin":
+        return f"{name} cannot reach the origin {', '.join(member['unreachable_origins'])}"
+    if state == "unknown":
+        return f"the state of {name} is unknown: this node has no current information about it"
+    if state == "lagging":
+        return f"{name} is lagging: {', '.join(member['reasons'])}"
+    if state == "down" and member["last_seen_s"] is not None:
+        return f"{name} is down: last seen {format_age(member['last_seen_s'])} ago"
+    return f"{name} is {state}"
 
 
 def _check_error_rate(minutes: Sequence[Mapping[str, float]]) -> Iterator[Row]:
@@ -185,7 +208,9 @@ def _make_overload_alert(overload: Mapping[str, Any]) -> Row:
 
 def _check_origin(origin: Mapping[str, Any]) -> Iterator[Row]:
     url = origin["url"]
-    if origin["state"] != "up":
+    if origin["state"] == "unreachable":
+        yield "error", f"origin {url} is unreachable", "neurocache doctor"
+    elif origin["state"] != "up":
         yield (
             "error",
             f"origin {url} receives no requests: its state is {origin['state']}",
@@ -208,13 +233,6 @@ def _check_kv_store(store: Mapping[str, Any]) -> Iterator[Row]:
     for alarm in store["alarms"]:
         text = f"node {alarm['node']} has raised the alarm `{alarm['kind']}`"
         yield "error", text, "neurocache ctl alarm"
-    for member in store["members"]:
-        if (member["silent_s"] or 0.0) > SILENT_S_MAX:
-            text = f"node {member['node']} has not responded for {member['silent_s']:.0f} s"
-            yield "error", text, f"neurocache ctl health --endpoints {member['client_address']}"
-        elif (member["lag"] or 0) > LAG_MAX:
-            text = f"node {member['node']} is {member['lag']} Raft entries behind the leader"
-            yield "warning", text, "neurocache ctl status --cluster"
     newest = max((member["version"] for member in store["members"]), default=0)
     old = [str(member["node"]) for member in store["members"] if 0 < member["version"] < newest]
     if old:

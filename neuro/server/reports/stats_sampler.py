@@ -1,7 +1,7 @@
 """Once-per-second sampling of a node's statistics for the dashboard.
 
-Maintains the history of rates and its file, passive origin health, and the top URLs and hosts. It
-only reads existing counters and access records, so it adds nothing to the request path.
+Maintains the history of rates and its file, origin health, and the top URLs and hosts. It
+reads existing counters and access records, so it adds nothing to the request path.
 """
 
 from __future__ import annotations
@@ -14,25 +14,23 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cache.key import primary_of, url_of
+from neuro.server.reports.origin_health import OriginHealth
 from neuro.tasks import keep_running
 from neuro.telemetry.metrics import HIT_OUTCOMES, OUTCOMES
 from neuro.telemetry.request_stats_history import History, read_counters
 from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS, Counters, select_top, sum_windows
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
     from pathlib import Path
 
     from neuro.clock import Clock
     from neuro.server.edge_service import EdgeService
 
-SAMPLE_INTERVAL_S = 5.0
-WINDOW_SAMPLES = 6  # 30 s: smooths over one lost packet, and is short enough to act on.
 FILE_NAME: Final = "history"
 TICK_S: Final = 1.0
 SAVE_TICKS: Final = 60
 """Samples between saves of the history. A crash loses at most a minute of it."""
-_HEALTH_TICKS: Final = round(SAMPLE_INTERVAL_S / TICK_S)
 _MS_PER_S: Final = 1_000
 
 _log = logging.getLogger("neuro.server")
@@ -57,7 +55,7 @@ class StatsSampler:
     ) -> None:
         self._file = directory / FILE_NAME
         self._clock = clock
-        self._task: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
         self.health = OriginHealth()
         self.history = History()
         self.traffic = TopTraffic(find_key)
@@ -72,14 +70,18 @@ class StatsSampler:
             _log.info(
                 "dashboard history discarded, incompatible format", extra={"file": str(self._file)}
             )
-        self._task = keep_running(lambda: self._run(edge), "watch")
+        self._tasks = [
+            keep_running(lambda: self._run(edge), "watch"),
+            keep_running(lambda: self.health.probe_forever(edge.can_connect), "probe origins"),
+        ]
 
     async def stop(self) -> None:
         """Stop sampling, and save the history for the next process. Idempotent."""
-        task, self._task = self._task, None
-        if task is not None:
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
             task.cancel()
-            await asyncio.wait([task])
+        if tasks:
+            await asyncio.wait(tasks)
             self._save(self.history.pack())
 
     async def _run(self, edge: EdgeService) -> None:
@@ -92,8 +94,7 @@ class StatsSampler:
                 counters = read_counters(edge.stats(), origins)
                 self.history.add(loop.time(), self._clock.wall_ms() / _MS_PER_S, counters)
                 self.traffic.tick(loop.time())
-                if tick % _HEALTH_TICKS == 0:
-                    self.health.sample(origins)
+                self.health.sample(origins)
                 tick += 1
                 if tick % SAVE_TICKS == 0:
                     await asyncio.to_thread(self._save, self.history.pack())
@@ -109,44 +110,6 @@ class StatsSampler:
             temporary.replace(self._file)
         except OSError as error:
             _log.warning("dashboard history write failed", extra={"reason": error.strerror})
-
-
-# -- Passive origin health, derived from real traffic. No probes are sent, so an origin without
-# traffic is `idle`, not healthy.
-
-
-class OriginHealth:
-    """Passive health of each origin, from its responses and errors in the last 30 s."""
-
-    def __init__(self) -> None:
-        self._samples: dict[str, deque[tuple[int, int]]] = {}
-
-    def sample(self, origins: Mapping[str, Mapping[str, Any]]) -> None:
-        """Record each origin's counters. Call every `SAMPLE_INTERVAL_S`."""
-        for origin, stats in origins.items():
-            window = self._samples.setdefault(origin, deque(maxlen=WINDOW_SAMPLES))
-            window.append(_count(stats))
-
-    def classify(self, origin: str, stats: Mapping[str, Any]) -> str:
-        """Return an origin's health over the last 30 s, given its current counters in `stats`.
-
-        The result is `ok` (only successes), `failing` (only errors), `degraded` (both) or `idle`
-        (no requests).
-        """
-        responses, errors = _count(stats)
-        window = self._samples.get(origin)
-        if window:
-            responses -= window[0][0]
-            errors -= window[0][1]
-        if errors:
-            return "degraded" if responses else "failing"
-        return "ok" if responses else "idle"
-
-
-def _count(stats: Mapping[str, Any]) -> tuple[int, int]:
-    """Return the number of non-5xx responses, and of failed fetches plus 5xx responses."""
-    server_errors = stats["status_class"][5]
-    return sum(stats["status_class"]) - server_errors, sum(stats["errors"].values()) + server_errors
 
 
 # -- Top URLs and hosts, estimated from sampled access records. The URL comes from the cached

@@ -514,6 +514,26 @@ export interface Member {
   queue_bytes: number;
 }
 
+/** The health of one cluster member. */
+export interface MemberHealth {
+  node: number;
+  /** The Raft role, or `node` in a cluster without Raft */
+  role: "leader" | "voter" | "learner" | "witness" | "node";
+  /** `down`: its lease has ended, or a witness does not respond to the leader. `draining`: drained or shutting down. `lagging`: starting, or behind the cluster. `no_origin`: it reaches no origin, or not one that another member reaches. `unknown`: the responding node has no current information */
+  state: "up" | "down" | "draining" | "lagging" | "no_origin" | "unknown";
+  /** Why it is draining or lagging: codes of `/readyz`, `purges_behind` or `log_behind` */
+  reasons: string[];
+  /** The origins that cause `no_origin`, at most 32 */
+  unreachable_origins: string[];
+  region: string | null;
+  /** Null for a witness and for a build that does not report it */
+  version: string | null;
+  /** Its state in the DNS zone; null if it is not in a zone */
+  dns: string | null;
+  /** Time since its last lease renewal or Raft message; null if none was observed */
+  last_seen_s: number | null;
+}
+
 /** The cluster members after a change. */
 export interface MemberList {
   members: KnownMember[];
@@ -567,6 +587,11 @@ export interface Next {
   experts?: Expert[];
 }
 
+/** The IDs of the members of a cluster on etcd. */
+export interface NodeList {
+  nodes: number[];
+}
+
 /** Cached objects whose URL contains a search string. */
 export interface ObjectList {
   schema_version: number;
@@ -603,7 +628,7 @@ export interface Origin {
   url: string;
   /** Based on the requests of the last 30 s: `ok`, `degraded` (some failed), `failing` (all failed) or `idle` (none). Connection errors and 5xx responses count as failures */
   health: "ok" | "degraded" | "failing" | "idle";
-  /** `up`, or the reason why the origin receives no requests */
+  /** `up`; `unreachable` (it still receives requests, but they fail); or why it receives none: `down` (health checks), `open` or `half-open` (circuit breaker) */
   state: string;
   weight: number;
   requests: number;
@@ -956,6 +981,8 @@ export interface Revisions {
   nodes: RevisionNode[];
   /** Nodes that use a local configuration or run a version without cluster configuration */
   unmanaged_nodes: number[];
+  /** Members that are down. They catch up when they return */
+  down_nodes: number[];
   /** How the newest revision affects the recent requests of all nodes */
   replay: string[];
 }
@@ -1178,6 +1205,10 @@ export interface Status {
   ready: boolean;
   /** Why the node is not ready, as in `/readyz` */
   reasons: string[];
+  /** All members of the cluster, including this node */
+  members: MemberHealth[];
+  /** Current problems of this node and the cluster, errors first */
+  alerts: Alert[];
   failures?: Failures | null;
   edge: Edge;
   https?: Https | null;

@@ -1,7 +1,7 @@
 // The Cluster page: leader, replication lag, shared cache nodes and membership actions.
 
 import { useState } from "react";
-import type { Member, Store } from "../logic/api_types.ts";
+import type { Member, MemberHealth, Store } from "../logic/api_types.ts";
 import { age, bytes, count, latency, NONE } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
 import { Command } from "../components/cli_command.tsx";
@@ -13,7 +13,7 @@ import { Tile } from "./objects.tsx";
 import type { PageProps } from "./index.ts";
 
 export function Cluster({ live }: PageProps) {
-  const { store, shared, reasons } = live.status;
+  const { store, shared, reasons, members } = live.status;
   const [action, setAction] = useState<Action | null>(null);
   const [done, setDone] = useState("");
   const { can_operate } = useSession();
@@ -24,8 +24,9 @@ export function Cluster({ live }: PageProps) {
         <h1>Cluster</h1>
         <Command text="neurocache ctl members list" />
       </div>
+      {members.length > 1 && <Health members={members} />}
       {store && <StoreTiles store={store} />}
-      {store && <Members store={store} isDrained={reasons.includes("drained")} onAction={can_operate ? choose : null} />}
+      {store && <Members store={store} health={members} isDrained={reasons.includes("drained")} onAction={can_operate ? choose : null} />}
       {store?.members.length === 1 && <JoinInstructions first={store.members[0]!} origin={live.status.origins[0]?.url} />}
       <p className={done ? "notice" : "hidden"} role="status">{done}</p>
       {action && <ActionForm key={action.title} action={action} onEnd={(text) => { setAction(null); setDone(text); }} />}
@@ -53,6 +54,25 @@ export function Cluster({ live }: PageProps) {
   );
 }
 
+function Health({ members }: { members: MemberHealth[] }) {
+  const upCount = members.filter(({ state }) => state === "up").length;
+  return (
+    <section className="card">
+      <Table
+        caption={`Health: ${upCount} of ${members.length} up`}
+        columns={["Node", "State", "Region", "Version", "DNS", "Last seen"]} textColumns={[1, 2, 3, 4]} empty=""
+        rows={members.map(({ node, state, region, version, dns, last_seen_s }) => ({
+          key: String(node),
+          cells: [
+            `node ${node}`, state === "up" ? state : <b>{state.replace("_", " ")}</b>,
+            region ?? NONE, version ?? NONE, dns ?? NONE, last_seen_s === null ? NONE : `${age(last_seen_s)} ago`,
+          ],
+        }))}
+      />
+    </section>
+  );
+}
+
 function StoreTiles({ store }: { store: Store }) {
   const leader = store.leader === 0 ? "none" : `node ${store.leader}`;
   return (
@@ -68,26 +88,27 @@ function StoreTiles({ store }: { store: Store }) {
 
 interface MembersProps {
   store: Store;
+  health: MemberHealth[];
   isDrained: boolean;
   /** Null if the session is not allowed to change the cluster. */
   onAction: ((action: Action) => void) | null;
 }
 
-function Members({ store, isDrained, onAction }: MembersProps) {
+function Members({ store, health, isDrained, onAction }: MembersProps) {
   const isLeader = store.leader === store.node;
   return (
-    <section className={`card members ${isLeader ? "leader-view" : ""}`}>
+    <section className="card members">
       <Table
         caption="Members"
-        columns={["Node", "Role", "Raft address", ...(isLeader ? ["Lag (entries)", "Last contact"] : []), ...(onAction ? ["Actions"] : [])]}
+        columns={["Node", "Role", "Raft address", ...(isLeader ? ["Lag (entries)"] : []), ...(onAction ? ["Actions"] : [])]}
         textColumns={[1, 2]} empty="None"
         rows={store.members.map((member) => ({
           key: String(member.node),
           cells: [
             `node ${member.node}${member.node === store.node ? " (this node)" : ""}`,
             <Role member={member} />, member.raft_address,
-            ...(isLeader ? [formatLag(member), formatLastContact(member)] : []),
-            ...(onAction ? [<Actions store={store} member={member} isDrained={isDrained} onAction={onAction} />] : []),
+            ...(isLeader ? [formatLag(member)] : []),
+            ...(onAction ? [<Actions store={store} health={health} member={member} isDrained={isDrained} onAction={onAction} />] : []),
           ],
         }))}
       />
@@ -102,10 +123,6 @@ function formatLag({ lag }: Member): string {
   return lag === null ? NONE : count(lag);
 }
 
-function formatLastContact({ silent_s }: Member): string {
-  return silent_s === null ? NONE : `${age(silent_s)} ago`;
-}
-
 function Role({ member }: { member: Member }) {
   return member.leader ? <b>leader</b> : <>{member.kind}</>;
 }
@@ -115,11 +132,12 @@ interface ActionsProps extends MembersProps {
   onAction: (action: Action) => void;
 }
 
-function Actions({ store, member, isDrained, onAction }: ActionsProps) {
+function Actions({ store, health, member, isDrained, onAction }: ActionsProps) {
   const { node } = member;
   const isOwn = node === store.node;
   const actions: [string, Action][] = [];
-  if (member.kind === "voter" && !member.leader) actions.push(["Make leader", makeTransfer(node)]);
+  const isDown = health.some((each) => each.node === node && each.state === "down");
+  if (member.kind === "voter" && !member.leader && !isDown) actions.push(["Make leader", makeTransfer(node)]);
   if (isOwn) actions.push(isDrained ? ["Undo drain", makeDrain(node, false)] : ["Drain", makeDrain(node, true)]);
   if (store.members.length > 1) actions.push(["Remove", makeRemoval(node)]);
   return (

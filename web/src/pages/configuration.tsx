@@ -74,10 +74,10 @@ export function Configuration() {
 }
 
 function RolloutStatus({ revisions }: { revisions: Revisions }) {
-  const { stable, next, canary_node, canary_elapsed_s, nodes, unmanaged_nodes, replay } = revisions;
+  const { stable, next, canary_node, canary_elapsed_s, nodes, unmanaged_nodes, down_nodes, replay } = revisions;
   const newest = revisions.revisions[0];
   const running = nodes.filter(({ revision }) => revision === stable).length;
-  let text = stable ? `Revision ${stable} is active on ${running} of ${nodes.length} nodes` : "The cluster has no configuration yet";
+  let text = stable ? `Revision ${stable} is active on ${running} of ${nodes.length + unmanaged_nodes.length + down_nodes.length} nodes` : "The cluster has no configuration yet";
   if (next) text = canary_node ? `Revision ${next} is running on canary node ${canary_node}: ${canary_elapsed_s} of ${newest?.canary_s} s` : `All nodes are validating revision ${next}`;
   return (
     <section className="card form" aria-live="polite">
@@ -85,6 +85,7 @@ function RolloutStatus({ revisions }: { revisions: Revisions }) {
       {next > 0 && replay.map((line) => <p key={line}>{line}</p>)}
       {newest?.state === "aborted" && <p className="notice error">Revision {newest.number} was aborted: {newest.decision}</p>}
       {nodes.map(({ node, error }) => error && <p key={node} className="notice error">Node {node} cannot apply the active revision: {error}</p>)}
+      {down_nodes.map((node) => <p key={node} className="notice error">Node {node} is down. It applies the active revision when it returns.</p>)}
       {unmanaged_nodes.map((node) => <p key={node} className="notice">Node {node} does not use the cluster configuration</p>)}
     </section>
   );

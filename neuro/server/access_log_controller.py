@@ -1,0 +1,84 @@
+"""Runtime control of the access log.
+
+While the log is neither written nor streamed, it adds no cost to a hit.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from neuro.telemetry.access_log import AccessLog
+from neuro.telemetry.access_log_tail import AccessTap
+
+if TYPE_CHECKING:
+    from neuro.config.sections.log import LogConfig
+    from neuro.server.edge_service import EdgeService
+
+
+class AccessLogController:
+    """Controller that starts and stops the access log at run time.
+
+    Its `tap`, which streams live entries to admin API clients, stays the same when the log
+    restarts.
+    """
+
+    def __init__(self, edge: EdgeService) -> None:
+        self._edge = edge
+        self._config: LogConfig | None = None
+        self._log: AccessLog | None = None
+        self.tap = AccessTap(on_change=self._on_listeners)
+
+    def apply(self, config: LogConfig) -> None:
+        """Reconfigure the access log.
+
+        Raises:
+            OSError: The file cannot be opened. The previous settings stay in effect.
+        """
+        old, self._config = self._config, config
+        if old is not None and old == config:
+            return
+        try:
+            self._change()
+        except OSError:
+            self._config = old
+            raise
+
+    def reopen(self) -> None:
+        """Reopen the access log file after log rotation."""
+        if self._log is not None:
+            self._log.reopen()
+
+    def stop(self) -> None:
+        """Flush the access log and stop it permanently. Idempotent."""
+        self._config = None
+        self._end()
+
+    def _on_listeners(self) -> None:
+        config = self._config
+        if config is None or config.access:
+            return
+        if self.tap.has_subscribers != (self._log is not None):
+            self._change()
+
+    def _end(self) -> None:
+        if self._log is not None:
+            self._log.stop()
+            self._log = None
+
+    def _change(self) -> None:
+        config = self._config
+        log = None
+        if config is not None and (config.access or self.tap.has_subscribers):
+            log = AccessLog(
+                self._edge.drain_access_log,
+                log_format=config.access_format,
+                file=config.access_file,
+                clients=config.access_clients,
+                tap=self.tap,
+                is_written=config.access,
+            )
+        self._end()
+        self._log = log
+        self._edge.set_access_sampling(config.access_sample if config is not None and log else 0)
+        if log is not None:
+            log.start()

@@ -1,0 +1,113 @@
+"""The health of each cluster member, as one model for all status output.
+
+`ctl status`, `doctor`, `/readyz`, the metrics and the dashboard all show the result of
+`evaluate_members`. It is computed from replicated state (membership, leases and member reports), so
+followers and nodes on etcd reach the same result as the Raft leader. This module does no I/O.
+
+| State | Meaning |
+|---|---|
+| `down` | The member's lease has ended. A witness has none: it does not respond to the leader. |
+| `draining` | It is drained or shutting down. |
+| `lagging` | It is starting, or is behind on the log, purges or the configuration. |
+| `no_origin` | It reaches none of its origins, or not one that another member reaches. |
+| `up` | None of the above. |
+| `unknown` | This node has no current information, for example without a quorum. |
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from neuro.cluster.control_plane.member_reports import MemberReport
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from neuro.telemetry.member_health_schema import MemberHealth, MemberRole, MemberState
+
+_DRAIN_REASONS: Final = frozenset(("drained", "draining"))
+_NO_REPORT: Final = MemberReport()
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterView:
+    """What one node knows about its cluster at one time. All mappings are by node ID."""
+
+    own: int
+    roles: Mapping[int, MemberRole]
+    """All members, including this node and those that are down."""
+    reports: Mapping[int, MemberReport]
+    """The replicated reports, and this node's current one."""
+    epochs: Mapping[int, int] = field(default_factory=dict)
+    """The lease ID of each node that holds a lease."""
+    is_current: bool = True
+    """Whether this node receives the cluster's updates. If not, leases and reports are outdated."""
+    purges_behind: Collection[int] = ()
+    """Nodes that have not applied a purge in time."""
+    last_seen_s: Mapping[int, float] = field(default_factory=dict)
+    """Seconds since the last sign of life."""
+    dns: Mapping[int, str] = field(default_factory=dict)
+
+    def find_report(self, node: int) -> MemberReport:
+        """Return a member's report if it describes the running process, or else an empty one."""
+        report = self.reports.get(node, _NO_REPORT)
+        return report if node == self.own or report.epoch == self.epochs.get(node) else _NO_REPORT
+
+
+def evaluate_members(view: ClusterView) -> list[MemberHealth]:
+    """Return the health of every member, sorted by ID."""
+    leader = next((node for node, role in view.roles.items() if role == "leader"), 0)
+    leader_report = view.find_report(leader)
+    sources = view.roles if view.is_current else (view.own,)
+    reached = {url for node in sources for url in view.find_report(node).origins_up}
+    rows: list[MemberHealth] = []
+    for node, role in sorted(view.roles.items()):
+        report, reasons, origins = view.find_report(node), list[str](), list[str]()
+        state = _find_absence(view, node, leader_report)
+        if state is None:
+            reasons = list(report.reasons)
+            if view.is_current and node in view.purges_behind:
+                reasons.append("purges_behind")
+            if view.is_current and node in leader_report.behind:
+                reasons.append("log_behind")
+            origins = [url for url in report.origins_down if report.has_no_origin or url in reached]
+            state = _classify(reasons, has_origin_fault=bool(origins))
+        # A running node without a current report may have been rolled back to an older version.
+        last = view.reports.get(node, _NO_REPORT)
+        version = report.version if node in view.epochs else last.version
+        rows.append(
+            {
+                "node": node,
+                "role": role,
+                "state": state,
+                "reasons": reasons,
+                "unreachable_origins": origins,
+                "region": last.region or None,
+                "version": version or None,
+                "dns": view.dns.get(node),
+                "last_seen_s": 0.0 if node == view.own else view.last_seen_s.get(node),
+            }
+        )
+    return rows
+
+
+def _find_absence(view: ClusterView, node: int, leader_report: MemberReport) -> MemberState | None:
+    """Return `down` or `unknown`, or None if the member is known to be running."""
+    if node == view.own:
+        return None
+    if not view.is_current:
+        return "unknown"
+    if view.roles[node] != "witness":
+        return None if node in view.epochs else "down"
+    if not leader_report.responding:  # The leader is new, or runs an older build.
+        return "unknown"
+    return None if node in leader_report.responding else "down"
+
+
+def _classify(reasons: Collection[str], *, has_origin_fault: bool) -> MemberState:
+    if _DRAIN_REASONS.intersection(reasons):
+        return "draining"
+    if reasons:
+        return "lagging"
+    return "no_origin" if has_origin_fault else "up"

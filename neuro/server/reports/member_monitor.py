@@ -1,0 +1,210 @@
+"""Publishes this node's health report, and gathers the input of the member health model.
+
+The monitor polls the local replica, so a status request never waits for the cluster. A witness has
+no replica: it polls the leader instead, and learns only which members respond.
+`neuro.server.reports.member_health` interprets the data.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final, cast
+
+import neuro
+from neuro.cluster.control_plane.member_reports import MemberReport
+from neuro.errors import NeuroCacheError
+from neuro.server.reports.member_health import ClusterView, evaluate_members
+from neuro.tasks import keep_running
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from neuro.clock import Clock
+    from neuro.cluster.control_plane.control_plane import ClusterControlPlane
+    from neuro.cluster.metadata import NodeRecord
+    from neuro.cluster.service.membership_admin import Control
+    from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
+    from neuro.cluster.service.status import StoreStatus
+    from neuro.config.sections.node import NodeConfig
+    from neuro.server.reports.origin_health import OriginHealth
+    from neuro.telemetry.member_health_schema import MemberHealth, MemberRole
+
+POLL_S: Final = 0.5
+LEADER_POLL_MS: Final = 2_000
+"""Interval and timeout of a witness's status requests to the leader."""
+SILENT_MS_MAX: Final = 10_000
+"""Time without a Raft message after which a witness is down. Equal to the lease of other nodes."""
+LOG_LAG_MAX: Final = 10_000
+"""Raft entries that a member may lag behind: a few seconds of writes at full speed."""
+PURGE_LAG_POLLS: Final = 10
+"""Polls within which a member must apply a purge: 5 s, where it normally takes milliseconds."""
+ORIGINS_REPORTED_MAX: Final = 32
+_MS_PER_S: Final = 1_000
+
+
+class MemberMonitor:
+    """Background service that tracks the health of this node and of the other members.
+
+    Args:
+        find_reasons: Returns the codes of why this node is not ready or is behind the cluster.
+        find_dns_states: Returns the state in the DNS zone, by node ID.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        control: Control | None,
+        origins: OriginHealth,
+        clock: Clock,
+        *,
+        find_reasons: Callable[[], Sequence[str]],
+        find_dns_states: Callable[[], Mapping[int, str]],
+    ) -> None:
+        self._node, self._region = config.id, config.region or ""
+        self._control = control
+        self._plane = None if control is None else control.plane
+        self._store = None if control is None else control.status
+        self._origins = origins
+        self._clock = clock
+        self._find_reasons = find_reasons
+        self._find_dns_states = find_dns_states
+        self._leases: Mapping[int, NodeRecord] = {}  # At the previous poll.
+        self._seen_ms: dict[int, int] = {}  # Unix time of each member's last sign of life.
+        self._purge_sequences: deque[int] = deque([0], maxlen=PURGE_LAG_POLLS + 1)
+        self._responding: dict[int, int] = {}  # On a witness: the leader's result, with epoch 0.
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def start(self) -> None:
+        """Start observing and reporting. Does nothing on a node without a control plane."""
+        if (plane := self._plane) is not None:
+            self._tasks = [
+                keep_running(lambda: self._observe_forever(plane), "observe members"),
+                keep_running(lambda: self._report_forever(plane), "report member health"),
+            ]
+        elif (store := self._store) is not None:
+            control = cast("RaftControlPlane", self._control)
+            self._tasks = [keep_running(lambda: self._poll_leader(control, store), "poll leader")]
+
+    async def stop(self) -> None:
+        """Stop the background tasks. Idempotent."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def list_members(self) -> list[MemberHealth]:
+        """Return the health of every member, including this node, sorted by ID."""
+        plane, now_ms = self._plane, self._clock.wall_ms()
+        leases = {} if plane is None else plane.list_leases()
+        due = self._purge_sequences[0]
+        view = ClusterView(
+            own=self._node,
+            roles=self._list_roles(),
+            reports={**self._read_reports(), self._node: self._make_report()},
+            epochs={node: lease.epoch for node, lease in leases.items()} | self._responding,
+            is_current=self._is_current(),
+            purges_behind={node for node, lease in leases.items() if lease.position < due},
+            last_seen_s={
+                node: max(0, now_ms - seen_ms) / _MS_PER_S
+                for node, seen_ms in self._merge_last_seen().items()
+            },
+            dns=self._find_dns_states(),
+        )
+        return evaluate_members(view)
+
+    def _list_roles(self) -> dict[int, MemberRole]:
+        roles: dict[int, MemberRole] = {self._node: "node"}
+        if self._store is not None:
+            return roles | self._store.list_roles()
+        return roles | dict.fromkeys(self._plane.cache_nodes if self._plane else (), "node")
+
+    def _is_current(self) -> bool:
+        """Whether this node's information about the other members is being updated."""
+        has_source = self._plane is not None or bool(self._responding)
+        return has_source and self._control is not None and not self._control.find_faults()
+
+    def _read_reports(self) -> Mapping[int, MemberReport]:
+        if self._plane is not None:
+            return self._plane.read_reports()
+        return dict.fromkeys(self._responding, MemberReport(responding=tuple(self._responding)))
+
+    def _merge_last_seen(self) -> dict[int, int]:
+        """Combine this node's observations with reported ones, which survive its restart."""
+        seen_ms = dict(self._seen_ms)
+        for report in self._read_reports().values():
+            for node, seen_s in report.last_seen:
+                seen_ms[node] = max(seen_ms.get(node, 0), seen_s * _MS_PER_S)
+        return seen_ms
+
+    def _make_report(self) -> MemberReport:
+        """Return this node's current report, without `epoch` and `last_seen`."""
+        peers = () if self._store is None else self._store.list_replication_progress()
+        responding = [peer for peer in peers if peer.has_replied and peer.silent_ms < SILENT_MS_MAX]
+        return MemberReport(
+            version=neuro.__version__,
+            region=self._region,
+            reasons=tuple(self._find_reasons()),
+            origins_down=tuple(sorted(self._origins.down)[:ORIGINS_REPORTED_MAX]),
+            origins_up=tuple(sorted(self._origins.confirmed_up)[:ORIGINS_REPORTED_MAX]),
+            has_no_origin=self._origins.are_all_down,
+            responding=(self._node, *(peer.node for peer in responding)) if peers else (),
+            behind=tuple(peer.node for peer in responding if peer.lag > LOG_LAG_MAX),
+        )
+
+    async def _observe_forever(self, plane: ClusterControlPlane) -> None:
+        while True:
+            leases = plane.list_leases() if self._is_current() else {}
+            now_ms = self._clock.wall_ms()
+            for node, lease in leases.items():
+                # Each renewal replaces the record, even if its values stay the same.
+                if self._leases.get(node, lease) is not lease:
+                    self._seen_ms[node] = now_ms
+            for peer in () if self._store is None else self._store.list_replication_progress():
+                if peer.has_replied:
+                    self._seen_ms[peer.node] = now_ms - peer.silent_ms
+            self._leases = leases
+            if plane.purges.last_sequence < self._purge_sequences[-1]:  # The log was replaced.
+                self._purge_sequences.clear()
+                self._purge_sequences.append(0)
+            self._purge_sequences.append(plane.purges.last_sequence)
+            self._origins.watched = {
+                url
+                for node, report in plane.read_reports().items()
+                if node in leases and node != self._node
+                for url in report.origins_down
+            }
+            await asyncio.sleep(POLL_S)
+
+    async def _poll_leader(self, control: RaftControlPlane, store: StoreStatus) -> None:
+        while True:
+            responding = []
+            with contextlib.suppress(NeuroCacheError):
+                async with control.open_client(LEADER_POLL_MS, store.leader_address) as client:
+                    status = await client.call("status")
+                now_ms = self._clock.wall_ms()
+                peers = [peer for peer in status["peers"] if peer["match_index"]]
+                silent_ms = {peer["node"]: int(peer["silent_s"] * _MS_PER_S) for peer in peers}
+                if status["role"] == "leader":
+                    silent_ms[status["node"]] = 0
+                self._seen_ms |= {node: now_ms - ms for node, ms in silent_ms.items()}
+                responding = [node for node, ms in silent_ms.items() if ms < SILENT_MS_MAX]
+            self._responding = dict.fromkeys(responding, 0)
+            await asyncio.sleep(LEADER_POLL_MS / _MS_PER_S)
+
+    async def _report_forever(self, plane: ClusterControlPlane) -> None:
+        while True:
+            await asyncio.sleep(POLL_S)
+            if (own := plane.own) is None or not self._is_current():
+                continue
+            known = plane.read_reports().get(self._node)
+            # A time that is already reported is kept, so that rounding cannot cause a write.
+            seen_s = {node: ms // _MS_PER_S for node, ms in self._merge_last_seen().items()}
+            seen_s |= dict(known.last_seen) if known is not None else {}
+            down = (row["node"] for row in self.list_members() if row["state"] == "down")
+            last_seen = tuple((node, seen_s[node]) for node in down if node in seen_s)
+            report = replace(self._make_report(), epoch=own.epoch, last_seen=last_seen)
+            if report != known:
+                with contextlib.suppress(NeuroCacheError):  # Retried after the next poll.
+                    await plane.write_report(self._node, report)

@@ -1,0 +1,166 @@
+"""Health of the origins as seen from this node, for status output and alerts only.
+
+Circuit breakers and health checks (`neuro.upstream`) decide where requests go, and a single origin
+has neither by default. This module therefore watches the request counters. If requests fail without
+any response, it opens test connections until one succeeds, so that the result stays correct after
+the traffic has stopped. An origin without failures is probed only if another member reports it
+down.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from neuro.errors import (
+    UpstreamClosed,
+    UpstreamConnectError,
+    UpstreamProtocolError,
+    UpstreamTimeout,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Mapping
+
+WINDOW_SAMPLES: Final = 30
+"""Samples, one per second: smooths over one lost packet, and is short enough to act on."""
+FAILURES_MIN: Final = 5
+"""Failed requests without any response in the window that mark an origin as down, even though it
+accepts connections. A TCP proxy in front of a stopped server behaves like that.
+"""
+PROBE_INTERVAL_S: Final = 2.0
+PROBES_MAX: Final = 32
+"""Test connections per interval. With more suspect origins, they take turns."""
+_ORIGIN_FAULTS: Final = tuple(
+    error.code
+    for error in (UpstreamConnectError, UpstreamTimeout, UpstreamProtocolError, UpstreamClosed)
+)
+
+
+class _Counts(NamedTuple):
+    responses: int
+    server_errors: int
+    """Responses with a 5xx status."""
+    failures: int
+    """Requests without a response, for any reason."""
+    origin_faults: int
+    """The failures that neither this node's limits nor a client caused."""
+
+    @classmethod
+    def read(cls, stats: Mapping[str, Any]) -> _Counts:
+        classes, errors = stats["status_class"], stats["errors"]
+        faults = sum(errors.get(code, 0) for code in _ORIGIN_FAULTS)
+        return cls(sum(classes), classes[5], sum(errors.values()), faults)
+
+    def since(self, earlier: _Counts) -> _Counts:
+        # Counters restart if a reload replaces the origin's connection pool.
+        return _Counts(*(max(0, now - then) for now, then in zip(self, earlier, strict=True)))
+
+
+_ZERO: Final = _Counts(0, 0, 0, 0)
+
+
+@dataclass(slots=True)
+class _Origin:
+    samples: deque[_Counts] = field(default_factory=lambda: deque([_ZERO], WINDOW_SAMPLES))
+    is_in_rotation: bool = True
+    is_suspect: bool = False
+    """Whether requests have failed since the last response or successful test connection."""
+    accepts_connections: bool | None = None
+    """Result of the last test connection, or None if there is no current one."""
+    probe_round: int = 0
+
+    @property
+    def is_unreachable(self) -> bool:
+        recent = self.samples[-1].since(self.samples[0])
+        is_silent = not recent.responses and recent.origin_faults >= FAILURES_MIN
+        return self.accepts_connections is False or is_silent
+
+
+class OriginHealth:
+    """Health of each origin, from its recent requests and from test connections."""
+
+    def __init__(self) -> None:
+        self._origins: dict[str, _Origin] = {}
+        self.watched: Collection[str] = ()
+        """URLs to probe even without failures, because another member cannot reach them."""
+        self.down: Collection[str] = ()
+        """URLs of the origins that are unreachable or out of rotation, as of the last sample."""
+
+    @property
+    def are_all_down(self) -> bool:
+        """Whether this node has origins and all of them are down."""
+        return 0 < len(self._origins) == len(self.down)
+
+    @property
+    def confirmed_up(self) -> Collection[str]:
+        """The watched origins that accepted a test connection and are not down."""
+        known = (url for url in self.watched if url in self._origins and url not in self.down)
+        return [url for url in known if self._origins[url].accepts_connections]
+
+    def sample(self, origins: Mapping[str, Mapping[str, Any]]) -> None:
+        """Record the counters of all origins, by URL. Call once per second."""
+        self._origins = {url: self._origins.get(url) or _Origin() for url in origins}
+        for url, origin in self._origins.items():
+            counts = _Counts.read(origins[url])
+            added = counts.since(origin.samples[-1])
+            origin.samples.append(counts)
+            origin.is_in_rotation = origins[url]["state"] == "up"
+            if added.responses:
+                origin.is_suspect, origin.accepts_connections = False, True
+            elif added.origin_faults:
+                origin.is_suspect = True
+            if not origin.is_suspect and url not in self.watched:
+                origin.accepts_connections = None
+        self.down = {
+            url
+            for url, origin in self._origins.items()
+            if origin.is_unreachable or not origin.is_in_rotation
+        }
+
+    async def probe_forever(self, connect: Callable[[str], Awaitable[bool]]) -> None:
+        """Test the suspect and watched origins. `connect` returns whether a URL is reachable."""
+
+        async def probe(url: str, origin: _Origin) -> None:
+            origin.accepts_connections = await connect(url)
+            origin.is_suspect = not origin.accepts_connections
+
+        number = 0
+        while True:
+            await asyncio.sleep(PROBE_INTERVAL_S)
+            number += 1
+            due = [
+                (url, origin)
+                for url, origin in self._origins.items()
+                if origin.is_suspect or url in self.watched
+            ]
+            due = sorted(due, key=lambda item: item[1].probe_round)[:PROBES_MAX]
+            for _, origin in due:
+                origin.probe_round = number
+            await asyncio.gather(*(probe(url, origin) for url, origin in due))
+
+    def mark_unreachable(self, origins: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
+        """Change the `state` of origins that are in rotation but unreachable; return `origins`."""
+        for url in self.down:
+            if (
+                url in origins
+                and origins[url]["state"] == "up"
+                and self._origins[url].is_unreachable
+            ):
+                origins[url]["state"] = "unreachable"
+        return origins
+
+    def classify(self, url: str, stats: Mapping[str, Any]) -> str:
+        """Return an origin's health over the last 30 s, given its current counters in `stats`.
+
+        The result is `ok` (only successes), `failing` (only errors), `degraded` (both) or `idle`
+        (no requests). A 5xx response counts as an error.
+        """
+        known = self._origins.get(url)
+        recent = _Counts.read(stats).since(known.samples[0] if known else _ZERO)
+        has_successes = recent.responses > recent.server_errors
+        if recent.failures or recent.server_errors:
+            return "degraded" if has_successes else "failing"
+        return "ok" if has_successes else "idle"
