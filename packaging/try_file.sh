@@ -46,7 +46,7 @@ expect "" "${program[@]}" test stop
 
 if [[ $(stat --format=%s "$file") -gt 100000000 ]]; then
     say "train a model from an access log"
-    awk 'BEGIN { srand(1); for (visit = 0; visit < 500; visit++) for (at = 0; at < 4; at++)
+    awk 'BEGIN { srand(1); for (visit = 0; visit < 900; visit++) for (at = 0; at < 4; at++)
         printf "10.0.%d.%d - - [14/Nov/2023:%02d:%02d:%02d +0000] \"GET /%d/%d HTTP/1.1\" 200 99 \"-\" \"Mozilla/5.0\"\n",
             visit / 250, visit % 250, visit / 60, visit % 60, at * 5, at, rand() * (at % 3 ? 15 : 5) }' >"$folder/access.log"
     [[ -n ${root:-} ]] && log=/srv/try/access.log || log=$folder/access.log

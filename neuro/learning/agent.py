@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -83,6 +84,14 @@ class Agent:
     def status(self) -> list[LearnerStatus]:
         """Return the status of each learner, in the order of their creation."""
         return [learner.status() for learner in self._learners.values()]
+
+    def describe(self) -> dict[str, Any]:
+        """Return the status of each learner as JSON data."""
+        decisions = [
+            asdict(status) | {"curve": [point._asdict() for point in status.curve]}
+            for status in self.status()
+        ]
+        return {"is_on": self._mode == "auto", "decisions": decisions}
 
     def start(self) -> None:
         """Start saving the weights once a minute."""

@@ -147,7 +147,7 @@ def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
 
 
 class PolicyCollector(Collector):
-    """Prometheus collector for tuning knobs and stale responses."""
+    """Prometheus collector for tuning knobs, stale responses and the PPO agent."""
 
     def __init__(self, get_state: Callable[[], Mapping[str, Any]]) -> None:
         self._get_state = get_state
@@ -186,3 +186,37 @@ class PolicyCollector(Collector):
         for result in ("confirmed", "outdated"):
             stale.add_metric([result], totals[result])
         yield stale
+        yield from learning_metrics(state["learning"]["decisions"])
+
+
+def learning_metrics(decisions: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
+    """Yield the metrics that compare each decision's learned policy with its baseline policy."""
+    active = GaugeMetricFamily(
+        "neurocache_policy_learned_active",
+        "1 if the learned policy makes the decision (`duration`, `prefetch` or `evict`), 0 if the "
+        "baseline policy does",
+        labels=["decision"],
+    )
+    reward = GaugeMetricFamily(
+        "neurocache_policy_reward",
+        "Client waits avoided minus their cost since the node started, for the `learned` and the "
+        "`baseline` policy on the same outcomes, and for the one in effect (`chosen`)",
+        labels=["decision", "policy"],
+    )
+    outcomes = CounterMetricFamily(
+        "neurocache_policy_outcomes",
+        "Outcomes on which the policies were scored",
+        labels=["decision"],
+    )
+    updates = CounterMetricFamily(
+        "neurocache_policy_updates",
+        "PPO updates, including those before a restart",
+        labels=["decision"],
+    )
+    for each in decisions:
+        active.add_metric([each["name"]], each["policy"] == "learned")
+        outcomes.add_metric([each["name"]], each["samples"])
+        updates.add_metric([each["name"]], each["updates"])
+        for policy in ("baseline", "learned", "chosen"):
+            reward.add_metric([each["name"], policy], each[policy]["reward"])
+    yield from (active, reward, outcomes, updates)

@@ -19,8 +19,10 @@ from neuro import native
 from neuro.cache.key import both_schemes, primary_of
 from neuro.prefetch.early_hints import HintCounts
 from neuro.prefetch.predictor_thread import PredictorThread
+from neuro.prefetch.predictors.gpt_predictor import NAME as MODEL_NAME
 from neuro.prefetch.predictors.online_predictor import Candidate
 from neuro.prefetch.predictors.prefetch_budget import Budgets, Outcomes, PrefetchBudget
+from neuro.prefetch.predictors.prefetch_policy import PREFETCH, Offer, PrefetchPolicy
 from neuro.prefetch.predictors.prefetch_queue import PrefetchQueue, PrefetchRequest
 from neuro.prefetch.predictors.refresh_ahead import RefreshAhead
 from neuro.prefetch.refresh_candidates import RefreshCandidates
@@ -35,10 +37,12 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.engine.access_log_feed import AccessFeed
     from neuro.engine.settings import PredictionSettings, PrefetchParameters
+    from neuro.learning.agent import Agent
     from neuro.prefetch.predictor_thread import Access
     from neuro.prefetch.predictors.prefetch_budget import Ledger, PrefetchRecord
     from neuro.prefetch.predictors.refresh_ahead import DueRefresh
     from neuro.prefetch.predictors.sequential_prefetch import SequencePredictor
+    from neuro.prefetch.url_eligibility import UrlInfo
     from neuro.proxy.background_request import BackgroundRequest
     from neuro.proxy.explain_query_parser import ExplainQuery
     from neuro.proxy.fetch_result import FetchResult
@@ -76,6 +80,7 @@ class PrefetchScheduler:
         fetcher: PrefetchFetcher,
         clock: Clock,
         is_owner: Callable[[bytes], bool],
+        agent: Agent,
     ) -> None:
         self._settings = settings
         self._feed = feed
@@ -91,7 +96,12 @@ class PrefetchScheduler:
         )
         self._refresh_ahead.is_covered = fetcher.can_serve_stale_after_expiry
         self._tick_s = max(TICK_S_MIN, TICK_S / settings.config.time_scale)
+        self._time_scale = settings.config.time_scale
+        self.policy = PrefetchPolicy(
+            self._budget, agent.learner(PREFETCH), self._tick_s * self._time_scale
+        )
         self._next = Outcomes()
+        self._from_model = Outcomes()
         self._subresources = Outcomes()
         self._successors = Outcomes()
         self.hints = HintCounts()
@@ -104,8 +114,6 @@ class PrefetchScheduler:
 
     def apply_settings(self, limits: PrefetchParameters) -> None:
         """Apply new prefetch thresholds, budgets and rate limits from the tuning policy."""
-        # An object of mean size is admitted at twice the break-even odds, because a candidate is
-        # offered again when it becomes likelier (docs/development/internals/prefetch-policy.md).
         self._budget.floor = limits.origin_cost
         self._budget.set_budgets(Budgets(limits.extra_requests, wasted_bytes=limits.wasted_bytes))
         self._budget.multipliers["refresh"] = limits.refresh_threshold
@@ -127,6 +135,7 @@ class PrefetchScheduler:
         self._tasks.append(keep_running(self._run, "prefetch"))
         if self._settings.config.next_pages:
             self.worker = PredictorThread(self._settings, self._feed, self._slab)
+            self.worker.on_request = self._record_request
             self._tasks.append(keep_running(self._run_predictions, "predict"))
 
     async def stop(self) -> None:
@@ -157,7 +166,8 @@ class PrefetchScheduler:
             },
         }
         if self.worker is not None:
-            state["next"] = {**self._next.describe(), **self.worker.report}
+            state["next"] = {**self._next.describe(self._from_model), **self.worker.report}
+            state["from_model"] = self._from_model.describe()
             state["requests"] = self.worker.count_requests()
             state["subresources"] = self._subresources.describe()
             state["sequences"] = self._successors.describe()
@@ -246,8 +256,8 @@ class PrefetchScheduler:
         while predictor is not None:
             await asyncio.sleep(self._tick_s)
             for index, (client, candidate) in enumerate(await predictor.tick(), 1):
-                if predictor.pages.may_fetch(candidate.url):
-                    self._consider(client, candidate, self._next)
+                if (page := predictor.pages.get_info(candidate.url)) is not None:
+                    self._consider_predicted(client, candidate, page)
                 if index % CONSIDERED_AT_ONCE == 0:
                     await asyncio.sleep(0)
             for index, access in enumerate(predictor.pop_successors(), 1):
@@ -277,29 +287,58 @@ class PrefetchScheduler:
             candidate = Candidate(url, probability, access.size_bytes, "sequences")
             self._consider(access.client, candidate, self._successors)
 
-    def _consider(self, client: int, candidate: Candidate, outcomes: Outcomes) -> None:
-        """Queue a prefetch if the candidate is not cached and the budget admits it."""
-        key, p = candidate.url.encode("latin-1"), candidate.p
-        if (
-            not self._budget.meets_threshold(p, candidate.size_bytes, "prefetch")
-            or key in self._jobs
-        ):
+    def _record_request(self, url: str, at_s: float, latency_s: float) -> None:
+        self.policy.record_request(hash(url), at_s, latency_s)
+
+    def _consider_predicted(self, client: int, candidate: Candidate, page: UrlInfo) -> None:
+        """Queue a prefetch of a predicted request if the prefetch policy chooses it."""
+        key, url_hash = candidate.url.encode("latin-1"), hash(candidate.url)
+        if candidate.p < self.policy.probability_min or not self._is_owner(primary_of(key)):
             return
-        now_s, size_bytes = self._now_s(), candidate.size_bytes
-        stored = self._slab.acquire(key, touch=False)
-        if stored is not None:
-            is_fresh = stored.expires > now_s and not stored.flags & native.VARIANTS
+        scaled_s = self._now_s() * self._time_scale
+        is_needed, transfer_bytes = self._inspect(key, candidate.size_bytes)
+        if not is_needed and not self.policy.is_unused_prefetch(url_hash, scaled_s):
+            return
+        offer = Offer(
+            url_hash,
+            candidate.p,
+            candidate.size_bytes,
+            transfer_bytes,
+            page.lifetime_s * self._time_scale,
+            page.is_document,
+            is_from_model=candidate.expert == MODEL_NAME,
+        )
+        if self.policy.decide(offer, scaled_s) and is_needed:
+            outcomes = self._from_model if offer.is_from_model else self._next
+            self._admit(client, key, candidate.p, transfer_bytes, outcomes)
+
+    def _consider(self, client: int, candidate: Candidate, outcomes: Outcomes) -> None:
+        """Queue a prefetch of a subresource or a sequential URL if it meets the threshold."""
+        if self._budget.meets_threshold(candidate.p, candidate.size_bytes, "prefetch"):
+            key = candidate.url.encode("latin-1")
+            is_needed, transfer_bytes = self._inspect(key, candidate.size_bytes)
+            if is_needed:
+                self._admit(client, key, candidate.p, transfer_bytes, outcomes)
+
+    def _inspect(self, key: bytes, size_bytes: int) -> tuple[bool, int]:
+        """Return whether a prefetch would avoid a wait, and its expected transfer size."""
+        is_fresh = False
+        if (stored := self._slab.acquire(key, touch=False)) is not None:
+            is_fresh = stored.expires > self._now_s() and not stored.flags & native.VARIANTS
             if stored.etag or stored.last_modified:  # The origin may return 304.
                 size_bytes = round(size_bytes * self._objects.changed_share)
             stored.release()
-            if is_fresh:
-                return
-        if not self._fetcher.needs_prefetch(key):
-            return
-        record = self._budget.try_admit(p, size_bytes, 0, "prefetch")
+        is_needed = not is_fresh and key not in self._jobs and self._fetcher.needs_prefetch(key)
+        return is_needed, size_bytes
+
+    def _admit(
+        self, client: int, key: bytes, p: float, size_bytes: int, outcomes: Outcomes
+    ) -> None:
+        """Queue a prefetch if the budgets can pay for it."""
+        record = self._budget.try_charge(p, size_bytes, 0)
         if record is not None:
             job = PrefetchJob(key, record, self._budget, outcomes)
-            self._offer(job, key, p, now_s + NEXT_DEADLINE_S, client)
+            self._offer(job, key, p, self._now_s() + NEXT_DEADLINE_S, client)
 
     def _track_filled(self, now_s: float) -> None:
         """Start tracking the prefetched objects whose bodies have arrived."""
@@ -315,7 +354,9 @@ class PrefetchScheduler:
             if not self._refresh_ahead.adopt(handle, job.record, job.outcomes, now_s):
                 job.outcomes.record_end(job.record)
                 self._budget.settle(job.record)
-            elif self.worker is not None and job.outcomes is self._next:
+            elif self.worker is not None and (
+                job.outcomes is self._next or job.outcomes is self._from_model
+            ):
                 # A client that requests the page will also need its subresources.
                 self.worker.pages.read(handle, was_served=False)
 

@@ -106,6 +106,10 @@ class UrlTracker:
         page = self._by_url.get(url)
         return page is not None and len(page.clients) >= CLIENTS_MIN
 
+    def get_info(self, url: str) -> UrlInfo | None:
+        """Return the metadata of a URL that may be prefetched, or None for any other URL."""
+        return self._by_url[url] if self.may_fetch(url) else None
+
     def pop_new_subresources(self) -> list[str]:
         """Return and clear the subresource URLs discovered since the last call."""
         found, self._new_subresources = self._new_subresources, []

@@ -401,6 +401,7 @@ class EdgeService:
             self.make_background_fetcher(settings.patterns.exclude or ()),
             self._clock,
             lambda key: self.peers is None or self.peers.sources.is_owner(key),
+            self.agent,
         )
 
     def _normalize(self, selector: Selector) -> Selector:

@@ -101,7 +101,10 @@ class TuningService:
 
     def describe(self) -> dict[str, Any]:
         """Return the tuning state, as served by `GET /api/v1/policy`."""
-        return self._controller.describe() | {"stale": self._edge.stale_budget.describe()}
+        return self._controller.describe() | {
+            "stale": self._edge.stale_budget.describe(),
+            "learning": self._edge.agent.describe(),
+        }
 
     def tick(self) -> None:
         """Read the node's counters, and update the knobs if a window has ended."""

@@ -22,7 +22,11 @@ from tests.waiting import wait_for
 if TYPE_CHECKING:
     from neuro.learning.learner import Decision
 
-EXPIRED = (b"Cache-Control: max-age=10, stale-if-error=999", b"Age: 100", b"Content-Type: text/html")
+EXPIRED = (
+    b"Cache-Control: max-age=10, stale-if-error=999",
+    b"Age: 100",
+    b"Content-Type: text/html",
+)
 """Headers of a page that has expired when it arrives."""
 
 

@@ -10,9 +10,11 @@ from typing import Any
 
 from prometheus_client.metrics_core import Metric
 
+from neuro.learning.agent import Agent
 from neuro.overload.metrics import OverloadCollector
 from neuro.prefetch.metrics import PolicyCollector, PrefetchCollector
 from neuro.prefetch.predictors.prefetch_budget import Outcomes
+from neuro.prefetch.predictors.prefetch_policy import PREFETCH
 from neuro.prefetch.predictors.prefetch_queue import PrefetchQueue
 from neuro.prefetch.sessionizer import REASONS
 from neuro.server.reports.member_health import ClusterView, evaluate_members
@@ -227,7 +229,9 @@ def collect_all() -> list[Metric]:
     registry.register(PurgeCollector(PurgeStats))
     view = ClusterView(own=1, roles={1: "leader"}, reports={})
     registry.register(MemberCollector(lambda: evaluate_members(view)))
-    parts = {"stale": {"active": Tally().describe()}}
+    agent = Agent(None)
+    agent.learner(PREFETCH)
+    parts = {"stale": {"active": Tally().describe()}, "learning": agent.describe()}
     registry.register(
         PolicyCollector(lambda: TuningController(PolicySettings(), 0).describe() | parts)
     )

@@ -75,9 +75,11 @@ async def test_an_operator_finds_what_is_needed(tmp_path: Path) -> None:
 
             # Find the active prefetch policy and the commands that add a second node.
             await page.get_by_role("link", name="Prediction").click()
-            await page.get_by_text("View the policy or disable prefetching").wait_for()
+            await page.get_by_text("Active prefetch policy: baseline").wait_for()
             await page.get_by_role("link", name="Learning", exact=True).click()
             await page.get_by_text("No misses avoided yet").wait_for()
+            policies = page.get_by_role("table", name="Learned policies")
+            await policies.get_by_text("Fetch a predicted URL now?").wait_for()
             budgets = page.get_by_role("table", name="Staleness budgets")
             assert not await budgets.is_visible()
             await page.get_by_text("Policy details").click()

@@ -82,6 +82,9 @@ class Prediction(TypedDict):
     budgets: NotRequired[Annotated[dict[str, float], "Remaining share of each budget, 0 to 1"]]
     refresh: NotRequired[Refresh]
     next: NotRequired[Next]
+    from_model: NotRequired[
+        Annotated[Outcomes, "The part of `next` for which GPT-2 gave the highest probability"]
+    ]
     requests: NotRequired[RequestCounts]
     subresources: NotRequired[
         Annotated[

@@ -1,4 +1,4 @@
-"""Schemas of the tuning endpoints: knobs, rewards and staleness budgets."""
+"""Schemas of the tuning endpoints: knobs, rewards, learning and staleness budgets."""
 
 from __future__ import annotations
 
@@ -105,6 +105,44 @@ class Stale(TypedDict):
     ]
 
 
+class PolicyScore(TypedDict):
+    """Result of a policy on the outcomes of one decision, since the node started."""
+
+    successes: Annotated[int, "Times that it chose to act, and acting avoided a wait"]
+    failures: Annotated[int, "Times that it chose to act in vain"]
+    reward: Annotated[float, "Waits avoided, weighted by origin latency, minus their cost"]
+
+
+class LearningCurvePoint(TypedDict):
+    """Total reward of both policies after a number of outcomes."""
+
+    samples: int
+    baseline: float
+    learned: float
+
+
+class LearnedDecision(TypedDict):
+    """The learned and the baseline policy of one decision, scored on the same outcomes."""
+
+    name: Annotated[str, "`duration`, `prefetch` or `evict`"]
+    policy: Annotated[Literal["baseline", "learned"], "The policy in effect"]
+    samples: Annotated[int, "Outcomes observed since the node started"]
+    learned_samples: Annotated[int, "Outcomes observed while the learned policy was in effect"]
+    updates: Annotated[int, "PPO updates, including those before a restart"]
+    recent_gain: Annotated[float, "Recent reward per outcome, learned minus baseline"]
+    baseline: PolicyScore
+    learned: PolicyScore
+    chosen: Annotated[PolicyScore, "Result of whichever policy was in effect"]
+    curve: Annotated[list[LearningCurvePoint], "Up to 64 evenly spaced points, oldest first"]
+
+
+class Learning(TypedDict):
+    """The PPO agent, which learns the node's per-object decisions."""
+
+    is_on: Annotated[bool, "The value of `policy.online_learning`"]
+    decisions: list[LearnedDecision]
+
+
 class Policy(TypedDict):
     """The node's tuning state: goal, knobs and rewards."""
 
@@ -117,6 +155,7 @@ class Policy(TypedDict):
     reward: NotRequired[Reward]
     guardrail: NotRequired[Guardrail]
     stale: NotRequired[Stale]
+    learning: NotRequired[Learning]
 
 
 class KnobRequest(TypedDict, total=False):

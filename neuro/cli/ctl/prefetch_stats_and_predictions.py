@@ -93,6 +93,8 @@ def describe(state: dict[str, Any]) -> Iterator[str]:
     for name, text in _KINDS:
         if name in state and state[name]["fetched"] + state[name]["failed"]:
             yield from _describe_outcomes(text, state[name])
+    if "from_model" in state:
+        yield from _describe_model(state["next"], state["from_model"])
     if any((hints := state.get("hints", {})).values()):
         yield "browser hints"
         yield f"  103 Early Hints: {hints['early']} sent"
@@ -116,6 +118,19 @@ def describe(state: dict[str, Any]) -> Iterator[str]:
     for origin in queue["origins"]:
         pause = f", paused for {origin['paused_for_s']} s" if origin["paused_for_s"] else ""
         yield f"  {origin['url']}: concurrency limit {origin['window']}{pause}"
+
+
+def _describe_model(predicted: dict[str, Any], from_model: dict[str, Any]) -> Iterator[str]:
+    model = predicted.get("model", {})
+    if model.get("error"):
+        yield f"GPT-2 model: not loaded: {model['error']}"
+    else:
+        yield f"GPT-2 model: {model.get('name') or 'none active; see `neurocache ctl model train`'}"
+    if model.get("name") or from_model["fetched"]:
+        used, total = from_model["used"], predicted["used"]
+        share = f"{used / max(1, total):.0%} ({used} of {total})"
+        yield f"  fetched: {from_model['fetched']}, used: {used}, wasted: {from_model['wasted']}"
+        yield f"  share of useful next-page prefetches: {share}"
 
 
 def _describe_outcomes(text: str, outcomes: dict[str, Any]) -> Iterator[str]:

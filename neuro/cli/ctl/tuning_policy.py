@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterator
 from contextlib import suppress
 from http import HTTPStatus
+from itertools import pairwise
 from typing import Annotated, Any, Final
 
 import typer
@@ -18,6 +19,7 @@ from neuro.units import format_size_rounded, parse_size_bytes
 
 PATH: Final = "/api/v1/policy"
 _SHOWN_MAX: Final = 10
+_CURVE_COLUMNS: Final = 6
 _Knob = Annotated[str, typer.Argument(metavar="KNOB", help="Knob name, as in `ctl policy status`.")]
 
 app = App()
@@ -26,7 +28,7 @@ policy = app.group("policy", "Inspect and override the policy that tunes a node.
 
 @policy.command("status", examples=["ctl policy status", "ctl policy status -o json"])
 def show_status(*, node: Node, output: Output) -> None:
-    """Show the goal, each knob with its source, and recent decisions.
+    """Compare the learned policies with the baseline, and show the goal and the knobs.
 
     See docs/guides/prefetch/tuning.md for the knobs.
     """
@@ -96,6 +98,8 @@ def describe(state: dict[str, Any], *, has_cluster_config: bool = False) -> Iter
     yield f"goal: {state['goal']}"
     values = f"configured {cost['operator']:g}, current {cost['now']:g}"
     yield f"origin cost: {state['origin_cost']} ({values})"
+    if "decisions" in state.get("learning", ()):
+        yield from _describe_learning(state["learning"])
     if "stale" in state:
         command = "config push FILE" if has_cluster_config else "config reload"
         yield from _describe_stale(state["stale"], command)
@@ -106,12 +110,38 @@ def describe(state: dict[str, Any], *, has_cluster_config: bool = False) -> Iter
     yield f"prefetch results over {reward['requests']} client requests"
     yield f"  misses avoided: {reward['saved']}, wasted prefetches: {reward['unused']}"
     yield f"  net reward: {reward['total']:g} misses, {reward['total_ms'] / 1_000:.1f} s"
-    yield "recent decisions"
+    yield "recent knob changes"
     for each in state["decisions"][:_SHOWN_MAX]:
         change = f"{_format_number(each['from'])} -> {_format_number(each['to'])}"
         yield f"  {each['at']} {each['knob']}: {change}, set by {each['by']}: {each['reason']}"
     if not state["decisions"]:
         yield "  none"
+
+
+def _describe_learning(learning: dict[str, Any]) -> Iterator[str]:
+    yield "learned policies (PPO); reward is client waits avoided, minus their cost"
+    if not learning["is_on"]:
+        yield "  `policy.online_learning` is off, so they are neither trained nor used"
+    for each in learning["decisions"]:
+        counts = f"{each['samples']:,} outcomes, {each['updates']:,} updates"
+        yield f"  {each['name']}: {each['policy']} policy in effect ({counts})"
+        for name in ("learned", "baseline") if each["samples"] else ():
+            score = each[name]
+            yield (
+                f"    {name + ':':9} reward {score['reward']:,.0f} "
+                f"({score['successes']:,} useful actions, {score['failures']:,} in vain)"
+            )
+        if each["curve"]:
+            gains = " ".join(f"{gain:+.1f}" for gain in _compute_gains(each["curve"]))
+            yield f"    learning curve (gain per 100 outcomes, oldest first): {gains}"
+
+
+def _compute_gains(curve: list[dict[str, Any]]) -> Iterator[float]:
+    """Yield the learned policy's lead per 100 outcomes in consecutive parts of a learning curve."""
+    leads = [(0, 0.0), *((each["samples"], each["learned"] - each["baseline"]) for each in curve)]
+    ends = sorted({len(curve) * part // _CURVE_COLUMNS for part in range(_CURVE_COLUMNS + 1)})
+    for (first, before), (last, after) in pairwise(leads[end] for end in ends):
+        yield 100 * (after - before) / (last - first)
 
 
 def _describe_stale(stale: dict[str, Any], command: str) -> Iterator[str]:

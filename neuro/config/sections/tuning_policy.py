@@ -94,8 +94,8 @@ class PolicyConfig:
     )
     online_learning: bool = option(
         BOOLEAN,
-        "Let reinforcement learning (PPO) learn from the node's traffic, and make per-object "
-        "decisions within your budgets",
+        "Let the policies that the node learns with PPO make per-object decisions, within your "
+        "budgets. If false, the baseline policies decide, and nothing is learned",
         reason="a learned policy is used only while it outperforms the baseline policy",
         default=True,
     )

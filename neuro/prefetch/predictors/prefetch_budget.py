@@ -221,6 +221,11 @@ class PrefetchBudget:
         """
         return self.benefit_ratio(p, size_bytes) >= self.multipliers[reason] * self.threshold
 
+    def compute_price(self, size_bytes: int, reason: Reason) -> float:
+        """Return the odds of use from which a prefetch of this size meets the threshold."""
+        size = size_bytes / self._mean_bytes if self._mean_bytes else 1.0
+        return self.multipliers[reason] * self.threshold * (size + 1)
+
     def try_admit(
         self, p: float, size_bytes: int, would_expire_s: float, reason: Reason = "refresh"
     ) -> PrefetchRecord | None:
@@ -235,9 +240,16 @@ class PrefetchBudget:
         Returns:
             A record to pass to `settle` or `cancel`, or None if the prefetch is rejected.
         """
-        size = size_bytes / self._mean_bytes if self._mean_bytes else 1.0
         if not self.meets_threshold(p, size_bytes, reason):
             return None
+        return self.try_charge(p, size_bytes, would_expire_s)
+
+    def try_charge(self, p: float, size_bytes: int, would_expire_s: float) -> PrefetchRecord | None:
+        """Admit a prefetch that a policy has chosen, if the budgets can pay for it.
+
+        This is `try_admit` without the threshold.
+        """
+        size = size_bytes / self._mean_bytes if self._mean_bytes else 1.0
         if self.ledger is not None and not self.ledger.may_admit():
             return None
         if not (
@@ -331,6 +343,9 @@ class Outcomes:
             self.wasted += 1
             self.wasted_bytes += record.size_bytes
 
-    def describe(self) -> dict[str, int]:
-        """Return the prefetch counters by name."""
-        return asdict(self)
+    def describe(self, *others: Outcomes) -> dict[str, int]:
+        """Return the prefetch counters by name, with those of `others` added."""
+        return {
+            name: count + sum(getattr(other, name) for other in others)
+            for name, count in asdict(self).items()
+        }

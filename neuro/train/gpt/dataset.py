@@ -27,6 +27,8 @@ GAP_S: Final = 30 * 60
 """Idle time after which a client starts a new session."""
 VOCABULARY_MAX: Final = 4_096
 """Maximum vocabulary size. Rarer URLs cannot be learned from this little data."""
+TEST_REQUESTS: Final = 5_000
+"""Held-out requests to aim for. One day of a small site is too few for a confidence interval."""
 REQUESTS_MIN: Final = 5
 CLIENTS_MIN: Final = 3
 """Minimum distinct clients per URL. A URL with fewer may be personal."""
@@ -134,11 +136,13 @@ def _is_too_fast(times_s: np.ndarray) -> bool:
 def split_by_time(history: History, share_max: float = 0.3) -> float:
     """Return the time that separates the training requests from the later test requests.
 
-    The test set is the last 24 hours, but at most the fraction `share_max` of all requests.
+    The test set is the last 24 hours or the last `TEST_REQUESTS` requests, whichever is more, but
+    at most the fraction `share_max` of all requests.
     """
     times = np.sort(np.concatenate([session.times_s for session in history.sessions]))
     latest_share = float(times[int(len(times) * (1 - share_max))])
-    return max(float(times[-1]) - 86_400, latest_share)
+    enough = float(times[max(0, len(times) - TEST_REQUESTS)])
+    return max(min(float(times[-1]) - 86_400, enough), latest_share)
 
 
 def choose_vocabulary(history: History, until_s: float) -> np.ndarray:

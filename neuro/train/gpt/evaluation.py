@@ -1,6 +1,6 @@
 """Held-out evaluation of a trained model against the node's online predictor.
 
-Each request of the last day is predicted from those before it, while the online predictor keeps
+Each held-out request is predicted from those before it, while the online predictor keeps
 learning as it does in a node. The deciding metric is the hit ratio of a simulated prefetching cache
 under equal budgets (`neuro.train.policy.scenario_simulation`). Top-k accuracy is only reported.
 """

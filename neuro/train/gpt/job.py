@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from neuro.train.gpt.dataset import History
 
 SESSIONS_MIN: Final = 100
+REQUESTS_MIN: Final = 3_400
+"""The held-out 30% then fill 4 windows of the evaluation, enough for a confidence interval."""
 URLS_MIN: Final = 20
 """Minimum vocabulary size. With less data, any result is noise."""
 
@@ -106,6 +108,11 @@ def read_history(files: list[Path], progress: ProgressReporter) -> tuple[History
             f"not enough training data: {len(history.sessions)} sessions in {log_stats['lines']} "
             "log "
             f"lines ({log_stats['bad_lines']} unparsable), and at least {SESSIONS_MIN} are required"
+        )
+    if history.request_count < REQUESTS_MIN:
+        raise NotEnoughData(
+            f"the log is too short to evaluate a model: it has {history.request_count:,} usable "
+            f"requests, and at least {REQUESTS_MIN:,} are required"
         )
     return history, {**log_stats, "left_out": dict(collected.excluded)}
 

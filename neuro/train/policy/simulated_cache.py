@@ -12,9 +12,12 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from neuro.learning.learner import Learner
 from neuro.prefetch.predictors.prefetch_budget import Outcomes, PrefetchBudget
+from neuro.prefetch.predictors.prefetch_policy import PREFETCH, Offer, PrefetchPolicy
 from neuro.prefetch.predictors.refresh_ahead import ObjectState, RefreshAhead
 from neuro.stale.budget import StalenessBudget, StalenessState
+from neuro.stale.change_history import PAGE
 from neuro.train.policy.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
 
 if TYPE_CHECKING:
@@ -78,6 +81,11 @@ class SimulatedCache:
         self.counters = CacheCounters()
         self.origin = SimulatedOrigin()
         self.prefetch_budget = PrefetchBudget()
+        self.prefetch_policy = PrefetchPolicy(
+            self.prefetch_budget,
+            Learner(PREFETCH, mode="baseline"),
+            PREFETCH_DELAY_S + BASELINE_LATENCY_S,
+        )
         self.staleness = StalenessState()
         self.budget = StalenessBudget(self.staleness)
         self.refresh_ahead = RefreshAhead(self, self.prefetch_budget)
@@ -90,7 +98,6 @@ class SimulatedCache:
         self._completions: list[tuple[float, int]] = []
         self._changed_share = 0.25
         self._sent_bytes = self._misses = 0
-        self._worth_min, self._probability_min = inf, 1.0
 
     def handle_request(self, request: Request) -> None:
         """Simulate a client request and the prefetches that it triggers."""
@@ -112,13 +119,13 @@ class SimulatedCache:
         self._misses += has_waited and self.counters.fetches > fetches
         if self.counters.requests % TICK_REQUESTS == 0:
             self._tick(now_s)
-        for offered, probability in candidates:
-            if probability < self._probability_min:
-                break
-            stored = self._stored.get(offered)
-            if (
-                stored is None or now_s >= stored.cached.expires_s
-            ) and offered not in self._fetches:
+        if not has_session_cookie:
+            self.prefetch_policy.record_request(number, now_s)
+        if candidates and not self.origin.is_busy:
+            probability_min = self.prefetch_policy.probability_min
+            for offered, probability in candidates:
+                if probability < probability_min:
+                    break
                 self._consider(offered, probability, now_s)
 
     def inspect(self, handle: int) -> ObjectState | None:
@@ -146,18 +153,12 @@ class SimulatedCache:
     # ------------------------------------------------------------- helpers
 
     def _tick(self, now_s: float) -> None:
-        """Refill the budgets, and compute the lowest probability that could be admitted."""
+        """Refill the budgets."""
         self.budget.record_requests(TICK_REQUESTS, now_s)
         self.prefetch_budget.record_requests(
             TICK_REQUESTS, self.counters.sent_bytes - self._sent_bytes, self._misses
         )
         self._sent_bytes, self._misses = self.counters.sent_bytes, 0
-        odds = (
-            inf
-            if self.origin.is_busy
-            else self.prefetch_budget.threshold * self.prefetch_budget.multipliers["prefetch"]
-        )
-        self._worth_min, self._probability_min = odds, 1 - 1 / (1 + odds)
 
     def _count(self, stored: _Stored, now_s: float, count: int = 1) -> None:
         stored.hits += count
@@ -188,17 +189,27 @@ class SimulatedCache:
         return times is None or bisect(times, stored.cached.born_s) != bisect(times, now_s)
 
     def _consider(self, number: int, probability: float, now_s: float) -> None:
-        stored, size_bytes = self._stored.get(number), self._objects[number].size_bytes
-        if self.prefetch_budget.benefit_ratio(probability, size_bytes) < self._worth_min:
+        """Offer a candidate to the prefetch policy, as `neuro.prefetch.scheduler` does."""
+        stored, item = self._stored.get(number), self._objects[number]
+        is_needed = number not in self._fetches and (
+            stored is None
+            or (now_s >= stored.cached.expires_s and not self._may_serve_stale(stored, now_s))
+        )
+        if not is_needed and not self.prefetch_policy.is_unused_prefetch(number, now_s):
             return
-        if stored is not None:
-            if self._may_serve_stale(stored, now_s):
-                return
-            size_bytes = round(size_bytes * self._changed_share)
-        if (
-            record := self.prefetch_budget.try_admit(probability, size_bytes, 0, "prefetch")
-        ) is not None:
-            self._fetch(_Fetch(number, record=record), now_s + PREFETCH_DELAY_S)
+        size_bytes = round(item.size_bytes * (1 if stored is None else self._changed_share))
+        offer = Offer(
+            number,
+            probability,
+            item.size_bytes,
+            size_bytes,
+            self._lifetimes_s[number],
+            item.kind == PAGE,
+        )
+        if self.prefetch_policy.decide(offer, now_s) and is_needed:
+            record = self.prefetch_budget.try_charge(probability, size_bytes, 0)
+            if record is not None:
+                self._fetch(_Fetch(number, record=record), now_s + PREFETCH_DELAY_S)
 
     def _fetch(self, fetch: _Fetch, now_s: float) -> _Fetch:
         self.counters.fetches += 1

@@ -3,7 +3,7 @@
 
 import { useEffect, useRef, useState } from "react";
 import uPlot from "uplot";
-import { clock, day, tick } from "../logic/format.ts";
+import { clock, count, day, tick } from "../logic/format.ts";
 import { findIsolatedPoints } from "../logic/time_series.ts";
 import { useTheme } from "./theme.tsx";
 
@@ -24,14 +24,16 @@ interface Props {
   isLog?: boolean;
   /** Whether the points are days or months, which are labeled with dates. */
   isByDay?: boolean;
+  /** If set, `times` holds counts of this thing instead of times. */
+  countName?: string | undefined;
 }
 
 const HEIGHT = 170;
 const TABLE_ROWS = 12;
 const DASHES: Record<Series["color"], number[]> = { blue: [], orange: [7, 4], muted: [2, 3] };
 
-export function Chart({ title, times, series, format, max, isLog, isByDay }: Props) {
-  const formatTime = isByDay ? day : clock;
+export function Chart({ title, times, series, format, max, isLog, isByDay, countName }: Props) {
+  const formatTime = countName ? count : isByDay ? day : clock;
   const container = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   const [index, setIndex] = useState<number | null>(null);
@@ -41,7 +43,7 @@ export function Chart({ title, times, series, format, max, isLog, isByDay }: Pro
   useEffect(() => {
     const element = container.current!;
     const instance = new uPlot(
-      makeOptions(element, series, format, max, isLog ?? false, setIndex), [[]], element,
+      makeOptions(element, series, format, max, isLog ?? false, !countName, setIndex), [[]], element,
     );
     plot.current = instance;
     const observer = new ResizeObserver(() => {
@@ -82,13 +84,13 @@ export function Chart({ title, times, series, format, max, isLog, isByDay }: Pro
       <div ref={container} className="plot" aria-hidden="true" />
       <details>
         <summary>Table</summary>
-        <ChartTable title={title} times={times} series={series} format={format} formatTime={formatTime} />
+        <ChartTable title={title} times={times} series={series} format={format} countName={countName} formatTime={formatTime} />
       </details>
     </figure>
   );
 }
 
-function ChartTable({ title, times, series, format, formatTime }: Props & { formatTime: typeof clock }) {
+function ChartTable({ title, times, series, format, countName, formatTime }: Props & { formatTime: typeof clock }) {
   const step = Math.max(1, Math.floor(times.length / TABLE_ROWS));
   const rows = times.map((_, index) => index).filter((index) => (times.length - 1 - index) % step === 0);
   return (
@@ -96,7 +98,7 @@ function ChartTable({ title, times, series, format, formatTime }: Props & { form
       <table>
         <thead>
           <tr>
-            <th scope="col">Time</th>
+            <th scope="col">{countName ?? "Time"}</th>
             {series.map((each) => <th key={each.label} scope="col">{each.label}</th>)}
           </tr>
         </thead>
@@ -118,7 +120,7 @@ function ChartTable({ title, times, series, format, formatTime }: Props & { form
 
 function makeOptions(
   element: HTMLElement, series: Series[], format: Props["format"], max: number | undefined,
-  isLog: boolean, setIndex: (index: number | null) => void,
+  isLog: boolean, isTime: boolean, setIndex: (index: number | null) => void,
 ): uPlot.Options {
   const color = (name: string) => resolveColor(element, `var(--${name})`);
   const axis = { stroke: color("muted"), font: "11px system-ui, sans-serif" };
@@ -127,16 +129,16 @@ function makeOptions(
     width: Math.max(1, element.clientWidth),
     height: HEIGHT,
     legend: { show: false },
-    cursor: { y: false, drag: { x: false, y: false }, points: { size: 6 }, sync: { key: "all" } },
+    cursor: { y: false, drag: { x: false, y: false }, points: { size: 6 }, ...(isTime ? { sync: { key: "all" } } : {}) },
     hooks: { setCursor: [(self) => setIndex(self.cursor.idx ?? null)] },
     scales: {
-      x: { range: timeRange },
-      y: isLog ? { distr: 3 } : { range: (_, __, high) => [0, max ?? (high > 0 ? high * 1.1 : 1)] },
+      x: { time: isTime, range: timeRange },
+      y: isLog ? { distr: 3 } : { range: (_, low, high) => [Math.min(0, low * 1.1), max ?? (high > 0 ? high * 1.1 : 1)] },
     },
     axes: [
       {
         ...axis, grid: { show: false }, ticks: { ...grid, size: 4 }, size: 26, gap: 4, space: 64,
-        values: formatTimeTicks,
+        values: isTime ? formatTimeTicks : (_, values) => values.map((value) => tick(count(value))),
       },
       {
         ...axis, grid, ticks: { show: false }, size: 54, gap: 6, space: 34,

@@ -447,6 +447,42 @@ export interface Leader {
   leader: number;
 }
 
+/** The learned and the baseline policy of one decision, scored on the same outcomes. */
+export interface LearnedDecision {
+  /** `duration`, `prefetch` or `evict` */
+  name: string;
+  /** The policy in effect */
+  policy: "baseline" | "learned";
+  /** Outcomes observed since the node started */
+  samples: number;
+  /** Outcomes observed while the learned policy was in effect */
+  learned_samples: number;
+  /** PPO updates, including those before a restart */
+  updates: number;
+  /** Recent reward per outcome, learned minus baseline */
+  recent_gain: number;
+  baseline: PolicyScore;
+  learned: PolicyScore;
+  /** Result of whichever policy was in effect */
+  chosen: PolicyScore;
+  /** Up to 64 evenly spaced points, oldest first */
+  curve: LearningCurvePoint[];
+}
+
+/** The PPO agent, which learns the node's per-object decisions. */
+export interface Learning {
+  /** The value of `policy.online_learning` */
+  is_on: boolean;
+  decisions: LearnedDecision[];
+}
+
+/** Total reward of both policies after a number of outcomes. */
+export interface LearningCurvePoint {
+  samples: number;
+  baseline: number;
+  learned: number;
+}
+
 /** The event that the dashboard receives every second. */
 export interface LiveEvent {
   /** Unix time */
@@ -747,6 +783,17 @@ export interface Policy {
   reward?: Reward;
   guardrail?: Guardrail;
   stale?: Stale;
+  learning?: Learning;
+}
+
+/** Result of a policy on the outcomes of one decision, since the node started. */
+export interface PolicyScore {
+  /** Times that it chose to act, and acting avoided a wait */
+  successes: number;
+  /** Times that it chose to act in vain */
+  failures: number;
+  /** Waits avoided, weighted by origin latency, minus their cost */
+  reward: number;
 }
 
 /** Prefetch results and the remaining prefetch budgets. */
@@ -759,6 +806,8 @@ export interface Prediction {
   budgets?: Record<string, number>;
   refresh?: Refresh;
   next?: Next;
+  /** The part of `next` for which GPT-2 gave the highest probability */
+  from_model?: Outcomes;
   requests?: RequestCounts;
   /** Prefetches of the scripts, stylesheets and images that pages reference */
   subresources?: Outcomes;

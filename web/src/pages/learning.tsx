@@ -1,11 +1,12 @@
-// The Learning page: the effect of prefetching and the staleness budget, the active policy, and the
-// knobs that it controls.
+// The Learning page: the effect of prefetching and the staleness budget, the learned policies, and
+// the knobs.
 
 import { useState } from "react";
 import type { Knob, Policy, Stale } from "../logic/api_types.ts";
 import { age, bytes, clock, count, latency, NONE, percent, tick } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
 import { Command } from "../components/cli_command.tsx";
+import { LearnedPolicies } from "../components/learned_policies.tsx";
 import { Name } from "../components/setting_name.tsx";
 import { type Action, ActionForm } from "../components/confirm_action.tsx";
 import { Table } from "../components/table.tsx";
@@ -41,6 +42,7 @@ export function Learning({ live, site }: PageProps) {
       <p className="lead">{summarizeBenefit(policy)}</p>
       <PrefetchSwitch policy={policy} onAction={can_operate ? setAction : null} />
       {action && <ActionForm key={action.title} action={action} onEnd={() => setAction(null)} />}
+      {policy.learning && <LearnedPolicies learning={policy.learning} />}
       {stale && <StalenessAdvice stale={stale} />}
       {stale && site && <StalenessBudgets rows={stale.budgets.filter((row) => row.site === site.name)} />}
       <details className="folded">

@@ -47,6 +47,7 @@ export function Predictions({ live, query, site }: PageProps) {
       </dl>
       {live.policy && (
         <p className="notice">
+          Active prefetch policy: <b>{live.policy.learning?.decisions.find(({ name }) => name === "prefetch")?.policy ?? "baseline"}</b>.{" "}
           <a href={makeHref("learning")}>View the policy or disable prefetching</a>
         </p>
       )}
