@@ -70,8 +70,9 @@ class Origin:
         segment = next((each for each in path.split("/") if each in self._resources), "gone")
         body, headers, media_type, status = self._resources[segment]
         media_type = _MEDIA_TYPES.get(path.rpartition(".")[2], media_type)
-        if media_type == _HTML:  # Django adds `Cookie` to every page that reads the session.
-            headers += f"Vary: {'Cookie, ' * path.startswith('/django/')}Accept-Encoding\r\n"
+        if media_type == _HTML:
+            reads_session = path.startswith(("/django/", "/wiki/"))
+            headers += f"Vary: {'Cookie, ' * reads_session}Accept-Encoding\r\n"
         if status == "200 OK":
             headers += f"ETag: {_ETAG}\r\nAccept-Ranges: bytes\r\n"
             if f"\r\nif-none-match: {_ETAG}" in head.lower():

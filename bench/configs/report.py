@@ -106,16 +106,16 @@ def to_markdown(results: Sequence[Result]) -> str:
 
 def list_missed_targets(results: Sequence[Result]) -> list[str]:
     """Describe the missed targets, which apply to hits and synthetic responses."""
-    judged = [result for result in results if result.needs_no_origin]
+    checked = [result for result in results if result.needs_no_origin]
     missed = []
-    for result in judged:
+    for result in checked:
         if result.engine_share < ENGINE_SHARE_MIN:
             missed.append(
                 f"{result.row}, {result.column}: {result.engine_share:.1%} without Python"
             )
         if result.ratio > CELL_RATIO_MAX:
             missed.append(f"{result.row}, {result.column}: {result.ratio:.2f} times nginx")
-    if judged and (mean := geometric_mean(result.ratio for result in judged)) >= MEAN_RATIO_MAX:
+    if checked and (mean := geometric_mean(result.ratio for result in checked)) >= MEAN_RATIO_MAX:
         missed.append(f"geometric mean: {mean:.2f} times nginx")
     return missed
 

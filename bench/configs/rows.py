@@ -61,6 +61,7 @@ class Row:
 _BYPASS: Final = "proxy_cache_bypass $cookie_sessionid; proxy_no_cache $cookie_sessionid;"
 _CLEAN_KEY: Final = "proxy_cache_key $scheme$host$uri$is_args$clean_args"
 _APPLICATION: Final = f"{_BYPASS} proxy_cache_valid 200 404 5m; {_CLEAN_KEY}"
+_WANTS_GZIP: Final = "map $http_accept_encoding $wants_gzip { ~gzip gzip; }"
 _TRUSTED: Final = ("--trusted-proxies", "127.0.0.1")
 _REAL_IP: Final = "set_real_ip_from 127.0.0.1; real_ip_header X-Forwarded-For;"
 _FORWARDED: Final = {"X-Forwarded-For": "198.51.100.7"}
@@ -138,9 +139,15 @@ _ROWS: Final = (
     ),
     _make_recipe_row("wordpress", f"{_APPLICATION};"),
     _make_recipe_row(
+        "mediawiki",
+        f"{_APPLICATION}$cookie_forceHTTPS$wants_gzip; proxy_ignore_headers Vary;",
+        nginx_http=_WANTS_GZIP,
+        prefix="/wiki",
+    ),
+    _make_recipe_row(
         "django",
         f"{_APPLICATION}$cookie_django_language$wants_gzip; proxy_ignore_headers Vary;",
-        nginx_http="map $http_accept_encoding $wants_gzip { ~gzip gzip; }",
+        nginx_http=_WANTS_GZIP,
         prefix="/django",
     ),
     _make_recipe_row("nextjs", f"{_APPLICATION};"),

@@ -19,7 +19,9 @@ if TYPE_CHECKING:
 
 # These run only when named explicitly. `make test-applications` does so and installs their
 # dependencies.
-collect_ignore = [f"test_{name}.py" for name in ("nextjs", "php", "video", "webdav", "wordpress")]
+collect_ignore = [
+    f"test_{name}.py" for name in ("mediawiki", "nextjs", "php", "video", "webdav", "wordpress")
+]
 
 
 @pytest.fixture

@@ -71,7 +71,7 @@ AddOutputFilterByType DEFLATE text/html text/plain text/css text/javascript
 """
 _MODULES = "mpm_prefork authz_core dir mime filter deflate"
 _LIBRARIES = ("lib/*-gnu", *(f"usr/lib/*-gnu/{end}" for end in ("", "blas", "lapack", "pulse*")))
-_EXTENSIONS = "ctype dom iconv mysqlnd mysqli simplexml tokenizer xml"
+_EXTENSIONS = "ctype curl dom fileinfo iconv intl mbstring mysqlnd mysqli pdo pdo_sqlite simplexml tokenizer xml"
 
 
 class Site:
@@ -161,11 +161,15 @@ class Site:
         settings += [f"zend_extension={file}" for file in DEBIAN.glob("usr/lib/php/*/opcache.so")]
         settings += [f"session.save_path={self.folder}", "display_errors=0", "log_errors=1"]
         self.write("php.ini", "\n".join([*settings, "max_execution_time=0"]))
-        if os.geteuid() == 0:  # Apache then runs as an unprivileged user.
-            self.run("chown", "-R", "nobody", ".")
+        self.give_files_to_apache()
         self._stack.callback(lambda: print((self.folder / "apache.log").read_text()))
         command = (DEBIAN / "usr/sbin/apache2", "-DFOREGROUND", "-d", self.folder, "-f", file)
         return self.start(*command, PHPRC=str(self.folder), PHP_INI_SCAN_DIR="")
+
+    def give_files_to_apache(self) -> None:
+        """Make Apache's unprivileged user the owner of all files, if the test runs as root."""
+        if os.geteuid() == 0:
+            self.run("chown", "-R", "nobody", ".")
 
     def fetch(self, path: str, method: str = "GET", **extra_headers: str) -> httpx.Response:
         """Send a request as a new client with unique analytics cookies."""
@@ -183,13 +187,17 @@ class Site:
         """Send one request for each `Accept-Encoding` value that browsers use."""
         return [self.fetch(path, accept_encoding=value, **headers) for value in ENCODINGS]
 
-    def shared(self, path: str, **headers: str) -> str:
-        """Return the body that all clients get, and check that repeated requests are hits."""
+    def cached(self, path: str, **headers: str) -> set[str]:
+        """Return the bodies that clients get, and check that repeated requests are hits."""
         self.visit(path, **headers)
         responses = self.visit(path, **headers)
         for response in responses:
             assert (response.status_code, is_hit(response)) == (200, True), response.headers
-        (text,) = {response.text for response in responses}
+        return {response.text for response in responses}
+
+    def shared(self, path: str, **headers: str) -> str:
+        """Return the one body that all clients get from the cache."""
+        (text,) = self.cached(path, **headers)
         return text
 
     def unshared(self, path: str, **headers: str) -> str:

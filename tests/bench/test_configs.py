@@ -27,6 +27,7 @@ SLOW_PATH_CELLS = {
     "default": "stale new-tagged new-via",
     "https": "stale redirect",
     "wordpress": "stale set-cookie logged-in new",
+    "mediawiki": "hit 304 range 404 stale set-cookie logged-in new",
     "django": "hit 304 range 404 stale set-cookie logged-in new",
     "nextjs": "stale set-cookie logged-in new",
     "php": "stale set-cookie logged-in new",

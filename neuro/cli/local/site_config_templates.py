@@ -51,6 +51,26 @@ stale_if_error = "1d"
 
 {_COMPRESSION}"""
 
+_MEDIAWIKI: Final = f"""\
+[site.key]
+ignore_tracking_parameters = true
+# MediaWiki sends `Vary: Cookie`, which would store one copy per user. Vary on this cookie only.
+# This is safe only together with the `signed_in` rule below, which keeps sessions out of the cache.
+cookies = ["forceHTTPS"]
+# These cookies remain after logout or are read only by scripts, so they do not indicate a session.
+ignored_cookies = ["*UserName", "*mwuser-sessionId", "*mwclientpreferences", "VEE"]
+
+{_SIGNED_IN}\
+except_path = ["/load.php", "/resources/*", "/skins/*", "/extensions/*"]
+
+# MediaWiki sets the TTL of pages and of load.php itself.
+[[site.ttl]]
+path = ["/resources/*", "/skins/*", "/extensions/*", "/images/*"]
+status = [200]
+ttl = "1d"
+
+{_COMPRESSION}"""
+
 _DJANGO: Final = f"""\
 [site.key]
 ignore_tracking_parameters = true
@@ -177,6 +197,7 @@ check_content_type = false
 
 RECIPES: Final = {
     "wordpress": Recipe(_WORDPRESS, purges=True),
+    "mediawiki": Recipe(_MEDIAWIKI, purges=True),
     "django": Recipe(_DJANGO, purges=True),
     "nextjs": Recipe(_NEXTJS, purges=True),
     "php": Recipe(_PHP, purges=True),

@@ -1,0 +1,133 @@
+"""Debian's MediaWiki behind Apache with SQLite, in a browser."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from typing import TYPE_CHECKING
+
+from tests.applications.harness import DEBIAN, PASSWORD, Site, is_hit, read
+from tests.nodes.node_process import wait_until
+
+if TYPE_CHECKING:
+    from playwright.async_api import Browser, Page
+
+PROGRAM = DEBIAN / "usr/share/mediawiki"
+TITLE = "Caf%C3%A9_(Paris)"
+ARTICLE = f"/wiki/{TITLE}"
+HISTORY = f"/index.php?title={TITLE}&action=history"
+LONG_PASSWORD = f"{PASSWORD} is too short"
+SETTINGS = """
+$wgArticlePath = '/wiki/$1';
+$wgJobRunRate = 0;
+$wgCacheDirectory = __DIR__ . '/../cache';
+"""
+
+
+def list_unused(directory: str, names: list[str]) -> list[str]:
+    """Return the translations, and the entries that lead into the host's /var/lib."""
+    if directory == str(PROGRAM):
+        return ["LocalSettings.php", "config", "extensions", "extensions-core", "images"]
+    is_translated = "en.json" in names
+    return [
+        name for name in names if is_translated and name.endswith(".json") and name != "en.json"
+    ]
+
+
+def maintain(site: Site, script: str, *args: str) -> None:
+    """Run a maintenance script, and give the files that it creates to the web server."""
+    (php,) = DEBIAN.glob("usr/bin/php[0-9]*")
+    file = site.www / "maintenance" / script
+    site.run(php, file, *args, PHPRC=str(site.folder), PHP_INI_SCAN_DIR="")
+    site.give_files_to_apache()
+
+
+def install(site: Site) -> None:
+    shutil.copytree(PROGRAM, site.www, dirs_exist_ok=True, ignore=list_unused)
+    for name in ("www/extensions", "www/images", "cache"):
+        (site.folder / name).mkdir()
+    site.start_apache(f"Alias /wiki {site.www}/index.php", "alias")
+    options = ["--dbtype=sqlite", f"--dbpath={site.folder}/database", f"--confpath={site.www}"]
+    options += [f"--server={site.url}", "--scriptpath=", f"--pass={LONG_PASSWORD}"]
+    maintain(site, "install.php", *options, "Test wiki", "Alice")
+    with (site.www / "LocalSettings.php").open("a") as settings:
+        settings.write(SETTINGS + "".join(site.paste("php")))
+    maintain(site, "createAndPromote.php", "Bob", LONG_PASSWORD)
+
+
+async def log_in(site: Site, browser: Browser, name: str) -> Page:
+    page = await site.open(browser, "/index.php?title=Special:UserLogin")
+    await page.fill("#wpName1", name)
+    await page.fill("#wpPassword1", LONG_PASSWORD)
+    await page.click("#wpLoginAttempt")
+    await page.wait_for_selector("#pt-logout", state="attached")
+    return page
+
+
+async def edit(page: Page, title: str, text: str) -> None:
+    await page.goto(f"/index.php?title={title}&action=edit")
+    await page.fill("#wpTextbox1", text)
+    await page.fill("#wpSummary", f"wrote {text}")
+    await page.click("#wpSave")
+    await page.wait_for_url("**/wiki/**")
+
+
+def is_cached_with(site: Site, path: str, text: str) -> bool:
+    """Whether every encoding contains `text`. They differ, because pages have a request ID."""
+    return all(text in body for body in site.cached(path))
+
+
+def wait_for_purge(site: Site, path: str, text: str) -> None:
+    """Wait until all clients get `text`. MediaWiki may purge after it has responded to an edit."""
+    wait_until(lambda: text in site.fetch(path).text, f"{path} is purged")
+    wait_until(lambda: is_hit(site.fetch(path)), f"{path} is cached again")
+    assert is_cached_with(site, path, text)
+
+
+async def test_edits_purge_pages_and_users_get_private_pages(site: Site, browser: Browser) -> None:
+    install(site)
+    people = {name: await log_in(site, browser, name) for name in ("Alice", "Bob")}
+    alice, bob = people.values()
+
+    site.fetch(ARTICLE)
+    missing = site.fetch(ARTICLE)
+    assert (missing.status_code, is_hit(missing)) == (404, True)
+    await edit(alice, "Template:Hours", "open daily")
+    await edit(alice, TITLE, "first words {{Hours}}")
+    wait_for_purge(site, ARTICLE, "first words")
+    assert is_cached_with(site, HISTORY, "first words")
+    assert is_hit(site.fetch(f"{ARTICLE}?utm_source=mail"))
+
+    for name, page in people.items():
+        await page.goto(ARTICLE)
+        assert await page.evaluate("RLCONF.wgUserName") == name
+        assert is_cached_with(site, ARTICLE, '"wgUserName":null')
+    for path in ("/index.php?title=Special:UserLogin", f"/index.php?title={TITLE}&action=edit"):
+        site.unshared(path)
+
+    await edit(bob, TITLE, "second words {{Hours}}")
+    wait_for_purge(site, ARTICLE, "second words")
+    wait_for_purge(site, HISTORY, "second words")
+
+    await edit(bob, "Template:Hours", "closed on Mondays")
+    assert is_cached_with(site, ARTICLE, "open daily")
+    maintain(site, "runJobs.php")
+    wait_for_purge(site, ARTICLE, "closed on Mondays")
+
+    styles = re.search(r'rel="stylesheet" href="(/load.php.*?)"', site.fetch(ARTICLE).text)
+    assert styles is not None
+    for path in (styles[1].replace("&amp;", "&"), "/resources/assets/change-your-logo.svg"):
+        site.cached(path)
+        assert is_hit(site.fetch(path, cookie="my_wiki_session=unknown1"))
+
+    await alice.goto("/wiki/Special:UserLogout")
+    async with alice.expect_navigation():
+        await alice.click("#mw-content-text [type=submit]")
+    cookies = {each["name"] for each in await alice.context.cookies()}
+    assert "my_wikiUserName" in cookies
+    response = await alice.goto(ARTICLE)
+    assert response is not None and "; hit" in response.headers["cache-status"]
+    assert "Bob" in await read(bob, ARTICLE)
+
+    site.purge_by_hand()
+    assert not is_hit(site.fetch(ARTICLE))
