@@ -70,9 +70,7 @@ SLOW_PATH_CELLS = {
 SINGLE_NODE_ROWS = [name for name, row in ROWS.items() if row.nodes == 1]
 UNTESTED_COLUMNS = ("new-2MB", "new-300kB")
 """The path of a large miss depends on how fast its body arrives."""
-REQUESTS = 2
-ATTEMPTS = 3
-"""A miss uses Python while its templates are installed, or if the origin happens to be slow."""
+MISSES = 5
 HIT = report.Run("default", "hit", "neurocache", 1_000, 0, 30_000, 0, 0)
 NGINX_HIT = replace(HIT, server="nginx", cpu_us=60_000)
 
@@ -109,34 +107,35 @@ def plans() -> Iterator[dict[str, Plan]]:
                     if column.name not in UNTESTED_COLUMNS
                 ]
                 cells = [Cell(row, column, [node]) for column in columns]
-                prepared[row.name] = [(cell, cell.prepare(REQUESTS * ATTEMPTS)) for cell in cells]
+                prepared[row.name] = [(cell, cell.prepare(MISSES)) for cell in cells]
         yield prepared
 
 
-def is_served_without_python(cell: Cell, targets: list[str]) -> bool:
-    (node,), column = cell.servers, cell.column
+def list_slow_path_columns(plan: Plan) -> Iterator[str]:
+    """Send the requests of a row, and yield the columns that need Python."""
+    (node,) = plan[0][0].servers
     assert isinstance(node, Node)
-    cell.wait_until_stale()
-    if column.urls:
-        targets = targets * REQUESTS * ATTEMPTS
-    before = node.count_slow_path()
-    for first in range(0, len(targets), REQUESTS):
-        statuses = {response.status for response in cell.send(targets[first : first + REQUESTS])}
-        if column.status == 429 and len(statuses) > 1:
-            before = node.count_slow_path()
-            continue  # The limit admits one request per minute.
-        assert statuses == {column.status}, column.name
-        if before == (before := node.count_slow_path()):
-            return True
-        if column.name in WITHOUT_ORIGIN:
-            break
-    return False
+    total = node.count_slow_path()
+    for cell, targets in plan:
+        column = cell.column
+        cell.wait_until_stale()
+        responses = cell.send(targets * 2 if column.urls else targets)
+        # A rate limit admits one request per minute.
+        statuses = [each.status for each in responses if (column.status, each.status) != (429, 200)]
+        assert set(statuses) == {column.status}, column.name
+        before, total = total, node.count_slow_path()
+        # The first misses install templates, and a miss also falls back if its origin is slow.
+        tolerated = (
+            len(responses) - len(statuses) if column.name in WITHOUT_ORIGIN else len(responses) - 1
+        )
+        if total - before > tolerated:
+            yield column.name
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SINGLE_NODE_ROWS)
 def test_only_the_listed_cells_use_python(plans: dict[str, Plan], name: str) -> None:
-    found = [each[0].column.name for each in plans[name] if not is_served_without_python(*each)]
+    found = list_slow_path_columns(plans[name])
     assert " ".join(found) == SLOW_PATH_CELLS.get(name, "")
 
 
