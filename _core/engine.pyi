@@ -38,6 +38,10 @@ class RequestEvent:
     client_address: str
     client_networks: tuple[bytes, bytes]
     is_relayed: bool
+    is_refused: bool
+    """Whether `payload` is a rule's response, to send unless the request is for the node."""
+    decision: object
+    """Kept for `neuro.rules.rule_table`."""
     peer_is_loopback: bool
     peer_address: str
     peer_port: int

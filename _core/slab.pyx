@@ -368,6 +368,7 @@ cdef class Slab:
         return self.pointer == NULL
 
 
+include "parts/site_rules.pxi"
 include "parts/slab_objects.pxi"
 include "parts/slab_eviction_policy.pxi"
 

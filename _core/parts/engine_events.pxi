@@ -36,6 +36,8 @@ cdef class RequestEvent:
     cdef readonly uint64_t fetch
     cdef readonly bytes payload
     cdef readonly tuple remainder
+    cdef readonly bint is_refused
+    cdef public object decision
     cdef uint8_t families[2]
     cdef uint8_t peer[16]
     cdef uint8_t client[16]
@@ -150,6 +152,7 @@ cdef RequestEvent request_event(const nc_event *event):
     self.is_report = event.kind == NC_EVENT_REPORT
     self.fetch = event.fetch
     self.payload = slice_of(event.payload, 0, event.payload_length)
+    self.is_refused = event.flags & NC_EVENT_REFUSED != 0
     if event.flags & NC_EVENT_REMAINDER:
         remainder = <const nc_remainder *>event.payload
         self.remainder = (event.status, remainder.manifest, remainder.offset, remainder.length)

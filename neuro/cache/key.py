@@ -1,7 +1,7 @@
 """Cache keys, which determine the requests that share a cached response.
 
-This module defines primary keys (identical to those that the engine builds), per-site query string
-rules and variant keys. Dot segments are removed, but a target is never percent-decoded: the origin
+This module takes apart the primary keys that the engine builds (zig/src/rules/cache_key.zig), and
+defines variant keys. Dot segments are removed, but a target is never percent-decoded: the origin
 receives the same bytes as the key contains (docs/development/decisions/0010). Keys are only hashed
 and compared, never used as file names.
 """
@@ -9,11 +9,10 @@ and compared, never used as file names.
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass
 from typing import Final
 
+from neuro import native
 from neuro.http.caching.vary import SelectingValues
-from neuro.http.dot_segments import remove_dot_segments
 
 SITE_PREFIX: Final = b"http://"
 SITE_PREFIXES: Final = (SITE_PREFIX, b"https://")
@@ -22,8 +21,6 @@ OBJECT_PREFIX: Final = b"cache:"
 OBJECT_PATH: Final = b"/cache/"
 """Path prefix of the object API, on hosts that have no site or are listed in `objects.hosts`."""
 KEY_BYTES_MAX: Final = 16_384
-PARAMETERS_MAX: Final = 128
-"""A query with more parameters is not normalized, which bounds the cost of sorting."""
 _IMPLICIT_VARY_SUFFIX: Final = b"#"
 """Key suffix for XHR, JSON and prefetch requests (implicit Vary). No request target contains it."""
 # No site or object key has this prefix, so a client cannot request a variant key directly.
@@ -35,74 +32,12 @@ _DIGEST_BYTES: Final = 16
 BLOB_PATH_PREFIX: Final = b"/cache/.nodes/"
 
 
-@dataclass(frozen=True, slots=True)
-class QueryRules:
-    """Rules for which query parameters, and whether the scheme, are part of the cache key.
-
-    A name in `allow` or `deny` may end with `*`. Parameters are split only at `&` and compared byte
-    for byte. Mirrored in `Site.appendTarget` in zig/src/rules/site_table.zig; both must produce the
-    same key.
-    """
-
-    counts_scheme: bool = True
-    keeps_query: bool = True
-    allow: tuple[bytes, ...] | None = None
-    deny: tuple[bytes, ...] = ()
-    sorts: bool = False
-
-    @property
-    def is_plain(self) -> bool:
-        """Whether these rules leave every query string unchanged."""
-        return self.keeps_query and self.allow is None and not self.deny and not self.sorts
-
-    def normalize(self, target: bytes) -> bytes:
-        """Filter and sort the query of a request target. The origin also receives this result."""
-        path, separator, query = target.partition(b"?")
-        if self.is_plain or not separator:
-            return target
-        if not self.keeps_query:
-            return path
-        kept = [part for part in query.split(b"&") if part and self._keeps(_name_of(part))]
-        if len(kept) > PARAMETERS_MAX:
-            return target
-        if self.sorts:
-            kept.sort(key=_name_of)
-        return path + b"?" + b"&".join(kept) if kept else path
-
-    def classify_parameters(self, target: bytes) -> list[tuple[bytes, bool]]:
-        """Return each query parameter of `target` and whether it is part of the cache key."""
-        parts = [part for part in target.partition(b"?")[2].split(b"&") if part]
-        kept = self.normalize(target).partition(b"?")[2].split(b"&")
-        return [(part, part in kept) for part in parts]
-
-    def _keeps(self, name: bytes) -> bool:
-        if self.allow is not None and not _is_listed(self.allow, name):
-            return False
-        return not _is_listed(self.deny, name)
-
-
-def _name_of(part: bytes) -> bytes:
-    return part.partition(b"=")[0]
-
-
-def _is_listed(entries: tuple[bytes, ...], name: bytes) -> bool:
-    return any(
-        name.startswith(entry[:-1]) if entry.endswith(b"*") else name == entry for entry in entries
-    )
-
-
-PLAIN_QUERY: Final = QueryRules()
-
-
 def site_key(
-    authority: bytes,
-    target: bytes,
-    query: QueryRules = PLAIN_QUERY,
-    *,
-    scheme: bytes = b"http",
-    has_implicit_vary: bool = False,
+    authority: bytes, target: bytes, *, scheme: bytes = b"http", has_implicit_vary: bool = False
 ) -> bytes:
-    """Build the primary cache key of a request for a site.
+    """Build the primary cache key of a URL that the site's key settings have been applied to.
+
+    `neuro.rules.rule_table.RuleTable.make_key` applies them.
 
     Args:
         authority: Host and optional port, already normalized by the HTTP parser.
@@ -110,10 +45,13 @@ def site_key(
         has_implicit_vary: Whether this is an XHR, JSON or prefetch request, which gets a separate
             key (`neuro.http.proxying.implicit_vary`).
     """
-    if not query.counts_scheme:
-        scheme = b"http"
-    suffix = _IMPLICIT_VARY_SUFFIX if has_implicit_vary else b""
-    return scheme + b"://" + authority + query.normalize(remove_dot_segments(target)) + suffix
+    url = scheme + b"://" + authority + native.remove_dot_segments(target)
+    return with_implicit_vary(url) if has_implicit_vary else url
+
+
+def with_implicit_vary(url: bytes) -> bytes:
+    """Return the separate primary key that a URL has for XHR, JSON and prefetch requests."""
+    return url + _IMPLICIT_VARY_SUFFIX
 
 
 def normalize_prefix(prefix: bytes) -> bytes:
@@ -121,7 +59,8 @@ def normalize_prefix(prefix: bytes) -> bytes:
     authority = prefix.partition(b"://")[2].partition(b"/")[0]
     target = target_of_key(prefix, authority)
     directory = target[: target.partition(b"?")[0].rfind(b"/") + 1]
-    return prefix.removesuffix(target) + remove_dot_segments(directory) + target[len(directory) :]
+    rest = target[len(directory) :]
+    return prefix.removesuffix(target) + native.remove_dot_segments(directory) + rest
 
 
 def has_implicit_vary(key: bytes) -> bool:

@@ -145,9 +145,17 @@ def table(table_type: type[Any]) -> Any:
     return dataclasses.field(default=table_type(), metadata={"table": table_type})
 
 
-def tables(table_type: type[Any]) -> Any:
-    """Declare a dataclass field as a nested array of TOML tables, stored as a tuple."""
-    return dataclasses.field(default=(), metadata={"tables": table_type})
+def tables(table_type: type[Any], *, allows_single: bool = False) -> Any:
+    """Declare a dataclass field as a nested array of TOML tables, stored as a tuple.
+
+    With `allows_single`, one table may be written without the array around it.
+    """
+    return dataclasses.field(default=(), metadata={"tables": table_type, "single": allows_single})
+
+
+def accepts_single(table_type: type[Any], name: str) -> bool:
+    """Whether the array of tables `name` may be written as one table."""
+    return bool(table_type.__dataclass_fields__[name].metadata["single"])
 
 
 def _cache_by_type(function: Callable[[type[Any]], T]) -> Callable[[type[Any]], T]:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Protocol
 
-from neuro.config.option_declaration import Option, keys_of, subtables_of
+from neuro.config.option_declaration import Option, accepts_single, keys_of, subtables_of
 from neuro.config.renamed_settings import RENAMED_KEYS, Diagnostics, resolve_aliases
 from neuro.config.value_types import ArrayType, describe_toml_type
 from neuro.errors import UnitError
@@ -77,7 +77,9 @@ class TableReader:
                 self._read_key(keys[name], item, values, *at)
             elif name in inner:
                 inner_type, is_array = inner[name]
-                if is_array:
+                if is_array and isinstance(item, dict) and accepts_single(table_type, name):
+                    values[name] = (self.read(inner_type, item, *at),)
+                elif is_array:
                     values[name] = self.read_array(inner_type, item, *at)
                 elif isinstance(item, dict):
                     values[name] = self.read(inner_type, item, *at)
@@ -86,6 +88,8 @@ class TableReader:
             else:
                 near = difflib.get_close_matches(name, [*keys, *inner], n=1, cutoff=0.6)
                 hint = f"; did you mean `{near[0]}`?" if near else ""
+                if reason := getattr(table_type, "KEY_HINTS", {}).get(name):
+                    hint = f"; {reason}"
                 self.errors.append(f"{self._where(*at)}: unknown key `{_dotted(at)}`{hint}")
         for key in keys.values():
             if key.is_required and prefix + key.key not in settings:
@@ -94,7 +98,7 @@ class TableReader:
             return None
         instance = table_type(**values)
         for name, reason in _find_errors(instance):
-            self.add_error((*path, name), reason)
+            self.add_error((*path, *_as_written(value, name.split("."))), reason)
         return instance if len(self.errors) == count else None
 
     def add_error(self, path: tuple[str, ...], reason: str, *, at: tuple[str, ...] = ()) -> None:
@@ -119,10 +123,21 @@ class TableReader:
 
 
 def _find_errors(instance: Any) -> Iterator[tuple[str, str]]:
-    """Yield (key, message) from the table's own `find_errors` method, if it has one."""
-    check = getattr(instance, "find_errors", None)
-    if check is not None:
-        yield from check()
+    """Yield (key, message) from the table's own validation methods, if it has any."""
+    for method in ("find_condition_errors", "find_errors"):
+        yield from getattr(instance, method, tuple)()
+
+
+def _as_written(table: object, path: list[str]) -> Iterator[str]:
+    """Yield the parts of `path`, without the index of a table that is not written as an array."""
+    for part in path:
+        if isinstance(table, dict) and part.isdecimal():
+            continue
+        yield part
+        if isinstance(table, dict):
+            table = table.get(part)
+        elif isinstance(table, list):
+            table = table[int(part)]
 
 
 def _path_without_indices(path: tuple[str, ...]) -> str:

@@ -64,3 +64,26 @@ class PackedReader:
     def remainder(self) -> bytes:
         """Return the unread remainder of the message."""
         return self._data[self._at :]
+
+
+class Encoded(bytes):
+    """The result of `encode`, which `encode` includes as it is."""
+
+
+def encode(value: object) -> bytes:
+    """Encode a value for `Reader.value` in zig/src/shared/binary_reader.zig.
+
+    A list becomes a slice, and a tuple the members of a struct in order. A string becomes text or
+    the name of an enum or union member. Integers and booleans take 8 bytes.
+    """
+    if isinstance(value, Encoded):
+        return value
+    if isinstance(value, str | bytes):
+        text = value.encode() if isinstance(value, str) else value
+        return len(text).to_bytes(4, "little") + text
+    if isinstance(value, int):
+        return value.to_bytes(8, "little")
+    if isinstance(value, list | tuple):
+        count = len(value).to_bytes(4, "little") if isinstance(value, list) else b""
+        return count + b"".join(map(encode, value))
+    raise TypeError(f"cannot encode {type(value).__name__} for the engine")

@@ -6,7 +6,7 @@ forwarding work with either.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -35,6 +35,8 @@ class RequestInfo:
     """ID of the origin fetch that the engine has already started for this request; 0 if none."""
     peer_node: int = 0
     """ID of the peer node that sent or triggered this request; 0 if none."""
+    decision: object = field(default=None, compare=False, repr=False)
+    """Kept for `neuro.rules.site_rules.SiteRules.decide`."""
 
 
 def is_background_request(info: AnyRequest) -> bool:

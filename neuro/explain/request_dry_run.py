@@ -11,19 +11,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cache import CacheRequest, Fetch, PassThrough, Reject, Revalidate, Serve
 from neuro.cache.http_messages import AUTHORIZED_OK, NEEDS_PYTHON, SOFT_PURGED
-from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, has_implicit_vary, object_key, site_key
+from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, has_implicit_vary, object_key, url_of
 from neuro.cache.request_outcome_types import WORDS
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.explain.config_suggestions import suggest_for_stored, suggest_for_uncacheable
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
 from neuro.explain.reason_codes import get_rule
 from neuro.http.caching.vary import selecting_values
-from neuro.http.dot_segments import remove_dot_segments
 from neuro.http.headers import Headers
-from neuro.http.methods_and_statuses import CACHEABLE_METHODS
-from neuro.http.proxying.implicit_vary import needs_implicit_vary
+from neuro.native import remove_dot_segments
 from neuro.proxy.explain_query_parser import ExplainQuery
-from neuro.rules.matchers import normal_path, path_of
+from neuro.rules.compiler import Tag
+from neuro.rules.ttl import describe_outcome
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -36,6 +35,7 @@ if TYPE_CHECKING:
     from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.site_handler import SiteHandler
     from neuro.proxy.site_table import SiteTable
+    from neuro.rules.rule_table import Decision as RuleDecision
 
 SCHEMA_VERSION: Final = 2
 _STORABILITY_STATUSES: Final = ("STORED", "NOT-STORED", "FRESHENED")
@@ -87,18 +87,17 @@ class Explainer:
             method=query.method,
             target=remove_dot_segments(query.target),
             authority=query.authority,
-            key=site_key(
-                query.authority,
-                query.target,
-                site.rules.query,
-                scheme=scheme,
-                has_implicit_vary=query.method in CACHEABLE_METHODS
-                and needs_implicit_vary(query.headers, site.rules.vary_names),
-            ),
+            key=b"",
             client_address=query.client_address,
             scheme=scheme,
         )
-        headers = site.rules.without_password(query.headers)
+        table = site.rules.table
+        # The rules for the cache and the origin are reported even if an access rule responds.
+        info.decision = routing = table.evaluate(info, query.headers, skip=Tag.ACCESS)
+        info.key = routing.key
+        access = table.evaluate(info, query.headers, now_s=now_s)
+        has_password = any(row.action[0] == "password" for row in access.find("access"))
+        headers = query.headers.without(b"authorization") if has_password else query.headers
         request = site.request_origin(info, headers)
         found, plan = site.look_up(request)
         plan = site.stale_server.plan_stale(request, plan) or plan
@@ -107,7 +106,7 @@ class Explainer:
             needs_origin = decision["cache_status"] in _FORWARDED and "status" not in decision
             return (
                 document
-                | {"site": _describe_site(site, info, query.headers, found)}
+                | {"site": _describe_site(site, info, access, found)}
                 | {"key": _describe_key(site, info, request, found)}
                 | {"stored": _describe_stored(found, now_s)}
                 | {"freshness": _describe_freshness(site, found, now_s)}
@@ -136,14 +135,12 @@ class Explainer:
         """Return the cache decision, applying checks in the router's and site handler's order."""
         if info.method in (b"CONNECT", b"TRACE"):
             return _describe_decision("ERROR", "method")
-        denial = site.rules.is_network_allowed(info)
-        denial = denial or site.rules.find_denial(info, headers, self._clock.wall_s())
-        is_bypassed = site.rules.bypasses(info, site.rules.without_password(headers))
-        if is_bypassed or not isinstance(plan, Serve):
-            denial = denial or site.rules.refuse_named(info, headers, is_miss=True)
-        if denial is not None:
-            cache_status = "ERROR" if denial.text else "BYPASS"
-            return _describe_decision(cache_status, denial.reason) | {"status": denial.status}
+        table, now_s = site.rules.table, self._clock.wall_s()
+        is_bypassed = table.evaluate(info, headers, now_s=now_s).bypasses_cache
+        is_miss = is_bypassed or not isinstance(plan, Serve)
+        if response := table.evaluate(info, headers, now_s=now_s, is_miss=is_miss).response:
+            cache_status = "ERROR" if response.status >= 400 else "BYPASS"
+            return _describe_decision(cache_status, response.reason) | {"status": response.status}
         if is_bypassed:
             return _describe_decision("BYPASS", "rule")
         if isinstance(plan, Serve):
@@ -162,7 +159,7 @@ class Explainer:
     def _suggest(
         self, info: RequestInfo, request: CacheRequest, found: LookupResult | None
     ) -> dict[str, Any] | None:
-        path, suggestion = _text(path_of(info.target)), None
+        path, suggestion = _text(info.target.partition(b"?")[0]), None
         storability_events = [
             event
             for event in self._storage.decisions.get(request.key)
@@ -264,23 +261,38 @@ def _describe_fetch(plan: Fetch | Revalidate) -> str:
 
 
 def _describe_site(
-    site: SiteHandler, info: RequestInfo, headers: Headers, found: LookupResult | None
+    site: SiteHandler, info: RequestInfo, decision: RuleDecision, found: LookupResult | None
 ) -> dict[str, Any]:
     rules = site.rules
     stored = None if found is None or found.stored.meta.is_marker else found.stored
-    path = path_of(info.target)
     return {
         "title": rules.title,
         "hosts": list(rules.hosts),
         "origin_target": _text(rules.origin_target(info, is_cached=True)),
-        "rules": rules.name_matches(path, normal_path(path), headers, stored),
+        "rules": _describe_rules(decision, info.target.partition(b"?")[0], stored),
     }
+
+
+def _describe_rules(
+    decision: RuleDecision, path: bytes, stored: StoredResponse | None
+) -> list[str]:
+    named = {}
+    for row in decision.find():
+        patterns = row.conditions.path
+        words = [row.table, getattr(row.conditions, "mode", "")]
+        words += [patterns] if isinstance(patterns, str) else patterns
+        note = describe_outcome(decision, path, row.index, stored) if row.table == "ttl" else ""
+        named.setdefault(
+            (row.table, row.index), " ".join(filter(None, words)) + (f" ({note})" if note else "")
+        )
+    return list(named.values())
 
 
 def _describe_key(
     site: SiteHandler, info: RequestInfo, request: CacheRequest, found: LookupResult | None
 ) -> dict[str, Any]:
-    parameters = site.rules.query.classify_parameters(info.target)
+    kept = url_of(request.key).partition(b"?")[2].split(b"&")
+    parameters = [(p, p in kept) for p in info.target.partition(b"?")[2].split(b"&") if p]
     marker = None if found is None else found.marker
     stored = None if found is None else found.stored
     names = marker.meta.vary_names if marker is not None else ()

@@ -23,14 +23,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 from neuro.errors import RequestShed
 from neuro.overload.client_history import ExpiringMap
 from neuro.overload.concurrency_limit import ConcurrencyLimiter
-from neuro.rules.client_network_grouping import ClientCounts, networks_of
+from neuro.upstream.client_networks import ClientCounts, networks_of
 
 if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.engine.internal_request_info import AnyRequest
     from neuro.overload.client_history import ClientHistory
     from neuro.overload.priority_class import Priority
-    from neuro.rules.client_network_grouping import Networks
+    from neuro.upstream.client_networks import Networks
     from neuro.upstream.fair_queue import FairQueue
 
 _log = logging.getLogger("neuro.edge")

@@ -18,7 +18,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from neuro.http.proxying.ignored_cookies import OWN_COOKIE_PREFIX
-from neuro.rules.client_network_grouping import networks_of
+from neuro.upstream.client_networks import networks_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

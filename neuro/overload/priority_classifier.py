@@ -12,9 +12,9 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final, cast
 
+from neuro.config.sites.conditions import Conditions
 from neuro.engine.internal_request_info import is_background_request, peer_node_of
 from neuro.http.headers import Headers
-from neuro.http.proxying.cookie_header_wildcards import NamePatterns
 from neuro.http.proxying.ignored_cookies import parse_cookies
 from neuro.http.proxying.implicit_vary import GROUPS
 from neuro.overload.admission import Admission
@@ -28,7 +28,8 @@ from neuro.overload.client_history import (
 )
 from neuro.overload.priority_class import Priority, PriorityClass
 from neuro.overload.verified_bots import find_domains
-from neuro.rules.matchers import NetworkSet, PathSet, has_cookie, normal_path, path_of
+from neuro.rules.condition_encoding import PathMode
+from neuro.rules.rule_table import ConditionList
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -49,7 +50,7 @@ LONGEST_S: Final = 30.0
 SUBRESOURCE_WEIGHT: Final = 0.25
 """Usage charged for a request other than a page navigation, relative to one page."""
 
-_OPEN_PATHS: Final = PathSet(("/.well-known/*", "/robots.txt", "/favicon.ico"))
+_OPEN_PATHS: Final = ("/.well-known/*", "/robots.txt", "/favicon.ico")
 _BROWSERS: Final = (b"mozilla/", b"opera/", b"lynx/", b"w3m/", b"links ", b"elinks/", b"dillo/")
 _BOT_PATTERN: Final = re.compile(rb"compatible;|bot\b|crawl|spider|https?:")
 _PURPOSES: Final = frozenset(GROUPS[b"sec-purpose"])
@@ -101,12 +102,17 @@ class PriorityClassifier:
         self.clients = clients
         self._controllers = controllers
         self._bots = bots
-        self._priority_paths = PathSet(config.priority_paths)
-        self._session_cookies = NamePatterns(
-            name.encode("ascii") for name in config.session_cookies
+        sessions, exempt = config.session_cookies, rules.config.limits.exempt
+        self._session_cookies = (
+            ConditionList([Conditions(cookies=sessions)], PathMode.STRICT) if sessions else None
+        )
+        self._priority_paths = ConditionList(
+            [Conditions(path=_OPEN_PATHS + config.priority_paths)], PathMode.STRICT
+        )
+        self._exempt = ConditionList(
+            [Conditions(networks=exempt)] if exempt else [], PathMode.STRICT
         )
         self._ignored_cookies = rules.ignored_cookies
-        self._exempt = NetworkSet(rules.config.limits.exempt)
         self._waited: ExpiringMap[bool] = ExpiringMap(600.0)
 
     def classify(self, admission: Admission) -> Priority:
@@ -188,7 +194,7 @@ class PriorityClassifier:
         is_real: bool = False,
     ) -> Priority:
         address, clients = info.client_address, self.clients
-        if address in self._exempt:
+        if self._exempt.find(info):
             return Priority(
                 PriorityClass.TRUSTED, _rank(PriorityClass.TRUSTED), LONGEST_S, "exempt network"
             )
@@ -253,14 +259,12 @@ class PriorityClassifier:
             return "has an Authorization header"
         session_cookies = self._session_cookies
         if (
-            has_cookie(headers, session_cookies)
+            session_cookies.find(info, headers)
             if session_cookies
             else not self._ignored_cookies.covers_all(headers)
         ):
             return "has a session cookie"
-        path = path_of(info.target)
-        normal = normal_path(path)
-        if _OPEN_PATHS.covers(path, normal) or self._priority_paths.covers(path, normal):
+        if self._priority_paths.find(info):
             return "priority path"
         return ""
 

@@ -15,7 +15,7 @@ from neuro.cache import Outcome
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.proxying import proxy_status as proxy
 from neuro.overload.client_history import DAY_S, JS_CHECK_COOKIE, QUEUE_COOKIE, RETRY_AFTER_S
-from neuro.proxy.synthetic_responses import send_text, text_headers
+from neuro.proxy.synthetic_responses import find_error_page, send_text, text_headers
 
 if TYPE_CHECKING:
     from neuro.errors import RequestShed
@@ -79,7 +79,7 @@ def send_shed_response(exchange: ClientExchange, error: RequestShed, *, now_s: i
     if priority.is_page and not priority.queue_cookie:
         cookie = b"%b=%b; Path=/; Max-Age=%d" % (QUEUE_COOKIE, clients.cookies.make(), DAY_S)
         header_lines.append((b"Set-Cookie", cookie + b"; SameSite=Lax"))
-    if not priority.is_page or any(page.is_for(_STATUS) for page in exchange.pages):
+    if not priority.is_page or find_error_page(exchange, _STATUS):
         send_text(
             exchange, _STATUS, _TEXT, now_s=now_s, cache_status=status, extra_headers=header_lines
         )

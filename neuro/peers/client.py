@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, ControlPlane
     from neuro.http.headers import Headers
     from neuro.native import RequestEvent
-    from neuro.rules.rate_limit import InFlight
+    from neuro.upstream.client_concurrency import InFlight
     from neuro.upstream.engine_request_bridge import Exchanges
     from neuro.upstream.response import UpstreamResponse
 

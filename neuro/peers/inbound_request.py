@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import OBJECT_PATH, object_key
 from neuro.engine.internal_request_info import RequestInfo
-from neuro.http.dot_segments import remove_dot_segments
+from neuro.native import remove_dot_segments
 from neuro.peers.protocol import (
     CLIENT,
     OPERATION_HEADER,

@@ -13,7 +13,7 @@ import time
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.cache import Outcome
-from neuro.cache.key import site_key
+from neuro.cache.key import url_of, with_implicit_vary
 from neuro.fd_limits import cap_connections
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.listener import Listener
@@ -22,7 +22,7 @@ from neuro.peers.inbound_request import PeerRequest
 from neuro.peers.protocol import ResponseKind
 from neuro.peers.selection import PeerRequestKind
 from neuro.proxy.request_handler_wrapper import run_handler
-from neuro.proxy.synthetic_responses import send_denial, send_text, text_headers
+from neuro.proxy.synthetic_responses import send_synthetic, send_text, text_headers
 
 if TYPE_CHECKING:
     import socket
@@ -211,15 +211,11 @@ class PeerServer:
                 exchange, 504, "This node has different site rules", now_s=self._clock.wall_s()
             )
             return
-        # A peer of an earlier version does not make this check for its clients.
-        if (denial := site.rules.refuse_traversal(facts.target)) is not None:
-            send_denial(exchange, denial, now_s=self._clock.wall_s())
+        # A peer of an earlier version does not check rewrites for path traversal.
+        decision = site.rules.decide(facts)
+        if decision.response is not None:
+            send_synthetic(exchange, decision.response, now_s=self._clock.wall_s())
             return
-        facts.key = site_key(
-            facts.authority,
-            facts.target,
-            site.rules.query,
-            scheme=facts.scheme,
-            has_implicit_vary=facts.has_implicit_vary,
-        )
+        url = url_of(decision.key)
+        facts.key = with_implicit_vary(url) if facts.has_implicit_vary else url
         await site.handle(exchange)

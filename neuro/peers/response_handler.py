@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from neuro.peers.client import PeerClient, PeerEntry
     from neuro.proxy.cache_storage import CacheStorage
     from neuro.proxy.lookup_result import LookupResult
-    from neuro.rules.rate_limit import Limits
     from neuro.rules.response_transform import BodySource
+    from neuro.upstream.client_concurrency import ClientConcurrency
 
 _FAILED: Final = frozenset(
     (
@@ -76,7 +76,7 @@ class PeerFetcher:
         sources: PeerClient,
         popularity: Popularity,
         policy: SharedCachePolicy,
-        limits: Limits,
+        limits: ClientConcurrency,
         clock: Clock,
     ) -> None:
         self._sources = sources

@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from neuro.proxy.collapsed_requests import CollapsedRequests
     from neuro.proxy.fill_notifier import FillNotifier
     from neuro.proxy.router import Router
-    from neuro.rules.rate_limit import Limits
     from neuro.storage import ObjectStore
+    from neuro.upstream.client_concurrency import ClientConcurrency
     from neuro.upstream.engine_request_bridge import Exchanges
 
 
@@ -128,6 +128,6 @@ class PeerService:
             },
         }
 
-    def make_fetcher(self, policy: SharedCachePolicy, limits: Limits) -> PeerFetcher:
+    def make_fetcher(self, policy: SharedCachePolicy, limits: ClientConcurrency) -> PeerFetcher:
         """The way to the peers for one site."""
         return PeerFetcher(self.sources, self._popularity, policy, limits, self._clock)

@@ -21,7 +21,9 @@ from neuro.cache.key import url_of
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS, RequestInfo, peer_node_of
 from neuro.errors import UpstreamError
 from neuro.http.caching.cache_control import parse_delta_seconds
-from neuro.rules.cache_key_components import find_keyed_cookies
+from neuro.http.proxying.cookie_header_wildcards import is_listed
+from neuro.http.proxying.ignored_cookies import parse_cookies
+from neuro.rules.rule_table import COOKIE_HEADER_PREFIX
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -118,7 +120,11 @@ def anonymize_headers(headers: Headers, selecting: Iterable[bytes]) -> Headers:
     """
     names = frozenset(selecting)
     kept = headers.only(_CLIENT_SOFTWARE_HEADERS | _FORWARDING_HEADERS | names)
-    cookies = [name + b"=" + value for name, value in find_keyed_cookies(headers, names)]
+    derived = (name.partition(COOKIE_HEADER_PREFIX) for name in names)
+    keyed = [pattern.removeprefix(b"~") for before, _, pattern in derived if not before]
+    cookies = [
+        b"=".join(pair) for pair in parse_cookies(headers) if is_listed(pair[0].lower(), keyed)
+    ]
     if cookies:
         kept = kept.replace(b"Cookie", b"; ".join(cookies))
     if b"x-forwarded-for" in names:

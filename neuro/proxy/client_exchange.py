@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from neuro.native import RequestEvent
     from neuro.proxy.cache_decision_log import DecisionLog
-    from neuro.rules.cors_and_error_pages import Page
+    from neuro.rules.rule_table import Decision
 
 BODY_WINDOW_BYTES = 262_144
 """Flow control window for the request body: four of the engine's largest chunks."""
@@ -119,13 +119,12 @@ class ClientExchange:
         "_stage",
         "_turn",
         "_writable",
-        "added",
         "collapse_key",
+        "decision",
         "decisions",
         "headers",
         "keep",
         "log_reasons",
-        "pages",
         "reason",
         "remainder",
         "request",
@@ -154,9 +153,8 @@ class ClientExchange:
         """
         self.requeue: Callable[[ClientExchange], None] | None = None
         """Puts the request back into the fair queue; None if it did not come through one."""
-        self.added: tuple[Header, ...] = ()  # Headers that the site adds to every response.
         self.shows_outcome = False  # Whether to add X-Cache.
-        self.pages: tuple[Page, ...] = ()
+        self.decision: Decision | None = None  # Set if the site has error pages.
         self.reason = ""  # The reason shown in the access log.
         self.sent = (0, 0)  # Status and outcome, once they are sent.
         self.remainder: tuple[int, Span] | None = None
@@ -408,8 +406,6 @@ class ClientExchange:
         more: bool = False,
     ) -> None:
         self._require_present()
-        if self.added:
-            headers = headers.without(*(name for name, _ in self.added)).extend(self.added)
         if self.shows_outcome:
             headers = headers.replace(b"X-Cache", WORDS[outcome])
         self._record_reason()

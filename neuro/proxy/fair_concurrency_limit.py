@@ -2,7 +2,7 @@
 
 One client may use all slots. When none is free, a client with fewer slots preempts one from the
 client with the most, so locking others out takes as many clients as there are slots. If the clients
-are tied, the same rule applies to sites. `neuro.rules.client_network_grouping` defines what counts
+are tied, the same rule applies to sites. `neuro.upstream.client_networks` defines what counts
 as one client.
 
 Source: Bertsekas and Gallager, Data Networks, section 6.5.2.
@@ -12,12 +12,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from neuro.rules.client_network_grouping import networks_of
+from neuro.upstream.client_networks import networks_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.rules.client_network_grouping import Networks
+    from neuro.upstream.client_networks import Networks
 
 
 class FairSlots:

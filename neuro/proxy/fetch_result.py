@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from neuro.proxy.cache_fill import FillRun
     from neuro.proxy.lookup_result import LookupResult
     from neuro.rules.response_transform import BodySource
-    from neuro.rules.site_rules import Denial
     from neuro.upstream.response import UpstreamResponse
 
 
@@ -104,13 +103,6 @@ class Rejected:
 
 
 @record(frozen=True, slots=True)
-class Denied:
-    """The site's own rules do."""
-
-    denial: Denial
-
-
-@record(frozen=True, slots=True)
 class Switched:
     """The origin leaves HTTP together with the client."""
 
@@ -125,4 +117,4 @@ class Waited:
     forward: bytes
 
 
-Source = FetchResult | Stored | Rejected | Denied | Switched
+Source = FetchResult | Stored | Rejected | Switched

@@ -24,6 +24,7 @@ from neuro.http.proxying.implicit_vary import normalize_feed_reader
 from neuro.http.proxying.request_header_classification import ADDRESSES, unkeyed_names
 from neuro.overload.admission import Admission
 from neuro.proxy.application_tags import translate_tag_header
+from neuro.upstream.client_concurrency import ClientConcurrency
 from neuro.upstream.request import METHODS_WITH_CONTENT, UPGRADE, UpstreamRequest
 
 if TYPE_CHECKING:
@@ -58,6 +59,7 @@ class Forwarder:
     ) -> None:
         self.cdn_id = cdn_id
         self.line = line
+        self.concurrency = ClientConcurrency(rules.config.limits.client_in_flight_max or 0)
         self._rules = rules
         self._is_behind_proxies = bool(settings.trusted_proxies)
         self._trusts_forwarded_host = settings.trusts_forwarded_host
@@ -139,7 +141,7 @@ class Forwarder:
             client=client,
             logs_in=_logs_in(final),
             is_upgrade=facts.is_upgrade,
-            in_flight=self._rules.limits.find(facts.request),
+            in_flight=self.concurrency.find(facts.request),
             fetch=facts.fetch,
             claim=Admission(self.line, facts),
         )

@@ -12,16 +12,16 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from neuro.cache import EntryMalformed, EntryMeta, Fetch, Revalidate, StoredResponse
-from neuro.cache.key import PLAIN_QUERY, primary_of, site_key, url_of
+from neuro.cache.key import primary_of, site_key, url_of
 from neuro.cache.request_decision import plan_refresh_ahead
 from neuro.cache.sensitive_urls import find_secret
 from neuro.errors import InvalidHeaderError
 from neuro.http.caching.vary import AS_BROWSERS, ENCODING
-from neuro.http.dot_segments import remove_dot_segments
 from neuro.http.headers import Headers
 from neuro.http.proxying.request_header_classification import identifies_client
+from neuro.native import remove_dot_segments
 from neuro.proxy.background_request import PURPOSE, BackgroundRequest, make_prefetch_request
-from neuro.rules.cache_key_components import is_stand_in
+from neuro.rules.rule_table import COOKIE_HEADER_PREFIX, DEVICE_HEADER
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -94,8 +94,9 @@ class PrefetchFetcher:
     def make_key(self, query: ExplainQuery) -> bytes:
         """Compute the primary cache key of a request, using the query rules of its site."""
         site = self._get_sites().find(query.authority)
-        query_rules = PLAIN_QUERY if site is None else site.rules.query
-        return site_key(query.authority, query.target, query_rules, scheme=query.scheme)
+        if site is None:
+            return site_key(query.authority, query.target, scheme=query.scheme)
+        return site.rules.table.make_key(query.scheme, query.authority, query.target)
 
     def normalize(self, url: str) -> str:
         """Normalize a URL by its site's query rules, and return the resulting cache key as a
@@ -105,9 +106,7 @@ class PrefetchFetcher:
         site = self._get_sites().find(background.authority)
         if site is None:
             return url
-        key = site_key(
-            background.authority, background.target, site.rules.query, scheme=background.scheme
-        )
+        key = site.rules.table.make_key(background.scheme, background.authority, background.target)
         return key.decode("latin-1")
 
     def needs_prefetch(self, key: bytes) -> bool:
@@ -188,10 +187,8 @@ class PrefetchFetcher:
         rules = site.rules
         if rules.is_https_shared:
             background.scheme = b"https"
-        denial = rules.is_network_allowed(background) or rules.find_denial(
-            background, Headers(), self._clock.wall_s()
-        )
-        return None if denial is not None or rules.bypasses(background, Headers()) else site
+        decision = rules.table.evaluate(background, (), now_s=self._clock.wall_s())
+        return None if decision.response is not None or decision.bypasses_cache else site
 
     def _find_selecting(self, key: bytes) -> tuple[tuple[bytes, bytes | None], ...] | None:
         """Return the headers that select a cached variant; None if it is gone or varies by
@@ -241,7 +238,7 @@ def _make_request(
     )
     headers = request.fields
     for name, value in chosen:
-        if name == ENCODING or is_stand_in(name):
+        if name in (ENCODING, DEVICE_HEADER) or name.startswith(COOKIE_HEADER_PREFIX):
             continue
         headers = headers.without(name)
         if value is not None:

@@ -1,7 +1,7 @@
 """Routing of slow-path requests to a site or the object API, by host and path.
 
-The router itself responds to forwarding loops, unknown hosts, methods that a proxy must not
-forward, and requests that a site's rules deny or redirect. The origin always comes from the
+The router itself responds to forwarding loops, unknown hosts, and methods that a proxy must not
+forward. The engine has already applied the site's access rules. The origin always comes from the
 configuration, never from the request.
 
 A reload replaces the site table for new requests. Requests in flight keep their site.
@@ -27,9 +27,8 @@ from neuro.http.proxying.proxy_status import (
     proxy_status,
 )
 from neuro.peers.inbound_request import peer_operation
-from neuro.proxy.synthetic_responses import count_request, send_denial, send_text, text_headers
-from neuro.rules.https_redirect import NO_HTTPS_RULES
-from neuro.rules.site_rules import Denial
+from neuro.proxy.synthetic_responses import send_synthetic, send_text, text_headers
+from neuro.rules.rule_table import SyntheticResponse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -38,7 +37,6 @@ if TYPE_CHECKING:
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.site_handler import SiteHandler
     from neuro.proxy.site_table import SiteTable
-    from neuro.rules.site_rules import SiteRules
 
 _log = logging.getLogger("neuro.edge")
 
@@ -86,8 +84,8 @@ class Router:
         self._clock = clock
         self.sites = sites
         self._has_warned = False
-        self.objects_https = NO_HTTPS_RULES
-        """HTTPS redirect rules for object API reads. Writers have a token or are local."""
+        self.objects_require_https = False
+        """Whether object API reads are redirected to HTTPS. Writers have a token or are local."""
         self.find_challenge_response: Callable[[bytes], bytes | None] = lambda _token: None
         self.get_unready_reasons: Callable[[], Sequence[str]] | None = None
         self.on_response: Callable[[ClientExchange], None] | None = None
@@ -126,6 +124,10 @@ class Router:
             return
         if self._purge_method is not None and request.method in self._purge_method.methods:
             await self._purge_method.handle(exchange)
+            return
+        if request.is_refused:
+            response = SyntheticResponse.from_bytes(request.payload)
+            send_synthetic(exchange, response, now_s=self._clock.wall_s())
             return
         if request.method in (b"CONNECT", b"TRACE"):
             # CONNECT would make this an open proxy, and TRACE would reveal internal headers.
@@ -168,9 +170,9 @@ class Router:
         elif is_blob_key(request.key):
             text = "This path is reserved for cluster nodes"
             send_text(exchange, 404, text, now_s=now_s)
-        elif is_read and (location := self.objects_https.find_location(request)) is not None:
-            headers = ((b"Location", location),)
-            send_denial(exchange, Denial(308, "", "https-redirect", headers), now_s=now_s)
+        elif is_read and self.objects_require_https and request.scheme == b"http":
+            exchange.reason = "https-redirect"
+            self._redirect(exchange, b"https://" + request.authority + request.target)
         else:
             await self.object_api.handle(exchange)
 
@@ -185,10 +187,13 @@ class Router:
         request = exchange.request
         exchange.reason = "not-encoded"
         target = quote_from_bytes(request.target, safe=_ASCII).encode("ascii")
-        location = (b"Location", request.scheme + b"://" + request.authority + target)
-        status = CacheStatus(detail=b"not-encoded")
-        headers = text_headers(self._clock.wall_s(), status, (location,)).without(b"content-type")
-        exchange.send_bytes(308, headers, b"", outcome=Outcome.BYPASS, close=True)
+        self._redirect(exchange, request.scheme + b"://" + request.authority + target, close=True)
+
+    def _redirect(self, exchange: ClientExchange, location: bytes, *, close: bool = False) -> None:
+        status = CacheStatus(detail=exchange.reason.encode("ascii"))
+        headers = text_headers(self._clock.wall_s(), status, ((b"Location", location),))
+        headers = headers.without(b"content-type")
+        exchange.send_bytes(308, headers, b"", outcome=Outcome.BYPASS, close=close)
 
     def _serve_acme_challenge(self, exchange: ClientExchange) -> bool:
         """Respond to an ACME challenge of this cluster; return False if the token is unknown."""
@@ -219,35 +224,18 @@ class Router:
         )
 
     async def _handle_site(self, exchange: ClientExchange, site: SiteHandler) -> None:
-        rules = site.rules
-        exchange.shows_outcome = rules.x_cache
-        exchange.pages = rules.pages
-        if rules.cors.is_needed and not rules.cors.is_open:
-            headers = rules.cors.lines(exchange.headers.get_single(b"origin"))
-            exchange.added = tuple(headers)
-        denial = self._find_denial(exchange, rules) if rules.may_deny else None
+        request, now_s = exchange.request, self._clock.wall_s()
+        exchange.shows_outcome = site.rules.x_cache
+        if site.rules.config.error_page:
+            exchange.decision = site.rules.decide(request)
         try:
-            if denial is not None:
-                send_denial(exchange, denial, now_s=self._clock.wall_s())
-            elif site.hints.has_rules and exchange.request.target.startswith(RULES_PATH):
-                site.hints.serve_rules(exchange, self._clock.wall_s())
+            if site.hints.has_rules and request.target.startswith(RULES_PATH):
+                site.hints.serve_rules(exchange, now_s)
             else:
                 await site.handle(exchange)
         finally:
-            rules.limits.leave(exchange.request.request)
             if self.on_response is not None:
                 self.on_response(exchange)
-
-    def _find_denial(self, exchange: ClientExchange, rules: SiteRules) -> Denial | None:
-        """Apply the site's access rules and rate limits; return the denial, or None if allowed."""
-        info = exchange.request
-        denial = rules.is_network_allowed(info)
-        if denial is None and rules.limits.counts_hits:
-            denial = count_request(exchange, rules, self._clock)
-        denial = denial or rules.count_named(info, exchange.headers, self._clock.monotonic_ms())
-        denial = denial or rules.find_denial(info, exchange.headers, self._clock.wall_s())
-        exchange.headers = rules.without_password(exchange.headers)
-        return denial
 
     def _reject(
         self, exchange: ClientExchange, status: int, text: str, detail: bytes, error: bytes

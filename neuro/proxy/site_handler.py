@@ -34,7 +34,6 @@ from neuro.http.proxying.forwarding_headers import remove_own_hop
 from neuro.http.proxying.implicit_vary import is_browser_prefetch
 from neuro.peers.inbound_request import is_lookup, peer_operation
 from neuro.proxy.fetch_result import (
-    Denied,
     Failed,
     Filling,
     Rejected,
@@ -45,7 +44,7 @@ from neuro.proxy.fetch_result import (
     Waited,
 )
 from neuro.proxy.slices.origin_fetcher import SliceChanged
-from neuro.proxy.synthetic_responses import count_request, send_origin_error
+from neuro.proxy.synthetic_responses import send_origin_error
 from neuro.proxy.websocket_tunnels import TUNNELS_FULL
 from neuro.upstream.request import UPGRADE
 from neuro.upstream.response import SWITCHING_PROTOCOLS
@@ -131,17 +130,21 @@ class SiteHandler:
         request = self.request_origin(facts, exchange.headers, has_body=facts.has_body)
         exchange.collapse_key = request.flight_key
         waited_for: bytes | None = None
-        for round_index in range(ROUNDS_MAX):
-            is_last = round_index == ROUNDS_MAX - 1
-            waited_for = await self._handle_round(exchange, request, waited_for, is_last=is_last)
-            if waited_for is None:
-                return
+        try:
+            for round_index in range(ROUNDS_MAX):
+                is_last = round_index == ROUNDS_MAX - 1
+                waited_for = await self._handle_round(
+                    exchange, request, waited_for, is_last=is_last
+                )
+                if waited_for is None:
+                    return
+        finally:
+            self.forwarder.concurrency.leave(facts.request)
 
     async def resume(self, exchange: ClientExchange) -> None:
         """Send the remainder of a sliced response for which the engine found no next slice."""
-        headers = self.rules.without_password(exchange.headers)
         await self._responder.slice_sender.resume(
-            exchange, self.request_origin(exchange.request, headers)
+            exchange, self.request_origin(exchange.request, exchange.headers)
         )
 
     async def _handle_round(
@@ -193,7 +196,7 @@ class SiteHandler:
             if not self._tunnels.has_slot(facts.client_address):
                 return None, Reject(503, TUNNELS_FULL)
             return None, PassThrough(request.method, request.fields, b"bypass", "upgrade")
-        if self.rules.bypasses(facts, exchange.headers):
+        if self.rules.decide(facts).bypasses_cache:
             return None, PassThrough(facts.method, request.fields, b"bypass", "rule")
         # Where each answer is in another version, only one that has all of it helps in the end.
         # A node wants what it asks for: it has looked for the page itself.
@@ -240,18 +243,14 @@ class SiteHandler:
             )
         return found, plan
 
-    def _deny(self, exchange: ClientExchange) -> Denied | None:
-        """The answer to a request that needs the origin and meets a rule for only such."""
-        rules = self.rules
-        if not rules.may_deny_misses:
-            return None
-        if peer_operation(exchange.request) is not None:
-            return None  # counted where the client asked
-        now_ms = self._clock.monotonic_ms()
-        denial = rules.count_named(exchange.request, exchange.headers, now_ms, is_miss=True)
-        if denial is None and not rules.limits.counts_hits:
-            denial = count_request(exchange, rules, self._clock)
-        return None if denial is None else Denied(denial)
+    def _is_over_concurrency_limit(self, exchange: ClientExchange) -> bool:
+        """Count a request that needs the origin, unless its client has too many in flight."""
+        facts = exchange.request
+        if self.rules.config.limits.client_in_flight_max is None or peer_operation(facts):
+            return False  # A peer's request was counted by the node that its client asked.
+        if not any(self.rules.decide(facts).find("limits")):
+            return False
+        return not self.forwarder.concurrency.enter(facts.request, facts.client_address)
 
     # ---------------------------------------------------------- with what
 
@@ -266,9 +265,8 @@ class SiteHandler:
     ) -> Source | Waited | None:
         """What the request is answered with; None: its client has left."""
         is_stored = isinstance(plan, Serve) and not self._slices.lacks(plan.stored, plan.reply)
-        denied = None if is_stored or waited_for is not None else self._deny(exchange)
-        if denied is not None:
-            return denied
+        if not is_stored and self._is_over_concurrency_limit(exchange):
+            return Rejected(429, "rate-limited")
         if isinstance(plan, Serve):
             if plan.refresh is not None and found is not None:
                 self.revalidator.refresh(exchange.request, request, plan.refresh, found)

@@ -27,7 +27,6 @@ from neuro.overload.waiting_page import REASON_QUEUED, send_shed_response
 from neuro.peers.inbound_request import is_lookup, peer_operation
 from neuro.proxy.cached_response_sender import send_reply
 from neuro.proxy.fetch_result import (
-    Denied,
     Failed,
     Fallback,
     Filling,
@@ -41,7 +40,7 @@ from neuro.proxy.fetch_result import (
     Switched,
 )
 from neuro.proxy.passthrough import pass_response, relay_entry
-from neuro.proxy.synthetic_responses import send_denial, send_origin_error, send_rejection
+from neuro.proxy.synthetic_responses import send_origin_error, send_rejection
 from neuro.proxy.websocket_tunnels import TUNNELS_FULL
 
 if TYPE_CHECKING:
@@ -93,9 +92,7 @@ class Responder:
         """
         exchange.reason = plan.reason
         now_s = self._clock.wall_s()
-        if isinstance(source, Denied):
-            send_denial(exchange, source.denial, now_s=now_s)
-        elif isinstance(source, Rejected):
+        if isinstance(source, Rejected):
             send_rejection(exchange, source.status, source.reason, now_s=now_s)
         elif isinstance(source, Switched):
             if not await self._tunnels.join(exchange, source.response, source.fields):

@@ -9,20 +9,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass, fields, replace
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cache.key import OBJECT_PATH
 from neuro.config.sites.schema import SiteConfig
 from neuro.engine.settings import EdgeSettings
-from neuro.errors import ConfigError
-from neuro.rules.host_routing import (
-    ENGINE_ROWS_MAX,
-    ENGINE_SITES_MAX,
-    HostTable,
-    encode_host_options,
-    encode_rows,
-    encode_sites,
-)
+from neuro.rules.host_routing import ENGINE_ROWS_MAX, HostTable, encode_sites
 from neuro.rules.site_policy_builder import make_rules
 
 if TYPE_CHECKING:
@@ -46,20 +38,14 @@ _get_shared_settings = attrgetter(
 )
 
 
-class _SharedRules(NamedTuple):
-    """Rules that several sites share, and their encoding for the engine."""
-
-    rules: SiteRules
-    encoded: bytes
-
-
 @dataclass(slots=True, eq=False)
 class _Site:
     settings: SiteSettings
     hosts: tuple[str, ...]
     rules: SiteRules | None
     """Set only for a site that is opened eagerly."""
-    shared_rules: _SharedRules
+    shared_rules: SiteRules
+    """The rules that the engine gets, which other sites may share."""
     handler: SiteHandler | None = None
 
     @property
@@ -80,8 +66,7 @@ class SiteTable:
         """Build the table, reusing the unchanged sites of the `active` and `checked` tables.
 
         Raises:
-            ConfigError, OSError: A file that a site refers to is unusable, or there are too many
-                distinct site configurations.
+            ConfigError, OSError: A file that a site refers to is unusable.
         """
         settings = settings or EdgeSettings()
         self._open_site = open_site
@@ -89,7 +74,7 @@ class SiteTable:
         self._trusts_forwarded_host = settings.trusts_forwarded_host
         self._object_hosts = settings.object_api.config.hosts
         self._object_host_table = HostTable((host, True) for host in self._object_hosts)
-        self._shared_rules_cache: dict[object, _SharedRules] = {}
+        self._shared_rules_cache: dict[object, SiteRules] = {}
         is_same = (
             active is not None
             and active._trusted == self._trusted
@@ -115,14 +100,7 @@ class SiteTable:
         for title in self.titles:
             if len(self.rows) < ENGINE_ROWS_MAX:
                 self.rows.setdefault(title, len(self.rows))
-        self._own, self._alike = _group_by_rules(self._sites)
-        if (count := len(self._own) + len(self._alike)) > ENGINE_SITES_MAX:
-            text = (
-                f"too many distinct site configurations: {count} sites differ in cache keys, "
-                f"bypass rules, redirects or limits, and the limit is {ENGINE_SITES_MAX}; use the "
-                "same rules for more sites"
-            )
-            raise ConfigError(text, faults=(text,))
+        self._groups = _group_by_rules(self._sites)
 
     def find(self, authority: bytes) -> SiteHandler | None:
         """Return the handler of the site for a normalized authority, opening it if necessary; or
@@ -162,14 +140,14 @@ class SiteTable:
 
         The engine then records one in `text_every` requests for the access log, or none if it is 0.
         """
-        table = encode_sites(
-            self._own, text_every=text_every, trusted=self._trusted, alike=self._alike
+        return encode_sites(
+            groups=self._groups,
+            text_every=text_every,
+            trusted=self._trusted,
+            trusts_forwarded_host=self._trusts_forwarded_host,
+            object_hosts=self._object_hosts,
+            rows={host: self.rows.get(s.title, 0) for s in self._sites for host in s.hosts},
         )
-        rows = ((host, self.rows.get(s.title, 0)) for s in self._sites for host in s.hosts)
-        options = encode_host_options(
-            self._object_hosts, trusts_forwarded_host=self._trusts_forwarded_host
-        )
-        return table + encode_rows(rows) + options
 
     def _open(self, site: _Site) -> SiteHandler:
         site.handler = self._open_site(site.settings, site.rules or make_rules(site.settings))
@@ -179,23 +157,15 @@ class SiteTable:
         config = settings.rules
         has_probes = settings.origins is not None and settings.origins.health is not None
         is_eager = is_eager or has_probes or _reads_files(settings)
-        if config is None:
+        if config is None or is_eager:
             rules = make_rules(settings)
-            return _Site(settings, rules.hosts, rules, _make_shared_rules(rules))
-        key = (settings.ignore_request_cache_control, settings.redirects_to_https)
-        seen = (key, _get_shared_settings(config))
+            return _Site(settings, rules.hosts, rules, rules)
+        inherited = (settings.ignore_request_cache_control, settings.redirects_to_https)
+        seen = (inherited, settings.hsts_s, _get_shared_settings(config))
         if (shared_rules := self._shared_rules_cache.get(seen)) is None:
-            shared_rules = _make_shared_rules(
-                make_rules(replace(settings, rules=replace(config, **_PER_SITE_SETTINGS)))
-            )
-            self._shared_rules_cache[seen] = shared_rules
-        return _Site(
-            settings, config.hosts, make_rules(settings) if is_eager else None, shared_rules
-        )
-
-
-def _make_shared_rules(rules: SiteRules) -> _SharedRules:
-    return _SharedRules(rules, encode_sites([rules], text_every=0))
+            neutral = replace(settings, rules=replace(config, **_PER_SITE_SETTINGS))
+            shared_rules = self._shared_rules_cache[seen] = make_rules(neutral)
+        return _Site(settings, config.hosts, None, shared_rules)
 
 
 def _reads_files(site: SiteSettings) -> bool:
@@ -203,20 +173,17 @@ def _reads_files(site: SiteSettings) -> bool:
     rules = site.rules
     if rules is None:
         return False
-    return bool(rules.error_page or rules.signed.key or rules.access.password_file)
+    has_password = any(rule.password_file for rule in rules.access)
+    return bool(rules.error_page or rules.signed.key or has_password)
 
 
-def _group_by_rules(
-    sites: Sequence[_Site],
-) -> tuple[list[SiteRules], list[tuple[SiteRules, list[str]]]]:
-    """Split the sites for the engine: the first ones individually, the rest grouped by rules."""
-    own: list[SiteRules] = []
-    alike: dict[bytes, tuple[SiteRules, list[str]]] = {}
+def _group_by_rules(sites: Sequence[_Site]) -> list[tuple[SiteRules, list[str]]]:
+    """Group the sites for the engine: the first ones individually, the rest by equal rules."""
+    groups: dict[object, tuple[SiteRules, list[str]]] = {}
     for index, site in enumerate(sites):
-        if index < EAGER_SITES_MAX and site.rules is not None:
-            own.append(site.rules)
-        else:
-            alike.setdefault(site.shared_rules.encoded, (site.shared_rules.rules, []))[1].extend(
-                site.hosts
-            )
-    return own, list(alike.values())
+        table = site.shared_rules.table
+        name = (
+            index if index < EAGER_SITES_MAX else (table.encoded_for_engine, table.ignored_cookies)
+        )
+        groups.setdefault(name, (site.shared_rules, []))[1].extend(site.hosts)
+    return list(groups.values())

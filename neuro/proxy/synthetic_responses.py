@@ -1,4 +1,4 @@
-"""Responses that the proxy generates itself: errors, denials and redirects.
+"""Responses that the proxy generates itself, mostly errors.
 
 This module also maps origin failures to HTTP statuses and `Proxy-Status` error types.
 """
@@ -6,7 +6,6 @@ This module also maps origin failures to HTTP statuses and `Proxy-Status` error 
 from __future__ import annotations
 
 import errno
-import math
 import socket
 import ssl
 from typing import TYPE_CHECKING, Final
@@ -31,10 +30,9 @@ from neuro.upstream.engine_request_bridge import describe_phase
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from neuro.clock import Clock
     from neuro.http.headers import Header
     from neuro.proxy.client_exchange import ClientExchange
-    from neuro.rules.site_rules import Denial, SiteRules
+    from neuro.rules.rule_table import SyntheticResponse
 
 _TIMEOUTS: Final = {
     "connect": proxy.CONNECTION_TIMEOUT,
@@ -58,8 +56,6 @@ _CAUSES: Final[tuple[tuple[type[BaseException], bytes], ...]] = (
     (ssl.SSLError, proxy.TLS_PROTOCOL_ERROR),
 )
 _UNROUTABLE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH)
-_MS_PER_S: Final = 1_000
-_PERMANENT: Final = (301, 308)
 _REJECTION_TEXTS: Final = {
     "only-if-cached": (
         "The request has `Cache-Control: only-if-cached`, and no cached response can be used"
@@ -69,6 +65,7 @@ _REJECTION_TEXTS: Final = {
     ),
     "origin-failed": "The origin server did not return a valid response",
     "origin-timeout": "The request to the origin server timed out",
+    "rate-limited": "Too many requests; try again later",
     "tunnels-full": "Too many WebSocket connections; try again later",
 }
 
@@ -86,6 +83,12 @@ def text_headers(now_s: int, status: CacheStatus, extra_headers: Iterable[Header
     )
 
 
+def find_error_page(exchange: ClientExchange, status: int) -> tuple[bytes, bytes] | None:
+    """Return the media type and body of the site's page for an error of the node, if it has one."""
+    page = exchange.decision.find_error_page(status, b"text/plain") if exchange.decision else None
+    return None if page is None else page.action[1:]
+
+
 def send_text(
     exchange: ClientExchange,
     status: int,
@@ -99,10 +102,8 @@ def send_text(
     """Send a one-line plain-text response, or the site's custom error page for `status`."""
     headers = text_headers(now_s, cache_status or CacheStatus(), extra_headers)
     body = text.encode("utf-8") + b"\n"
-    page = next((page for page in exchange.pages if page.is_for(status)), None)
-    if page is not None:
-        headers = headers.replace(b"Content-Type", page.media_type)
-        body = page.body
+    if (page := find_error_page(exchange, status)) is not None:
+        headers, body = headers.replace(b"Content-Type", page[0]), page[1]
     exchange.send_bytes(status, headers, body, outcome=outcome)
 
 
@@ -115,6 +116,7 @@ def send_rejection(exchange: ClientExchange, status: int, reason: str, *, now_s:
         _REJECTION_TEXTS.get(reason, f"Request rejected: {reason}"),
         now_s=now_s,
         cache_status=CacheStatus(detail=reason.encode("ascii")),
+        extra_headers=[(b"Retry-After", b"1")] if status == 429 else [],
     )
 
 
@@ -174,35 +176,9 @@ def send_origin_error(
     )
 
 
-# -- Rate limiting, and responses that a site's rules produce without the cache or the origin.
-
-
-def count_request(exchange: ClientExchange, rules: SiteRules, clock: Clock) -> Denial | None:
-    """Count a request against the site's rate limits; return a 429 denial if it exceeds them.
-
-    The router releases the request's concurrency slot when the request ends.
-    """
-    info = exchange.request
-    wait_ms = rules.limits.enter(info.request, info.client_address, clock.monotonic_ms())
-    return rules.too_many(math.ceil(wait_ms / _MS_PER_S)) if wait_ms > 0 else None
-
-
-def send_denial(exchange: ClientExchange, denial: Denial, *, now_s: int) -> None:
-    """Send the response that a site rule produced, such as a 403, a 429 or a redirect."""
-    exchange.reason = denial.reason
-    status = CacheStatus(detail=denial.reason.encode("ascii"))
-    if denial.text:
-        send_text(
-            exchange,
-            denial.status,
-            denial.text,
-            now_s=now_s,
-            cache_status=status,
-            extra_headers=denial.lines,
-        )
-        return
-    headers = text_headers(now_s, status, denial.lines).without(b"content-type")
-    if denial.status in _PERMANENT:
-        headers = headers.without(b"cache-control")  # Browsers may cache it.
-    length = None if denial.status == 204 else 0
-    exchange.send_headers(denial.status, headers, length=length, outcome=Outcome.BYPASS)
+def send_synthetic(exchange: ClientExchange, response: SyntheticResponse, *, now_s: int) -> None:
+    """Send the response of a site rule, for a request that the engine did not respond to itself."""
+    exchange.reason = response.reason
+    headers = response.headers.append(b"Date", format_date(now_s))
+    outcome = Outcome.ERROR if response.status >= 400 else Outcome.BYPASS
+    exchange.send_bytes(response.status, headers, response.body, outcome=outcome)

@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING
 from neuro.cache import Outcome
 from neuro.cache.purge_rule import PurgeInvalid
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
+from neuro.config.sites.conditions import Conditions
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.proxying.request_header_classification import is_proxy_header
 from neuro.proxy.synthetic_responses import send_text, text_headers
 from neuro.purge.purger import PurgeBusy
 from neuro.purge.request_parser import parse_method
-from neuro.rules.matchers import NetworkSet
+from neuro.rules.condition_encoding import PathMode
+from neuro.rules.rule_table import ConditionList
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -28,6 +30,11 @@ if TYPE_CHECKING:
     from neuro.purge.purger import Purger
 
 
+def _match_networks(networks: Iterable[Network]) -> ConditionList:
+    listed = tuple(networks)
+    return ConditionList([Conditions(networks=listed)] if listed else [], PathMode.STRICT)
+
+
 class PurgeMethod:
     """Handler for PURGE requests, which require a token or an allowed client address."""
 
@@ -35,7 +42,7 @@ class PurgeMethod:
         self._purger = purger
         self._tokens = tokens
         self._clock = clock
-        self._clients = self._proxies = NetworkSet(())
+        self._clients = self._proxies = _match_networks(())
         self._tag_headers: list[bytes] = []
 
     @property
@@ -54,7 +61,7 @@ class PurgeMethod:
         self, clients: Iterable[Network], *, proxies: Iterable[Network]
     ) -> None:
         """Set the client networks that may purge without a token, and the trusted proxies."""
-        self._clients, self._proxies = NetworkSet(clients), NetworkSet(proxies)
+        self._clients, self._proxies = _match_networks(clients), _match_networks(proxies)
 
     async def handle(self, exchange: ClientExchange) -> None:
         """Authorize and apply a PURGE request, and respond with a JSON report or an error."""
@@ -100,7 +107,7 @@ class PurgeMethod:
             exchange.request.client_address,
             self._find_distrust_reason(exchange),
         )
-        if not distrust_reason and address in self._clients:
+        if not distrust_reason and self._clients.find(exchange.request):
             return True
         if distrust_reason:
             hint = f"`--purge-from` does not apply, because {distrust_reason}"
@@ -126,7 +133,7 @@ class PurgeMethod:
         if not info.is_relayed:
             return "the request came through a proxy that is not in `--trusted-proxies`"
         # A proxy that writes one of these two headers passes the other on unchecked.
-        if info.client_address in self._proxies or names >= {b"forwarded", b"x-forwarded-for"}:
+        if self._proxies.find(info) or names >= {b"forwarded", b"x-forwarded-for"}:
             return "the proxy did not identify exactly one client in `X-Forwarded-For`"
         return ""
 

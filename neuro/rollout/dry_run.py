@@ -14,13 +14,11 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.cache import Outcome
-from neuro.cache.key import SITE_PREFIXES, primary_of, site_key, url_of
+from neuro.cache.key import SITE_PREFIXES, primary_of, url_of
 from neuro.engine.internal_request_info import RequestInfo
-from neuro.http.headers import Headers
 from neuro.http.methods_and_statuses import CACHEABLE_METHODS
 from neuro.http.proxying.ignored_cookies import parse_cookies
 from neuro.rules.host_routing import HostTable
-from neuro.rules.matchers import path_of
 from neuro.rules.site_policy_builder import make_rules
 
 if TYPE_CHECKING:
@@ -177,7 +175,7 @@ def replay(
         ):
             counts[request.kind, text] += 1
             if request.kind == "hits":
-                url = (request.authority + path_of(request.target))[:_EXAMPLE_LENGTH_MAX]
+                url = (request.authority + request.target.partition(b"?")[0])[:_EXAMPLE_LENGTH_MAX]
                 examples[request.kind, text] = url.decode("latin-1")
     return [
         *(
@@ -196,38 +194,31 @@ class _Handling(NamedTuple):
 
 
 def _predict_handling(site: SiteSettings, rules: SiteRules, request: RequestSummary) -> _Handling:
-    """Predict how a site handles a request, in the same order as `neuro.proxy.router`."""
+    """Predict how a site handles a request, with the engine's function for its rules."""
     lines = [(name, b"1") for name in request.names if name.lower() != b"cookie"]
     if request.cookies:
         lines.append((b"Cookie", b"; ".join(name + b"=1" for name in request.cookies)))
-    headers = Headers(lines)
     # If both schemes share a cache key, a hit's key does not show which was used.
-    scheme = (
-        b"https" if request.kind == "hits" and not rules.query.counts_scheme else request.scheme
-    )
+    is_shared = request.kind == "hits" and not rules.config.key.scheme
     info = RequestInfo(
         method=request.method,
         target=request.target,
         authority=request.authority,
-        key=site_key(request.authority, request.target, rules.query, scheme=scheme),
+        key=b"",
         client_address=request.network,
-        scheme=scheme,
+        scheme=b"https" if is_shared else request.scheme,
     )
-    denial = rules.is_network_allowed(info) if request.network else None
-    if denial := denial or rules.find_denial(info, headers, 0):
-        return _Handling(
-            f"would be {'rejected' if denial.text else 'served'} with status {denial.status}"
-        )
+    info.decision = decision = rules.table.evaluate(info, lines)
+    info.key = url_of(decision.key)
+    if (response := decision.response) is not None:
+        verb = "rejected" if response.status >= 400 else "served"
+        return _Handling(f"would be {verb} with status {response.status}")
     origins = [member.origin.url for member in site.all_origins.members]
-    if request.method not in CACHEABLE_METHODS or rules.bypasses(info, headers):
-        return _Handling(
-            "would bypass the cache", None, rules.origin_target(info, is_cached=False), origins
-        )
-    key, origin_target = (
-        (info.key, rules.selection.names),
-        rules.origin_target(info, is_cached=True),
-    )
-    return _Handling("would become cacheable", key, origin_target, origins)
+    if request.method not in CACHEABLE_METHODS or decision.bypasses_cache:
+        target = rules.origin_target(info, is_cached=False)
+        return _Handling("would bypass the cache", None, target, origins)
+    key, target = (info.key, rules.selecting_names), rules.origin_target(info, is_cached=True)
+    return _Handling("would become cacheable", key, target, origins)
 
 
 def _compare(old: _Handling, new: _Handling) -> str:

@@ -1,7 +1,7 @@
-"""A site's configuration, compiled into rules that are applied to each request.
+"""A site's configuration, compiled into the rule table that the engine evaluates.
 
-`site_rules` combines the others: `host_routing`, `cache_key_components`, `ttl`, `header_rules`,
-`client_access_rules`, `rate_limit`, `signed_urls`, `https_redirect`, `compress` and
-`cors_and_error_pages`. `site_policy_builder` holds the presets, and `cache_rules_hash` lets nodes
-compare their rules.
+`compiler` and `condition_encoding` build the rows, and `host_routing` encodes all sites for the
+engine. `rule_table` calls the engine's function for the requests that Python handles. `site_rules`
+applies its decision to origin fetches, with `header_rules`, `ttl` and `compress`.
+`site_policy_builder` holds the presets, and `cache_rules_hash` lets nodes compare their rules.
 """

@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 _TABLES: Final = (
     *("origin_host", "pass_host", "key", "cache", "ttl", "rewrite", "request_headers"),
-    *("response_headers", "compression", "cors", "error_page", "purge"),
+    *("compression", "error_page", "purge"),
 )
 _INHERITED: Final = (
     *("profile", "default_ttl_s", "negative_ttl_s", "heuristic_percent", "heuristic_max_s"),
-    *("checks_content_type", "hsts_s"),
+    "checks_content_type",
 )
 _DIGEST_BYTES: Final = 8
 # Digests are stored with every object and compared between nodes. Renamed settings are therefore
@@ -45,6 +45,13 @@ def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
     if site.canary_hash:
         return site.canary_hash
     written = {**_non_default_settings(config, _TABLES), **_non_default_settings(site, _INHERITED)}
+    # What the engine changes at delivery is not stored, so it does not count.
+    if edits := [
+        edit for rule in config.response_headers if not (edit := rule.split()[0]).is_empty
+    ]:
+        written["response_headers"] = _to_plain(tuple(edits))
+    if config.cors.origins and not (config.cors.when or config.cors.unless):
+        written["cors"] = True
     if any("*" in name for name in config.key.cookies):
         written["cookie_patterns"] = True  # Earlier versions stored such pages for all clients.
     if not written:

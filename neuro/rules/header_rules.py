@@ -1,26 +1,26 @@
-"""Fields that the operator removes or sets, in requests to the origin or in its responses.
+"""Applies header rules to origin requests, and to responses before they are stored.
 
-Owns which edits are for a path, and their order. Never: which names may be edited at all
-(neuro.config.sites.rules).
+The engine selects the rules (`neuro.rules.rule_table`), and applies those for delivery itself.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import functools
+from typing import TYPE_CHECKING, Final, cast
 
 from neuro.config.sites.rules import RESERVED_HEADERS
+from neuro.config.sites.wildcard_values import CLIENT_ADDRESS_VARIABLE
 from neuro.http.proxying.cookie_header_wildcards import NamePatterns
-from neuro.rules.matchers import PathSet, normal_path
+from neuro.rules.compiler import LIFETIME_HEADERS
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterator
+    from collections.abc import Container, Iterable
 
-    from neuro.config.sites.rules import HeaderRule
+    from neuro.config.sites.rules import RequestHeaderRule, ResponseHeaderRule
     from neuro.http.headers import Headers
+    from neuro.rules.compiler import Row
 
-_CACHE_FIELDS: Final = frozenset(
-    (b"cache-control", b"cdn-cache-control", b"surrogate-control", b"expires", b"last-modified")
-)
+_LIFETIME_HEADERS: Final = frozenset(name.encode("ascii") for name in LIFETIME_HEADERS)
 # What a client says to this cache, whatever the origin is told.
 _FOR_THIS_CACHE: Final = frozenset(
     (
@@ -31,71 +31,76 @@ _FOR_THIS_CACHE: Final = frozenset(
 _RESERVED: Final = frozenset(name.encode("ascii") for name in RESERVED_HEADERS)
 # Without these, a partial, compressed or negotiated body would pass as the plain response.
 _REMOVED_ONLY_BY_NAME: Final = frozenset((b"content-encoding", b"content-range", b"vary"))
+_ADDRESS: Final = CLIENT_ADDRESS_VARIABLE.encode("ascii")
 
 
-class _Edit:
-    def __init__(self, config: HeaderRule) -> None:
-        self.paths = PathSet(config.path)
-        self.lines = [
-            (name.encode("ascii"), value.strip().encode("ascii")) for name, value in config.set
-        ]
+class HeaderEdit:
+    """The changes that one header rule makes."""
+
+    def __init__(self, rule: RequestHeaderRule | ResponseHeaderRule) -> None:
+        self.lines = [(name.encode("ascii"), value.encode("ascii")) for name, value in rule.set]
         self.set_names = frozenset(name.lower() for name, _ in self.lines)
-        self.remove_patterns = [name.lower().encode("ascii") for name in config.remove]
+        self.address_names = [name for name, value in self.lines if value == _ADDRESS]
+        self.remove_patterns = [name.lower().encode("ascii") for name in rule.remove]
         self._removed = NamePatterns(self.remove_patterns)
+        self.cookies = NamePatterns(name.encode() for name in getattr(rule, "remove_cookies", ()))
 
     def removes(self, name: bytes) -> bool:
-        """Whether the header with this lower-case name is removed. No pattern removes `Host`,
+        """Whether the header with this lowercase name is removed. No pattern removes `Host`,
         framing or the other reserved headers."""
         if name in _REMOVED_ONLY_BY_NAME:
             return name in self.remove_patterns
         return name in self._removed and name not in _RESERVED
 
+    def remove_cookies(self, headers: Headers) -> Headers:
+        """Return request headers without the cookies that the rule removes."""
+        if not self.cookies:
+            return headers
+        parts = [part.strip() for line in headers.get_all(b"cookie") for part in line.split(b";")]
+        kept = [part for part in parts if part and part.partition(b"=")[0] not in self.cookies]
+        return headers.replace(b"Cookie", b"; ".join(kept)) if kept else headers.without(b"cookie")
 
-class Edits:
-    """The edits of requests, or of responses, in the order of the configuration."""
 
-    def __init__(self, configs: tuple[HeaderRule, ...]) -> None:
-        self._edits = [_Edit(config) for config in configs]
+get_edit = functools.lru_cache(maxsize=4_096)(HeaderEdit)
 
-    def __bool__(self) -> bool:
-        return bool(self._edits)
 
-    @property
-    def patterns(self) -> list[bytes]:
-        """The lower-case names and patterns that are removed or set for some path."""
-        return [name for edit in self._edits for name in (*edit.remove_patterns, *edit.set_names)]
+def _list_edits(rows: Iterable[Row]) -> list[HeaderEdit]:
+    # Rows with an action are applied by the engine.
+    return [
+        get_edit(cast("RequestHeaderRule", row.conditions)) for row in rows if not row.has_action
+    ]
 
-    @staticmethod
-    def have_changed_lifetime(told: Headers, edited: Headers) -> bool:
-        """Whether the edits of a response say something else about how long it lives."""
-        return told.only(_CACHE_FIELDS) != edited.only(_CACHE_FIELDS)
 
-    def takes_away(self, name: bytes) -> bool:
-        """Whether a field of that lower-case name stays behind on every path."""
-        return any(edit.paths.is_any and edit.removes(name) for edit in self._edits)
+def apply_edits(rows: Iterable[Row], headers: Headers, client_address: str = "") -> Headers:
+    """Return `headers` after the header rules in `rows`."""
+    for edit in _list_edits(rows):
+        headers = edit.remove_cookies(
+            headers.without_set(set(filter(edit.removes, headers.names())))
+        )
+        for name, value in edit.lines:
+            headers = headers.replace(name, client_address.encode() if value == _ADDRESS else value)
+    return headers
 
-    def strip(self, fields: Headers, path: bytes, kept: Container[bytes]) -> Headers:
-        """A request without the fields that the edits would remove or replace.
 
-        Args:
-            kept: lower-case names that this cache has to know nevertheless.
-        """
-        edited: set[bytes] = set()
-        for edit in self._find(path, normal_path(path)):
-            edited.update(edit.set_names, filter(edit.removes, fields.names()))
-        return fields.without_set({name for name in edited - _FOR_THIS_CACHE if name not in kept})
+def hide_edited(
+    rows: Iterable[Row], headers: Headers, client_address: str, kept: Container[bytes]
+) -> Headers:
+    """Return request headers without what the rules remove or replace, which selects no variant.
 
-    def apply(self, fields: Headers, path: bytes, normal: bytes) -> Headers:
-        """The fields after the edits."""
-        for edit in self._find(path, normal):
-            fields = fields.without_set(set(filter(edit.removes, fields.names())))
-            for name, value in edit.lines:
-                fields = fields.replace(name, value)
-        return fields
+    A header that gets the client's address differs between clients, so it stays with that value.
 
-    def _find(self, path: bytes, normal: bytes) -> Iterator[_Edit]:
-        for edit in self._edits:
-            # An edit that may let more be stored must not be led astray by an odd spelling.
-            widens = not edit.set_names.isdisjoint(_CACHE_FIELDS)
-            if (edit.paths.covers if widens else edit.paths.guards)(path, normal):
-                yield edit
+    Args:
+        kept: Lowercase names that the cache needs nevertheless.
+    """
+    for edit in _list_edits(rows):
+        edited = {*edit.set_names, *filter(edit.removes, headers.names())} - _FOR_THIS_CACHE
+        headers = headers.without_set({name for name in edited if name not in kept})
+        headers = edit.remove_cookies(headers)
+        for name in edit.address_names:
+            headers = headers.replace(name, client_address.encode("ascii"))
+    return headers
+
+
+def has_changed_lifetime(original: Headers, edited: Headers) -> bool:
+    """Whether header rules have changed how long a response is fresh."""
+    return original.only(_LIFETIME_HEADERS) != edited.only(_LIFETIME_HEADERS)

@@ -16,7 +16,6 @@ from neuro.config.sites.site_value_types import OriginEntry
 from neuro.http.caching.freshness import HeuristicRule
 from neuro.http.proxying.implicit_vary import GROUPS
 from neuro.rules.cache_rules_hash import digest_rules
-from neuro.rules.https_redirect import HttpsRules
 from neuro.rules.site_rules import SiteRules
 
 if TYPE_CHECKING:
@@ -38,16 +37,14 @@ def make_rules(site: SiteSettings) -> SiteRules:
     return SiteRules(
         config,
         obeys_directives=not site.ignore_request_cache_control,
-        https=HttpsRules(site.redirects_to_https, site.hsts_s),
+        redirects_to_https=site.redirects_to_https,
+        hsts_s=site.hsts_s,
     )
 
 
 def make_policy(site: SiteSettings, rules: SiteRules) -> SharedCachePolicy:
     """Build a site's cache policy from its settings, profile and compiled rules."""
     cache = rules.config.cache
-    handled = rules.selection.handled
-    if rules.cors.is_needed:
-        handled |= {b"origin"}  # The CORS headers are added to each response.
     is_permissive = site.profile == PERMISSIVE
     heuristic = HeuristicRule(site.heuristic_percent, site.heuristic_max_s)
     return SharedCachePolicy(
@@ -65,8 +62,8 @@ def make_policy(site: SiteSettings, rules: SiteRules) -> SharedCachePolicy:
         combines_without_validator=is_permissive,
         selects_language=True,
         variants_max=cache.variants_max,
-        selecting_names=rules.selection.names,
-        handled_vary=handled,
+        selecting_names=rules.selecting_names,
+        handled_vary=rules.handled_vary,
         implicit_vary_names=frozenset(name for group in rules.vary_names for name in GROUPS[group]),
         edited_names=rules.edited_names,
         rules_digest=digest_rules(site, rules.config),

@@ -9,127 +9,93 @@ kept.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from neuro.cache.cookie_sharing_rules import FOR_ALL, GRACE_FIELD, RULE_FIELD
-from neuro.config.sites.rules import TtlRule
 from neuro.http.caching.cache_control import DEFAULT_TARGETS, Directives, response_directives
 from neuro.http.caching.cache_deception import is_deceptive
 from neuro.http.caching.freshness import WINDOWS, explicit_lifetime_s
-from neuro.http.methods_and_statuses import CONTENT_STATUSES, HEURISTIC_STATUSES
-from neuro.rules.matchers import PathSet, is_status, path_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from neuro.cache import StoredResponse
+    from neuro.config.sites.rules import TtlRule
     from neuro.http.headers import Headers
+    from neuro.rules.rule_table import Decision
 
 _S: Final = 1_000
 _KEPT: Final = (b"public", b"must-revalidate", b"proxy-revalidate", b"must-understand")
 
 
-class _Rule:
-    def __init__(self, config: TtlRule) -> None:
-        self.config = config
-        self.paths = PathSet(config.path)
-        windows = zip(
-            WINDOWS, (config.stale_while_revalidate_ms, config.stale_if_error_ms), strict=True
-        )
-        self.grace = b", ".join(
-            b"%b=%d" % (name, given_ms // _S) for name, given_ms in windows if given_ms is not None
-        )
-
-    def is_for(self, path: bytes, normal: bytes, status: int, content_type: bytes | None) -> bool:
-        config = self.config
-        statuses = config.status
-        implied = HEURISTIC_STATUSES if config.mode == "cap" else CONTENT_STATUSES
-        has_status = is_status(statuses, status) if statuses else status in implied
-        if not has_status:
-            return False
-        if config.mode == "cap":
-            return self.paths.guards(path, normal)
-        if not self.paths.covers(path, normal):
-            return False
-        return not config.check_content_type or not is_deceptive(path, content_type)
+def _find_rule(decision: Decision, path: bytes, status: int, fields: Headers) -> TtlRule | None:
+    """Return the first TTL rule that applies to a response."""
+    content_type = fields.get(b"content-type")
+    for row in decision.find("ttl", status, content_type):
+        rule = cast("TtlRule", row.conditions)
+        if (
+            rule.mode == "cap"
+            or not rule.check_content_type
+            or not is_deceptive(path, content_type)
+        ):
+            return rule
+    return None
 
 
-class TtlRules:
-    """The rules of one site; the first that is for a response speaks."""
+def _render_grace(rule: TtlRule) -> bytes:
+    windows = zip(WINDOWS, (rule.stale_while_revalidate_ms, rule.stale_if_error_ms), strict=True)
+    return b", ".join(b"%b=%d" % (name, ms // _S) for name, ms in windows if ms is not None)
 
-    def __init__(self, configs: Iterable[TtlRule]) -> None:
-        self._rules = [_Rule(config) for config in configs]
-        # A rule without `status` never extends the TTL of an error, but it may shorten it.
-        self._error_caps = [
-            _Rule(TtlRule(path=rule.config.path, ttl_ms=rule.config.ttl_ms, mode="cap"))
-            for rule in self._rules
-            if not rule.config.status and rule.config.mode in ("override", "force")
-        ]
 
-    def __bool__(self) -> bool:
-        return bool(self._rules)
+def describe_outcome(
+    decision: Decision, path: bytes, index: int, stored: StoredResponse | None
+) -> str:
+    """Say why the TTL rule at `index`, which matches the request, did not set the TTL of `stored`.
 
-    def name_matches(self, path: bytes, normal: bytes, stored: StoredResponse | None) -> list[str]:
-        """The rules for this path, each with what kept it from speaking of what is stored."""
-        named = []
-        has_spoken = False
-        for rule in self._rules:
-            if not rule.paths.guards(path, normal):
-                continue
-            name = f"ttl {rule.config.mode} {' '.join(p.text for p in rule.paths.patterns) or '*'}"
-            reason = "no response is cached"
-            if stored is not None:
-                content_type = stored.fields.get(b"content-type")
-                is_for = rule.is_for(path, normal, stored.status, content_type)
-                is_ours = RULE_FIELD.decode("ascii") in stored.meta.freshness_source
-                has_grace = bool(rule.grace) and stored.meta.may_serve_stale
-                reason = (
-                    "" if is_ours or has_grace else "the origin's caching headers take precedence"
-                )
-                reason = "an earlier rule matches this response" if has_spoken else reason
-                reason = reason if is_for else "the rule does not match this response"
-                has_spoken = has_spoken or is_for
-                name += "" if reason or is_ours else " (only its stale windows apply)"
-            named.append(f"{name} (not applied: {reason})" if reason else name)
-        return named
+    Returns an empty string if it did.
+    """
+    if stored is None:
+        return "not applied: no response is cached"
+    rule = _find_rule(decision, path, stored.status, stored.fields)
+    rows = list(decision.find("ttl", stored.status, stored.fields.get(b"content-type")))
+    applied = next((row.index for row in rows if row.conditions is rule), None)
+    if rule is None or applied != index:
+        is_later = applied is not None and applied < index and any(r.index == index for r in rows)
+        other = "an earlier rule matches" if is_later else "the rule does not match"
+        return f"not applied: {other} this response"
+    if RULE_FIELD.decode("ascii") in stored.meta.freshness_source:
+        return ""
+    if _render_grace(rule) and stored.meta.may_serve_stale:
+        return "only its stale windows apply"
+    return "not applied: the origin's caching headers take precedence"
 
-    def is_forced(self, path: bytes, normal: bytes, status: int, fields: Headers) -> bool:
-        """Whether a rule with `mode = "force"` declares the response the same for all clients."""
-        rule = self._find(path, normal, status, fields.get(b"content-type"))
-        return rule is not None and rule.config.mode == "force"
 
-    def _find(
-        self, path: bytes, normal: bytes, status: int, content_type: bytes | None
-    ) -> _Rule | None:
-        rules = self._rules if status in CONTENT_STATUSES else self._rules + self._error_caps
-        return next((r for r in rules if r.is_for(path, normal, status, content_type)), None)
+def is_forced(decision: Decision, path: bytes, status: int, fields: Headers) -> bool:
+    """Whether a rule with `mode = "force"` declares the response the same for all clients."""
+    rule = _find_rule(decision, path, status, fields)
+    return rule is not None and rule.mode == "force"
 
-    def apply(
-        self,
-        target: bytes,
-        normal: bytes,
-        status: int,
-        fields: Headers,
-        now_s: int,
-        *,
-        stored: Headers | None = None,
-    ) -> Headers:
-        """The response's fields with the rule's field, if a rule has something to say.
 
-        Args:
-            status: of the response; of the stored one where `fields` come with a 304.
-            stored: the fields that a 304 will update; what they say still counts.
-        """
-        if not self._rules:
-            return fields
-        path = path_of(target)
-        basis = fields if stored is None else _merged(stored, fields)
-        rule = self._find(path, normal, status, basis.get(b"content-type"))
-        if rule is None:
-            return fields
-        value = _speak(rule.config, basis, now_s)
-        fields = fields.append(GRACE_FIELD, rule.grace) if rule.grace else fields
-        return fields if value is None else fields.append(RULE_FIELD, value)
+def apply_ttl_rules(
+    decision: Decision,
+    path: bytes,
+    status: int,
+    fields: Headers,
+    now_s: int,
+    *,
+    stored: Headers | None = None,
+) -> Headers:
+    """Return the response's headers with the internal headers of the TTL rule that applies.
+
+    Args:
+        status: Of the response; of the stored one if `fields` come with a 304.
+        stored: The headers that a 304 will update, which still count.
+    """
+    basis = fields if stored is None else _merged(stored, fields)
+    rule = _find_rule(decision, path, status, basis)
+    if rule is None:
+        return fields
+    value, grace = _speak(rule, basis, now_s), _render_grace(rule)
+    fields = fields.append(GRACE_FIELD, grace) if grace else fields
+    return fields if value is None else fields.append(RULE_FIELD, value)
 
 
 def evaluate_edit(evaluated: Headers, told: Headers, now_s: int) -> Headers:

@@ -74,7 +74,9 @@ def _list_files(loaded: LoadedConfig) -> Iterator[tuple[str, Path]]:
     for site in loaded.config.sites:
         files = {
             "tls_ca_file": site.tls_ca_file,
-            "access.password_file": site.access.password_file,
+            **{
+                f"access.{at}.password_file": r.password_file for at, r in enumerate(site.access, 1)
+            },
             **{f"error_page.{at}.file": page.file for at, page in enumerate(site.error_page, 1)},
             **{f"signed.key.{at}.file": key.file for at, key in enumerate(site.signed.key, 1)},
         }

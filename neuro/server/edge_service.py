@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro import native
 from neuro.cache import CollapseTable
-from neuro.cache.key import SITE_PREFIX, normalize_prefix, site_key, target_of_key
+from neuro.cache.key import SITE_PREFIX, normalize_prefix, target_of_key
 from neuro.cache.purge_rule import Selector, SelectorKind
 from neuro.engine.abi_constants import Control
 from neuro.engine.access_log_feed import AccessFeed
@@ -53,7 +53,6 @@ from neuro.proxy.url_origin_stats import OriginCosts
 from neuro.proxy.websocket_tunnels import Tunnels
 from neuro.purge.http_purge_handler import PurgeMethod
 from neuro.purge.purger import Purger
-from neuro.rules.https_redirect import HttpsRules
 from neuro.rules.site_policy_builder import make_policy
 from neuro.stale.serve_stale import SiteStaleness, StaleRegistry
 from neuro.telemetry.site_rollups import SiteCounts
@@ -415,7 +414,7 @@ class EdgeService:
         if site is None:
             return selector
         target = target_of_key(selector.text, authority)
-        return Selector(SelectorKind.URL, site_key(authority, target, site.rules.query))
+        return Selector(SelectorKind.URL, site.rules.table.make_key(b"http", authority, target))
 
     def _make_table(self, settings: EdgeSettings) -> SiteTable:
         """Compile the site table. This is the only step of a reload that can fail. Thread-safe."""
@@ -447,7 +446,7 @@ class EdgeService:
             self._purge_method.set_tag_headers(
                 site.rules.purge.request_header_name for site in settings.sites if site.rules
             )
-        self._handler.objects_https = HttpsRules(redirects=settings.requires_client_certificates)
+        self._handler.objects_require_https = settings.requires_client_certificates
 
     def _make_stale_registry(self) -> StaleRegistry:
         slab = self._store.slab
@@ -508,7 +507,9 @@ class EdgeService:
             limits=self._settings.limits,
             clock=self._clock,
             notify_fill=self._notices.notify,
-            peers=None if self.peers is None else self.peers.make_fetcher(policy, rules.limits),
+            peers=None
+            if self.peers is None
+            else self.peers.make_fetcher(policy, forwarder.concurrency),
             set_joinable=self._engine.set_joinable,
             slices=slices,
             hints=hints,

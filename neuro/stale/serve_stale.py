@@ -25,9 +25,10 @@ from neuro.cache.request_decision import (
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
 from neuro.engine.internal_request_info import is_background_request, peer_node_of
 from neuro.errors import InvalidHeaderError
-from neuro.proxy.background_request import BackgroundFetchRejected
+from neuro.proxy.background_request import BackgroundFetchRejected, make_prefetch_request
 from neuro.proxy.fetch_result import Failed, Filling, Freshened, Streaming
-from neuro.rules.matchers import PathSet, normal_path, path_of
+from neuro.rules.condition_encoding import PathMode
+from neuro.rules.rule_table import ConditionList
 from neuro.stale.budget import PROJECTED_ONE_IN, StalenessBudget, StalenessState, Tally
 from neuro.stale.change_history import CODE, DATA, DURATION, MEDIA, PAGE, CachedCopy, url_pattern
 from neuro.stale.retention import EVICT, Fetched, RetentionPolicy
@@ -282,7 +283,7 @@ class SiteStaleness:
         """
         self._registry = registry
         self._policy = policy
-        self._paths = [PathSet(rule.path) for rule in config.stale]
+        self._rules = ConditionList(config.stale, PathMode.BROAD)
         rules = [*((rule.path, rule.outdated_max) for rule in config.stale), ((), one_in)]
         self.is_active = any(allowed for _, allowed in rules)
         self._budgets: list[StalenessBudget | None] = [None] * len(rules)
@@ -298,11 +299,10 @@ class SiteStaleness:
 
         Returns None if there is no budget, or if the match depends on how the path is normalized.
         """
-        if self._paths:
-            path = path_of(_target_of(primary_of(key)))
-            for paths, budget in zip(self._paths, self._budgets, strict=False):
-                if paths.protects(path):
-                    return budget if paths.covers(path, normal_path(path)) else None
+        if len(self._budgets) > 1:
+            found = self._rules.find(make_prefetch_request(primary_of(key)))
+            if found is not None:
+                return self._budgets[found[0]] if found[1] else None
         return self._budgets[-1]
 
     def covers(self, stored: StoredResponse, at_s: float) -> bool:

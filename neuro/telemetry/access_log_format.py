@@ -28,6 +28,14 @@ _TEXT: Final = struct.Struct("=QQIHHHHBBBB16s")  # nc_access_text
 RECORD_BYTES: Final = _RECORD.size
 SERIAL_UNLOGGED: Final = (1 << 64) - 1
 _UNREADABLE: Final = 0
+SYNTHETIC_REASONS: Final = (
+    *("access", "method-denied", "rate-limited", "client-denied", "client-throttled"),
+    *("https-redirect", "redirect", "preflight", "password", "body-too-large", "fixed-response"),
+    *("signature-missing", "signature-malformed", "signature-wrong", "signature-expired"),
+    *("path-traversal", "no-route"),
+)
+"""Why a site rule responded. The engine's access records hold an index into this tuple."""
+_SYNTHETIC: Final = 64  # NC_ACCESS_SYNTHETIC
 _OWN_COOKIE: Final = 16  # NC_ACCESS_COOKIE
 _DURATION_US_MAX: Final = (1 << 32) - 1
 """The duration field saturates at 71 minutes, which long downloads and WebSockets exceed."""
@@ -113,7 +121,19 @@ class AccessJoiner:
             serial, _ = self._texts.popitem(last=False)
             self._reasons.pop(serial, None)
         for row in _RECORD.iter_unpack(records):
-            time_us, _, _, _, body_bytes, _, duration_us, status, outcome, flags, serial = row
+            (
+                time_us,
+                _,
+                reason_index,
+                _,
+                body_bytes,
+                _,
+                duration_us,
+                status,
+                outcome,
+                flags,
+                serial,
+            ) = row
             if serial == SERIAL_UNLOGGED:
                 continue
             cache_status = _CACHE_STATUSES[outcome] if outcome < len(_CACHE_STATUSES) else "UNKNOWN"
@@ -125,6 +145,7 @@ class AccessJoiner:
             if duration_us == _DURATION_US_MAX:
                 duration_us = max(duration_us, time_us - text.received_us)
             cookie = "cookie:hidden=\n" if flags & _OWN_COOKIE else ""
+            reason = self._reasons.pop(serial, "") or _DEFAULT_REASONS.get(cache_status, "-")
             yield AccessLine(
                 received_us=text.received_us,
                 client=str(ipaddress.ip_address(text.address)) if text.address else "",
@@ -138,7 +159,7 @@ class AccessJoiner:
                 body_bytes=body_bytes,
                 duration_us=duration_us,
                 cache_status=cache_status,
-                reason=self._reasons.pop(serial, "") or _DEFAULT_REASONS.get(cache_status, "-"),
+                reason=SYNTHETIC_REASONS[reason_index] if flags & _SYNTHETIC else reason,
                 selecting=text.selecting.decode("latin-1") + cookie,
             )
 

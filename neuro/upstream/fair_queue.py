@@ -2,7 +2,7 @@
 
 A client may hold a fixed multiple of the slots that are still free. A single client therefore gets
 most slots but never all, and each share shrinks as clients are added. Part of the slots is reserved
-for requests without a body. `neuro.rules.client_network_grouping` defines what counts as one
+for requests without a body. `neuro.upstream.client_networks` defines what counts as one
 client.
 
 While the origin is overloaded, this is also the admission queue of `neuro.overload`: a request must
@@ -21,14 +21,14 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
 from neuro.record_decorator import record
-from neuro.rules.client_network_grouping import ClientCounts, networks_of
+from neuro.upstream.client_networks import ClientCounts, networks_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.rules.client_network_grouping import Networks
-    from neuro.rules.rate_limit import InFlight
     from neuro.upstream.admission_interfaces import AdmissionControl, AdmissionState
+    from neuro.upstream.client_concurrency import InFlight
+    from neuro.upstream.client_networks import Networks
 
 FREE_MULTIPLE: Final = 4
 """With this factor, a single client can hold 4/5 of the slots."""
@@ -154,7 +154,7 @@ class FairQueue:
         self._upload_count -= holder.is_upload
         self._held.add(holder.networks, -1)
         if holder.in_flight is not None:
-            holder.in_flight.let_go()
+            holder.in_flight.release()
         if self._controller is not None and holder.admission is not None:
             self._controller.release(holder.admission)
         self._serve_next()

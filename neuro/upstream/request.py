@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from neuro.overload.admission import Admission
-    from neuro.rules.rate_limit import InFlight
+    from neuro.upstream.client_concurrency import InFlight
 
 FieldLines = list[tuple[bytes, bytes]]  # names as received or sent, values trimmed
 

@@ -12,13 +12,15 @@ from hypothesis import strategies as st
 
 from neuro.config import load_config
 from neuro.config.option_declaration import keys_of, subtables_of
+from neuro.config.sites.access import SignedConfig, SigningKey
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.toml_table import TableReader
+from neuro.engine.internal_request_info import RequestInfo
 from neuro.errors import ConfigError
 from neuro.native import Engine
 from neuro.rules import signed_urls as rules_signed
 from neuro.rules.host_routing import encode_sites
-from neuro.rules.matchers import normal_path
+from neuro.rules.rule_table import RuleTable
 from neuro.rules.site_rules import SiteRules
 from tests.engine.engine_driver import EngineDriver
 
@@ -66,7 +68,7 @@ def test_site_loads_or_is_rejected_with_error_locations(
     assert all(fault.startswith("f:") and ": " in fault for fault in reader.errors)
     if site is not None:
         # This raises if the table is malformed.
-        engine.set_sites(encode_sites([SiteRules(site)], text_every=0))
+        engine.set_sites(encode_sites([SiteRules(site)]))
 
 
 @pytest.mark.slow
@@ -87,15 +89,29 @@ def test_a_corrupt_example_is_read_or_rejected(seed: range, tmp_path: Path) -> N
             assert error.faults, f"repeat with seed {number}"
 
 
+SECRET = b"0123456789abcdef"
+
+
+@pytest.fixture(scope="module")
+def signed_site(tmp_path_factory: pytest.TempPathFactory) -> RuleTable:
+    file = tmp_path_factory.mktemp("signed") / "key"
+    file.write_bytes(SECRET)
+    signed = SignedConfig(paths=("/*",), key=(SigningKey(id="k", file=file),))
+    return SiteRules(SiteConfig(hosts=("*",), signed=signed)).table
+
+
 @settings(max_examples=300, deadline=None)
-@given(st.integers(0, 200), st.binary(min_size=1, max_size=2))
-def test_no_change_of_a_signed_url_is_accepted(at: int, noise: bytes) -> None:
-    secret = b"0123456789abcdef"
-    signed = rules_signed.sign(secret, "k", b"a.test", b"/clip/a?q=1", 1 << 33, prefix=b"/clip/")
+@given(at=st.integers(0, 200), noise=st.binary(min_size=1, max_size=2))
+def test_no_change_of_a_signed_url_is_accepted(
+    signed_site: RuleTable, at: int, noise: bytes
+) -> None:
+    signed = rules_signed.sign(SECRET, "k", b"a.test", b"/clip/a?q=1", 1 << 33, prefix=b"/clip/")
     at %= len(signed)
     changed = signed[:at] + noise + signed[at + len(noise) :]
-    fault = rules_signed.find_signature_error({"k": secret}, b"a.test", changed, 0, normal_path)
-    if fault is None:
+    request = RequestInfo(
+        method=b"GET", target=changed, authority=b"a.test", key=b"", client_address=""
+    )
+    if signed_site.evaluate(request, ()).response is None:
         # Only the part that the prefix does not cover may differ: the rest of the path, and the
         # query.
         assert changed.startswith(b"/clip/")

@@ -12,7 +12,7 @@ import pytest
 from neuro._core.engine import OUTCOME_MISS, ClosedEvent
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.rules.host_routing import encode_host_options, encode_rows, encode_sites
+from neuro.rules.host_routing import encode_sites
 from neuro.rules.site_rules import SiteRules
 from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
 from tests.engine.protocols.http2_client import Http2Client
@@ -32,8 +32,7 @@ def driver() -> Iterator[EngineDriver]:
         SiteRules(SiteConfig(hosts=(host,), origins=(OriginEntry("http://o"),)))
         for host in ("a.test", "b.test")
     ]
-    table = encode_sites(sites, text_every=0, trusted=[ip_network("127.0.0.0/8")])
-    table += encode_rows(()) + encode_host_options(["*"], trusts_forwarded_host=False)
+    table = encode_sites(sites, trusted=[ip_network("127.0.0.0/8")], object_hosts=["*"])
     with EngineDriver(requests_in_flight_max=PLACE_COUNT, proxy_protocol=1) as driver:
         driver.engine.set_sites(table)
         while not driver.engine.are_sites_settled():

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.http.dot_segments import remove_dot_segments
+from neuro.native import remove_dot_segments
 from tests.engine.reference_parsers import (
     END,
     ParsedRequest,

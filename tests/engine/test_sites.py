@@ -6,25 +6,26 @@ import random
 import struct
 import threading
 import time
+from fnmatch import fnmatchcase
+from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from neuro.cache.key import PLAIN_QUERY, QueryRules, site_key, target_of_key
+from neuro.cache.key import site_key, target_of_key
+from neuro.config.sites.rules import BypassRule, CorsConfig, RewriteRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.internal_request_info import RequestInfo
 from neuro.errors import InvalidArgument
 from neuro.http.headers import Headers
 from neuro.http.proxying.implicit_vary import GROUPS, needs_implicit_vary
 from neuro.native import ANY_COOKIE
-from neuro.rules.host_routing import HostTable, encode_host_options, encode_rows, encode_sites
-from neuro.rules.matchers import PathPattern, normal_path
+from neuro.rules.host_routing import HostTable, encode_sites
 from neuro.rules.site_rules import SiteRules
 from neuro.telemetry.access_log_format import AccessJoiner
 from tests.engine.engine_driver import HOST, Client, EngineDriver
-
-ALWAYS, WITH_COOKIE, WITH_ORIGIN, X_CACHE = 1, 2, 4, 64
 
 LABEL = st.sampled_from(["a", "b", "c", "example", "org"])
 NAMES = st.lists(LABEL, min_size=1, max_size=4).map(".".join)
@@ -41,21 +42,31 @@ PATTERNS = st.lists(st.sampled_from(["a", "b", "utm_*", "ab", "*"]), max_size=3,
 
 def table(
     *,
-    flags: int = 0,
-    hosts: tuple[bytes, ...] = (b"*",),
-    paths: tuple[bytes, ...] = (),
+    hosts: tuple[str, ...] = ("*",),
     every: int = 0,
+    object_hosts: tuple[str, ...] = (),
+    **settings: Any,
 ) -> bytes:
-    """Build a table with one site."""
+    """Build a table with one site, which ignores the cookie `a`."""
+    key = KeyConfig(ignored_cookies=("a",))
+    config = SiteConfig(hosts=hosts, origins=(OriginEntry("http://o"),), key=key, **settings)
+    return encode_sites([SiteRules(config)], text_every=every, object_hosts=object_hosts)
 
-    def texts(items: tuple[bytes, ...]) -> bytes:
-        parts = [struct.pack("<I", len(item)) + item for item in items]
-        return struct.pack("<I", len(parts)) + b"".join(parts)
 
-    body = struct.pack("<I", flags) + b"".join(
-        texts(items) for items in (hosts, (), (), paths, (), (b"a",))
-    )
-    return struct.pack("<IIII", 4, every, 0, 1) + body
+def normalize_query(key: KeyConfig, target: str) -> str:
+    """Reference implementation of the query rules."""
+    path, mark, query = target.partition("?")
+    if not mark or key == KeyConfig():
+        return target
+
+    def keeps(name: str) -> bool:
+        is_allowed = any(fnmatchcase(name, pattern) for pattern in key.query_allow or "*")
+        return is_allowed and not any(fnmatchcase(name, pattern) for pattern in key.query_deny)
+
+    kept = [part for part in query.split("&") if part and keeps(part.partition("=")[0])]
+    if key.query_sort:
+        kept.sort(key=lambda part: part.partition("=")[0])
+    return f"{path}?{'&'.join(kept)}" if kept and key.query == "all" else path
 
 
 def install(driver: EngineDriver, encoded: bytes) -> None:
@@ -88,7 +99,7 @@ def test_site_and_key_match_the_python_reference() -> None:
         @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
         @given(site_lists(), st.lists(st.tuples(HOSTS, PARTS), min_size=1, max_size=5))
         def check(sites: list[SiteRules], requested: list[tuple[str, list[str]]]) -> None:
-            install(driver, encode_sites(sites, text_every=0))
+            install(driver, encode_sites(sites))
             hosts = HostTable((host, site) for site in sites for host in site.hosts)
             for name, parts in requested:
                 host = name.replace("*.", "x.").replace("*", "other")
@@ -96,10 +107,9 @@ def test_site_and_key_match_the_python_reference() -> None:
                 client.send(f"GET {target} HTTP/1.1\r\nHost: {host}:80\r\n\r\n".encode())
                 event = driver.next_request()
                 site = hosts.find(host.encode())
-                query = PLAIN_QUERY if site is None else site.query
-                key = site_key(host.encode(), target.encode(), query)
-                assert event.key == key
-                assert target_of_key(key, host.encode()) == query.normalize(target.encode())
+                wanted = normalize_query(site.config.key if site else KeyConfig(), target).encode()
+                assert event.key == site_key(host.encode(), wanted)
+                assert target_of_key(event.key, host.encode()) == wanted
                 driver.respond_in_full(event.request)
                 driver.next_any()
                 client.read_response()
@@ -174,7 +184,7 @@ def test_implicit_vary_matches_python() -> None:
         def check(lines: list[tuple[str, str]], harmless: list[bytes], method: str) -> None:
             key = KeyConfig(ignored_headers=tuple(name.decode() for name in harmless))
             site = SiteRules(SiteConfig(hosts=("*",), origins=(OriginEntry("http://o"),), key=key))
-            install(driver, encode_sites([site], text_every=0))
+            install(driver, encode_sites([site]))
             head = "".join(f"{name}: {value}\r\n" for name, value in lines)
             client.send(f"{method} /a HTTP/1.1\r\nHost: a\r\n{head}\r\n".encode())
             event = driver.next_request()
@@ -190,18 +200,18 @@ def test_implicit_vary_matches_python() -> None:
 
 
 def test_too_many_parameters_stay_as_they_came() -> None:
-    rules = QueryRules(sorts=True)
     for count in (128, 129):
         target = "/?" + "&".join(f"p{count - index:03}" for index in range(count))
         config = SiteConfig(
             hosts=("*",), origins=(OriginEntry("http://o"),), key=KeyConfig(query_sort=True)
         )
         with EngineDriver() as driver:
-            install(driver, encode_sites([SiteRules(config)], text_every=0))
+            install(driver, encode_sites([SiteRules(config)]))
             client = driver.client()
             client.get(target)
             event = driver.next_request()
-            assert event.key == site_key(HOST.encode(), target.encode(), rules)
+            wanted = target if count == 129 else normalize_query(config.key, target)
+            assert event.key == site_key(HOST.encode(), wanted.encode())
             assert event.key.endswith(target.encode()) == (count == 129)
             driver.respond_in_full(event.request)
             client.read_response()
@@ -211,17 +221,17 @@ def test_too_many_parameters_stay_as_they_came() -> None:
     ("encoded", "lines", "is_native"),
     [
         (table(), (), True),
-        (table(hosts=(HOST.encode(),)), (), True),
-        (table(hosts=(b"*.test",)), (), True),
-        (table(hosts=(b"other.test",)), (), False),
-        (table(hosts=(b"*." + HOST.encode(),)), (), False),
-        (table(flags=ALWAYS), (), False),
-        (table(flags=WITH_COOKIE), (), True),
-        (table(flags=WITH_COOKIE), ("Cookie: a=1",), False),
-        (table(flags=WITH_ORIGIN), ("Origin: https://a",), False),
-        (table(flags=WITH_ORIGIN), ("Cookie: a=1",), True),
-        (table(paths=(b"/a*",)), (), False),
-        (table(paths=(b"/b*", b"*.css")), (), True),
+        (table(hosts=(HOST,)), (), True),
+        (table(hosts=("*.test",)), (), True),
+        (table(hosts=("other.test",)), (), False),
+        (table(hosts=(f"*.{HOST}",)), (), False),
+        (table(bypass=(BypassRule(),)), (), False),
+        (table(bypass=(BypassRule(cookies=("a",)),)), (), True),
+        (table(bypass=(BypassRule(cookies=("a",)),)), ("Cookie: a=1",), False),
+        (table(bypass=(BypassRule(cookies=("a",)),)), ("Cookie: _ga=1",), True),
+        (table(cors=CorsConfig(origins=("https://a",))), ("Origin: https://a",), True),
+        (table(bypass=(BypassRule(path=("/a*",)),)), (), False),
+        (table(bypass=(BypassRule(path=("/b*", "*.css")),)), (), True),
     ],
 )
 def test_a_stored_response_is_served_natively_only_where_no_rule_objects(
@@ -277,7 +287,7 @@ def test_session_cookie_detection_matches_python() -> None:
             key = KeyConfig(ignored_cookies=tuple(more))
             config = SiteConfig(hosts=("*",), origins=(OriginEntry("http://o"),), key=key)
             rules = SiteRules(config)
-            install(driver, encode_sites([rules], text_every=0))
+            install(driver, encode_sites([rules]))
             sent = [separator.join(name + value for name, value in line) for line in lines]
             requested = Headers((b"Cookie", line.encode()) for line in sent)
             client.get("/open", *(f"Cookie: {line}" for line in sent))
@@ -292,11 +302,14 @@ def test_session_cookie_detection_matches_python() -> None:
         check()
 
 
-@pytest.mark.parametrize("path", ["/%61", "//a", "/x/..%2fa", "/.%2fa", "/a;b", "/\\a"])
-def test_ambiguous_path_goes_to_python_if_paths_are_guarded(path: str) -> None:
+@pytest.mark.parametrize(
+    "path",
+    ["/%70rivate/a", "//private/a", "/x/..%2fa", "/.%2fprivate/a", "/private;b/a", "/Private\\a"],
+)
+def test_a_bypass_covers_every_spelling_of_its_path(path: str) -> None:
     with EngineDriver() as driver:
         driver.put(path)
-        install(driver, table(paths=(b"/private/*",)))
+        install(driver, table(bypass=(BypassRule(path=("/private/*",)),)))
         client = driver.client()
         client.get(path)
         driver.respond_in_full(driver.next_request().request)
@@ -307,18 +320,17 @@ def test_x_cache_stands_alongside_cache_status_and_not_on_objects() -> None:
     with EngineDriver() as driver:
         driver.put("/a")
         driver.put(key=b"cache:/cache/a")
-        options = encode_rows(()) + encode_host_options(["*"], trusts_forwarded_host=False)
-        install(driver, table(flags=X_CACHE | ALWAYS) + options)
+        install(driver, table(x_cache=True, bypass=(BypassRule(),), object_hosts=("*",)))
         client = driver.client()
         client.get("/cache/a")
         assert client.read_response().get(b"X-Cache") is None
-        install(driver, table(flags=X_CACHE))
+        install(driver, table(x_cache=True))
         client.get("/a")
         assert client.read_response().get(b"X-Cache") == b"HIT"
 
 
 def test_a_malformed_table_is_rejected_and_the_old_one_stays() -> None:
-    good = table(flags=ALWAYS, hosts=(b"a.test", b"*"), paths=(b"/x",))
+    good = table(hosts=("a.test", "*"), bypass=(BypassRule(), BypassRule(path=("/x",))))
     seed = random.Random(7)
     with EngineDriver() as driver:
         driver.put("/a")
@@ -328,10 +340,9 @@ def test_a_malformed_table_is_rejected_and_the_old_one_stays() -> None:
                 driver.engine.set_sites(good[:cut])
         for bad in (
             good + b"\0",
-            table(flags=1 << 20),
-            table(hosts=(b"a", b"a")),
-            table(hosts=(b"*", b"*")),
-            table(hosts=(b"",)),
+            table(hosts=("a", "a")),
+            table(hosts=("*", "*")),
+            table(hosts=("",)),
             struct.pack("<III", 1, 0, 0),
             struct.pack("<III", 2, 0, 1 << 30),
         ):
@@ -378,7 +389,7 @@ def test_tables_change_under_load_without_a_wrong_response() -> None:
         for thread in threads:
             thread.start()
         for index in range(300):
-            install(driver, table(hosts=(b"a.test", b"*.test") if index % 2 else (b"*",)))
+            install(driver, table(hosts=("a.test", "*.test") if index % 2 else ("*",)))
         stop.set()
         for thread in threads:
             thread.join()
@@ -389,7 +400,7 @@ def test_tables_change_under_load_without_a_wrong_response() -> None:
 def test_idle_threads_pick_up_every_table() -> None:
     with EngineDriver(thread_count=2) as driver:
         for index in range(5_000):  # A lost wakeup used to appear within a few thousand iterations.
-            install(driver, table(hosts=(b"a.test",) if index % 2 else (b"*",)))
+            install(driver, table(hosts=("a.test",) if index % 2 else ("*",)))
 
 
 def test_every_request_leaves_a_text_that_its_record_finds() -> None:
@@ -452,27 +463,21 @@ def test_sampling_and_a_full_ring_lose_lines_and_count_them() -> None:
 @settings(max_examples=300, deadline=None)
 @given(
     st.text("ab/*", min_size=1, max_size=8).filter(lambda text: text.count("*") < 5),
-    st.text("ab/", max_size=10),
+    st.text("ab/", max_size=10).map(lambda text: "/" + text),
 )
 def test_patterns_match_like_a_regular_expression(pattern: str, path: str) -> None:
     import re
 
     expected = re.fullmatch(".*".join(map(re.escape, pattern.split("*"))), path, re.DOTALL)
-    found = PathPattern(pattern).match(path.encode())
-    assert (found is not None) == (expected is not None)
-    if found is not None:
-        pieces = [part.encode() for part in pattern.split("*")]
-        rebuilt = pieces[0] + b"".join(
-            star + piece for star, piece in zip(found, pieces[1:], strict=True)
-        )
-        assert rebuilt == path.encode()
-
-
-@settings(max_examples=300, deadline=None)
-@given(st.text("ab/.;%2fF5cE\\", max_size=20).map(lambda text: "/" + text))
-def test_normalized_path_has_no_dot_segments(path: str) -> None:
-    normal = normal_path(path.encode())
-    assert normal.startswith(b"/")
-    assert b"//" not in normal
-    assert not {b".", b".."} & set(normal.split(b"/"))
-    assert b";" not in normal
+    references = "|".join(f"${number + 1}" for number in range(pattern.count("*")))
+    rule = RewriteRule(path=pattern, to=f"/x{references}")
+    table = SiteRules(SiteConfig(hosts=("*",), rewrite=(rule,))).table
+    request = RequestInfo(
+        method=b"GET", target=path.encode(), authority=b"a", key=b"", client_address=""
+    )
+    rewritten = table.evaluate(request, ()).rewritten.decode()
+    assert bool(rewritten) == (expected is not None)
+    if rewritten and references:
+        first, *pieces = pattern.split("*")
+        stars = rewritten.removeprefix("/x").split("|")
+        assert first + "".join(map("".join, zip(stars, pieces, strict=True))) == path

@@ -99,7 +99,7 @@ def test_a_variant_is_found_by_the_key_that_python_makes() -> None:
             count += 1
             path = f"/{count}"
             rules = make_rules(codings)
-            install(driver, encode_sites([rules], text_every=0))
+            install(driver, encode_sites([rules]))
             put_marker(driver, path, names, count)
             sent = Headers((name.encode(), value.strip().encode()) for name, value in lines)
             values = selecting_values(names, rules.select(sent))
@@ -168,7 +168,7 @@ def test_a_variant_that_is_not_stored_or_no_marker_goes_to_python() -> None:
 
 def test_stale_hits_are_native_but_for_the_one_that_revalidates() -> None:
     with EngineDriver() as driver:
-        install(driver, encode_sites([make_rules([])], text_every=0))
+        install(driver, encode_sites([make_rules([])]))
         driver.put("/a", b"old", lifetime_s=-5, age_s=65, stale_while_revalidate_s=1000)
         clients = [driver.client() for _ in range(8)]
         for client in clients:
@@ -213,7 +213,7 @@ def test_request_directives_go_to_python_if_enabled() -> None:
         SiteConfig(hosts=("*",), origins=(OriginEntry("http://o"),)), obeys_directives=True
     )
     with EngineDriver() as driver:
-        install(driver, encode_sites([rules], text_every=0))
+        install(driver, encode_sites([rules]))
         driver.put("/a")
         client = driver.client()
         client.get("/a")

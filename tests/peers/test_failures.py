@@ -14,7 +14,7 @@ import pytest
 
 from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.config.load import load_config
-from neuro.config.sites.rules import HeaderRule, RewriteRule, TtlRule
+from neuro.config.sites.rules import RequestHeaderRule, ResponseHeaderRule, RewriteRule, TtlRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import OriginSettings, SiteSettings
@@ -176,8 +176,8 @@ def test_digest_covers_only_rules_that_affect_stored_responses() -> None:
         make_site(rewrite=(REWRITE,)),
         make_site(ttl=(TtlRule(ttl_ms=5_000),)),
         make_site(key=KeyConfig(query="none")),
-        make_site(response_headers=(HeaderRule(set=(("X-A", "1"),)),)),
-        make_site(request_headers=(HeaderRule(set=(("X-A", "1"),)),)),
+        make_site(response_headers=(ResponseHeaderRule(set=(("X-A", "1"),)),)),
+        make_site(request_headers=(RequestHeaderRule(set=(("X-A", "1"),)),)),
         make_site(origin_host="other.test"),
     ]
     names = [digest(config) for config in shaping] + [digest(plain, default_ttl_s=60)]

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.rules import AccessConfig
+from neuro.config.sites.access import AccessRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from tests.nodes.node_process import read_nginx_log
@@ -315,8 +315,8 @@ async def test_refresh_through_a_peer_identifies_no_client(
 
 
 async def test_no_prefetch_if_anonymous_clients_are_denied(start_edge: Any, origin: Any) -> None:
-    access = AccessConfig(allow=(ip_network("127.0.0.0/8"),))
-    rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), access=access)
+    access = AccessRule(allow=(ip_network("127.0.0.0/8"),))
+    rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), access=(access,))
     async with start_edge(origin.url, rules=rules, prediction=GENEROUS) as edge:
         assert edge.service.prediction._fetcher.find_origin(KEY) is None
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.rules import LimitsConfig
+from neuro.config.sites.access import LimitsConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.peers.selection import SharingRules

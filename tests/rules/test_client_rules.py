@@ -10,7 +10,8 @@ import pytest
 
 from neuro.config.sites.site_loader import read_sites
 from neuro.proxy.explain_query_parser import parse_explain_query
-from neuro.rules.client_access_rules import BURST, GUESSES
+from neuro.rules.compiler import PASSWORD_GUESSES as GUESSES
+from neuro.rules.compiler import THROTTLE_BURST as BURST
 from tests.nodes.edge import Origin
 from tests.overload.overloaded_edge import OverloadedSite, open_overloaded_site
 

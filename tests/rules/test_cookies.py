@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.rules import BypassRule, HeaderRule, TtlRule
+from neuro.config.sites.rules import BypassRule, RequestHeaderRule, ResponseHeaderRule, TtlRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from tests.nodes.peer_cluster import run_cluster
@@ -171,7 +171,7 @@ async def test_a_site_whose_server_sees_no_cookies_has_hits_for_who_sends_them(
     start_edge: Any, origin: Any
 ) -> None:
     greets(origin, b"/", HTML)
-    rules = replace(ruled(), request_headers=(HeaderRule(remove=("Cookie",)),))
+    rules = replace(ruled(), request_headers=(RequestHeaderRule(remove=("Cookie",)),))
     async with start_edge(origin.url, rules=rules) as edge:
         for name in (BOB, ALICE, BOB):
             assert (await edge.get(b"/", name)).body == b"hello guest"
@@ -238,7 +238,7 @@ async def test_header_removed_by_a_rule_still_prevents_storing(
     start_edge: Any, origin: Any, word: bytes
 ) -> None:
     greets(origin, b"/", HTML, DATED, b"Cache-Control: " + word)
-    edit = HeaderRule(remove=("Cache-Control",))
+    edit = ResponseHeaderRule(remove=("Cache-Control",))
     rules = SiteConfig(
         hosts=("site.test",), origins=(OriginEntry("http://unused"),), response_headers=(edit,)
     )
@@ -297,7 +297,7 @@ async def test_ttl_from_a_header_rule_does_not_make_a_response_public(
     start_edge: Any, origin: Any
 ) -> None:
     """A browser TTL of one minute does not make a private response shareable."""
-    edit = HeaderRule(set=(("Cache-Control", "max-age=60"),))
+    edit = ResponseHeaderRule(set=(("Cache-Control", "max-age=60"),))
     rules = SiteConfig(
         hosts=("site.test",), origins=(OriginEntry("http://unused"),), response_headers=(edit,)
     )

@@ -135,7 +135,7 @@ async def test_cors_patterns_are_expanded_in_a_preflight(start_edge: Any, origin
         ('client = [{ user_agents = ["GPTBot|CCBot"] }]', "user_agents"),
         ('client = [{ user_agents = ["[Bb]ot"] }]', "user_agents"),
         ('request_headers = [{ set = { "X-*" = "1" } }]', "set"),
-        ('request_headers = [{ set = { X-Real-IP = "$remote_addr" } }]', "set"),
+        ('request_headers = [{ set = { X-Real-IP = "$remote_port" } }]', "set"),
         ('response_headers = [{ set = { Link = "<$scheme://$host/>" } }]', "set"),
         ('request_headers = [{ set = { X-Real-IP = "%{REMOTE_ADDR}s" } }]', "set"),
         ('request_headers = [{ set = { X-Real-IP = "{remote_host}" } }]', "set"),

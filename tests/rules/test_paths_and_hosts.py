@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from neuro.engine.settings import ObjectApiSettings
-from neuro.http.dot_segments import remove_dot_segments
+from neuro.native import remove_dot_segments
 from neuro.rules.signed_urls import sign
 from tests.nodes.attack_target import Target, is_hit
 from tests.nodes.node_process import DEADLINE_S, request, served

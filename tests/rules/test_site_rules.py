@@ -16,18 +16,16 @@ import brotli
 import pytest
 import zstandard
 
+from neuro.config.sites.access import AccessRule, LimitsConfig, SignedConfig, SigningKey
 from neuro.config.sites.rules import (
-    AccessConfig,
     BypassRule,
     CompressionConfig,
     CorsConfig,
     ErrorPage,
-    HeaderRule,
-    LimitsConfig,
     RedirectRule,
+    RequestHeaderRule,
+    ResponseHeaderRule,
     RewriteRule,
-    SignedConfig,
-    SigningKey,
     TtlRule,
 )
 from neuro.config.sites.schema import KeyConfig, SiteCacheConfig, SiteConfig
@@ -212,7 +210,7 @@ async def test_no_spelling_of_a_private_path_becomes_a_stylesheet(
     for path in paths:
         origin.gives(path, b"private", TEXT)
     origin.gives(b"/site.css", b"a{}", b"Content-Type: text/css")
-    edit = HeaderRule(path=("*.css",), set=(("Cache-Control", "public, max-age=60"),))
+    edit = ResponseHeaderRule(path=("*.css",), set=(("Cache-Control", "public, max-age=60"),))
     async with start_edge(origin.url, rules=site(response_headers=(edit,))) as edge:
         for path in paths[1:]:
             for _ in range(2):
@@ -232,10 +230,10 @@ async def test_no_spelling_of_a_private_path_becomes_a_stylesheet(
 async def test_headers_are_edited_both_ways_and_stored_so(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a", b"x", FRESH, b"Server: secret/1", b"X-Old: 1")
     rules = site(
-        request_headers=(HeaderRule(remove=("X-Debug",), set=(("X-Real-IP", "edge"),)),),
+        request_headers=(RequestHeaderRule(remove=("X-Debug",), set=(("X-Real-IP", "edge"),)),),
         response_headers=(
-            HeaderRule(remove=("Server",), set=(("X-Old", "2"),)),
-            HeaderRule(path=("/b",), set=(("X-B", "1"),)),
+            ResponseHeaderRule(remove=("Server",), set=(("X-Old", "2"),)),
+            ResponseHeaderRule(path=("/b",), set=(("X-B", "1"),)),
         ),
         x_cache=True,
     )
@@ -429,11 +427,11 @@ async def test_networks_are_let_in_or_not_also_for_what_is_stored(
     async with start_edge(origin.url, rules=site()) as edge:
         await edge.get(b"/a")
         for access, status in (
-            (AccessConfig(deny=(ipaddress.ip_network("127.0.0.0/8"),)), 403),
-            (AccessConfig(allow=(ipaddress.ip_network("10.0.0.0/8"),)), 403),
-            (AccessConfig(allow=(ipaddress.ip_network("127.0.0.1"),)), 200),
+            (AccessRule(deny=(ipaddress.ip_network("127.0.0.0/8"),)), 403),
+            (AccessRule(allow=(ipaddress.ip_network("10.0.0.0/8"),)), 403),
+            (AccessRule(allow=(ipaddress.ip_network("127.0.0.1"),)), 200),
         ):
-            await reload_site(edge, site(access=access))
+            await reload_site(edge, site(access=(access,)))
             assert (await edge.get(b"/a")).status == status
 
 

@@ -9,12 +9,13 @@ from typing import Any
 import pytest
 
 from neuro.cache.purge_rule import Selector, parse_selector
-from neuro.config.sites.rules import AccessConfig, LimitsConfig, RedirectRule
+from neuro.config.sites.access import AccessRule, LimitsConfig
+from neuro.config.sites.rules import RedirectRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry, Rate
 from neuro.proxy.explain_query_parser import parse_explain_query
-from neuro.rules.client_network_grouping import networks_of
-from neuro.rules.rate_limit import Limits
+from neuro.upstream.client_concurrency import ClientConcurrency
+from neuro.upstream.client_networks import networks_of
 from neuro.upstream.fair_queue import FairQueue, SlotHolder
 
 LIVE = b"Cache-Control: no-store"
@@ -97,7 +98,7 @@ async def test_rules_and_limits_are_for_the_client_and_not_for_the_proxy(
     rules = SiteConfig(
         hosts=("*",),
         origins=(OriginEntry(origin.url),),
-        access=AccessConfig(deny=(ipaddress.ip_network("192.0.2.0/24"),)),
+        access=(AccessRule(deny=(ipaddress.ip_network("192.0.2.0/24"),)),),
         limits=LimitsConfig(client_rate=Rate(1, 3_600_000), client_burst=1, applies_to="all"),
     )
     async with start_edge(origin.url, rules=rules, **TRUSTED) as edge:
@@ -262,32 +263,18 @@ def test_names_of_one_client_are_the_same_and_those_of_others_differ() -> None:
     assert shared == [2, 1, 0, 0]
 
 
-@pytest.mark.parametrize("events", [3, 7, 20, 59])
-@pytest.mark.parametrize("client", ["192.0.2.1", "2001:db8::1"])
-def test_a_burst_is_as_long_as_it_is_said_to_be(events: int, client: str) -> None:
-    limits = Limits(LimitsConfig(client_rate=Rate(events, 1_000), client_burst=20))
-    now_ms = 987_654_321
-    assert [limits.enter(index, client, now_ms) == 0 for index in range(25)].count(True) == 20
-    assert limits.enter(26, client, now_ms + 1_000 / events + 1) == 0
-
-
 @pytest.mark.parametrize(("step", "expected"), [(0x1, 4), (0x100, 16), (0x1_0000, 100)])
-def test_network_shares_the_rate_of_a_few_clients(step: int, expected: int) -> None:
+def test_network_has_the_concurrency_of_a_few_clients(step: int, expected: int) -> None:
     """Within a /56, within a /48, and anywhere."""
     clients = [
         f"2001:db8:{step * index >> 16:x}:{step * index & 0xFFFF:x}::1" for index in range(100)
     ]
-    rated = Limits(LimitsConfig(client_rate=Rate(1, HOUR_MS), client_burst=2))
-    taken = [
-        rated.enter(index, client, 0) for index, client in enumerate(clients) for _ in range(3)
-    ]
-    assert taken.count(0) == 2 * expected
-    waiting = Limits(LimitsConfig(client_in_flight_max=3))
+    waiting = ClientConcurrency(3)
     numbers = range(4 * len(clients))
-    entered = [number for number in numbers if not waiting.enter(number, clients[number // 4], 0)]
+    entered = [number for number in numbers if waiting.enter(number, clients[number // 4])]
     assert len(entered) == 3 * expected
     waiting.leave(entered[-1])
-    assert waiting.enter(-1, clients[entered[-1] // 4], 0) == 0
+    assert waiting.enter(-1, clients[entered[-1] // 4])
 
 
 def send_all(shares: FairQueue, clients: list[str]) -> int:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.rules import HeaderRule
+from neuro.config.sites.rules import RequestHeaderRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.proxy.explain_query_parser import parse_explain_query
@@ -192,8 +192,8 @@ async def test_a_header_in_vary_is_a_part_of_the_key(edge: Any, origin: Any) -> 
     [
         {"key": KeyConfig(headers=("X-Evil",))},
         {"key": KeyConfig(ignored_headers=("x-ev*",))},
-        {"request_headers": (HeaderRule(remove=("X-Evil",)),)},
-        {"request_headers": (HeaderRule(set=(("X-Evil", "ours"),)),)},
+        {"request_headers": (RequestHeaderRule(remove=("X-Evil",)),)},
+        {"request_headers": (RequestHeaderRule(set=(("X-Evil", "ours"),)),)},
     ],
 )
 async def test_the_operator_says_what_becomes_of_a_header(

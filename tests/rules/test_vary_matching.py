@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.rules import CompressionConfig, HeaderRule
+from neuro.config.sites.rules import CompressionConfig, RequestHeaderRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 
@@ -74,12 +74,12 @@ async def test_accept_encoding_selects_by_its_normal_form(edge: Any, origin: Any
 @pytest.mark.parametrize(
     ("edit", "value"),
     [
-        (HeaderRule(remove=("Cookie",)), b"none"),
-        (HeaderRule(set=(("Cookie", "ours"),)), b"ours"),
+        (RequestHeaderRule(remove=("Cookie",)), b"none"),
+        (RequestHeaderRule(set=(("Cookie", "ours"),)), b"ours"),
     ],
 )
 async def test_edits_of_the_site_come_before_vary(
-    start_edge: Any, origin: Any, edit: HeaderRule, value: bytes
+    start_edge: Any, origin: Any, edit: RequestHeaderRule, value: bytes
 ) -> None:
     varies(origin, b"/n", b"Cookie")
     async with start_edge(origin.url, rules=site(request_headers=(edit,))) as edge:
@@ -93,7 +93,7 @@ async def test_credentials_added_by_the_site_do_not_make_a_response_private(
     start_edge: Any, origin: Any
 ) -> None:
     varies(origin, b"/n", b"Authorization")
-    edit = HeaderRule(set=(("Authorization", "Basic b3Vycw=="),))
+    edit = RequestHeaderRule(set=(("Authorization", "Basic b3Vycw=="),))
     async with start_edge(origin.url, rules=site(request_headers=(edit,))) as edge:
         await edge.get(b"/n", b"Authorization: Basic Ym9i")
         second = await edge.get(b"/n")
@@ -105,7 +105,7 @@ async def test_site_may_request_identity_and_compress_at_the_edge(
     start_edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/n", b"text " * 1_000, FRESH, b"Content-Type: text/plain")
-    edit = HeaderRule(set=(("Accept-Encoding", "identity"),))
+    edit = RequestHeaderRule(set=(("Accept-Encoding", "identity"),))
     rules = site(request_headers=(edit,), compression=CompressionConfig(encodings=("gzip",)))
     async with start_edge(origin.url, rules=rules) as edge:
         packed = await edge.get(b"/n", b"Accept-Encoding: gzip")

@@ -606,6 +606,11 @@ enum { /* nc_event.flags */
      * or abort; nc_request_respond fails.
      */
     NC_EVENT_REMAINDER = 1u << 9,
+    /*
+     * REQUEST: a site rule responds, unless the request is for the node itself. The payload is that
+     * response (format: `describe` in proxy/synthetic.zig).
+     */
+    NC_EVENT_REFUSED = 1u << 10,
 };
 typedef struct nc_remainder {
     nc_object manifest;      /* pinned until the request ends */
@@ -750,6 +755,7 @@ enum {
     NC_ACCESS_OPEN = 8,    /* site GET without Authorization or signature, not from a bot */
     NC_ACCESS_COOKIE = 16, /* the request has a session cookie */
     NC_ACCESS_BOT = 32,    /* User-Agent is missing or identifies a bot */
+    NC_ACCESS_SYNTHETIC = 64, /* a site rule responded; hash[1] is the index of its reason */
 };
 
 typedef struct nc_access {   /* access record: 64 bytes per finished response */
@@ -802,6 +808,30 @@ uint64_t nc_engine_poll_access_text(nc_engine *engine, uint8_t *out, uint64_t ca
  * thread only.
  */
 nc_status nc_engine_set_sites(nc_engine *engine, const uint8_t *table, uint64_t length);
+
+/*
+ * One site's rules and cache key settings, for requests that the engine does not serve: `ctl explain`,
+ * dry runs, prefetches and peer requests. engine/rules_abi.zig defines the formats. A site is immutable,
+ * so any thread may query it. Queries count toward no rate limit.
+ */
+typedef struct nc_site nc_site;
+typedef struct nc_bytes {
+    uint8_t *data; /* the caller calls free() */
+    uint64_t length;
+} nc_bytes;
+nc_status nc_site_create(const uint8_t *bytes, uint64_t length, nc_site **out);
+void nc_site_destroy(nc_site *site);
+/*
+ * Compute a request's cache key, the headers derived for that key, or the decision of the rules. The
+ * result is a sequence of strings, each after its 32-bit length. NC_INVALID: a limit is exceeded.
+ */
+nc_status nc_site_query(const nc_site *site, const uint8_t *query, uint64_t length, nc_bytes *out);
+/* Return 1 if a rule that matched a request, given as in its decision, also matches this response. */
+uint8_t nc_site_rule_applies(const nc_site *site, uint32_t match, uint16_t status, const uint8_t *content_type,
+                             uint64_t length);
+/* Remove dot segments from a request target into `out`, which holds `length` bytes. Returns the length. */
+uint64_t nc_remove_dot_segments(const uint8_t *target, uint64_t length, uint8_t *out);
+
 /* Return NC_OK if every thread uses the newest site table, else NC_WRONG_STATE. */
 nc_status nc_engine_sites_settled(nc_engine *engine);
 /*

@@ -59,6 +59,7 @@ comptime {
         _ = @import("slab/slice_layout.zig");
         _ = @import("slab/maintenance/eviction_simulator_abi.zig");
         _ = @import("engine/abi.zig");
+        _ = @import("engine/rules_abi.zig");
         _ = @import("http3/ngtcp2.zig");
     }
 }

@@ -50,6 +50,7 @@ extern "c" fn getrandom(to: [*]u8, count: usize, flags: c_uint) isize;
 extern "c" fn clock_gettime(clock: c_int, out: *Timespec) c_int;
 extern "c" fn __errno_location() *c_int;
 pub extern "c" fn malloc(size: usize) ?*anyopaque;
+pub extern "c" fn calloc(count: usize, size: usize) ?*anyopaque;
 pub extern "c" fn free(pointer: ?*anyopaque) void;
 
 const Message = extern struct {

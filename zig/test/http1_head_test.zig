@@ -41,7 +41,7 @@ test "a head parses into its parts" {
     try testing.expect(request.keep_alive);
     var key: [100]u8 = undefined;
     const site = @import("neurocache").engine.Site{};
-    const length = site.writeKey(&request, &key).?;
+    const length = site.writeKey(&request, &key).?.len;
     try testing.expectEqualStrings("http://a.example:8080/x?y", key[0..length]);
     try testing.expectEqual(null, site.writeKey(&request, key[0 .. length - 1]));
 }

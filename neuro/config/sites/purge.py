@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from neuro.config.option_declaration import option
-from neuro.config.sites.rules import RESERVED_HEADERS, KeyProblem
+from neuro.config.sites.conditions import KeyProblem
+from neuro.config.sites.rules import RESERVED_HEADERS
 from neuro.config.sites.wildcard_values import EXACT_HEADER
 
 

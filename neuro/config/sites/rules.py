@@ -7,29 +7,34 @@ validation, so that a missing file is a configuration error instead of a failed 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
 
-import stat
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import Final
 
 from neuro.config.option_declaration import option, tables
-from neuro.config.secret import read_secret
-from neuro.config.sites.overload_and_client_rules import check_password_file
+from neuro.config.sites.conditions import (
+    PATHS,
+    STATUSES,
+    Conditions,
+    KeyProblem,
+    RequestRule,
+    ResponseRule,
+)
 from neuro.config.sites.site_value_types import (
+    BODY_TEXT,
     CORS_ORIGIN,
+    HEADER_VALUE,
     MEDIA_TYPE,
-    NETWORK,
-    RATE,
-    STATUS,
     TARGET,
-    Network,
-    Rate,
     StatusRange,
     array,
     mapping,
 )
 from neuro.config.sites.wildcard_values import (
     ALLOWED_HEADER_PATTERN,
+    CLIENT_ADDRESS_VARIABLE,
     CONSTANT_VALUE,
     COOKIE_PATTERN,
     EXACT_HEADER,
@@ -38,24 +43,51 @@ from neuro.config.sites.wildcard_values import (
     find_reference_error,
     find_variable_error,
 )
-from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, ONE_IN, PATH, choice
-from neuro.errors import ConfigError
+from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, ONE_IN, PATH, choice
 
-KeyProblem = tuple[str, str]
 DAY_MS = 86_400_000
 YEAR_MS = 365 * DAY_MS
 ERROR_PAGE_BYTES_MAX = 1 << 20
-_PATHS = array(PATH_PATTERN, plural="path patterns")
 _HEADERS = array(HEADER_PATTERN, plural="header names")
-_ACCESS_LIST = array(NETWORK, plural="networks", items_max=250_000)
+_HEADER_VALUES = mapping(EXACT_HEADER, CONSTANT_VALUE, plural="headers")
 _CORS_NAMES = array(ALLOWED_HEADER_PATTERN, plural="header names")
+
+RESERVED_HEADERS: Final = frozenset(
+    (
+        *("connection", "content-length", "transfer-encoding", "te", "trailer", "upgrade", "host"),
+        *("keep-alive", "proxy-connection", "cdn-loop", "via", "age", "cache-status", "date"),
+        *("expect", "x-cache"),
+    )
+)
+"""Framing and routing headers, which no rule may set or remove."""
+STORAGE_HEADERS: Final = frozenset(
+    (
+        *("cache-control", "cdn-cache-control", "surrogate-control", "expires", "pragma", "vary"),
+        *("last-modified", "etag", "set-cookie", "set-cookie2", "content-type", "content-range"),
+        *("content-encoding", "content-language", "content-location", "surrogate-key"),
+        *("cache-tag", "cache-groups", "cache-group-invalidation"),
+    )
+)
+"""Response headers that determine how a response is cached. Rules change these before storage."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TtlRule:
+class OriginRequestRule(RequestRule):
+    """Base of the rules that change what is requested from the origin, and thus its response."""
+
+    cache: bool = option(
+        BOOLEAN,
+        "If `false`, matching requests bypass the cache. This is required if a condition tests "
+        "something that is not in the cache key, such as a cookie",
+        default=True,
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TtlRule(ResponseRule):
     """TTL rules: how long responses stay fresh.
 
-    The first rule that matches both path and status applies. Mode `default` sets a TTL if the
+    The first matching rule applies. Mode `default` sets a TTL if the
     origin does not send one, `cap` limits the origin's TTL, and `override` replaces it, including
     `no-cache`. These three never cache a response marked `private` or `no-store`. Mode `force`
     does, so use it only if every matching response is the same for all users. For requests with a
@@ -66,9 +98,8 @@ class TtlRule:
     `proxy-revalidate`, or with a `no-cache` that the rule does not override.
     """
 
-    path: tuple[str, ...] = option(_PATHS, "Paths that the rule applies to", default=("/*",))
     status: tuple[StatusRange, ...] = option(
-        array(STATUS, plural="statuses"),
+        STATUSES,
         "Response statuses that the rule applies to. If empty: 200, 203, 204, 206, 300, 301 and "
         "308; the TTL of a 404, 405, 410, 414 or 501 is then only shortened",
         default=(),
@@ -112,13 +143,12 @@ class TtlRule:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StaleRule:
+class StaleRule(RequestRule):
     """Staleness budgets for specific paths, overriding `policy.outdated_max`.
 
-    The first rule whose path matches applies. Each rule has a separate budget.
+    The first matching rule applies. Each rule has a separate budget.
     """
 
-    path: tuple[str, ...] = option(_PATHS, "Paths that the rule applies to", default=("/*",))
     outdated_max: int = option(
         ONE_IN,
         "Maximum fraction of the responses for these paths that may be outdated, for example "
@@ -134,38 +164,24 @@ class StaleRule:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BypassRule:
-    """Cache bypass: requests that are neither served from the cache nor stored in it.
+class BypassRule(RequestRule):
+    """Cache bypass: requests that are neither served from the cache nor stored in it."""
 
-    A rule matches if all of its conditions match.
-    """
-
-    path: tuple[str, ...] = option(_PATHS, "Paths that the rule applies to", default=("/*",))
-    except_path: tuple[str, ...] = option(_PATHS, "Paths that are excluded from `path`", default=())
-    signed_in: bool = option(
-        BOOLEAN,
-        "Match requests with a session cookie: any cookie that is not on the built-in ignore list "
-        "or listed in `[site.key]`",
-        default=False,
-    )
-    cookies: tuple[str, ...] = option(
-        array(COOKIE_PATTERN, plural="cookies"),
-        "Match requests with one of these cookies. `*` matches any characters",
-        default=(),
-    )
-    headers: tuple[str, ...] = option(
-        _HEADERS, "Match requests with one of these headers. `*` matches any characters", default=()
+    except_path: tuple[str, ...] = option(
+        PATHS, "Paths that are excluded; short for `unless = { path = [...] }`", default=()
     )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RewriteRule:
+class RewriteRule(OriginRequestRule):
     """URL rewrites: change the path that is sent to the origin.
 
     The first matching rule applies. The cache key still uses the client's path.
     """
 
-    path: str = option(PATH_PATTERN, "Path pattern to match", default="", is_required=True)
+    path: str = option(  # type: ignore[assignment]
+        PATH_PATTERN, "Path pattern to match", default="", is_required=True
+    )
     to: str = option(
         TARGET,
         "New path. `$1` to `$9` are replaced by what each `*` matched. The query string is "
@@ -189,13 +205,15 @@ class RewriteRule:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RedirectRule:
+class RedirectRule(RequestRule):
     """Redirects that the node sends without contacting the origin.
 
     The first matching rule applies.
     """
 
-    path: str = option(PATH_PATTERN, "Path pattern to match", default="", is_required=True)
+    path: str = option(  # type: ignore[assignment]
+        PATH_PATTERN, "Path pattern to match", default="", is_required=True
+    )
     to: str = option(
         TARGET,
         "Target path or URL. `$1` to `$9` are replaced by what each `*` matched. The query string "
@@ -227,38 +245,122 @@ def _find_reference_errors(pattern: str, target: str) -> Iterator[KeyProblem]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HeaderRule:
-    """Header rules: remove and then set headers in origin requests or in responses.
+class RespondRule(RequestRule):
+    """Fixed responses that the node sends without contacting the origin.
 
-    On errors, temporary redirects, personalized responses and responses to methods other than GET
-    and HEAD, a change to a caching header applies only if it does not extend caching.
+    The first matching rule applies. Redirects take precedence.
     """
 
-    path: tuple[str, ...] = option(_PATHS, "Paths that the rule applies to", default=("/*",))
+    status: int = option(INTEGER, "Response status", default=200, minimum=200, maximum=599)
+    body: str = option(
+        BODY_TEXT,
+        "Response body. Without it, a 4xx or 5xx response has the site's error page, if there is "
+        "one for the status",
+        default="",
+    )
+    content_type: str = option(
+        HEADER_VALUE, "`Content-Type` of the body", default="text/plain; charset=utf-8"
+    )
+    set: tuple[tuple[str, str], ...] = option(
+        _HEADER_VALUES,
+        "Additional response headers. `Cache-Control` is `no-store` unless it is set here",
+        default=(),
+    )
+
+    def find_errors(self) -> Iterator[KeyProblem]:
+        """Yield (key, message) for a body that the status forbids, or an invalid header."""
+        if self.status in (206, 304):
+            yield "status", f"{self.status} refers to a stored response and cannot be fixed"
+        if self.body and self.status in (204, 205):
+            yield "body", f"a {self.status} response has no body; remove it or use status 200"
+        yield from _find_header_errors((), self.set, allows_address=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RequestHeaderRule(OriginRequestRule):
+    """Request header rules: remove and then set headers in origin requests.
+
+    Every matching rule applies, in order.
+    """
+
     remove: tuple[str, ...] = option(
         _HEADERS, "Headers to remove; `*` matches any characters", default=()
     )
+    remove_cookies: tuple[str, ...] = option(
+        array(COOKIE_PATTERN, plural="cookies"),
+        "Cookies to remove from the `Cookie` header; `*` matches any characters",
+        default=(),
+    )
     set: tuple[tuple[str, str], ...] = option(
-        mapping(EXACT_HEADER, CONSTANT_VALUE, plural="headers"),
-        "Headers to set, replacing those of the same name. Values are constants: no variables",
+        _HEADER_VALUES,
+        "Headers to set, replacing those of the same name. A value is a constant, or "
+        f"`{CLIENT_ADDRESS_VARIABLE}` for the client's IP address",
         default=(),
     )
 
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for each framing or routing header, which the proxy manages."""
-        for key, names in (("remove", self.remove), ("set", tuple(name for name, _ in self.set))):
-            for name in names:
-                if name.lower() in RESERVED_HEADERS:
-                    yield key, f"`{name}` is managed by the proxy and cannot be set or removed"
+        yield from _find_header_errors(self.remove, self.set, allows_address=True)
 
 
-RESERVED_HEADERS = frozenset(
-    (
-        *("connection", "content-length", "transfer-encoding", "te", "trailer", "upgrade", "host"),
-        *("keep-alive", "proxy-connection", "cdn-loop", "via", "age", "cache-status", "date"),
-        *("expect", "x-cache"),
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ResponseHeaderRule(ResponseRule):
+    """Response header rules: remove and then set headers in responses.
+
+    Every matching rule applies, in order. Changes are made when a response is sent, so they apply
+    at once to cached responses, and also to the node's own redirects and errors.
+
+    Headers that affect caching, such as `Cache-Control`, `Vary`, `Set-Cookie` and `Content-Type`,
+    are instead changed before an origin's response is stored. On errors, temporary redirects,
+    personalized responses and responses to methods other than GET and HEAD, such a change applies
+    only if it does not extend caching.
+    """
+
+    remove: tuple[str, ...] = option(
+        _HEADERS, "Headers to remove; `*` matches any characters", default=()
     )
-)
+    set: tuple[tuple[str, str], ...] = option(
+        _HEADER_VALUES,
+        "Headers to set, replacing those of the same name. Values are constants: no variables",
+        default=(),
+    )
+
+    def split(self) -> tuple[ResponseHeaderRule, ResponseHeaderRule]:
+        """Return the part of the rule that applies before storage, and the part for delivery."""
+        removed = [name for name in self.remove if _names_storage_header(name)]
+        lines = [line for line in self.set if _names_storage_header(line[0])]
+        return (
+            replace(self, remove=tuple(removed), set=tuple(lines)),
+            replace(
+                self,
+                remove=tuple(name for name in self.remove if "*" in name or name not in removed),
+                set=tuple(line for line in self.set if line not in lines),
+            ),
+        )
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the rule changes no header."""
+        return not self.remove and not self.set
+
+    def find_errors(self) -> Iterator[KeyProblem]:
+        """Yield (key, message) for each framing or routing header, which the proxy manages."""
+        yield from _find_header_errors(self.remove, self.set, allows_address=False)
+
+
+def _names_storage_header(pattern: str) -> bool:
+    return any(fnmatchcase(name, pattern.lower()) for name in STORAGE_HEADERS)
+
+
+def _find_header_errors(
+    removed: tuple[str, ...], lines: tuple[tuple[str, str], ...], *, allows_address: bool
+) -> Iterator[KeyProblem]:
+    for key, names in (("remove", removed), ("set", tuple(name for name, _ in lines))):
+        for name in names:
+            if name.lower() in RESERVED_HEADERS:
+                yield key, f"`{name}` is managed by the proxy and cannot be set or removed"
+    if not allows_address and any(value == CLIENT_ADDRESS_VARIABLE for _, value in lines):
+        yield "set", f"`{CLIENT_ADDRESS_VARIABLE}` is supported only in `[[site.request_headers]]`"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -295,109 +397,13 @@ class CompressionConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SigningKey:
-    """A key for signed URLs. List several keys to rotate them without downtime."""
-
-    id: str = option(NAME, "Key ID, which appears in the signed URL", default="", is_required=True)
-    file: Path = option(
-        PATH,
-        "File with the secret, 16 to 4096 characters. It must not be world-readable",
-        default=Path(),
-        is_required=True,
-    )
-
-    def find_errors(self) -> Iterator[KeyProblem]:
-        """Yield (key, message) if the key file is invalid, unreadable or world-readable."""
-        try:
-            read_secret(self.file)
-            mode = self.file.stat().st_mode
-        except ConfigError as error:
-            yield "file", error.message
-        except OSError as error:
-            yield "file", f"`{self.file}` cannot be read: {error.strerror}"
-        else:
-            if mode & stat.S_IROTH:
-                yield (
-                    "file",
-                    f"`{self.file}` is world-readable; run `chmod 600 {self.file}`",
-                )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SignedConfig:
-    """Signed URLs, which require an unexpired signature; see `neurocache ctl sign-url`."""
-
-    paths: tuple[str, ...] = option(_PATHS, "Paths that require a signature", default=())
-    key: tuple[SigningKey, ...] = tables(SigningKey)
-
-    def find_errors(self) -> Iterator[KeyProblem]:
-        """Yield (key, message) if `paths` is set without a key, or key IDs are not unique."""
-        if self.paths and not self.key:
-            yield (
-                "paths",
-                "no signing key is configured; add a `[[site.signed.key]]` with `id` and `file`",
-            )
-        names = [key.id for key in self.key]
-        if len(set(names)) != len(names):
-            yield "key", "two keys have the same `id`; give each key a unique one"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LimitsConfig:
-    """Rate limiting. Requests above a limit get a 429 with `Retry-After`."""
-
-    client_rate: Rate | None = option(
-        RATE,
-        "Rate limit per client, for example `10/s`. A client is one IPv4 address or one IPv6 /64. "
-        "An IPv6 /56 is also limited to 4 times this rate in total, and a /48 to 16 times. If "
-        "unset, there is no limit",
-    )
-    client_burst: int = option(
-        INTEGER,
-        "Number of requests that one client may send in a burst before `client_rate` applies",
-        default=20,
-        minimum=1,
-        maximum=1_000_000,
-    )
-    client_in_flight_max: int | None = option(
-        INTEGER,
-        "Maximum number of concurrent requests per client. A cancelled request counts until the "
-        "origin has finished it. If unset, there is no limit",
-        minimum=1,
-        maximum=1_000_000,
-    )
-    site_rate: Rate | None = option(
-        RATE, "Rate limit for all clients of the site together. If unset, there is no limit"
-    )
-    site_burst: int = option(
-        INTEGER,
-        "Number of requests that all clients together may send in a burst before `site_rate` "
-        "applies",
-        default=200,
-        minimum=1,
-        maximum=10_000_000,
-    )
-    applies_to: str = option(
-        choice("all", "misses"),
-        "Whether the limits apply to `all` requests or only to cache `misses`. With `all`, every "
-        "request for the site takes the slow path, including hits",
-        default="all",
-    )
-    exempt: tuple[Network, ...] = option(
-        array(NETWORK, plural="networks"),
-        "IP addresses and networks that are exempt from these limits",
-        default=(),
-    )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class CorsConfig:
     """CORS: the node responds to preflight requests and adds CORS headers to responses."""
 
     origins: tuple[str, ...] = option(
         array(CORS_ORIGIN, plural="web origins"),
-        "Web origins that may read responses; `*` allows all. If empty, the node does not add "
-        "CORS headers",
+        "Web origins that may read responses. `https://*.example.org` allows its subdomains, and "
+        "`*` allows all. If empty, the node does not add CORS headers",
         default=(),
     )
     methods: tuple[str, ...] = option(
@@ -428,6 +434,8 @@ class CorsConfig:
         minimum=0,
         maximum=DAY_MS,
     )
+    when: tuple[Conditions, ...] = tables(Conditions, allows_single=True)
+    unless: tuple[Conditions, ...] = tables(Conditions, allows_single=True)
 
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for each invalid use of `*`, such as together with `credentials`."""
@@ -441,11 +449,14 @@ class CorsConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ErrorPage:
-    """Custom error pages, which replace the node's built-in error responses."""
+class ErrorPage(ResponseRule):
+    """Custom error pages, which replace the node's built-in error responses.
+
+    The first matching rule applies.
+    """
 
     status: tuple[StatusRange, ...] = option(
-        array(STATUS, plural="statuses"),
+        STATUSES,
         "Statuses that the page is served for (4xx and 5xx)",
         default=(),
         is_required=True,
@@ -463,8 +474,14 @@ class ErrorPage:
         "otherwise `false`",
     )
 
+    def replaces(self, status: int) -> bool:
+        """Whether the page also replaces an origin's response with this status."""
+        return status in (502, 504) if self.replace_origin is None else self.replace_origin
+
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) if a status is below 400, or the file is unreadable or too large."""
+        if not self.status:
+            yield "status", "the list is empty; add a status such as 404 or `5xx`"
         if any(item.low < 400 for item in self.status):
             yield "status", "a status below 400 cannot have an error page; list only 4xx and 5xx"
         try:
@@ -473,31 +490,3 @@ class ErrorPage:
                     yield "file", f"`{self.file}` is larger than 1 MiB"
         except OSError as error:
             yield "file", f"`{self.file}` cannot be read: {error.strerror}"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AccessConfig:
-    """Access control: IP allowlist, IP denylist and HTTP basic auth.
-
-    Clients from a network that is not allowed get a 403. `deny` takes precedence over `allow`.
-    """
-
-    allow: tuple[Network, ...] = option(
-        _ACCESS_LIST,
-        "IP addresses and networks that are allowed, up to 250,000. If empty, all are allowed",
-        default=(),
-    )
-    deny: tuple[Network, ...] = option(
-        _ACCESS_LIST, "IP addresses and networks that are blocked, up to 250,000", default=()
-    )
-    password_file: Path | None = option(
-        PATH,
-        "File with one line `NAME:PASSWORD` that enables basic auth, for example for a staging "
-        "site. Requests without these credentials get a 401. The `Authorization` header is not "
-        "forwarded to the origin",
-    )
-
-    def find_errors(self) -> Iterator[KeyProblem]:
-        """Yield (key, message) if the password file is invalid, unreadable or world-readable."""
-        if self.password_file is not None and (error := check_password_file(self.password_file)):
-            yield "password_file", error

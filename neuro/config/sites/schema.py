@@ -8,9 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from pathlib import Path
 
-from neuro.config.option_declaration import option, table, tables
+from neuro.config.option_declaration import option, subtables_of, table, tables
+from neuro.config.sites.access import (
+    AccessRule,
+    BodyLimitRule,
+    ClientRule,
+    LimitsConfig,
+    RateLimitRule,
+    SignedConfig,
+)
+from neuro.config.sites.conditions import Conditions, KeyProblem
 from neuro.config.sites.origins import (
     BalanceConfig,
     BreakerConfig,
@@ -18,22 +28,21 @@ from neuro.config.sites.origins import (
     RetryConfig,
     TimeoutsConfig,
 )
-from neuro.config.sites.overload_and_client_rules import ClientRule, OverloadConfig
+from neuro.config.sites.overload import OverloadConfig
 from neuro.config.sites.purge import PurgeConfig
 from neuro.config.sites.rules import (
     DAY_MS,
     YEAR_MS,
-    AccessConfig,
     BypassRule,
     CompressionConfig,
     CorsConfig,
     ErrorPage,
-    HeaderRule,
-    KeyProblem,
-    LimitsConfig,
+    OriginRequestRule,
     RedirectRule,
+    RequestHeaderRule,
+    RespondRule,
+    ResponseHeaderRule,
     RewriteRule,
-    SignedConfig,
     StaleRule,
     TtlRule,
 )
@@ -60,6 +69,9 @@ from neuro.config.value_types import (
 DEFAULT_HOST = "*"
 _INHERITED = "inherited from `[cache]`"
 SLICE_BYTES_MIN = 65_536
+ADDED_HEADER_BYTES_MAX = (
+    32_768  # `added_bytes_max` in zig/src/rules/response_headers.zig is larger.
+)
 TRACKING_PARAMETERS = (
     *("utm_*", "gclid", "gclsrc", "dclid", "gbraid", "wbraid", "gad_source", "_gl", "_ga"),
     *("fbclid", "msclkid", "twclid", "ttclid", "li_fat_id", "igshid", "yclid", "ysclid"),
@@ -102,13 +114,13 @@ class KeyConfig:
     )
     query_allow: tuple[str, ...] = option(
         array(PARAMETER_PATTERN, plural="query parameters"),
-        "The only query parameters that are kept in the cache key. A trailing `*` matches a "
-        "prefix. If empty, all are kept",
+        "The only query parameters that are kept in the cache key. `*` matches any "
+        "characters. If empty, all are kept",
         default=(),
     )
     query_deny: tuple[str, ...] = option(
         array(PARAMETER_PATTERN, plural="query parameters"),
-        "Query parameters that are removed from the cache key. A trailing `*` matches a prefix",
+        "Query parameters that are removed from the cache key. `*` matches any characters",
         default=(),
     )
     query_sort: bool = option(
@@ -160,6 +172,13 @@ class KeyConfig:
         preset = TRACKING_PARAMETERS if self.ignore_tracking_parameters else ()
         return (*self.query_deny, *preset)
 
+    def keeps_parameter(self, pattern: str) -> bool:
+        """Whether the key can keep a query parameter whose name matches `pattern`."""
+        if self.query == "none" or "*" in pattern:
+            return self.query != "none"
+        is_allowed = any(fnmatchcase(pattern, name) for name in self.query_allow or "*")
+        return is_allowed and not any(fnmatchcase(pattern, n) for n in self.ignored_parameters)
+
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for contradictory query settings and invalid parameter names."""
         if self.query == "none" and (self.query_allow or self.query_deny or self.query_sort):
@@ -169,14 +188,10 @@ class KeyConfig:
             )
         for name in ("query_allow", "query_deny"):
             for value in getattr(self, name):
-                if "*" in value[:-1] or any(char in value for char in "&=#"):
+                if any(char in value for char in "&=#"):
                     yield (
                         name,
-                        (
-                            f"invalid parameter name `{value}`: `*` is allowed only at the end, "
-                            "and "
-                            "`&`, `=` and `#` are not allowed"
-                        ),
+                        f"invalid parameter name `{value}`: `&`, `=` and `#` are not allowed",
                     )
 
 
@@ -351,13 +366,16 @@ class SiteConfig:
     bypass: tuple[BypassRule, ...] = tables(BypassRule)
     rewrite: tuple[RewriteRule, ...] = tables(RewriteRule)
     redirect: tuple[RedirectRule, ...] = tables(RedirectRule)
-    request_headers: tuple[HeaderRule, ...] = tables(HeaderRule)
-    response_headers: tuple[HeaderRule, ...] = tables(HeaderRule)
+    respond: tuple[RespondRule, ...] = tables(RespondRule)
+    request_headers: tuple[RequestHeaderRule, ...] = tables(RequestHeaderRule)
+    response_headers: tuple[ResponseHeaderRule, ...] = tables(ResponseHeaderRule)
     compression: CompressionConfig = table(CompressionConfig)
     signed: SignedConfig = table(SignedConfig)
     limits: LimitsConfig = table(LimitsConfig)
     cors: CorsConfig = table(CorsConfig)
-    access: AccessConfig = table(AccessConfig)
+    rate_limit: tuple[RateLimitRule, ...] = tables(RateLimitRule)
+    body_limit: tuple[BodyLimitRule, ...] = tables(BodyLimitRule)
+    access: tuple[AccessRule, ...] = tables(AccessRule, allows_single=True)
     client: tuple[ClientRule, ...] = tables(ClientRule)
     overload: OverloadConfig = table(OverloadConfig)
     error_page: tuple[ErrorPage, ...] = tables(ErrorPage)
@@ -384,6 +402,42 @@ class SiteConfig:
             yield "origin_host", "cannot be combined with `pass_host = true`; remove one of them"
         if self.tls_ca_file is not None and not self.tls_ca_file.is_file():
             yield "tls_ca_file", f"`{self.tls_ca_file}` is not a file"
+        yield from self._find_unkeyed_conditions()
+        if (size := self._count_added_header_bytes()) > ADDED_HEADER_BYTES_MAX:
+            text = f"the rules add up to {size} bytes of headers to a response, and the limit is"
+            yield "response_headers", f"{text} {ADDED_HEADER_BYTES_MAX}"
+
+    def _find_unkeyed_conditions(self) -> Iterator[KeyProblem]:
+        """Reject conditions through which one client could change what others are served."""
+        for name, (_, is_array) in subtables_of(SiteConfig).items():
+            for index, rule in enumerate(getattr(self, name) if is_array else ()):
+                if (fix := _describe_shared_effect(rule)) is not None:
+                    text = "this condition tests something that is not in the cache key, but "
+                    for key in rule.find_unkeyed(self.key):
+                        yield f"{name}.{index}.{key}", text + fix
+
+    def _count_added_header_bytes(self) -> int:
+        """Return the most bytes that header rules, a fixed response and CORS add together."""
+        longest: dict[str, int] = {}
+        for rule in (*self.response_headers, *self.respond):
+            for name, value in rule.set:
+                longest[name.lower()] = max(longest.get(name.lower(), 0), len(name + value) + 4)
+        return sum(longest.values()) + sum(len(name) + 2 for name in self.cors.expose)
+
+
+def _describe_shared_effect(rule: Conditions) -> str | None:
+    """Say how `rule` affects responses that clients share, and the fix; None if it does not."""
+    if isinstance(rule, OriginRequestRule) and rule.cache:
+        return "the rule changes the origin request; add `cache = false`, or remove the condition"
+    if isinstance(rule, TtlRule | StaleRule):
+        return "the rule applies to cached responses; remove it, or use `[[site.bypass]]`"
+    if isinstance(rule, ResponseHeaderRule) and not rule.split()[0].is_empty:
+        return "the rule changes a header that affects caching; remove the condition or that header"
+    if isinstance(rule, ErrorPage) and any(
+        rule.replaces(status) for item in rule.status for status in range(item.low, item.high + 1)
+    ):
+        return "the page may be cached in place of the origin's; set `replace_origin = false`"
+    return None
 
 
 def find_site_conflicts(sites: Iterable[SiteConfig]) -> Iterator[tuple[int, str, str]]:

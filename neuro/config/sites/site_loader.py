@@ -11,13 +11,14 @@ import json
 import os
 import re
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from neuro.config.option_declaration import Option, keys_of, subtables_of
 from neuro.config.renamed_settings import RENAMED_KEYS
+from neuro.config.sites.conditions import Conditions, ResponseConditions
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig, find_site_conflicts
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.config.toml_table import KeyLocator, PathResolver, TableReader
@@ -219,13 +220,46 @@ def render_tables(table_type: type[Any], path: str, *, is_array: bool) -> Iterat
     """Yield the Markdown reference of a table and of its nested tables."""
     brackets = ("[[", "]]") if is_array else ("[", "]")
     yield f"### `{brackets[0]}{path}{brackets[1]}`\n\n{_paragraphs(table_type)}\n"
+    yield _render_keys(_list_own_keys(table_type))
+    if issubclass(table_type, Conditions):
+        tested = "request and response" if issubclass(table_type, ResponseConditions) else "request"
+        yield f"The rule also takes the {tested} [conditions](#conditions), and `unless`.\n"
+    elif "when" in subtables_of(table_type):
+        yield "The table also takes request [conditions](#conditions) in `when` and `unless`.\n"
+    if table_type is SiteConfig:
+        yield _CONDITIONS_TEXT
+        yield _render_keys(keys_of(ResponseConditions).values())
+    for name, inner, inner_is_array in _list_own_tables(table_type):
+        yield from render_tables(inner, f"{path}.{name}", is_array=inner_is_array)
+
+
+_CONDITIONS_TEXT = """### Conditions
+
+These keys select the requests to which a rule applies. All conditions of a rule must match, and a
+list matches if one of its items does. `unless` holds a table of conditions, or an array of such
+tables; the rule is skipped if one of them matches. Only response rules take `status` and
+`content_types`. See [Matching requests](../guides/traffic/matching-requests.md).
+"""
+
+
+def _render_keys(keys: Iterable[Option]) -> str:
     rows = ["| Key | Description | Type | Default |", "|---|---|---|---|"]
-    for key in keys_of(table_type).values():
+    for key in keys:
         takes = describe_values(key.kind, key.minimum, key.maximum)
         rows.append(f"| `{key.key}` | {key.help} | {takes} | {_describe_default(key)} |")
-    yield "\n".join(rows) + "\n"
-    for name, (inner, inner_is_array) in subtables_of(table_type).items():
-        yield from render_tables(inner, f"{path}.{name}", is_array=inner_is_array)
+    return "\n".join(rows) + "\n"
+
+
+def _list_own_keys(table_type: type[Any]) -> list[Option]:
+    """Return a table's options without the conditions, which are documented once."""
+    shared = {key.help for key in keys_of(ResponseConditions).values()}
+    return [key for key in keys_of(table_type).values() if key.help not in shared]
+
+
+def _list_own_tables(table_type: type[Any]) -> Iterator[tuple[str, type[Any], bool]]:
+    for name, (inner, is_array) in subtables_of(table_type).items():
+        if inner not in (Conditions, ResponseConditions):
+            yield name, inner, is_array
 
 
 def _describe_default(option: Option) -> str:
@@ -250,7 +284,7 @@ def list_tables(
     """Yield (TOML header, summary, keys) for a table and for each of its nested tables."""
     header = f"[[{path}]]" if is_array else f"[{path}]"
     yield header, _paragraphs(table_type).splitlines()[0].rstrip("."), [*keys_of(table_type)]
-    for name, (inner, inner_is_array) in subtables_of(table_type).items():
+    for name, inner, inner_is_array in _list_own_tables(table_type):
         yield from list_tables(inner, f"{path}.{name}", is_array=inner_is_array)
 
 

@@ -1,6 +1,6 @@
 """Value types for site options: hosts, path patterns, statuses, networks, rates and arrays.
 
-This module only parses and formats values. `neuro.rules.matchers` matches them against requests.
+This module only parses and formats values. The engine matches them against requests.
 """
 
 from __future__ import annotations
@@ -289,9 +289,23 @@ HEADER_VALUE = ValueType(
     _by_pattern(_HEADER_VALUE, "printable ASCII without leading or trailing spaces"),
     str,
 )
+METHOD = ValueType(
+    "method",
+    "a method like `POST`",
+    "METHOD",
+    _by_pattern(re.compile(r"[A-Z][A-Z_-]{0,31}"), "a method in upper case, like `POST`"),
+    str,
+)
+BODY_TEXT = ValueType(
+    "string",
+    "a string",
+    "TEXT",
+    _by_pattern(re.compile(r".{0,16384}", re.DOTALL), "at most 16384 characters"),
+    repr,
+)
 PARAMETER = ValueType(
     "query parameter",
-    "a parameter name, or a prefix followed by `*`",
+    "a parameter name, in which `*` matches any characters",
     "NAME",
     _by_pattern(_PARAMETER, "a query parameter name as it appears in the URL"),
     str,
@@ -308,10 +322,12 @@ TARGET = ValueType(
 )
 CORS_ORIGIN = ValueType(
     "web origin",
-    "`https://app.example.org`, or `*`",
+    "`https://app.example.org`, `https://*.example.org`, or `*`",
     "ORIGIN",
     _by_pattern(
-        re.compile(r"\*|https?://[a-z0-9.-]+(:[0-9]{1,5})?"), "a web origin in lower case, or `*`"
+        re.compile(r"\*|https?://(\*\.)?[a-z0-9.-]{1,253}(:([0-9]{1,5}|\*))?"),
+        "a web origin in lower case, in which `*` may stand for the subdomains (`https://*."
+        "example.org`) or the port, or a lone `*`",
     ),
     str,
 )

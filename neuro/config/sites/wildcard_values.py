@@ -1,6 +1,6 @@
 """Value kinds that accept the wildcard `*`, and checks for syntax that other proxies expand.
 
-`*` is the only pattern syntax. A regular expression or a variable such as `$remote_addr` would be
+`*` is the only pattern syntax. A regular expression or a variable such as `$host` would be
 compared or sent literally, so it is rejected wherever it can be told from an ordinary value.
 """
 
@@ -19,6 +19,8 @@ _REGEX_IN_AGENT: Final = re.compile(_REGEX_IN_NAME.pattern + r"|\[[A-Za-z]{2}\]"
 _REGEX_IN_PATH: Final = re.compile(
     r"\$$|\\[.dw]|\.\+|\w/\.\*$|\(\.\*\)|\(.*\|.*\)|\{.*,.*\}|\[(\^|\w-\w)"
 )
+CLIENT_ADDRESS_VARIABLE: Final = "$remote_addr"
+"""The one supported variable, as the whole value of a request header."""
 _PLACEHOLDER: Final = re.compile(r"(?<=/):[a-z_]\w*(?=[/*?]|$)|\{\w+\}")
 _OTHER_REFERENCE: Final = re.compile(_PLACEHOLDER.pattern + r"|\$0|\\\d")
 _VARIABLE: Final = re.compile(
@@ -32,7 +34,7 @@ _VARIABLE: Final = re.compile(
 def find_variable_error(text: str) -> str | None:
     """Return an error message if `text` uses another proxy's variable syntax, else None.
 
-    An example is nginx's `$remote_addr`, which NeuroCache would not expand.
+    An example is nginx's `$host`, which NeuroCache would not expand.
     """
     found = _VARIABLE.search(text)
     if found is None:
@@ -94,9 +96,21 @@ def _parse_exact_header(text: str) -> str:
 
 def _parse_constant(text: str) -> str:
     value: str = site_value_types.HEADER_VALUE.parse(text)
-    if (error := find_variable_error(value)) is not None:
+    if value != CLIENT_ADDRESS_VARIABLE and (error := find_variable_error(value)) is not None:
         raise UnitError(error, text="")  # The value may be a secret.
     return value
+
+
+def _with_value(name: ValueType, separator: str) -> ValueType:
+    """Derive a kind for `name` alone, or followed by `separator` and a pattern for its value."""
+    value_kind = _wildcard(site_value_types.HEADER_VALUE, _REGEX_IN_NAME)
+
+    def parse(text: str) -> str:
+        first, mark, value = text.partition(separator)
+        return f"{name.parse(first)}{mark}{value_kind.parse(value.strip())}"
+
+    expected = f"{name.expected}, optionally followed by `{separator}` and a value"
+    return replace(name, parse=parse, expected=expected)
 
 
 COOKIE_PATTERN: Final = _wildcard(site_value_types.COOKIE_NAME, _REGEX_IN_NAME, widens=True)
@@ -105,6 +119,9 @@ AGENT_PATTERN: Final = _wildcard(site_value_types.HEADER_VALUE, _REGEX_IN_AGENT,
 ALLOWED_COOKIE_PATTERN: Final = _wildcard(site_value_types.COOKIE_NAME, _REGEX_IN_NAME)
 ALLOWED_HEADER_PATTERN: Final = _wildcard(site_value_types.HEADER_NAME, _REGEX_IN_NAME)
 PARAMETER_PATTERN: Final = _wildcard(site_value_types.PARAMETER, _REGEX_IN_NAME)
+COOKIE_CONDITION: Final = _with_value(COOKIE_PATTERN, "=")
+HEADER_CONDITION: Final = _with_value(HEADER_PATTERN, ":")
+QUERY_CONDITION: Final = _with_value(PARAMETER_PATTERN, "=")
 PATH_PATTERN: Final = replace(site_value_types.PATH_PATTERN, parse=_parse_path)
 EXACT_HEADER: Final = replace(site_value_types.HEADER_NAME, parse=_parse_exact_header)
 CONSTANT_VALUE: Final = replace(site_value_types.HEADER_VALUE, parse=_parse_constant)

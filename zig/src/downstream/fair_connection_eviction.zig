@@ -54,7 +54,7 @@ pub fn Fairness(comptime Record: type) type {
         /// forwarded client.
         fn clientOf(loop: *const LoopContext, record: *const Record) ?u64 {
             const address = &(record.holder() orelse return null).client.address;
-            return if (remote_address.isTrusted(loop.sites.trusted, address)) null else address.network();
+            return if (loop.sites.trusted.contains(address)) null else address.network();
         }
 
         fn countOf(self: *Self, loop: *const LoopContext, client: u64) *u32 {

@@ -4,7 +4,8 @@
 
 const request_parser = @import("../http/request_parser.zig");
 const request_of = @import("../http/request_semantics.zig");
-const hit = @import("../proxy/hit.zig");
+const phases = @import("../proxy/phases.zig");
+const synthetic = @import("../proxy/synthetic.zig");
 const request_body = @import("request_body.zig");
 const Socket = @import("socket.zig").Socket;
 const Worker = @import("thread_state.zig").Worker;
@@ -25,13 +26,13 @@ pub fn serveRequests(worker: *Worker, socket: *Socket) bool {
                 socket.parsed_length = @intCast(bytes.len);
                 break;
             },
-            .rejected => |status| hit.reject(loop, exchange, status),
+            .rejected => |status| synthetic.reject(loop, exchange, status),
             .complete => |length| {
                 socket.parsed_length = 0;
                 link.awaited = .nothing;
                 const status = request_of.interpret(request);
                 link.input.skip(length);
-                if (status != 0) hit.reject(loop, exchange, status) else hit.handleRequest(loop, exchange, request);
+                if (status != 0) synthetic.reject(loop, exchange, status) else phases.handleRequest(loop, exchange, request);
                 // Short bodies are read eagerly and usually arrive together with the headers.
                 if (exchange.isBodyWanted()) request_body.deliver(worker, exchange);
             },

@@ -9,7 +9,8 @@ const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
 const exchange_of = @import("../proxy/exchange.zig");
-const hit = @import("../proxy/hit.zig");
+const synthetic = @import("../proxy/synthetic.zig");
+const stream_output = @import("stream_output.zig");
 const teardown = @import("teardown.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Socket = @import("socket.zig").Socket;
@@ -43,11 +44,15 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
             const space = capacity - builder.length;
             const step = exchange.decoder.next(exchange.link.input.slice(), space) catch {
                 builder.drop();
-                return reject(worker, exchange);
+                return reject(worker, exchange, 400);
             };
             if (step.consumed == 0) break;
             builder.append(step.data);
             exchange.link.input.skip(step.consumed);
+        }
+        if (exchange.uploaded_bytes + builder.length > exchange.body_bytes_max) {
+            builder.drop();
+            return reject(worker, exchange, 413);
         }
         exchange.credit -= builder.length;
         exchange.uploaded_bytes += builder.length;
@@ -63,11 +68,13 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
     }
 }
 
-/// Fail a request with a malformed body, so that its reader cannot mistake it for complete.
-fn reject(worker: *Worker, exchange: *Exchange) void {
+/// Fail a request whose body is malformed or too large, so that its reader cannot mistake it for
+/// complete.
+fn reject(worker: *Worker, exchange: *Exchange, status: u16) void {
     if (exchange.isResponding()) return teardown.close(worker, exchange.link);
     events.endRequest(&worker.loop, exchange, -1);
-    hit.reject(&worker.loop, exchange, 400);
+    synthetic.reject(&worker.loop, exchange, status);
+    if (Stream.of(exchange.link)) |stream| stream_output.proceed(worker, stream);
 }
 
 /// Whether the rest of the request body is buffered, so that the next request can be located.

@@ -7,7 +7,8 @@
 //! held until its first body byte or the end of the stream.
 
 const types = @import("../shared/abi_types.zig");
-const hit = @import("../proxy/hit.zig");
+const phases = @import("../proxy/phases.zig");
+const synthetic = @import("../proxy/synthetic.zig");
 const request_parser = @import("../http/request_parser.zig");
 const request_of = @import("../http/request_semantics.zig");
 const session_of = @import("multiplexed_session.zig");
@@ -56,12 +57,12 @@ pub fn begin(stream: *Stream, head: *HeadBuilder, is_ended: bool) void {
 }
 
 fn reject(worker: *Worker, stream: *Stream, status: u16) void {
-    hit.reject(&worker.loop, stream.exchange, status);
+    synthetic.reject(&worker.loop, stream.exchange, status);
     stream_output.proceed(worker, stream);
 }
 
 fn dispatch(worker: *Worker, stream: *Stream, is_ended: bool) void {
-    hit.handleRequest(&worker.loop, stream.exchange, &worker.request);
+    phases.handleRequest(&worker.loop, stream.exchange, &worker.request);
     // The end of the stream delimits this body, not a header.
     if (stream.exchange.state == .dispatched and !is_ended) stream.exchange.decoder = .initLength(types.length_unknown);
     stream_output.proceed(worker, stream);

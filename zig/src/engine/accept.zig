@@ -7,7 +7,7 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const remote_address = @import("../net/remote_address.zig");
-const hit = @import("../proxy/hit.zig");
+const synthetic = @import("../proxy/synthetic.zig");
 const teardown = @import("../downstream/teardown.zig");
 const Listeners = @import("listeners.zig").Listeners;
 const Fairness = @import("../downstream/fair_connection_eviction.zig").Fairness;
@@ -162,7 +162,7 @@ fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
     }
     sys.sendWithoutDelay(fd);
     const expects_proxy_header = worker.options.proxy_protocol != 0 and
-        remote_address.isTrusted(worker.loop.sites.trusted, &peer.client.address);
+        worker.loop.sites.trusted.contains(&peer.client.address);
     socket.* = .{
         .descriptor = .{ .fd = fd },
         .watched = sys.EPOLLIN,
@@ -180,7 +180,7 @@ fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
 fn shed(worker: *Worker, fd: i32) void {
     types.bump(&worker.loop.stats.connections_refused, 1);
     types.bump(&worker.loop.stats.shed, 1);
-    const text = hit.formatRejection(&worker.loop, 503, &worker.loop.out);
+    const text = synthetic.formatRejection(&worker.loop, 503, &worker.loop.out);
     _ = sys.sendVectors(fd, &.{.{ .base = text.ptr, .length = text.len }});
     _ = sys.shutdown(fd, sys.SHUT_WR);
     // Read pending input, or close() would send a reset and discard the response.

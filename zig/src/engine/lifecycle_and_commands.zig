@@ -17,6 +17,7 @@ const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Thread = @import("event_loop.zig").Thread;
 const buffer_census = @import("buffer_budget_enforcement.zig");
+const rate_limit = @import("../rules/rate_limit.zig");
 const sites_of = @import("../rules/site_table.zig");
 const credentials_of = @import("../tls/certificate_table.zig");
 const channel_of = @import("../tls/server_connection.zig");
@@ -54,11 +55,14 @@ pub const Engine = struct {
         if (!areValid(options)) return error.Invalid;
         const self = std.heap.c_allocator.create(Engine) catch return error.NoMemory;
         errdefer std.heap.c_allocator.destroy(self);
+        const rate_limits = sys.calloc(1, @sizeOf(rate_limit.Buckets)) orelse return error.NoMemory;
+        errdefer sys.free(rate_limits);
         self.* = .{
             .slab = slab,
             .shared = .{
                 .options = options.*,
                 .events = undefined,
+                .rate_limits = @ptrCast(@alignCast(rate_limits)),
                 .waiting = .{ .count_max = options.requests_in_flight_max },
                 .responding = .{ .count_max = options.connections_max },
             },
@@ -66,6 +70,7 @@ pub const Engine = struct {
             .credentials = undefined,
         };
         self.shared.options.host = null;
+        self.shared.rate_limits.secret = std.mem.toBytes(slab.hashKey("rate limits"));
         self.shared.events.init() catch |err| {
             errno.* = sys.errno();
             return err;
@@ -182,6 +187,7 @@ pub const Engine = struct {
         while (self.shared.events.pop()) |node| @as(*events.Blob, @fieldParentPtr("node", node)).destroy();
         self.pools.deinit();
         self.shared.events.deinit();
+        sys.free(self.shared.rate_limits);
         self.sites.deinit();
         self.credentials.deinit();
         std.heap.c_allocator.free(self.threads.ptr[0..count]);

@@ -4,7 +4,7 @@
 
 const std = @import("std");
 const proxy_protocol = @import("../net/proxy_protocol.zig");
-const hit = @import("../proxy/hit.zig");
+const synthetic = @import("../proxy/synthetic.zig");
 const teardown = @import("../downstream/teardown.zig");
 const input = @import("../downstream/input.zig");
 const output = @import("../downstream/output.zig");
@@ -48,7 +48,7 @@ fn parseProxyHeader(worker: *Worker, socket: *Socket) void {
         .incomplete => {},
         .malformed => {
             socket.phase = .http1;
-            hit.reject(&worker.loop, exchange, 400);
+            synthetic.reject(&worker.loop, exchange, 400);
         },
         .complete => |found| {
             socket.phase = .fresh;

@@ -4,7 +4,7 @@
 
 const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
-const hit = @import("../proxy/hit.zig");
+const synthetic = @import("../proxy/synthetic.zig");
 const commands = @import("../downstream/response_commands.zig");
 const teardown = @import("../downstream/teardown.zig");
 const min_data_rate = @import("../downstream/min_data_rate.zig");
@@ -48,7 +48,7 @@ fn expire(worker: *Worker, exchange: *Exchange) void {
             return timeOut(worker, exchange, if (exchange.isBodyOpen()) &stats.timeouts_body else &stats.timeouts_send);
         },
     }
-    hit.reject(&worker.loop, exchange, 408);
+    synthetic.reject(&worker.loop, exchange, 408);
     commands.proceed(worker, exchange);
 }
 

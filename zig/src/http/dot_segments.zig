@@ -1,8 +1,7 @@
 //! Removal of `.` and `..` segments from a request target (RFC 3986 section 5.2.4).
 //!
 //! A dot may be written as `%2e`, as in browsers (WHATWG URL). All other bytes stay as the client sent them,
-//! including escapes, empty segments and the query. neuro/http/dot_segments.py does the same for URLs that do
-//! not come through the engine.
+//! including escapes, empty segments and the query.
 
 const std = @import("std");
 

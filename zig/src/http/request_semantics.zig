@@ -55,12 +55,12 @@ const absent = std.math.maxInt(u16);
 pub const Request = struct {
     head: Head = undefined,
     method: Method = .other,
-    /// Origin-form, or "*". proxy/hit.zig removes its dot segments before any rule sees it.
+    /// Origin-form, or "*". proxy/phases.zig removes its dot segments before any rule sees it.
     target: []const u8 = "",
     authority: authority_of.Authority = .{},
     /// Set by proxy/client_identity.zig, which also corrects the authority.
     scheme: Scheme = .http,
-    /// Whether the request is for the object API. Set by proxy/hit.zig once the host is known.
+    /// Whether the request is for the object API. Set by proxy/phases.zig once the host is known.
     is_object_api: bool = false,
     /// `NC_LENGTH_UNKNOWN` for a chunked body.
     content_length: u64 = 0,
@@ -70,7 +70,7 @@ pub const Request = struct {
     /// Whether the client requests a WebSocket upgrade. Other upgrades are ignored, as RFC 9110
     /// section 7.8 allows, because h2c would let a client bypass the site's rules.
     is_upgrade: bool = false,
-    /// Whether the request has a session cookie. Set by proxy/hit.zig once the site is known.
+    /// Whether the request has a session cookie. Set by proxy/phases.zig once the site is known.
     has_session_cookie: bool = false,
     first: [Known.count]u16 = @splat(absent),
     occurrences: [Known.count]u16 = @splat(0),
@@ -98,6 +98,29 @@ pub const Request = struct {
             if (scan.equalsIgnoringCase(header.name(self.head.bytes), name)) return true;
         }
         return false;
+    }
+
+    /// Remove all lines of a header from the table. Their bytes stay in `head.bytes`.
+    pub fn remove(self: *Request, known: Known) void {
+        var count: usize = 0;
+        for (self.head.headers) |header| {
+            self.head.headers[count] = header;
+            count += @intFromBool(classify(header.name(self.head.bytes)) != known);
+        }
+        self.head.headers.len = count;
+        self.indexHeaders();
+    }
+
+    /// Find the known headers in `head`.
+    pub fn indexHeaders(self: *Request) void {
+        self.first = @splat(absent);
+        self.occurrences = @splat(0);
+        for (self.head.headers, 0..) |header, index| {
+            const known = classify(header.name(self.head.bytes)) orelse continue;
+            const slot = @backingInt(known);
+            if (self.occurrences[slot] == 0) self.first[slot] = @intCast(index);
+            self.occurrences[slot] += 1;
+        }
     }
 
     /// Iterate over all values of a header in the order received.
@@ -160,14 +183,7 @@ fn classify(name: []const u8) ?Known {
 /// connection.
 pub fn interpret(request: *Request) u16 {
     const head = request.head;
-    request.first = @splat(absent);
-    request.occurrences = @splat(0);
-    for (head.headers, 0..) |header, index| {
-        const known = classify(header.name(head.bytes)) orelse continue;
-        const slot = @backingInt(known);
-        if (request.occurrences[slot] == 0) request.first[slot] = @intCast(index);
-        request.occurrences[slot] += 1;
-    }
+    request.indexHeaders();
     request.method = methodOf(head.method);
     // Check framing first, so that nothing else is read from a request with an ambiguous body
     // length.
@@ -187,7 +203,7 @@ pub fn interpret(request: *Request) u16 {
     return 0;
 }
 
-fn methodOf(method: []const u8) Method {
+pub fn methodOf(method: []const u8) Method {
     if (std.mem.eql(u8, method, "GET")) return .get;
     if (std.mem.eql(u8, method, "HEAD")) return .head;
     if (std.mem.eql(u8, method, "OPTIONS")) return .options;

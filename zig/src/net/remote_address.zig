@@ -1,4 +1,4 @@
-//! Types that describe a connection's peer: IP address, network, scheme and protocol.
+//! Types that describe a connection's peer: IP address, scheme and protocol.
 //!
 //! proxy/client_identity.zig determines the client behind a proxy for each request.
 
@@ -76,33 +76,3 @@ pub const Address = struct {
         return number;
     }
 };
-
-pub const Network = struct {
-    family: u8,
-    bits: u8,
-    bytes: [16]u8 = @splat(0),
-
-    /// Decode a prefix length byte followed by an address in network byte order. Returns null if
-    /// invalid.
-    pub fn read(text: []const u8) ?Network {
-        if (text.len != 5 and text.len != 17) return null;
-        var self = Network{ .family = if (text.len == 5) 4 else 6, .bits = text[0] };
-        if (self.bits > (text.len - 1) * 8) return null;
-        @memcpy(self.bytes[0 .. text.len - 1], text[1..]);
-        return self;
-    }
-
-    fn has(self: *const Network, address: *const Address) bool {
-        if (self.family != address.family) return false;
-        const byte_count = self.bits / 8;
-        if (!std.mem.eql(u8, self.bytes[0..byte_count], address.bytes[0..byte_count])) return false;
-        const rest: u3 = @intCast(self.bits % 8);
-        if (rest == 0) return true;
-        return (self.bytes[byte_count] ^ address.bytes[byte_count]) >> @intCast(8 - @as(u4, rest)) == 0;
-    }
-};
-
-pub fn isTrusted(networks: []const Network, address: *const Address) bool {
-    for (networks) |*network| if (network.has(address)) return true;
-    return false;
-}

@@ -18,7 +18,6 @@ pub fn tryServe(loop: *LoopContext, exchange: *Exchange, request: *Request, own:
     const key = own[0 .. own.len - implicit_vary.key_suffix.len];
     const hash = loop.slab.hashKey(key);
     const primary = loop.slab.find(hash, key) orelse return false;
-    if (!hit.isNative(loop, site, request)) return false;
     const object = hit.select(loop, request, site, primary, key) orelse return false;
     if (hit.checkReuse(loop, request, object) != .fresh) return false;
     return hit.serveHit(loop, exchange, request, object, hash, site, serial, false);

@@ -17,16 +17,15 @@ const Exchange = @import("exchange.zig").Exchange;
 const Slab = @import("../slab/slab.zig").Slab;
 const Table = @import("../rules/site_table.zig").Table;
 const Address = peer_of.Address;
-const Network = peer_of.Network;
-const isTrusted = peer_of.isTrusted;
+const NetworkSet = @import("../net/network_set.zig").NetworkSet;
 
 /// Set the client address, scheme and authority. Call before looking up the site.
 pub fn identify(sites: *const Table, slab: *const Slab, exchange: *Exchange, request: *Request) void {
-    const networks = sites.trusted;
+    const networks = &sites.trusted;
     const peer = exchange.peer;
     request.scheme = peer.scheme;
     if (request.scheme == .https) authority_of.dropPort(&request.authority, ":443");
-    const is_relayed = networks.len != 0 and isTrusted(networks, &peer.client.address);
+    const is_relayed = networks.contains(&peer.client.address);
     if (is_relayed or exchange.is_relayed) {
         // On a proxy's connection, each request may come from a different client.
         var address = peer.client.address;
@@ -36,7 +35,7 @@ pub fn identify(sites: *const Table, slab: *const Slab, exchange: *Exchange, req
     exchange.is_relayed = is_relayed;
 }
 
-fn applyForwarded(networks: []const Network, trusts_host: bool, client: *Address, request: *Request) void {
+fn applyForwarded(networks: *const NetworkSet, trusts_host: bool, client: *Address, request: *Request) void {
     var host: ?[]const u8 = null;
     var scheme: ?[]const u8 = null;
     // Proxies that write X-Forwarded-* pass a client's Forwarded through unchanged, so use it only
@@ -44,7 +43,7 @@ fn applyForwarded(networks: []const Network, trusts_host: bool, client: *Address
     if (hasXForwardedHeaders(request, trusts_host)) {
         var hops: usize = 0;
         var chain = List.of(request, "x-forwarded-for");
-        while (isTrusted(networks, client)) {
+        while (networks.contains(client)) {
             client.* = Address.parse(chain.next() orelse break) orelse break;
             hops += 1;
         }
@@ -52,7 +51,7 @@ fn applyForwarded(networks: []const Network, trusts_host: bool, client: *Address
         host = nth(request, "x-forwarded-host", hops);
     } else {
         var chain = List.of(request, "forwarded");
-        while (isTrusted(networks, client)) {
+        while (networks.contains(client)) {
             const element = chain.next() orelse break;
             scheme = parameter(element, "proto") orelse scheme;
             host = parameter(element, "host") orelse host;
@@ -137,7 +136,7 @@ const Case = struct {
     trusts_host: bool = true,
 };
 
-fn expectClient(networks: []const Network, case: Case) !void {
+fn expectClient(networks: *const NetworkSet, case: Case) !void {
     const head_of = @import("../http/request_parser.zig");
     var text: [1024]u8 = undefined;
     const bytes = try std.fmt.bufPrint(&text, "GET / HTTP/1.1\r\nHost: own.example\r\n{s}\r\n", .{case.headers});
@@ -146,18 +145,20 @@ fn expectClient(networks: []const Network, case: Case) !void {
     try testing.expect(head_of.parse(bytes, .{}, &table, &request.head) == .complete);
     try testing.expectEqual(0, @import("../http/request_semantics.zig").interpret(&request));
     var client = Address.parse(case.peer).?;
-    if (isTrusted(networks, &client)) applyForwarded(networks, case.trusts_host, &client, &request);
+    if (networks.contains(&client)) applyForwarded(networks, case.trusts_host, &client, &request);
     try testing.expectEqual(Address.parse(case.client).?, client);
     try testing.expectEqual(case.scheme, request.scheme);
     try testing.expectEqualStrings(case.host, request.authority.slice());
 }
 
 test "forwarded headers are read right to left across trusted proxies" {
-    const networks = [_]Network{
-        Network.read(&.{ 32, 127, 0, 0, 1 }).?,
-        Network.read(&.{ 9, 10, 128, 0, 0 }).?,
-        Network.read(&.{ 33, 0x20, 1, 0xd, 0xb8, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0 }).?,
-    };
+    var arena = std.heap.ArenaAllocator.init(testing.allocator);
+    defer arena.deinit();
+    const networks = try NetworkSet.init(arena.allocator(), &.{
+        &.{ 32, 127, 0, 0, 1 },
+        &.{ 9, 10, 128, 0, 0 },
+        &.{ 33, 0x20, 1, 0xd, 0xb8, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0 },
+    });
     const own = "X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: a.example\r\n";
     for ([_]Case{
         .{ .peer = "127.0.0.2", .headers = own, .client = "127.0.0.2" },
@@ -184,6 +185,4 @@ test "forwarded headers are read right to left across trusted proxies" {
         .{ .headers = "Forwarded: for=_hidden;proto=https\r\n", .client = "127.0.0.1", .scheme = .https },
         .{ .headers = "Forwarded: for=6.6.6.6;proto=https\r\nX-Forwarded-For: 192.0.2.1\r\n", .client = "192.0.2.1" },
     }) |case| try expectClient(&networks, case);
-    try testing.expectEqual(null, Network.read(&.{ 33, 127, 0, 0, 1 }));
-    try testing.expectEqual(null, Network.read("127.0.0.1"));
 }

@@ -11,6 +11,8 @@ const date = @import("../http/date.zig");
 const types = @import("../shared/abi_types.zig");
 const queue_of = @import("../shared/queue.zig");
 const site_counts = @import("../shared/site_response_counters.zig");
+const response_headers = @import("../rules/response_headers.zig");
+const rule_table = @import("../rules/rule_table.zig");
 const sites_of = @import("../rules/site_table.zig");
 const access_log_ring = @import("../shared/access_log_ring.zig");
 const Link = @import("../net/transport_interface.zig").Link;
@@ -74,6 +76,9 @@ pub const LoopContext = struct {
     target: [types.key_bytes_max]u8 = undefined,
     key: [types.key_bytes_max]u8 = undefined,
     variant_key: [types.key_bytes_max]u8 = undefined,
+    /// The site's rules, applied to the current request.
+    evaluation: rule_table.Evaluation = .{},
+    rule_scratch: rule_table.Scratch = undefined,
     /// Finished responses that are recorded after the next flush.
     batch: [batch_count_max]Account = undefined,
     out: [out_bytes]u8 = undefined,
@@ -113,9 +118,10 @@ pub const LoopContext = struct {
         return self.out[0..self.out_length];
     }
 
-    /// Return space for at least `count` bytes at the end of the output for `link`.
+    /// Return space for at least `count` bytes at the end of the output for `link`, and for the
+    /// headers that a site's rules add.
     pub fn reserve(self: *LoopContext, link: *Link, count: usize) []u8 {
-        if (self.out.len - self.out_length < count) self.spill(link);
+        if (self.out.len - self.out_length < count + response_headers.added_bytes_max) self.spill(link);
         return self.out[self.out_length..];
     }
 

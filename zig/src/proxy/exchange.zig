@@ -9,11 +9,14 @@ const Atomic = std.atomic.Value;
 const body = @import("../http/body_decoder.zig");
 const peer_of = @import("../net/remote_address.zig");
 const exchange_state = @import("exchange_state.zig");
+const rule_table = @import("../rules/rule_table.zig");
 const Account = @import("event_loop_context.zig").Account;
+const Decision = rule_table.Decision;
 const Link = @import("../net/transport_interface.zig").Link;
 const Pipe = @import("../net/tunnel_state.zig").Pipe;
 const Slot = @import("../shared/in_flight_request_limit.zig").Slot;
 const Source = @import("body_source.zig").Source;
+const Table = @import("../rules/site_table.zig").Table;
 
 /// Maximum BODY events of one request that Python may hold at a time.
 pub const bodies_out_max = 8;
@@ -54,6 +57,12 @@ pub const Exchange = struct {
     /// Head and body bytes passed on so far for `request`, counted toward the buffer budget.
     head_bytes: u32 = 0,
     uploaded_bytes: u64 = 0,
+    /// The site's limit on `uploaded_bytes`.
+    body_bytes_max: u64 = std.math.maxInt(u64),
+    /// The rules that edit the response head, or null if there are none. It is the thread's own
+    /// decision, unless `decision_table` is set; then it is a copy that keeps that table alive.
+    decision: ?*const Decision = null,
+    decision_table: ?*Table = null,
     source: Source = .{},
     /// While set, only downstream/tunnel.zig may use the exchange and its link.
     tunnel: ?*Pipe = null,
@@ -99,6 +108,26 @@ pub const Exchange = struct {
     pub fn takeRow(self: *Exchange) u16 {
         defer self.row = 0;
         return self.row;
+    }
+
+    /// Keep `decision` for a response in a later event loop iteration, until `releaseDecision`.
+    pub fn retainDecision(self: *Exchange, table: *const Table) error{OutOfMemory}!void {
+        self.decision = try (self.decision orelse return).copyForDelivery();
+        self.decision_table = table.retain();
+    }
+
+    pub fn releaseDecision(self: *Exchange) void {
+        if (self.decision_table) |table| {
+            self.decision.?.destroyCopy();
+            table.destroy();
+        }
+        self.decision = null;
+        self.decision_table = null;
+    }
+
+    /// Forget `decision` unless it is retained, because the thread's next request overwrites it.
+    pub fn forgetBorrowedDecision(self: *Exchange) void {
+        if (self.decision_table == null) self.decision = null;
     }
 
     pub fn isOpen(self: *const Exchange) bool {

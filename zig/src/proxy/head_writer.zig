@@ -2,6 +2,7 @@
 
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
+const response_headers = @import("../rules/response_headers.zig");
 const Disposition = @import("exchange_state.zig").Disposition;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
@@ -161,8 +162,10 @@ pub const Writer = struct {
         self.text("\r\n");
     }
 
-    /// Write Alt-Svc and Connection as needed, and end the head.
+    /// Apply the site's header rules, write Alt-Svc and Connection as needed, and end the head. The
+    /// buffer must come from `LoopContext.reserve`.
     pub fn endHeadFor(self: *Writer, loop: *const LoopContext, exchange: *const Exchange) void {
+        if (exchange.decision) |decision| self.length = response_headers.apply(decision, self.buffer, self.length);
         // Advertise HTTP/3 (RFC 7838 section 3) only on the TLS listener that shares its address.
         // Other clients may be behind a firewall that blocks it.
         if (exchange.peer.scheme == .https and exchange.peer.is_beside_http3) self.text(loop.alt_svc);

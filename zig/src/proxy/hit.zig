@@ -1,4 +1,4 @@
-//! Request entry point: serves cache hits, writes error responses and dispatches everything else.
+//! Serves cache hits.
 //!
 //! Freshness rules (RFC 9111) were applied when the object was stored, so a hit only compares its
 //! expiry time. Request directives such as `Cache-Control: no-cache` do not bypass a response with
@@ -10,10 +10,7 @@ const types = @import("../shared/abi_types.zig");
 const object_of = @import("../arena/object_layout.zig");
 const bodies = @import("../slab/body_disk_reads.zig");
 const request_of = @import("../http/request_semantics.zig");
-const client_identity = @import("client_identity.zig");
 const conditional = @import("../http/conditional_and_range.zig");
-const dot_segments = @import("../http/dot_segments.zig");
-const accounting = @import("request_logging.zig");
 const browser_prefetch = @import("browser_prefetch.zig");
 const shareability = @import("credentialed_request_check.zig");
 const read_while_write = @import("read_while_write.zig");
@@ -22,11 +19,8 @@ const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 const date_rebase = @import("date_rebase.zig");
 const quarantine = @import("../slab/maintenance/corruption_check.zig");
 const variant = @import("variant.zig");
-const body = @import("../http/body_decoder.zig");
-const events = @import("request_events.zig");
 const request_quota = @import("../shared/in_flight_request_limit.zig");
 const head_writer = @import("head_writer.zig");
-const Disposition = @import("exchange_state.zig").Disposition;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
 const Request = request_of.Request;
@@ -41,65 +35,47 @@ const access_flags = @import("prefetch_training_flags.zig");
 const copied_body_bytes_max = 16384;
 /// Upper bound on the size of a native response head, excluding the stored headers.
 const head_overhead_bytes_max = 512;
+/// A request with more headers, including those derived for the cache key, goes to Python.
+const derived_header_count_max = 128;
 const cache_name = "NeuroCache";
 
-/// Handle a valid request: serve a hit, or dispatch it to the fast path or Python.
-pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request) void {
-    types.bump(&loop.stats.requests, 1);
-    exchange.is_head_method = request.method == .head;
-    exchange.minor_version = request.head.minor_version;
-    exchange.disposition = dispositionOf(loop, request);
-    exchange.decoder = .{};
-    client_identity.identify(loop.sites, loop.slab, exchange, request);
-    const host = loop.sites.findHost(request.authority.slice());
-    const site = host.site;
-    request.is_object_api = loop.sites.isObjectApi(site, request);
-    exchange.row = if (request.is_object_api) 0 else host.row;
-    // Object API keys are opaque. For a site, the key, the rules and the origin all use the
-    // normalized path.
-    if (!request.is_object_api) {
-        request.target = dot_segments.remove(request.target, &loop.target) orelse return reject(loop, exchange, 414);
-    }
-    request.has_session_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
-    const serial = accounting.recordTexts(loop, exchange, request);
-    const key_length = site.writeKey(request, &loop.key) orelse return reject(loop, exchange, 414);
-    const key = loop.key[0..key_length];
-    if (browser_prefetch.tryServe(loop, exchange, request, key, site, serial)) return;
-    const hash = loop.slab.hashKey(key);
+/// What the cache can do for a request.
+pub const Lookup = enum {
+    served,
+    /// A stale response may be served, and Python does so while it revalidates.
+    stale,
+    /// Something is stored under the key, but the engine cannot use it.
+    unusable,
+    absent,
+};
+
+/// Serve the request from the cache if the engine can.
+pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: *const Site, key: []const u8, hash: Hash, serial: u64) Lookup {
     const found = loop.slab.find(hash, key);
-    if (found) |primary| if (isNative(loop, site, request)) {
-        if (select(loop, request, site, primary, key)) |object| switch (checkReuse(loop, request, object)) {
-            .python => {},
-            .fresh => if (serveHit(loop, exchange, request, object, hash, site, serial, false)) return,
-            .stale => if (!mayRevalidate(loop, exchange, request, site, object) and
-                serveHit(loop, exchange, request, object, hash, site, serial, true)) return,
-        };
+    if (!isNative(loop, site, request)) return if (found == null) .absent else .unusable;
+    if (browser_prefetch.tryServe(loop, exchange, request, key, site, serial)) return .served;
+    if (found) |primary| if (select(loop, request, site, primary, key)) |object| switch (checkReuse(loop, request, object)) {
+        .python => {},
+        .fresh => if (serveHit(loop, exchange, request, object, hash, site, serial, false)) return .served,
+        .stale => {
+            if (mayRevalidate(loop, exchange, request, site, object)) return .stale;
+            if (serveHit(loop, exchange, request, object, hash, site, serial, true)) return .served;
+        },
     };
-    if (isNative(loop, site, request) and read_while_write.tryJoin(loop, exchange, request, key, hash, site, serial)) return;
-    dispatch(loop, exchange, request, key, hash, site, found != null, serial);
+    // A fill that began before a reload may lack what the key now selects by.
+    if (site.key.selecting_names.len == 0 and read_while_write.tryJoin(loop, exchange, request, key, hash, site, serial)) return .served;
+    return if (found == null) .absent else .unusable;
 }
 
-fn dispositionOf(loop: *const LoopContext, request: *const Request) Disposition {
-    // A client that requested an upgrade may already be sending the new protocol.
-    if (!request.keep_alive) return if (request.is_upgrade) .linger else .close;
-    if (loop.is_draining) return .linger;
-    return if (request.head.minor_version == 0) .keep_alive else .next_request;
-}
-
-/// Whether the request is subject to a site rule that only Python implements.
-fn needsPython(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
+/// Whether the request is subject to a setting that only Python implements.
+pub fn needsPython(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
     if (request.is_object_api) return request.scheme == .http and loop.requires_certificate;
-    const flags = site.flags;
-    return flags & SiteFlag.python != 0 or (flags & SiteFlag.python_http != 0 and request.scheme == .http) or
-        (flags & SiteFlag.python_cookie != 0 and request.has(.cookie)) or
-        (flags & SiteFlag.python_session_cookie != 0 and request.has_session_cookie) or
-        (flags & SiteFlag.python_origin != 0 and request.has(.origin)) or
-        (flags & SiteFlag.python_directives != 0 and (request.has(.cache_control) or request.has(.pragma))) or
-        site.guardsPath(request.target);
+    return site.flags & SiteFlag.python != 0 or
+        (site.flags & SiteFlag.python_directives != 0 and (request.has(.cache_control) or request.has(.pragma)));
 }
 
 /// Whether the engine may serve this kind of request from the cache.
-pub fn isNative(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
+fn isNative(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
     if (request.method != .get and request.method != .head) return false;
     if (request.hasBody() or request.is_upgrade or !request.head.is_encoded) return false;
     // Only an origin can evaluate these preconditions (RFC 9111 section 4.3.2).
@@ -111,11 +87,18 @@ pub fn isNative(loop: *const LoopContext, site: *const Site, request: *const Req
 
 /// Return `primary`, or the variant that the request selects if `primary` is a Vary marker.
 pub fn select(loop: *LoopContext, request: *const Request, site: *const Site, primary: *Object, key: []const u8) ?*Object {
-    if (primary.flags() & object_of.flag_variants == 0) return primary;
+    if (primary.flags() & object_of.flag_variants == 0) {
+        // A response that was stored before the site's key had these headers is for nobody.
+        return if (site.key.selecting_names.len == 0 or request.is_object_api) primary else null;
+    }
     if (!quarantine.isServable(loop.slab, primary, loop.stats.requests)) return null;
     // Variants are unreachable without their marker, so every access also touches the marker.
     loop.slab.touch(primary);
-    return variant.find(loop.slab, request, site, primary, key, &loop.variant_key);
+    if (!site.key.hasDerivedHeaders()) return variant.find(loop.slab, request, site, primary, key, &loop.variant_key);
+    var selecting: Request = undefined;
+    var table: [derived_header_count_max]request_of.Header = undefined;
+    site.key.addDerivedHeaders(request, &selecting, &loop.rule_scratch.temporary, &table) catch return null;
+    return variant.find(loop.slab, &selecting, site, primary, key, &loop.variant_key);
 }
 
 const Reuse = enum { python, fresh, stale };
@@ -303,126 +286,4 @@ fn sendHitBody(loop: *LoopContext, exchange: *Exchange, part: sliced_body.Part, 
         .end = end,
         .walk = part.walk,
     };
-}
-
-// ---------------------------------------------------------------- error responses
-
-/// Send and record an error response, then close the connection.
-pub fn reject(loop: *LoopContext, exchange: *Exchange, status: u16) void {
-    countRejection(&loop.stats, status);
-    var scratch: [head_overhead_bytes_max]u8 = undefined;
-    loop.emit(exchange.link, formatRejection(loop, status, &scratch));
-    const serial = if (exchange.state == .dispatched) exchange.account.access.serial else 0;
-    exchange.move(.reject);
-    exchange.disposition = .linger;
-    exchange.link.input.skip(exchange.link.input.length());
-    exchange.link.awaited = .nothing;
-    const access = types.Access{
-        .client_hash = exchange.client.hash,
-        .outcome = types.Outcome.err,
-        .status = status,
-        .serial = serial,
-    };
-    loop.addToBatch(&access, .nothing, exchange.takeRow());
-}
-
-fn countRejection(stats: *types.Stats, status: u16) void {
-    types.bump(switch (status) {
-        408 => &stats.rejected_408,
-        414 => &stats.rejected_414,
-        431 => &stats.rejected_431,
-        501 => &stats.rejected_501,
-        505 => &stats.rejected_505,
-        503 => &stats.shed,
-        else => &stats.rejected_400,
-    }, 1);
-}
-
-/// Writes a response with "Connection: close" for `status` to `out`.
-pub fn formatRejection(loop: *LoopContext, status: u16, out: []u8) []const u8 {
-    const phrase = head_writer.reason(status);
-    var writer = Writer{ .buffer = out };
-    writer.statusLine(status);
-    writer.text("Date: ");
-    writer.text(loop.dateText());
-    writer.text("\r\nContent-Type: text/plain\r\n");
-    writer.contentLength(phrase.len + 1);
-    if (status == 503) writer.text("Retry-After: 1\r\n");
-    writer.text("Cache-Status: " ++ cache_name ++ "; detail=");
-    writer.text(if (status == 503) "overloaded" else "bad-request");
-    writer.text("\r\n");
-    writer.endHead(.linger);
-    writer.text(phrase);
-    writer.text("\n");
-    return writer.buffer[0..writer.length];
-}
-
-/// Respond with 503 to a request that got no slot. The connection stays open unless the request has
-/// a body.
-fn shed(loop: *LoopContext, exchange: *Exchange, request: *const Request, hash: Hash, serial: u64) void {
-    if (request.hasBody()) return reject(loop, exchange, 503);
-    types.bump(&loop.stats.shed, 1);
-    var writer = Writer{ .buffer = loop.reserve(exchange.link, head_overhead_bytes_max) };
-    writer.statusLine(503);
-    writer.text("Date: ");
-    writer.text(loop.dateText());
-    writer.text("\r\nContent-Length: 0\r\nRetry-After: 1\r\n");
-    writer.text("Cache-Status: " ++ cache_name ++ "; detail=overloaded\r\n");
-    writer.endHeadFor(loop, exchange);
-    loop.commit(writer.length);
-    const access = types.Access{
-        .hash = .{ hash.lo, hash.hi },
-        .client_hash = exchange.client.hash,
-        .outcome = types.Outcome.err,
-        .status = 503,
-        .flags = if (exchange.is_head_method) types.AccessFlag.head else 0,
-        .serial = serial,
-    };
-    loop.addToBatch(&access, .nothing, exchange.takeRow());
-}
-
-// ---------------------------------------------------------------- dispatch
-
-fn dispatch(
-    loop: *LoopContext,
-    exchange: *Exchange,
-    request: *const Request,
-    key: []const u8,
-    hash: Hash,
-    site: *const Site,
-    is_known: bool,
-    serial: u64,
-) void {
-    exchange.slot = loop.shared.waiting.take(request_quota.quotaKeysOf(loop.slab, &exchange.client, request, site)) orelse
-        return shed(loop, exchange, request, hash, serial);
-    exchange.decoder = if (request.is_chunked)
-        body.Decoder.initChunked()
-    else
-        body.Decoder.initLength(request.content_length);
-    exchange.is_fast_path = mayUseFastPath(loop, site, request);
-    exchange.credit = if (exchange.is_fast_path) request.content_length else 0;
-    exchange.head_bytes = @intCast(request.head.bytes.len);
-    exchange.uploaded_bytes = 0;
-    exchange.upload = if (request.expects_continue) .expecting else .flowing;
-    const access = types.Access{
-        .hash = .{ hash.lo, hash.hi },
-        .client_hash = exchange.client.hash,
-        .flags = access_flags.flagsOfDispatched(exchange, request),
-        .serial = serial,
-    };
-    exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .other };
-    exchange.move(.dispatch);
-    if (!events.pushRequest(loop, exchange, request, key, hash, is_known)) {
-        exchange.slot.release();
-        return reject(loop, exchange, 503);
-    }
-}
-
-/// Whether the request tries the fast path first (fastpath/miss_state_machine.zig).
-fn mayUseFastPath(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
-    if (loop.shared.check_every.load(.monotonic) == 0 or request.is_object_api or request.is_upgrade) return false;
-    if (request.content_length > types.body_chunk_bytes_max or request.expects_continue or !request.head.is_encoded) return false;
-    // Paths that start with `/.` include those that the node serves itself.
-    if (request.target[0] != '/' or std.mem.startsWith(u8, request.target, "/.") or request.authority.length == 0) return false;
-    return !needsPython(loop, site, request);
 }

@@ -65,19 +65,6 @@ pub fn indexOf(request: u64) u32 {
     return @intCast(request >> 32 & 0xffffff);
 }
 
-/// Emit the REQUEST event. Returns false, with nothing emitted, if out of memory.
-pub fn pushRequest(
-    loop: *LoopContext,
-    exchange: *Exchange,
-    request: *const Request,
-    key: []const u8,
-    hash: Hash,
-    is_known: bool,
-) bool {
-    sendRequest(loop, exchange, createRequest(loop, exchange, request, key, hash, is_known) orelse return false);
-    return true;
-}
-
 /// Emit an event from `createRequest`.
 pub fn sendRequest(loop: *LoopContext, exchange: *Exchange, blob: *Blob) void {
     exchange.request = blob.event.request;
@@ -225,6 +212,7 @@ pub fn endRequest(loop: *LoopContext, exchange: *Exchange, status: i16) void {
     blob.miss = exchange.miss;
     exchange.slot = .{};
     exchange.miss = null;
+    exchange.releaseDecision();
     exchange.seen.current.store(0, .release);
     exchange.request = 0;
     send(loop, exchange, blob);

@@ -44,6 +44,7 @@ pub fn find(slab: *Slab, request: *const Request, site: *const Site, marker: *Ob
     const recipe = slab.chunkAt(marker, 0);
     if (recipe.len < length) return null;
     const text = recipe[0..@intCast(length)];
+    if (!site.key.isSelectedBy(text[1 + (std.mem.lastIndexOfScalar(u8, text, ' ') orelse return null) ..])) return null;
     var scratch: [value_bytes_max]u8 = undefined;
     const selects = std.mem.indexOf(u8, text, encoding_name) != null;
     const own = if (selects) normalValue(request, site.codings, encoding_name, &scratch) catch return null else null;

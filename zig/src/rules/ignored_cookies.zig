@@ -5,6 +5,7 @@
 
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
+const wildcard = @import("wildcard.zig");
 const Request = @import("../http/request_semantics.zig").Request;
 
 const Name = struct {
@@ -24,7 +25,7 @@ const Name = struct {
 pub const IgnoredCookies = struct {
     names: []const Name = &.{},
     /// Patterns with a "*" before their last byte. They are rare, and tried one by one.
-    wildcards: []const []const u8 = &.{},
+    wildcards: []const wildcard.Pattern = &.{},
 
     /// Build the matcher from names and prefixes (ending in "*"). They must be sorted, and none may
     /// cover another. Patterns with an inner "*" come last.
@@ -38,7 +39,13 @@ pub const IgnoredCookies = struct {
             name.* = .of(pattern[0 .. pattern.len - @intFromBool(is_prefix)]);
             name.is_prefix = is_prefix;
         }
-        return .{ .names = names, .wildcards = patterns[count..] };
+        const wildcards = try memory.alloc(wildcard.Pattern, patterns.len - count);
+        for (patterns[count..], wildcards) |text, *pattern| pattern.* = try .init(memory, text);
+        return .{ .names = names, .wildcards = wildcards };
+    }
+
+    pub fn decode(reader: anytype, memory: std.mem.Allocator) error{ Invalid, OutOfMemory }!IgnoredCookies {
+        return init(memory, try reader.texts(memory));
     }
 
     /// Whether all of the request's cookies are ignored, so that it has no session cookie.
@@ -72,8 +79,7 @@ pub const IgnoredCookies = struct {
             if (std.mem.startsWith(u8, text, name.text) and (name.is_prefix or text.len == name.text.len)) return true;
             if (name.start != start) break;
         }
-        for (self.wildcards) |pattern| if (matchesWildcard(pattern, text)) return true;
-        return false;
+        return wildcard.matchesAny(self.wildcards, .exact, text);
     }
 
     fn countUpTo(self: IgnoredCookies, start: u64) usize {
@@ -88,20 +94,6 @@ pub const IgnoredCookies = struct {
         return low + @intFromBool(self.names[low].start <= start);
     }
 };
-
-/// Whether a pattern with at least one "*" matches all of `name`, case-sensitively.
-/// Mirrored in neuro/http/proxying/cookie_header_wildcards.py.
-fn matchesWildcard(pattern: []const u8, name: []const u8) bool {
-    var parts = std.mem.splitScalar(u8, pattern, '*');
-    const first = parts.first();
-    if (!std.mem.startsWith(u8, name, first)) return false;
-    var rest = name[first.len..];
-    while (parts.next()) |part| {
-        if (parts.peek() == null) return std.mem.endsWith(u8, rest, part);
-        rest = rest[(std.mem.indexOf(u8, rest, part) orelse return false) + part.len ..];
-    }
-    return false;
-}
 
 const testing = std.testing;
 

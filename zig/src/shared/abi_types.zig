@@ -92,6 +92,7 @@ pub const EventFlag = struct {
     pub const relayed: u16 = 1 << 7;
     pub const extra_bytes: u16 = 1 << 8;
     pub const remainder: u16 = 1 << 9;
+    pub const refused: u16 = 1 << 10;
 };
 
 pub const Remainder = extern struct { manifest: u64, offset: u64, length: u64 };
@@ -164,6 +165,7 @@ pub const AccessFlag = struct {
     pub const open: u8 = 1 << 3;
     pub const cookie: u8 = 1 << 4;
     pub const bot: u8 = 1 << 5;
+    pub const synthetic: u8 = 1 << 6;
 };
 
 pub const Access = extern struct {

@@ -1,6 +1,6 @@
 //! State shared by all engine threads and Python: options, the event queue, counters and locks.
 //!
-//! Serving a fresh hit touches none of it.
+//! Serving a fresh hit touches none of it, unless a rate limit applies.
 
 const std = @import("std");
 const types = @import("abi_types.zig");
@@ -10,11 +10,13 @@ const CacheLocks = @import("cache_lock.zig").CacheLocks;
 const ActiveFills = @import("active_fills.zig").ActiveFills;
 const Leases = @import("revalidation_rate_limit.zig").Leases;
 const RequestQuota = @import("in_flight_request_limit.zig").RequestQuota;
+const RateLimitBuckets = @import("../rules/rate_limit.zig").Buckets;
 const Queue = @import("queue.zig").Queue;
 
 pub const Shared = struct {
     options: types.Options,
     events: Queue,
+    rate_limits: *RateLimitBuckets,
     leases: Leases = .{},
     active_fills: ActiveFills = .{},
     cache_locks: CacheLocks = .{},

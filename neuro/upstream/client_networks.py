@@ -1,14 +1,8 @@
-"""What counts as one client, wherever Python limits something or shares it out.
+"""Grouping of addresses into clients, wherever Python limits or shares out something per client.
 
-Owns the networks that an address belongs to, and counting by them. Never: how much a client gets,
-nor who gives way in the engine, which asks nobody (zig/src/shared/in_flight_request_limit.zig,
-fair_connection_eviction.zig).
-
-An IPv4 address is one client. Of IPv6 one customer has a network: a phone a /64, a home often a
-/56, a firm a /48, which would make 256 or 65,536 clients. But a /48 may as well be full of phones
-that know nothing of each other. So the wider networks count, too, as several clients: neighbours
-have room, and who owns a whole /48 has as much as 16 addresses.
-Source: RFC 8273 (a /64 for each host); RFC 6177 (what a site gets).
+An IPv4 address is one client, and so is an IPv6 /64 (RFC 8273). One customer may also have a /56 or
+a /48 (RFC 6177), but a /48 may equally be full of unrelated phones. The wider networks therefore
+count too, as 4 and 16 clients. Rate limits group addresses alike (zig/src/rules/rate_limit.zig).
 """
 
 from __future__ import annotations

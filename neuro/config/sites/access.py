@@ -1,0 +1,254 @@
+"""Schemas of the site rules that can reject a request: access control, signatures and limits."""
+
+# ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
+from __future__ import annotations
+
+import stat
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from neuro.config.option_declaration import option, tables
+from neuro.config.secret import read_secret
+from neuro.config.sites.conditions import (
+    METHODS,
+    NETWORKS,
+    PATHS,
+    Conditions,
+    KeyProblem,
+    RequestRule,
+)
+from neuro.config.sites.site_value_types import RATE, Network, Rate
+from neuro.config.value_types import INTEGER, NAME, PATH, SIZE, choice
+from neuro.errors import ConfigError
+
+PASSWORD_BYTES_MIN = 8
+_APPLIES_TO = choice("all", "misses")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AccessRule(RequestRule):
+    """Access control: IP allowlist, IP denylist, method allowlist and HTTP basic auth.
+
+    Clients from a network that is not allowed get a 403. `deny` takes precedence over `allow`.
+    Every matching rule applies, but only the first password. A site with one rule may write it as
+    `[site.access]`.
+    """
+
+    allow: tuple[Network, ...] = option(
+        NETWORKS,
+        "IP addresses and networks that are allowed, up to 250,000. If empty, all are allowed",
+        default=(),
+    )
+    deny: tuple[Network, ...] = option(
+        NETWORKS, "IP addresses and networks that are blocked, up to 250,000", default=()
+    )
+    allow_methods: tuple[str, ...] = option(
+        METHODS,
+        "Request methods that are allowed; `GET` includes `HEAD`. Others get a 405. If empty, all "
+        "are allowed",
+        default=(),
+    )
+    password_file: Path | None = option(
+        PATH,
+        "File with one line `NAME:PASSWORD` that enables basic auth, for example for a staging "
+        "site. Requests without these credentials get a 401. The `Authorization` header is not "
+        "forwarded to the origin",
+    )
+
+    def find_errors(self) -> Iterator[KeyProblem]:
+        """Yield (key, message) if the password file is invalid, unreadable or world-readable."""
+        if self.password_file is not None and (error := check_password_file(self.password_file)):
+            yield "password_file", error
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientRule(RequestRule):
+    """Client rules: block or rate limit bots and other clients.
+
+    The first rule whose conditions all match applies. Rules never apply to `GET` or `HEAD` requests
+    for `/robots.txt`. Note that any client can forge its `User-Agent`.
+    """
+
+    action: str = option(
+        choice("deny", "throttle", "allow"),
+        "`deny` responds with 403. `throttle` responds with 429 above `rate`. `allow` exempts the "
+        "client from the rules that follow",
+        default="deny",
+    )
+    rate: Rate | None = option(
+        RATE, "Rate limit for `throttle`, shared by all clients that match the rule"
+    )
+    applies_to: str = option(
+        _APPLIES_TO,
+        "Whether the rule applies to `all` requests or only to cache `misses`",
+        default="all",
+    )
+
+    def find_errors(self) -> Iterator[KeyProblem]:
+        """Yield (key, message) if there is no condition or `rate` does not fit `action`."""
+        if self.is_unconditional:
+            yield (
+                "user_agents",
+                'the rule has no condition; set `user_agents = ["GPTBot"]` or `networks`',
+            )
+        if self.action == "throttle" and self.rate is None:
+            yield "action", '`throttle` requires a rate; add `rate = "1/s"`'
+        if self.action != "throttle" and self.rate is not None:
+            yield "rate", 'has no effect with this action; set `action = "throttle"`'
+
+
+def check_password_file(file: Path) -> str | None:
+    """Return an error message if `file` is not a valid basic auth password file, otherwise None."""
+    try:
+        text = read_secret(file, bytes_min=PASSWORD_BYTES_MIN).reveal()
+        mode = file.stat().st_mode
+    except ConfigError as error:
+        return error.message
+    except OSError as error:
+        return f"`{file}` cannot be read: {error.strerror}"
+    name, _, password = text.partition(":")
+    if not name or not password:
+        return f"`{file}` must contain one line `NAME:PASSWORD`"
+    if mode & stat.S_IROTH:
+        return f"`{file}` is world-readable; run `chmod 600 {file}`"
+    return None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SigningKey:
+    """A key for signed URLs. List several keys to rotate them without downtime."""
+
+    id: str = option(NAME, "Key ID, which appears in the signed URL", default="", is_required=True)
+    file: Path = option(
+        PATH,
+        "File with the secret, 16 to 4096 characters. It must not be world-readable",
+        default=Path(),
+        is_required=True,
+    )
+
+    def find_errors(self) -> Iterator[KeyProblem]:
+        """Yield (key, message) if the key file is invalid, unreadable or world-readable."""
+        try:
+            read_secret(self.file)
+            mode = self.file.stat().st_mode
+        except ConfigError as error:
+            yield "file", error.message
+        except OSError as error:
+            yield "file", f"`{self.file}` cannot be read: {error.strerror}"
+        else:
+            if mode & stat.S_IROTH:
+                yield (
+                    "file",
+                    f"`{self.file}` is world-readable; run `chmod 600 {self.file}`",
+                )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SignedConfig:
+    """Signed URLs, which require an unexpired signature; see `neurocache ctl sign-url`."""
+
+    paths: tuple[str, ...] = option(PATHS, "Paths that require a signature", default=())
+    when: tuple[Conditions, ...] = tables(Conditions, allows_single=True)
+    unless: tuple[Conditions, ...] = tables(Conditions, allows_single=True)
+    key: tuple[SigningKey, ...] = tables(SigningKey)
+
+    def find_errors(self) -> Iterator[KeyProblem]:
+        """Yield (key, message) if `paths` is set without a key, or key IDs are not unique."""
+        if self.paths and not self.key:
+            yield (
+                "paths",
+                "no signing key is configured; add a `[[site.signed.key]]` with `id` and `file`",
+            )
+        if (self.when or self.unless) and not self.paths:
+            yield "paths", "required with `when` or `unless`; write `/*` for all paths"
+        names = [key.id for key in self.key]
+        if len(set(names)) != len(names):
+            yield "key", "two keys have the same `id`; give each key a unique one"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LimitsConfig:
+    """Rate limiting. Requests above a limit get a 429 with `Retry-After`."""
+
+    client_rate: Rate | None = option(
+        RATE,
+        "Rate limit per client, for example `10/s`. A client is one IPv4 address or one IPv6 /64. "
+        "An IPv6 /56 is also limited to 4 times this rate in total, and a /48 to 16 times. If "
+        "unset, there is no limit",
+    )
+    client_burst: int = option(
+        INTEGER,
+        "Number of requests that one client may send in a burst before `client_rate` applies",
+        default=20,
+        minimum=1,
+        maximum=1_000_000,
+    )
+    client_in_flight_max: int | None = option(
+        INTEGER,
+        "Maximum number of concurrent cache misses per client. A cancelled request counts until "
+        "the origin has finished it. If unset, there is no limit",
+        minimum=1,
+        maximum=1_000_000,
+    )
+    site_rate: Rate | None = option(
+        RATE, "Rate limit for all clients of the site together. If unset, there is no limit"
+    )
+    site_burst: int = option(
+        INTEGER,
+        "Number of requests that all clients together may send in a burst before `site_rate` "
+        "applies",
+        default=200,
+        minimum=1,
+        maximum=10_000_000,
+    )
+    applies_to: str = option(
+        _APPLIES_TO,
+        "Whether the limits apply to `all` requests or only to cache `misses`",
+        default="all",
+    )
+    exempt: tuple[Network, ...] = option(
+        NETWORKS,
+        "IP addresses and networks that are exempt from these limits",
+        default=(),
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RateLimitRule(RequestRule):
+    """Rate limits per client for some requests, such as `POST` to a login page.
+
+    Every matching rule applies. Each client has its own allowance, so one client cannot lock out
+    others. Requests above the limit get a 429 with `Retry-After`.
+    """
+
+    rate: Rate = option(
+        RATE,
+        "Rate limit per client, for example `5/m`. Clients are counted as for "
+        "`site.limits.client_rate`",
+        default=Rate(1, 1_000),
+        is_required=True,
+    )
+    burst: int = option(
+        INTEGER,
+        "Number of requests that one client may send in a burst before `rate` applies",
+        default=5,
+        minimum=1,
+        maximum=1_000_000,
+    )
+    applies_to: str = option(
+        _APPLIES_TO, "Whether the rule counts `all` requests or only cache `misses`", default="all"
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BodyLimitRule(RequestRule):
+    """Limits on the size of request bodies. The first matching rule applies.
+
+    A larger request gets a 413. If its length is not declared, it is cut off at the limit, and the
+    origin sees an incomplete request.
+    """
+
+    bytes_max: int = option(
+        SIZE, "Maximum size of the request body", default=0, is_required=True, minimum=0
+    )

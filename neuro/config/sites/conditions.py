@@ -1,0 +1,160 @@
+"""Conditions that select the requests and responses to which a site rule applies.
+
+Every kind of rule takes the same conditions. `neuro.rules.compiler` encodes them for the engine,
+which evaluates them in zig/src/rules/condition.zig.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from neuro.config.option_declaration import keys_of, option, tables
+from neuro.config.sites.site_value_types import (
+    MEDIA_TYPE,
+    METHOD,
+    NETWORK,
+    STATUS,
+    Network,
+    StatusRange,
+    array,
+)
+from neuro.config.sites.wildcard_values import (
+    AGENT_PATTERN,
+    COOKIE_CONDITION,
+    HEADER_CONDITION,
+    PATH_PATTERN,
+    QUERY_CONDITION,
+)
+from neuro.config.value_types import BOOLEAN, choice
+
+if TYPE_CHECKING:
+    from neuro.config.sites.schema import KeyConfig
+
+KeyProblem = tuple[str, str]
+"""A key of a table, such as `ttl` or `unless.0.path`, and an error message about it."""
+
+EXCEPTIONS_MAX: Final = 8
+ALL_PATHS: Final = ("/*",)
+PATHS: Final = array(PATH_PATTERN, plural="path patterns")
+STATUSES: Final = array(STATUS, plural="statuses")
+METHODS: Final = array(METHOD, plural="methods")
+NETWORKS: Final = array(NETWORK, plural="networks", items_max=250_000)
+_PATH_HELP: Final = "Paths that match. `*` matches any characters, including `/`"
+_CLIENT_KEYS: Final = ("headers", "cookies", "user_agents", "networks", "signed_in")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Conditions:
+    """Conditions on a request. All of them must match; a list matches if one of its items does."""
+
+    KEY_HINTS: ClassVar[dict[str, str]] = dict.fromkeys(
+        ("status", "content_types"), "this rule applies before there is a response to test"
+    )
+
+    path: tuple[str, ...] = option(PATHS, _PATH_HELP, default=(), default_text="all")
+    methods: tuple[str, ...] = option(
+        METHODS, "Request methods that match. `GET` includes `HEAD`", default=()
+    )
+    query: tuple[str, ...] = option(
+        array(QUERY_CONDITION, plural="query parameters"),
+        "Query parameters that match, each `name` or `name=value`, compared after "
+        "percent-decoding. `*` matches any characters",
+        default=(),
+    )
+    headers: tuple[str, ...] = option(
+        array(HEADER_CONDITION, plural="headers"),
+        "Request headers that match, each `Name` or `Name: value`, ignoring case. `*` matches any "
+        "characters",
+        default=(),
+    )
+    cookies: tuple[str, ...] = option(
+        array(COOKIE_CONDITION, plural="cookies"),
+        "Cookies that match, each `name` or `name=value`. `*` matches any characters",
+        default=(),
+    )
+    user_agents: tuple[str, ...] = option(
+        array(AGENT_PATTERN, plural="strings"),
+        "Strings that match if the `User-Agent` contains one, ignoring case. `*` matches any "
+        "characters",
+        default=(),
+    )
+    networks: tuple[Network, ...] = option(
+        NETWORKS, "Client IP addresses and networks that match, up to 250,000", default=()
+    )
+    scheme: str | None = option(choice("http", "https"), "The scheme that the client used")
+    signed_in: bool = option(
+        BOOLEAN,
+        "Match only requests with a session cookie: any cookie that is not on the built-in ignore "
+        "list or listed in `[site.key]`",
+        default=False,
+    )
+
+    def find_condition_errors(self) -> Iterator[KeyProblem]:
+        """Yield (key, message) for each condition that could never tell requests apart."""
+        if "" in self.user_agents:
+            yield (
+                "user_agents",
+                "an empty string would match every client; use a part of the `User-Agent`",
+            )
+        exceptions: tuple[Conditions, ...] = getattr(self, "unless", ())
+        if len(exceptions) > EXCEPTIONS_MAX:
+            yield "unless", f"found {len(exceptions)} tables, expected at most {EXCEPTIONS_MAX}"
+        if any(exception == type(exception)() for exception in exceptions):
+            yield "unless", "has no condition, so the rule would never apply; add one or remove it"
+
+    def find_unkeyed(self, key: KeyConfig) -> Iterator[str]:
+        """Yield the key of each condition that tests something outside the site's cache key.
+
+        Two requests with the same cache key may differ in such a condition. A rule that has one
+        must not influence a response that they share.
+        """
+        yield from (name for name in _CLIENT_KEYS if getattr(self, name))
+        if self.scheme is not None and not key.scheme:
+            yield "scheme"
+        if not all(key.keeps_parameter(item.partition("=")[0]) for item in self.query):
+            yield "query"
+        is_exception = not hasattr(self, "unless")
+        has_get = "GET" in self.methods
+        if self.methods and (has_get if is_exception else not has_get):
+            yield "methods"  # The rule would apply to other methods, but not to the cached GET.
+        elif "HEAD" in self.methods and not has_get:
+            yield "methods"
+        for index, exception in enumerate(getattr(self, "unless", ())):
+            yield from (f"unless.{index}.{name}" for name in exception.find_unkeyed(key))
+
+    @property
+    def is_unconditional(self) -> bool:
+        """Whether every request matches. Conditions on the response are not considered."""
+        others = (name for name in keys_of(Conditions) if name != "path")
+        has_others = any(getattr(self, name) for name in others) or getattr(self, "unless", ())
+        return not has_others and not {"*", "/*"}.isdisjoint(self.path or ALL_PATHS)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ResponseConditions(Conditions):
+    """Conditions on a request and its response."""
+
+    status: tuple[StatusRange, ...] = option(STATUSES, "Response statuses that match", default=())
+    content_types: tuple[str, ...] = option(
+        array(MEDIA_TYPE, plural="media types"),
+        "Media types of the response that match, such as `text/html` or `image/*`",
+        default=(),
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RequestRule(Conditions):
+    """Base of the rules that apply to requests. The rule is skipped if an `unless` matches."""
+
+    path: tuple[str, ...] = option(PATHS, _PATH_HELP, default=ALL_PATHS)
+    unless: tuple[Conditions, ...] = tables(Conditions, allows_single=True)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ResponseRule(ResponseConditions):
+    """Base of the rules that apply to responses. The rule is skipped if an `unless` matches."""
+
+    path: tuple[str, ...] = option(PATHS, _PATH_HELP, default=ALL_PATHS)
+    unless: tuple[ResponseConditions, ...] = tables(ResponseConditions, allows_single=True)

@@ -1,0 +1,42 @@
+"""Schema of `[site.overload]` (overload protection)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from neuro.config.option_declaration import option
+from neuro.config.sites.conditions import PATHS
+from neuro.config.sites.site_value_types import array
+from neuro.config.sites.wildcard_values import COOKIE_PATTERN
+from neuro.config.value_types import choice
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OverloadConfig:
+    """Overload protection: adaptive concurrency limit, priority queue and waiting page.
+
+    While an origin is overloaded, requests for it are queued by priority. A client that would wait
+    too long gets a waiting page (load shedding) that retries automatically with a higher priority.
+    It has no effect under normal load and never affects cache hits. Clients in `site.limits.exempt`
+    are prioritized.
+    """
+
+    mode: str = option(
+        choice("auto", "dry-run", "off"),
+        "`auto` enables overload protection. `dry-run` measures the load and counts the requests "
+        "that would be shed, but admits all of them. `off` disables it",
+        default="auto",
+    )
+    priority_paths: tuple[str, ...] = option(
+        PATHS,
+        "Paths that are prioritized in the queue and never get the waiting page, for example "
+        "`/checkout*`",
+        default=(),
+    )
+    session_cookies: tuple[str, ...] = option(
+        array(COOKIE_PATTERN, plural="cookies"),
+        "Cookies of logged-in users. Requests with one of them are prioritized and never get the "
+        "waiting page. `*` matches any characters",
+        default=(),
+        default_text="every cookie that is not ignored (see `site.key.ignored_cookies`)",
+    )

@@ -1,0 +1,96 @@
+"""Encodes the conditions of a rule as the clauses of zig/src/rules/condition.zig."""
+
+from __future__ import annotations
+
+import enum
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from neuro.config.sites.conditions import Conditions
+    from neuro.config.sites.site_value_types import Network
+
+_Encodable = tuple[Any, ...]
+_ANY_PATH: Final = frozenset(("*", "/*"))
+_ROBOTS_TXT: Final = ([("target", "/robots.txt"), ("methods", ["GET", "HEAD"])], [], [])
+
+
+class PathMode(enum.StrEnum):
+    """How a rule treats a path that servers interpret differently.
+
+    See `Mode` in zig/src/rules/path_pattern.zig.
+    """
+
+    BROAD = "broad"
+    DECODED = "decoded"
+    LITERAL = "literal"
+    STRICT = "strict"
+
+
+_MODE_OF_EXCEPTIONS: Final = {
+    PathMode.BROAD: PathMode.STRICT,
+    PathMode.DECODED: PathMode.STRICT,
+    PathMode.LITERAL: PathMode.LITERAL,
+    PathMode.STRICT: PathMode.BROAD,
+}
+"""An exception errs on the opposite side of its rule, so that together they err on the rule's."""
+
+
+def encode_clauses(
+    parts: Sequence[Conditions], mode: PathMode, *, is_shared: bool, exempts_robots_txt: bool
+) -> _Encodable:
+    """Return `Rule.when` and `Rule.unless` for a rule that applies if all `parts` match.
+
+    Args:
+        is_shared: Test the query as the cache key has it, instead of as the client sent it.
+        exempts_robots_txt: Add an exception for reading `/robots.txt`.
+    """
+    exceptions = [
+        _encode_clause([exception], _MODE_OF_EXCEPTIONS[mode], is_shared)
+        for part in parts
+        for exception in getattr(part, "unless", ())
+    ]
+    return _encode_clause(parts, mode, is_shared), exceptions + [_ROBOTS_TXT] * exempts_robots_txt
+
+
+def encode_networks(networks: Iterable[Network]) -> list[bytes]:
+    """Encode networks as zig/src/net/network_set.zig reads them."""
+    return [bytes((item.prefixlen,)) + item.network_address.packed for item in networks]
+
+
+def _encode_clause(parts: Sequence[Conditions], mode: PathMode, is_shared: bool) -> _Encodable:
+    request = [item for part in parts for item in _encode_request(part, mode, is_shared)]
+    # `status` is not a condition of redirects and fixed responses.
+    responses: list[Any] = [part for part in parts if hasattr(part, "content_types")]
+    statuses = [tuple(item) for part in responses for item in part.status]
+    return request, statuses, [name for part in responses for name in part.content_types]
+
+
+def _encode_request(rule: Conditions, mode: PathMode, is_shared: bool) -> Iterator[_Encodable]:
+    """Yield the conditions on the request, the cheapest first."""
+    if rule.scheme is not None:
+        yield "scheme", rule.scheme
+    if rule.signed_in:
+        yield ("signed_in",)
+    if rule.methods:
+        yield "methods", [*rule.methods, *(["HEAD"] if "GET" in rule.methods else [])]
+    paths = [rule.path] if isinstance(rule.path, str) else list(rule.path)
+    if paths and _ANY_PATH.isdisjoint(paths):
+        yield "path", mode, paths
+    if rule.networks:
+        yield "networks", encode_networks(rule.networks)
+    if rule.user_agents:
+        yield "user_agents", [f"*{text.lower()}*" for text in rule.user_agents]
+    if rule.query:
+        yield "key_query" if is_shared else "query", _split_pairs(rule.query, "=")
+    if rule.headers:
+        yield "headers", _split_pairs((item.lower() for item in rule.headers), ":")
+    if rule.cookies:
+        yield "cookies", _split_pairs(rule.cookies, "=")
+
+
+def _split_pairs(items: Iterable[str], separator: str) -> list[tuple[str, str]]:
+    """Split each item into patterns for a name and a value. A name alone takes any value."""
+    parts = (item.partition(separator) for item in items)
+    return [(name, value if mark else "*") for name, mark, value in parts]

@@ -1,0 +1,157 @@
+//! The life of a request in the engine, as a sequence of phases.
+
+const std = @import("std");
+const types = @import("../shared/abi_types.zig");
+const body = @import("../http/body_decoder.zig");
+const dot_segments = @import("../http/dot_segments.zig");
+const request_quota = @import("../shared/in_flight_request_limit.zig");
+const response_headers = @import("../rules/response_headers.zig");
+const site_table = @import("../rules/site_table.zig");
+const access_flags = @import("prefetch_training_flags.zig");
+const accounting = @import("request_logging.zig");
+const client_identity = @import("client_identity.zig");
+const events = @import("request_events.zig");
+const hit = @import("hit.zig");
+const synthetic = @import("synthetic.zig");
+const Decision = @import("../rules/rule_table.zig").Decision;
+const Disposition = @import("exchange_state.zig").Disposition;
+const Exchange = @import("exchange.zig").Exchange;
+const Hash = @import("../arena/object_layout.zig").Hash;
+const Limiter = @import("../rules/rate_limit.zig").Limiter;
+const LoopContext = @import("event_loop_context.zig").LoopContext;
+const Request = @import("../http/request_semantics.zig").Request;
+const Site = site_table.Site;
+
+/// Handle a valid request: respond by a site rule or from the cache, or dispatch it.
+pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request) void {
+    // Classify: the client, the site and the cache key.
+    const host = classify(loop, exchange, request) orelse return synthetic.reject(loop, exchange, 414);
+    const site = host.site;
+    const serial = accounting.recordTexts(loop, exchange, request);
+    const key = site.writeKey(request, &loop.key) orelse return synthetic.reject(loop, exchange, 414);
+    const hash = loop.slab.hashKey(key);
+
+    // Apply the site's rules.
+    const evaluation = &loop.evaluation;
+    const decision = &evaluation.decision;
+    const limiter = limiterFor(loop, exchange, &host);
+    evaluation.evaluate(
+        if (request.is_object_api) &.{} else site.rules,
+        .{ .request = request, .key = key, .address = limiter.address, .limiter = &limiter, .now_s = loop.wall_s },
+        &loop.rule_scratch,
+    ) catch return synthetic.reject(loop, exchange, 414);
+    if (response_headers.hasEffect(decision)) exchange.decision = decision;
+    defer exchange.forgetBorrowedDecision();
+
+    // Look up the cache, and apply the rules that count only misses.
+    const may_use_cache = decision.response == null and !decision.bypasses_cache;
+    const lookup = if (may_use_cache) hit.lookUp(loop, exchange, request, site, key, hash, serial) else .absent;
+    if (lookup == .served) return;
+    if (lookup != .stale) evaluation.evaluateMiss() catch return synthetic.reject(loop, exchange, 414);
+
+    // Send the response of a rule, or fetch one.
+    if (decision.response != null and !mayBeForNode(request)) {
+        return synthetic.respond(loop, exchange, request, decision, site.flags & site_table.Flag.x_cache != 0, serial);
+    }
+    dispatch(loop, exchange, request, key, hash, site, lookup != .absent, serial);
+}
+
+/// Identify the client and the host, and normalize the target. Returns null if that is too long.
+fn classify(loop: *LoopContext, exchange: *Exchange, request: *Request) ?site_table.Host {
+    types.bump(&loop.stats.requests, 1);
+    exchange.is_head_method = request.method == .head;
+    exchange.minor_version = request.head.minor_version;
+    exchange.disposition = dispositionOf(loop, request);
+    exchange.decoder = .{};
+    client_identity.identify(loop.sites, loop.slab, exchange, request);
+    const host = loop.sites.findHost(request.authority.slice());
+    request.is_object_api = loop.sites.isObjectApi(host.site, request);
+    exchange.row = if (request.is_object_api) 0 else host.row;
+    // Object API keys are opaque. For a site, the key, the rules and the origin all use the
+    // normalized path.
+    if (!request.is_object_api) request.target = dot_segments.remove(request.target, &loop.target) orelse return null;
+    request.has_session_cookie = request.has(.cookie) and !host.site.cookies.areAllOf(request);
+    return host;
+}
+
+fn dispositionOf(loop: *const LoopContext, request: *const Request) Disposition {
+    // A client that requested an upgrade may already be sending the new protocol.
+    if (!request.keep_alive) return if (request.is_upgrade) .linger else .close;
+    if (loop.is_draining) return .linger;
+    return if (request.head.minor_version == 0) .keep_alive else .next_request;
+}
+
+fn limiterFor(loop: *const LoopContext, exchange: *const Exchange, host: *const site_table.Host) Limiter {
+    return .{
+        .buckets = loop.shared.rate_limits,
+        .site_id = host.siteId(),
+        .address = &exchange.client.address,
+        .now_ns = loop.now_us * std.time.ns_per_us,
+    };
+}
+
+/// Whether the node may handle the request itself, whatever the site's rules say: an ACME challenge,
+/// a readiness probe, a purge, or a target that must be encoded first. Python sends the rule's
+/// response if it turns out to be none of these (neuro/proxy/router.py).
+fn mayBeForNode(request: *const Request) bool {
+    for ([_][]const u8{ "/.well-known/acme-challenge/", "/.well-known/neurocache-ready" }) |prefix| {
+        if (std.mem.startsWith(u8, request.target, prefix)) return true;
+    }
+    return std.mem.eql(u8, request.head.method, "PURGE") or std.mem.eql(u8, request.head.method, "BAN") or !request.head.is_encoded;
+}
+
+// ---------------------------------------------------------------- dispatch
+
+/// Pass the request to the fast path or to Python.
+fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, is_known: bool, serial: u64) void {
+    const decision = &loop.evaluation.decision;
+    exchange.slot = loop.shared.waiting.take(request_quota.quotaKeysOf(loop.slab, &exchange.client, request, site)) orelse
+        return synthetic.shed(loop, exchange, request, hash, serial);
+    exchange.decoder = if (request.is_chunked)
+        body.Decoder.initChunked()
+    else
+        body.Decoder.initLength(request.content_length);
+    exchange.is_fast_path = !decision.bypasses_cache and decision.response == null and mayUseFastPath(loop, site, request);
+    exchange.body_bytes_max = decision.body_bytes_max;
+    exchange.credit = if (exchange.is_fast_path) request.content_length else 0;
+    exchange.head_bytes = @intCast(request.head.bytes.len);
+    exchange.uploaded_bytes = 0;
+    exchange.upload = if (request.expects_continue) .expecting else .flowing;
+    const access = types.Access{
+        .hash = .{ hash.lo, hash.hi },
+        .client_hash = exchange.client.hash,
+        .flags = access_flags.flagsOfDispatched(exchange, request),
+        .serial = serial,
+    };
+    exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .other };
+    exchange.move(.dispatch);
+    const blob = createEvent(loop, exchange, request, key, hash, is_known) orelse {
+        exchange.slot.release();
+        exchange.releaseDecision();
+        return synthetic.reject(loop, exchange, 503);
+    };
+    events.sendRequest(loop, exchange, blob);
+}
+
+/// Create the REQUEST event, and keep what the response will need. Returns null if out of memory.
+fn createEvent(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, is_known: bool) ?*events.Blob {
+    exchange.retainDecision(loop.sites) catch return null;
+    const blob = events.createRequest(loop, exchange, request, key, hash, is_known) orelse return null;
+    const decision: *const Decision = &loop.evaluation.decision;
+    if (decision.response == null) return blob;
+    blob.event.flags |= types.EventFlag.refused;
+    blob.attachPayload(synthetic.allocate(decision, synthetic.describe) orelse {
+        blob.destroy();
+        return null;
+    });
+    return blob;
+}
+
+/// Whether the request tries the fast path first (fastpath/miss_state_machine.zig).
+fn mayUseFastPath(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
+    if (loop.shared.check_every.load(.monotonic) == 0 or request.is_object_api or request.is_upgrade) return false;
+    if (request.content_length > types.body_chunk_bytes_max or request.expects_continue or !request.head.is_encoded) return false;
+    // Paths that start with `/.` include those that the node serves itself.
+    if (request.target[0] != '/' or std.mem.startsWith(u8, request.target, "/.") or request.authority.length == 0) return false;
+    return !hit.needsPython(loop, site, request);
+}

@@ -1,0 +1,170 @@
+//! Responses that the engine generates itself: those of site rules, and its own errors.
+
+const std = @import("std");
+const sys = @import("../sys.zig");
+const types = @import("../shared/abi_types.zig");
+const head_writer = @import("head_writer.zig");
+const Command = @import("../shared/python_command.zig").Command;
+const Decision = @import("../rules/rule_table.zig").Decision;
+const Exchange = @import("exchange.zig").Exchange;
+const Hash = @import("../arena/object_layout.zig").Hash;
+const LoopContext = @import("event_loop_context.zig").LoopContext;
+const Request = @import("../http/request_semantics.zig").Request;
+const Writer = head_writer.Writer;
+
+/// Larger bodies are queued as a stream, so that they count toward the buffer budget.
+const copied_body_bytes_max = 16384;
+/// Upper bound on the lines of a head that do not come from a rule.
+const head_overhead_bytes_max = 512;
+const cache_name = "NeuroCache";
+
+// ---------------------------------------------------------------- responses of site rules
+
+/// Send and record the response of `decision`.
+pub fn respond(loop: *LoopContext, exchange: *Exchange, request: *const Request, decision: *const Decision, shows_outcome: bool, serial: u64) void {
+    const template = decision.response.?;
+    const content = decision.responseContent();
+    const body = if (exchange.is_head_method) "" else content.body;
+    const queued = if (body.len > copied_body_bytes_max) Command.create(.write, 0, body) orelse return reject(loop, exchange, 503) else null;
+    if (request.hasBody()) discardBody(exchange, request);
+    const is_error = template.status >= 400;
+
+    const head_bytes = template.lines.len + decision.response_lines.len + content.media_type.len + head_overhead_bytes_max;
+    var writer = Writer{ .buffer = loop.reserve(exchange.link, head_bytes) };
+    writer.statusLine(template.status);
+    if (template.status != 204) writer.contentLength(content.body.len);
+    writer.text("Date: ");
+    writer.text(loop.dateText());
+    writer.text("\r\n");
+    for (headerParts(decision)) |part| writer.text(part);
+    if (shows_outcome) writer.text(if (is_error) "X-Cache: ERROR\r\n" else "X-Cache: BYPASS\r\n");
+    writer.endHeadFor(loop, exchange);
+    loop.commit(writer.length);
+
+    const access = types.Access{
+        .hash = .{ 0, template.reason },
+        .client_hash = exchange.client.hash,
+        .body_bytes = body.len,
+        .outcome = if (is_error) types.Outcome.err else types.Outcome.bypass,
+        .status = template.status,
+        .flags = types.AccessFlag.synthetic | if (exchange.is_head_method) types.AccessFlag.head else 0,
+        .serial = serial,
+    };
+    const command = queued orelse {
+        loop.emit(exchange.link, body);
+        return loop.addToBatch(&access, .other, exchange.takeRow());
+    };
+    exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .other };
+    exchange.move(.respond);
+    exchange.source = .{ .kind = .stream, .declared_length = body.len };
+    if (!exchange.source.enqueue(command) or !exchange.source.finish()) exchange.link.is_broken = true;
+}
+
+/// Skip a request body that has arrived completely. Otherwise the connection ends after the response.
+fn discardBody(exchange: *Exchange, request: *const Request) void {
+    const input = &exchange.link.input;
+    if (exchange.link.carrier != .socket) return;
+    if (request.content_length <= input.length()) return input.skip(@intCast(request.content_length));
+    exchange.disposition = .linger;
+}
+
+fn headerParts(decision: *const Decision) [5][]const u8 {
+    const media_type = decision.responseContent().media_type;
+    const has_type = media_type.len > 0;
+    return .{ if (has_type) "Content-Type: " else "", media_type, if (has_type) "\r\n" else "", decision.response.?.lines, decision.response_lines };
+}
+
+/// Write the response of `decision` for Python: the status and the reason, each on a line, then the
+/// header lines, an empty line and the body.
+pub fn describe(decision: *const Decision, out: *std.Io.Writer) std.Io.Writer.Error!void {
+    const template = decision.response orelse return;
+    try out.print("{d}\r\n{d}\r\n", .{ template.status, template.reason });
+    for (headerParts(decision) ++ [_][]const u8{ "\r\n", decision.responseContent().body }) |part| try out.writeAll(part);
+}
+
+/// Return what `write` writes for `subject` in malloc'd memory, or null if there is not enough.
+pub fn allocate(subject: anytype, comptime write: fn (@TypeOf(subject), *std.Io.Writer) std.Io.Writer.Error!void) ?[]u8 {
+    var counter = std.Io.Writer.Discarding.init(&.{});
+    write(subject, &counter.writer) catch return null;
+    const length: usize = @intCast(counter.fullCount());
+    var out = std.Io.Writer.fixed(@as([*]u8, @ptrCast(sys.malloc(length + 1) orelse return null))[0..length]);
+    write(subject, &out) catch unreachable;
+    return out.buffered();
+}
+
+// ---------------------------------------------------------------- errors of the engine
+
+/// Send and record an error response, then close the connection.
+pub fn reject(loop: *LoopContext, exchange: *Exchange, status: u16) void {
+    countRejection(&loop.stats, status);
+    var scratch: [head_overhead_bytes_max]u8 = undefined;
+    loop.emit(exchange.link, formatRejection(loop, status, &scratch));
+    const serial = if (exchange.state == .dispatched) exchange.account.access.serial else 0;
+    exchange.move(.reject);
+    exchange.disposition = .linger;
+    exchange.link.input.skip(exchange.link.input.length());
+    exchange.link.awaited = .nothing;
+    const access = types.Access{
+        .client_hash = exchange.client.hash,
+        .outcome = types.Outcome.err,
+        .status = status,
+        .serial = serial,
+    };
+    loop.addToBatch(&access, .nothing, exchange.takeRow());
+}
+
+fn countRejection(stats: *types.Stats, status: u16) void {
+    types.bump(switch (status) {
+        413 => return,
+        408 => &stats.rejected_408,
+        414 => &stats.rejected_414,
+        431 => &stats.rejected_431,
+        501 => &stats.rejected_501,
+        505 => &stats.rejected_505,
+        503 => &stats.shed,
+        else => &stats.rejected_400,
+    }, 1);
+}
+
+/// Writes a response with "Connection: close" for `status` to `out`.
+pub fn formatRejection(loop: *LoopContext, status: u16, out: []u8) []const u8 {
+    const phrase = head_writer.reason(status);
+    var writer = Writer{ .buffer = out };
+    writer.statusLine(status);
+    writer.text("Date: ");
+    writer.text(loop.dateText());
+    writer.text("\r\nContent-Type: text/plain\r\n");
+    writer.contentLength(phrase.len + 1);
+    if (status == 503) writer.text("Retry-After: 1\r\n");
+    writer.text("Cache-Status: " ++ cache_name ++ "; detail=");
+    writer.text(if (status == 503) "overloaded" else "bad-request");
+    writer.text("\r\n");
+    writer.endHead(.linger);
+    writer.text(phrase);
+    writer.text("\n");
+    return writer.buffer[0..writer.length];
+}
+
+/// Respond with 503 to a request that got no slot. The connection stays open unless the request has
+/// a body.
+pub fn shed(loop: *LoopContext, exchange: *Exchange, request: *const Request, hash: Hash, serial: u64) void {
+    if (request.hasBody()) return reject(loop, exchange, 503);
+    types.bump(&loop.stats.shed, 1);
+    var writer = Writer{ .buffer = loop.reserve(exchange.link, head_overhead_bytes_max) };
+    writer.statusLine(503);
+    writer.text("Date: ");
+    writer.text(loop.dateText());
+    writer.text("\r\nContent-Length: 0\r\nRetry-After: 1\r\n");
+    writer.text("Cache-Status: " ++ cache_name ++ "; detail=overloaded\r\n");
+    writer.endHeadFor(loop, exchange);
+    loop.commit(writer.length);
+    const access = types.Access{
+        .hash = .{ hash.lo, hash.hi },
+        .client_hash = exchange.client.hash,
+        .outcome = types.Outcome.err,
+        .status = 503,
+        .flags = if (exchange.is_head_method) types.AccessFlag.head else 0,
+        .serial = serial,
+    };
+    loop.addToBatch(&access, .nothing, exchange.takeRow());
+}

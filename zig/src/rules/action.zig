@@ -1,0 +1,255 @@
+//! What a site rule does to a request that matches its conditions.
+//!
+//! neuro/rules/compiler.py encodes each action by its name, followed by its members in order.
+
+const std = @import("std");
+const scan = @import("../http/char_scan.zig");
+const cors = @import("cors.zig");
+const rate_limit = @import("rate_limit.zig");
+const signed_url = @import("signed_url.zig");
+const url_template = @import("url_template.zig");
+const Evaluation = @import("rule_table.zig").Evaluation;
+const PathPattern = @import("path_pattern.zig").PathPattern;
+const Pattern = @import("wildcard.zig").Pattern;
+const Request = @import("../http/request_semantics.zig").Request;
+const Sha256 = std.crypto.hash.sha2.Sha256;
+const Error = std.Io.Writer.Error;
+
+/// A response that the engine sends without the cache or an origin.
+pub const Template = struct {
+    status: u16,
+    /// Index into `SYNTHETIC_REASONS` (neuro/telemetry/access_log_format.py).
+    reason: u8,
+    /// Header lines, without Date, Content-Length and Content-Type.
+    lines: []const u8,
+    content: Content,
+    /// Whether one of the site's error pages may replace the content.
+    accepts_page: bool,
+};
+
+pub const Content = struct { media_type: []const u8, body: []const u8 };
+
+pub const Action = union(enum) {
+    /// Only record the match.
+    none,
+
+    // These respond to the request, or let it pass.
+    respond: Template,
+    redirect_to_https: Template,
+    redirect: Redirect,
+    rate_limit: RateLimit,
+    password: Password,
+    signature: Signature,
+    preflight: Preflight,
+    body_limit: BodyLimit,
+
+    // These change the origin request.
+    rewrite: Rewrite,
+    route: Route,
+
+    // These change the response when it is sent; see response_headers.zig.
+    headers: HeaderEdit,
+    cors: cors.Policy,
+    error_page: Content,
+
+    /// Carry out the action. Returns false if the rule turns out not to apply.
+    pub fn run(self: *const Action, evaluation: *Evaluation) Error!bool {
+        const request = evaluation.subject.request;
+        switch (self.*) {
+            .none, .headers, .error_page => {},
+            .cors => |*policy| evaluation.decision.allowed_origin = policy.allowedOrigin(request),
+            .respond => |*template| evaluation.respond(template),
+            .redirect_to_https => |*template| {
+                // The port stays, because every listener speaks both protocols.
+                try evaluation.lines.print("Location: https://{s}{s}\r\n", .{ request.authority.slice(), request.target });
+                evaluation.respond(template);
+            },
+            inline else => |*action| return action.run(evaluation),
+        }
+        return true;
+    }
+};
+
+pub const HeaderEdit = struct {
+    /// Lowercase names of the headers to remove, including those that `lines` sets.
+    remove: []const Pattern,
+    /// Lowercase names that no pattern removes.
+    protected: []const Pattern,
+    lines: []const u8,
+    /// Whether `lines` is only a default: if a header matches `remove`, nothing changes.
+    is_default: bool,
+};
+
+const Redirect = struct {
+    from: PathPattern,
+    to: []const u8,
+    response: Template,
+    traversal: Template,
+
+    fn run(self: *const Redirect, evaluation: *Evaluation) Error!bool {
+        const subject = &evaluation.subject;
+        const captures = self.from.capture(subject.path) orelse return false;
+        if (try url_template.isTraversal(self.to, &captures, subject.scratch)) {
+            evaluation.respond(&self.traversal);
+            return true;
+        }
+        const out = &evaluation.lines;
+        try out.writeAll("Location: ");
+        const start = out.end;
+        try url_template.expand(out, self.to, &captures);
+        const query = signed_url.withoutSignature(subject.query, subject.scratch);
+        if (query.len > 0) {
+            try out.writeByte(if (std.mem.indexOfScalar(u8, self.to, '?') == null) '?' else '&');
+            try out.writeAll(query);
+        }
+        if (isOwnUrl(subject.request, out.buffer[start..out.end])) {
+            out.end = 0;
+            return false; // A redirect would loop.
+        }
+        try out.writeAll("\r\n");
+        evaluation.respond(&self.response);
+        return true;
+    }
+
+    fn isOwnUrl(request: *const Request, location: []const u8) bool {
+        if (std.mem.eql(u8, location, request.target)) return true;
+        var rest = location;
+        for ([_][]const u8{ @tagName(request.scheme), "://", request.authority.slice() }) |part| {
+            if (!std.mem.startsWith(u8, rest, part)) return false;
+            rest = rest[part.len..];
+        }
+        return std.mem.eql(u8, rest, request.target);
+    }
+};
+
+const RateLimit = struct {
+    limits: []const rate_limit.Limit,
+    response: Template,
+
+    fn run(self: *const RateLimit, evaluation: *Evaluation) Error!bool {
+        if (evaluation.limiter) |limiter| try self.rejectFor(limiter.take(self.limits), evaluation);
+        return true;
+    }
+
+    /// Respond with 429 unless `wait_ns` is 0. Source: RFC 6585 section 4.
+    fn rejectFor(self: *const RateLimit, wait_ns: u64, evaluation: *Evaluation) Error!void {
+        if (wait_ns == 0) return;
+        try evaluation.lines.print("Retry-After: {d}\r\n", .{(wait_ns - 1) / std.time.ns_per_s + 1});
+        evaluation.respond(&self.response);
+    }
+};
+
+/// HTTP basic authentication with one name and password. Source: RFC 7617.
+const Password = struct {
+    /// SHA-256 of the base64 credentials.
+    digest: [Sha256.digest_length]u8,
+    challenge: Template,
+    /// The limit on wrong passwords.
+    guesses: RateLimit,
+
+    fn run(self: *const Password, evaluation: *Evaluation) Error!bool {
+        const request = evaluation.subject.request;
+        const credentials = basicCredentials(request) orelse {
+            evaluation.respond(&self.challenge);
+            return true;
+        };
+        var digest: [Sha256.digest_length]u8 = undefined;
+        Sha256.hash(credentials, &digest, .{});
+        const is_right = std.crypto.timing_safe.eql(@TypeOf(digest), digest, self.digest);
+        // The right password is limited too. Otherwise the status would reveal it at any rate.
+        if (evaluation.limiter) |limiter| {
+            const limits = self.guesses.limits;
+            try self.guesses.rejectFor(if (is_right) limiter.findWait(limits) else limiter.take(limits), evaluation);
+        }
+        if (evaluation.decision.response != null) return true;
+        // The site's password is not for the cache, a peer or the origin.
+        if (is_right) request.remove(.authorization) else evaluation.respond(&self.challenge);
+        return true;
+    }
+
+    fn basicCredentials(request: *const Request) ?[]const u8 {
+        if (!request.has(.authorization) or request.isRepeated(.authorization)) return null;
+        const value = request.value(.authorization);
+        const scheme = std.mem.sliceTo(value, ' ');
+        return if (scan.equalsIgnoringCase(scheme, "basic")) scan.trim(value[scheme.len..]) else null;
+    }
+};
+
+const Signature = struct {
+    keys: []const signed_url.Key,
+    /// One response for each `signed_url.Failure`.
+    failures: [std.enums.values(signed_url.Failure).len]Template,
+
+    fn run(self: *const Signature, evaluation: *Evaluation) Error!bool {
+        const subject = &evaluation.subject;
+        const url = signed_url.Url{ .authority = subject.request.authority.slice(), .path = subject.path, .query = subject.query };
+        if (signed_url.verify(self.keys, url, evaluation.now_s, subject.scratch, &evaluation.scratch.signed_prefix)) |failure| {
+            evaluation.respond(&self.failures[@backingInt(failure)]);
+        }
+        return true;
+    }
+};
+
+const Preflight = struct {
+    methods: cors.Allowed,
+    headers: cors.Allowed,
+    max_age_s: u64,
+    response: Template,
+
+    fn run(self: *const Preflight, evaluation: *Evaluation) Error!bool {
+        const request = evaluation.subject.request;
+        if (!cors.isPreflight(request)) return false;
+        if (evaluation.decision.allowed_origin.len > 0) {
+            const out = &evaluation.lines;
+            try self.methods.write(out, "Access-Control-Allow-Methods", request, "access-control-request-method");
+            try self.headers.write(out, "Access-Control-Allow-Headers", request, "access-control-request-headers");
+            try out.print("Access-Control-Max-Age: {d}\r\n", .{self.max_age_s});
+        }
+        evaluation.respond(&self.response);
+        return true;
+    }
+};
+
+/// Rejects a declared length at once. downstream/request_body.zig enforces the limit on the others.
+const BodyLimit = struct {
+    bytes_max: u64,
+    response: Template,
+
+    fn run(self: *const BodyLimit, evaluation: *Evaluation) Error!bool {
+        const request = evaluation.subject.request;
+        evaluation.decision.body_bytes_max = @min(evaluation.decision.body_bytes_max, self.bytes_max);
+        if (!request.is_chunked and request.content_length > self.bytes_max) evaluation.respond(&self.response);
+        return true;
+    }
+};
+
+const Rewrite = struct {
+    from: PathPattern,
+    to: []const u8,
+    traversal: Template,
+
+    fn run(self: *const Rewrite, evaluation: *Evaluation) Error!bool {
+        const captures = self.from.capture(evaluation.subject.path) orelse return false;
+        if (try url_template.isTraversal(self.to, &captures, evaluation.subject.scratch)) {
+            evaluation.respond(&self.traversal);
+            return true;
+        }
+        var out = std.Io.Writer.fixed(&evaluation.scratch.rewritten);
+        try url_template.expand(&out, self.to, &captures);
+        evaluation.decision.rewritten = out.buffered();
+        return true;
+    }
+};
+
+/// Sends the request to other origins, which the rule's position in the table identifies.
+const Route = struct {
+    base_path: []const u8,
+    traversal: Template,
+
+    fn run(self: *const Route, evaluation: *Evaluation) Error!bool {
+        // A hidden `..` could leave the part of the origin that the route exposes.
+        if (evaluation.subject.path.has_parent) evaluation.respond(&self.traversal);
+        evaluation.decision.base_path = self.base_path;
+        return true;
+    }
+};

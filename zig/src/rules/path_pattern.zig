@@ -1,0 +1,148 @@
+//! Matches path patterns against the interpretations of a request's path (path.zig).
+
+const std = @import("std");
+const binary = @import("../shared/binary_reader.zig");
+const path_of = @import("path.zig");
+const wildcard = @import("wildcard.zig");
+const Allocator = std.mem.Allocator;
+const Path = path_of.Path;
+const Pattern = wildcard.Pattern;
+
+/// How a rule treats a path that servers interpret differently. Each errs on the rule's safe side.
+pub const Mode = enum {
+    /// For rules that deny: any interpretation matches, in any case. So does a path with a hidden
+    /// `..` segment, which can lead anywhere.
+    broad,
+    /// For rules that restrict caching or edit headers: a single decoding matches.
+    decoded,
+    /// For rules that change the URL or the origin: an escape equals the byte that it encodes.
+    literal,
+    /// For rules that allow or extend caching: the path matches as sent, and is unambiguous.
+    strict,
+};
+
+/// References are `$1` to `$9`.
+pub const Captures = [9][]const u8;
+
+pub const PathPattern = struct {
+    written: Pattern,
+    /// For comparison with `Path.unescaped`.
+    unescaped: Pattern,
+    /// As browsers send it: `%7E` as `~`, and other escapes in upper case.
+    as_sent: Pattern,
+    /// The distinct ones of: as written, decoded, and with repeated separators merged.
+    spellings: []const Pattern,
+    lowered: []const Pattern,
+
+    pub fn init(memory: Allocator, text: []const u8) error{OutOfMemory}!PathPattern {
+        const written = try Pattern.init(memory, text);
+        const decoded = try mapParts(memory, written, path_of.decode);
+        var spellings: std.ArrayList(Pattern) = .empty;
+        var lowered: std.ArrayList(Pattern) = .empty;
+        for ([_]Pattern{ written, decoded, try mapParts(memory, decoded, mergeSeparators) }, 0..) |spelling, index| {
+            // `*%2F*` and `*//*` describe a spelling. Normalized, they would match every path.
+            if (index > 0 and (hasOnlySlashes(spelling) or isSame(spelling, spellings.items[spellings.items.len - 1]))) continue;
+            try spellings.append(memory, spelling);
+            try lowered.append(memory, try mapParts(memory, spelling, lower));
+        }
+        return .{
+            .written = written,
+            .unescaped = try mapParts(memory, written, path_of.unescape),
+            .as_sent = try mapParts(memory, written, respellAsClient),
+            .spellings = spellings.items,
+            .lowered = lowered.items,
+        };
+    }
+
+    pub fn decode(reader: *binary.Reader, memory: Allocator) binary.Error!PathPattern {
+        return init(memory, try reader.text());
+    }
+
+    pub fn matches(self: *const PathPattern, mode: Mode, path: *const Path) bool {
+        switch (mode) {
+            .broad => {
+                for (path.readings) |reading| if (wildcard.matchesAny(self.lowered, .ignored, reading)) return true;
+                return path.has_parent;
+            },
+            .decoded => {
+                for ([_][]const u8{ path.raw, path.normal, path.file }) |reading| {
+                    if (wildcard.matchesAny(self.spellings, .exact, reading)) return true;
+                }
+                return false;
+            },
+            .literal => return self.written.matches(.exact, path.raw) or self.unescaped.matches(.exact, path.unescaped),
+            .strict => return path.is_unambiguous and
+                (self.written.matches(.exact, path.raw) or self.as_sent.matches(.exact, path.upper_escapes)),
+        }
+    }
+
+    /// Match in `.literal` mode, and return what each `*` matched, spelled as the client sent it.
+    pub fn capture(self: *const PathPattern, path: *const Path) ?Captures {
+        var spans: [9]wildcard.Span = @splat(.{ .start = 0, .end = 0 });
+        const is_raw = self.written.capture(.exact, path.raw, &spans);
+        if (!is_raw and !self.unescaped.capture(.exact, path.unescaped, &spans)) return null;
+        var captures: Captures = undefined;
+        for (spans, &captures) |span, *text| {
+            text.* = if (is_raw) path.raw[span.start..span.end] else path.raw[rawOffset(path.raw, span.start)..rawOffset(path.raw, span.end)];
+        }
+        return captures;
+    }
+};
+
+/// Convert an offset into `Path.unescaped` to an offset into `raw`.
+fn rawOffset(raw: []const u8, offset: usize) usize {
+    var at: usize = 0;
+    for (0..offset) |_| at += if (path_of.escapeAt(raw, at) == null) 1 else 3;
+    return at;
+}
+
+/// Return a copy of `pattern` in which `map`, which never lengthens a text, has changed each part.
+fn mapParts(memory: Allocator, pattern: Pattern, map: fn ([]const u8, []u8) []u8) error{OutOfMemory}!Pattern {
+    const parts = try memory.alloc([]const u8, pattern.parts.len);
+    for (pattern.parts, parts) |part, *mapped| mapped.* = map(part, try memory.alloc(u8, part.len));
+    return .{ .parts = parts };
+}
+
+fn lower(text: []const u8, out: []u8) []u8 {
+    return std.ascii.lowerString(out, text);
+}
+
+fn respellAsClient(text: []const u8, out: []u8) []u8 {
+    return path_of.respell(text, .decode, out);
+}
+
+fn mergeSeparators(text: []const u8, out: []u8) []u8 {
+    var length: usize = 0;
+    for (text) |byte| {
+        out[length] = if (byte == '\\') '/' else byte;
+        if (length == 0 or out[length] != '/' or out[length - 1] != '/') length += 1;
+    }
+    return out[0..length];
+}
+
+fn hasOnlySlashes(pattern: Pattern) bool {
+    for (pattern.parts) |part| if (!std.mem.allEqual(u8, part, '/')) return false;
+    return true;
+}
+
+fn isSame(one: Pattern, other: Pattern) bool {
+    for (one.parts, other.parts) |left, right| if (!std.mem.eql(u8, left, right)) return false;
+    return true;
+}
+
+test "each mode errs on the safe side of its rules" {
+    var arena = std.heap.ArenaAllocator.init(std.testing.allocator);
+    defer arena.deinit();
+    const path = try arena.allocator().create(Path);
+    const pattern = try PathPattern.init(arena.allocator(), "/%7Eann/*");
+    // The modes that match, from the most lenient: broad, decoded, literal, strict.
+    for ([_]struct { []const u8, usize }{
+        .{ "/~ann/a", 4 }, .{ "/%7Eann/a", 4 },   .{ "/~%61nn/a", 3 }, .{ "//~ann/a", 2 },
+        .{ "/~ANN/a", 1 }, .{ "/%257Eann/a", 2 }, .{ "/x/..%2fy", 1 }, .{ "/~anna/a", 0 },
+    }) |case| {
+        path.normalize(case[0]);
+        for (std.enums.values(Mode), 0..) |mode, index| try std.testing.expectEqual(index < case[1], pattern.matches(mode, path));
+    }
+    path.normalize("/~%61nn/%62/c");
+    try std.testing.expectEqualStrings("%62/c", pattern.capture(path).?[0]);
+}

@@ -1,0 +1,125 @@
+//! Applies a site's header rules, HSTS and CORS to a response head as it is sent.
+//!
+//! Every response of a site passes through here, whether it comes from the cache, an origin or the
+//! node itself. A change of these rules therefore needs no purge.
+
+const std = @import("std");
+const scan = @import("../http/char_scan.zig");
+const wildcard = @import("wildcard.zig");
+const Decision = @import("rule_table.zig").Decision;
+const HeaderEdit = @import("action.zig").HeaderEdit;
+const Response = @import("condition.zig").Response;
+
+/// The most that a head grows: `ADDED_HEADER_BYTES_MAX` (neuro/config/sites/schema.py), and the
+/// fixed parts of CORS and HSTS.
+pub const added_bytes_max = 32768 + 1024;
+
+const cors_names = [_]wildcard.Pattern{
+    .{ .parts = &.{"access-control-allow-origin"} },
+    .{ .parts = &.{"access-control-allow-credentials"} },
+    .{ .parts = &.{"access-control-expose-headers"} },
+};
+
+/// Whether `apply` may change a response under this decision.
+pub fn hasEffect(decision: *const Decision) bool {
+    for (decision.matches) |match| switch (decision.rules[match.index].action) {
+        .headers, .cors => return true,
+        else => {},
+    };
+    return false;
+}
+
+/// Edit the status line and header lines in `buffer[0..length]` in place, and return their new
+/// length.
+pub fn apply(decision: *const Decision, buffer: []u8, length: usize) usize {
+    var head = Head{ .buffer = buffer, .length = length };
+    for (decision.matches) |match| switch (decision.rules[match.index].action) {
+        .headers => |*edit| {
+            if (!match.testsResponse(decision.rules)) {
+                head.edit(edit);
+                continue;
+            }
+            const response = head.describe();
+            // A 304 does not show what it confirms. Omitted headers keep their value in the client.
+            if (response.status == 304) head.remove(edit.remove, edit.protected) else if (match.appliesTo(decision.rules, response)) head.edit(edit);
+        },
+        .cors => |*policy| {
+            head.remove(&cors_names, &.{});
+            if (policy.origins.len > 0) head.varyByOrigin();
+            if (decision.allowed_origin.len > 0) head.append(&.{ "Access-Control-Allow-Origin: ", decision.allowed_origin, "\r\n", policy.lines });
+        },
+        else => {},
+    };
+    return head.length;
+}
+
+const Line = struct { start: usize, end: usize, name: []const u8, value: []const u8 };
+
+/// A status line followed by header lines, each of which ends in CRLF.
+const Head = struct {
+    buffer: []u8,
+    length: usize,
+
+    /// Return the line that starts at `start`, or null at the end of the head.
+    fn lineAt(self: *const Head, start: usize) ?Line {
+        const newline = std.mem.indexOfScalarPos(u8, self.buffer[0..self.length], start, '\n') orelse return null;
+        const text = self.buffer[start..@max(start, newline -| 1)];
+        const name = std.mem.sliceTo(text, ':');
+        return .{ .start = start, .end = newline + 1, .name = name, .value = scan.trim(text[@min(name.len + 1, text.len)..]) };
+    }
+
+    fn firstHeader(self: *const Head) ?Line {
+        return self.lineAt(self.lineAt(0).?.end);
+    }
+
+    fn describe(self: *const Head) Response {
+        const status = scan.parseDecimal(self.buffer["HTTP/1.1 ".len..][0..3]).?;
+        var next = self.firstHeader();
+        const content_type = while (next) |line| : (next = self.lineAt(line.end)) {
+            if (scan.equalsIgnoringCase(line.name, "content-type")) break line.value;
+        } else "";
+        return .{ .status = @intCast(status), .content_type = content_type };
+    }
+
+    fn edit(self: *Head, rule: *const HeaderEdit) void {
+        if (rule.is_default) {
+            var next = self.firstHeader();
+            while (next) |line| : (next = self.lineAt(line.end)) if (wildcard.matchesAny(rule.remove, .ignored, line.name)) return;
+        } else self.remove(rule.remove, rule.protected);
+        self.append(&.{rule.lines});
+    }
+
+    fn remove(self: *Head, names: []const wildcard.Pattern, protected: []const wildcard.Pattern) void {
+        var next = self.firstHeader();
+        var kept = (next orelse return).start;
+        while (next) |line| : (next = self.lineAt(line.end)) {
+            if (wildcard.matchesAny(names, .ignored, line.name) and !wildcard.matchesAny(protected, .ignored, line.name)) continue;
+            if (kept != line.start) std.mem.copyForwards(u8, self.buffer[kept..], self.buffer[line.start..line.end]);
+            kept += line.end - line.start;
+        }
+        self.length = kept;
+    }
+
+    fn append(self: *Head, parts: []const []const u8) void {
+        for (parts) |part| self.insert(self.length, part);
+    }
+
+    fn insert(self: *Head, at: usize, text: []const u8) void {
+        std.mem.copyBackwards(u8, self.buffer[at + text.len .. self.length + text.len], self.buffer[at..self.length]);
+        @memcpy(self.buffer[at..][0..text.len], text);
+        self.length += text.len;
+    }
+
+    /// Make sure that Vary names Origin, for the caches behind this one.
+    fn varyByOrigin(self: *Head) void {
+        var last: ?Line = null;
+        var next = self.firstHeader();
+        while (next) |line| : (next = self.lineAt(line.end)) {
+            if (!scan.equalsIgnoringCase(line.name, "vary") or line.value.len == 0) continue;
+            var names = scan.TokenList{ .rest = line.value };
+            while (names.next()) |name| if (scan.equalsIgnoringCase(name, "origin") or std.mem.eql(u8, name, "*")) return;
+            last = line;
+        }
+        if (last) |line| self.insert(line.end - 2, ", Origin") else self.append(&.{"Vary: Origin\r\n"});
+    }
+};

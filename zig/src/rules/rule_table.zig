@@ -1,0 +1,219 @@
+//! A site's rules as a flat table, and their evaluation for one request.
+//!
+//! neuro/rules/compiler.py turns the configuration into rows of conditions (condition.zig) and one
+//! action (action.zig). The rows are tested once, in order, until one responds. There are no loops,
+//! variables or allocations, so the cost is bounded by the length of the table. Python calls the
+//! same function for `ctl explain`, dry runs and its own requests (engine/rules_abi.zig).
+
+const std = @import("std");
+const sys = @import("../sys.zig");
+const action_of = @import("action.zig");
+const condition = @import("condition.zig");
+const path_of = @import("path.zig");
+const Address = @import("../net/remote_address.zig").Address;
+const Limiter = @import("rate_limit.zig").Limiter;
+const Request = @import("../http/request_semantics.zig").Request;
+const Writer = std.Io.Writer;
+
+pub const rule_count_max = 32768;
+pub const exception_count_max = 15;
+/// Limit on the header lines that depend on the request, such as Location.
+pub const response_lines_bytes_max = 24576;
+
+pub const Rule = struct {
+    when: condition.Clause,
+    /// The rule does not apply if one of these matches.
+    unless: []const condition.Clause,
+    /// Of the rules with the same nonzero group, only the first that matches applies. If it is not
+    /// certain that an origin reads the path as that rule does, the next one applies too.
+    group: u5,
+    /// Bits that the caller of `evaluate` can skip rules by; see `Tag` in neuro/rules/compiler.py.
+    tags: u8,
+    /// Whether the action runs only if the cache cannot serve the request.
+    is_for_misses: bool,
+    bypasses_cache: bool,
+    action: action_of.Action,
+
+    /// Test the request conditions. Returns `Match.exceptions`, or null if the rule does not apply.
+    fn matchRequest(self: *const Rule, subject: *const condition.Subject) error{UnknownAddress}!?u15 {
+        if (!try self.when.matchesRequest(subject)) return null;
+        var exceptions: u15 = 0;
+        for (self.unless, 0..) |*clause, index| {
+            if (!try clause.matchesRequest(subject)) continue;
+            if (!clause.testsResponse()) return null;
+            exceptions |= @as(u15, 1) << @intCast(index);
+        }
+        return exceptions;
+    }
+};
+
+/// A rule whose request conditions matched.
+pub const Match = packed struct(u32) {
+    index: u16,
+    /// One bit for each clause of `unless` that now depends on the response alone.
+    exceptions: u15,
+    /// False if an origin may read the path in a way that the rule does not match.
+    is_certain: bool,
+
+    pub fn testsResponse(self: Match, rules: []const Rule) bool {
+        return self.exceptions != 0 or rules[self.index].when.testsResponse();
+    }
+
+    /// Whether the rule also applies to this response.
+    pub fn appliesTo(self: Match, rules: []const Rule, response: condition.Response) bool {
+        const rule = &rules[self.index];
+        for (rule.unless, 0..) |*clause, index| {
+            if (self.exceptions >> @intCast(index) & 1 != 0 and clause.matchesResponse(response)) return false;
+        }
+        return rule.when.matchesResponse(response);
+    }
+};
+
+/// The result of evaluating a site's rules. It points into the table, the request and the scratch
+/// space of the evaluation.
+pub const Decision = struct {
+    rules: []const Rule = &.{},
+    matches: []const Match = &.{},
+    /// The response that a rule sends instead of the cache or an origin, and its additional lines.
+    response: ?*const action_of.Template = null,
+    response_lines: []const u8 = "",
+    bypasses_cache: bool = false,
+    body_bytes_max: u64 = std.math.maxInt(u64),
+    /// The origin request's target is `base_path`, then `rewritten` or the path, then the query.
+    base_path: []const u8 = "",
+    rewritten: []const u8 = "",
+    /// The value of Access-Control-Allow-Origin, or empty.
+    allowed_origin: []const u8 = "",
+
+    /// Return the content of `response`: the first error page for it, or the template's own.
+    pub fn responseContent(self: *const Decision) action_of.Content {
+        const template = self.response.?;
+        const response = condition.Response{ .status = template.status, .content_type = template.content.media_type };
+        if (template.accepts_page) for (self.matches) |match| {
+            const action = &self.rules[match.index].action;
+            if (action.* == .error_page and match.appliesTo(self.rules, response)) return action.error_page;
+        };
+        return template.content;
+    }
+
+    /// Copy what response_headers.zig needs into one allocation. It still points into the table.
+    pub fn copyForDelivery(self: *const Decision) error{OutOfMemory}!*const Decision {
+        const match_bytes = std.mem.sliceAsBytes(self.matches);
+        const size = @sizeOf(Decision) + match_bytes.len + self.allowed_origin.len;
+        const bytes: [*]align(@alignOf(Decision)) u8 = @ptrCast(@alignCast(sys.malloc(size) orelse return error.OutOfMemory));
+        const matches = bytes[@sizeOf(Decision)..][0..match_bytes.len];
+        const origin = bytes[@sizeOf(Decision) + match_bytes.len .. size];
+        @memcpy(matches, match_bytes);
+        @memcpy(origin, self.allowed_origin);
+        const copy: *Decision = @ptrCast(bytes);
+        copy.* = .{ .rules = self.rules, .matches = @alignCast(std.mem.bytesAsSlice(Match, matches)), .allowed_origin = origin };
+        return copy;
+    }
+
+    pub fn destroyCopy(self: *const Decision) void {
+        sys.free(@constCast(self));
+    }
+};
+
+/// Working memory for one evaluation at a time.
+pub const Scratch = struct {
+    path: path_of.Path,
+    signed_prefix: path_of.Path,
+    matches: [rule_count_max]Match,
+    lines: [response_lines_bytes_max]u8,
+    rewritten: [2 * path_of.bytes_max]u8,
+    temporary: [3 * path_of.bytes_max]u8,
+};
+
+pub const Input = struct {
+    /// Its target has no dot segments. A password rule removes Authorization from it.
+    request: *Request,
+    /// The request's cache key.
+    key: []const u8,
+    /// If null, rules with a network condition are skipped.
+    address: ?*const Address,
+    /// If null, nothing is counted and no rate limit rejects.
+    limiter: ?*const Limiter,
+    now_s: u64,
+    /// Rules that have one of these tags are skipped.
+    skipped_tags: u8 = 0,
+};
+
+/// The request's URL, or one that a rule builds from it, exceeds a limit.
+pub const Error = error{UrlTooLong};
+
+pub const Evaluation = struct {
+    decision: Decision = .{},
+    subject: condition.Subject = undefined,
+    limiter: ?*const Limiter = null,
+    now_s: u64 = 0,
+    scratch: *Scratch = undefined,
+    /// Actions write `Decision.response_lines` here before they respond.
+    lines: Writer = undefined,
+
+    /// Test all `rules` against the request and run the actions, except those for misses.
+    pub fn evaluate(self: *Evaluation, rules: []const Rule, input: Input, scratch: *Scratch) Error!void {
+        self.decision = .{ .rules = rules, .matches = scratch.matches[0..0] };
+        if (rules.len == 0) return;
+        try self.prepare(input, scratch);
+        var closed_groups: u32 = 0;
+        for (rules, 0..) |*rule, index| {
+            if (rule.tags & input.skipped_tags != 0 or closed_groups >> rule.group & 1 != 0) continue;
+            const exceptions = (rule.matchRequest(&self.subject) catch continue) orelse continue;
+            if (!rule.is_for_misses and !try self.run(rule)) continue;
+            const is_certain = rule.when.isCertain(&scratch.path);
+            if (rule.group != 0 and is_certain) closed_groups |= @as(u32, 1) << rule.group;
+            if (rule.bypasses_cache) self.decision.bypasses_cache = true;
+            scratch.matches[self.decision.matches.len] = .{ .index = @intCast(index), .exceptions = exceptions, .is_certain = is_certain };
+            self.decision.matches.len += 1;
+            if (self.decision.response != null) return;
+        }
+    }
+
+    /// Run the actions for misses of the rules that matched, unless a rule has responded.
+    pub fn evaluateMiss(self: *Evaluation) Error!void {
+        for (self.decision.matches) |match| {
+            if (self.decision.response != null) return;
+            const rule = &self.decision.rules[match.index];
+            if (rule.is_for_misses) _ = try self.run(rule);
+        }
+    }
+
+    /// End the evaluation with a response, which gets the header lines written to `lines`.
+    pub fn respond(self: *Evaluation, template: *const action_of.Template) void {
+        self.decision.response = template;
+        self.decision.response_lines = self.lines.buffered();
+    }
+
+    fn run(self: *Evaluation, rule: *const Rule) Error!bool {
+        return rule.action.run(self) catch error.UrlTooLong;
+    }
+
+    fn prepare(self: *Evaluation, input: Input, scratch: *Scratch) Error!void {
+        const target = input.request.target;
+        if (target.len > path_of.bytes_max) return error.UrlTooLong;
+        scratch.path.normalize(std.mem.sliceTo(target, '?'));
+        self.subject = .{
+            .request = input.request,
+            .path = &scratch.path,
+            .query = queryOf(target),
+            .key_query = std.mem.trimEnd(u8, queryOf(input.key), "#"),
+            .address = input.address,
+            .scratch = &scratch.temporary,
+        };
+        self.limiter = input.limiter;
+        self.now_s = input.now_s;
+        self.scratch = scratch;
+        self.lines = .fixed(&scratch.lines);
+    }
+};
+
+fn queryOf(url: []const u8) []const u8 {
+    return url[1 + (std.mem.indexOfScalar(u8, url, '?') orelse return "") ..];
+}
+
+/// Check the limits that `Match` relies on.
+pub fn validate(rules: []const Rule) error{Invalid}!void {
+    if (rules.len > rule_count_max) return error.Invalid;
+    for (rules) |rule| if (rule.unless.len > exception_count_max) return error.Invalid;
+}
