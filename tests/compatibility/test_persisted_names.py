@@ -10,6 +10,7 @@ import base64
 import json
 import pkgutil
 import shutil
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from neuro.cluster.join.join_token import derive_token_id
 from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
 from neuro.cluster.log.member_identity_file import Identity
 from neuro.config import load_config
+from neuro.config.sites.rules import CorsConfig
 from neuro.peers import protocol
 from neuro.prefetch.model_sync import KnownModel
 from neuro.prefetch.predictors.model_card import ModelCard, write_card
@@ -122,7 +124,12 @@ def test_rules_digests_are_unchanged(tmp_path: Path) -> None:
     (tmp_path / "error.html").write_text("<h1>Unavailable</h1>")
     sites = make_edge_settings(load_config({}, {}, directory=tmp_path).config, "node").sites
     digests = [digest_rules(site, site.rules) for site in sites if site.rules]
-    assert digests == [b"bab412f5b24eb9fc", b"938199c46565b8cb"]
+    # Earlier versions stored HSTS, CORS and all response headers, so these sites must not share
+    # objects with them. Without those settings, the digests are the same in every version.
+    assert digests == [b"44b6f5db537c06e8", b"07621deb0626798e"]
+    rules = [replace(s.rules, cors=CorsConfig(), response_headers=()) for s in sites if s.rules]
+    digests = [digest_rules(site, config) for site, config in zip(sites, rules, strict=True)]
+    assert digests == [b"e6b43a0126bf3093", b"07621deb0626798e"]
 
 
 def test_site_without_rules_has_an_empty_digest(tmp_path: Path) -> None:

@@ -172,11 +172,12 @@ def test_digest_covers_only_rules_that_affect_stored_responses() -> None:
     plain = make_site()
     assert digest(plain) == b""
     assert digest(make_site(early_hints=True, name="other", x_cache=True)) == b""
+    assert digest(make_site(response_headers=(ResponseHeaderRule(set=(("X-A", "1"),)),))) == b""
     shaping = [
         make_site(rewrite=(REWRITE,)),
         make_site(ttl=(TtlRule(ttl_ms=5_000),)),
         make_site(key=KeyConfig(query="none")),
-        make_site(response_headers=(ResponseHeaderRule(set=(("X-A", "1"),)),)),
+        make_site(response_headers=(ResponseHeaderRule(set=(("Expires", "0"),)),)),
         make_site(request_headers=(RequestHeaderRule(set=(("X-A", "1"),)),)),
         make_site(origin_host="other.test"),
     ]

@@ -14,7 +14,6 @@ from neuro.proxy.site_table import EAGER_SITES_MAX
 from neuro.rollout import canary_cache_isolation
 from neuro.rollout.dry_run import RecentRequests, replay
 from neuro.rollout.revision_admin_commands import summarize_replay
-from neuro.rules.host_routing import ENGINE_SITES_MAX
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from tests.nodes.edge import poll_until, run_edge
 from tests.rollout.cluster_fixture import PathOrigin, running_origin
@@ -38,7 +37,7 @@ async def test_only_requested_or_changed_sites_are_compiled(
     origin: PathOrigin,
 ) -> None:
     maker, rules = EdgeSettingsBuilder("node"), '[site.key]\nquery = "none"\n'
-    many = "".join(origin.site(host=f"s{number}.test") for number in range(ENGINE_SITES_MAX + 100))
+    many = "".join(origin.site(host=f"s{number}.test") for number in range(4_200))
     first = make(many + origin.site(rules, HOST), maker)
     async with run_edge(None) as edge:
         await edge.service.reload(first)

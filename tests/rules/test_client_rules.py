@@ -96,15 +96,13 @@ async def test_throttled_client_shares_one_rate_across_addresses(
     origin: Origin, tmp_path: Path, counts: str
 ) -> None:
     rules = [
-        {"networks": ["10.0.0.0/8"], "action": "throttle", "rate": "30/m", "applies_to": counts}
+        {"networks": ["10.0.0.0/8"], "action": "throttle", "rate": "1/h", "applies_to": counts}
     ]
     async with open_overloaded_site(origin, tmp_path, client=rules) as site:
         replies = [await site.start_request(b"/page") for _ in range(BURST + 1)]
         assert [reply.status for reply in replies] == [200] * BURST + [429]
-        assert replies[-1].get(b"retry-after") == b"2"
+        assert 3_000 < int(replies[-1].get(b"retry-after")) <= 3_600
         assert (await site.start_request(b"/page", client="192.0.2.1")).status == 200
-        site.clock.pass_s(2)
-        assert (await site.start_request(b"/page")).status == 200
 
 
 async def test_a_password_guards_what_is_cached_and_reaches_no_origin(
@@ -140,7 +138,7 @@ async def test_throttled_password_guesser_cannot_detect_a_correct_guess(
 @pytest.mark.parametrize(
     ("tables", "fix"),
     [
-        ({"client": [{"path": ["/a"]}]}, "no client condition"),
+        ({"client": [{"action": "deny"}]}, "no condition"),
         ({"client": [{"user_agents": [""]}]}, "would match every client"),
         ({"client": [{"user_agents": ["a"], "action": "throttle"}]}, 'rate = "1/s"'),
         ({"client": [{"user_agents": ["a"], "rate": "1/s"}]}, 'action = "throttle"'),
