@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 SHARED_SECTIONS: Final = ("site", "https", "zone", "origin", "cache", "policy")
 FILE_KEYS: Final = {
     "site.tls_ca_file": False,
+    "site.route.tls_ca_file": False,
     "site.error_page.file": False,
     "site.signed.key.file": True,
     "site.access.password_file": True,

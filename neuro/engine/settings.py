@@ -14,7 +14,13 @@ from urllib.parse import urlsplit
 
 from neuro.config.schema import EdgeConfig, ObjectsConfig, OriginConfig
 from neuro.config.sections.prediction import PatternsConfig, PredictionConfig
-from neuro.config.sites.origins import BalanceConfig, BreakerConfig, HealthConfig, RetryConfig
+from neuro.config.sites.origins import (
+    RETRIES_DEFAULT,
+    BalanceConfig,
+    BreakerConfig,
+    HealthConfig,
+    RetryConfig,
+)
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import Network
 from neuro.http.bearer_auth import Tokens
@@ -146,7 +152,7 @@ class OriginMember:
 
 @dataclass(frozen=True, slots=True)
 class OriginsSettings:
-    """The origins of a site, with their load balancing, retry and health check settings."""
+    """The origins of a site or route, with load balancing, retries and health checks."""
 
     members: tuple[OriginMember, ...]
     balance: BalanceConfig = field(default_factory=BalanceConfig)
@@ -157,10 +163,15 @@ class OriginsSettings:
     probe_failures: int = 3  # Consecutive failed health checks that mark an origin as down.
     probe_successes: int = 2  # Consecutive passed health checks that mark it as up again.
 
+    @property
+    def retries_max(self) -> int:
+        """Maximum number of attempts after the first."""
+        return RETRIES_DEFAULT if self.retry.attempts_max is None else self.retry.attempts_max
+
     def is_failure(self, status: int) -> bool:
         """Whether a response with this status counts as an origin failure."""
         statuses = self.retry.statuses
-        return bool(statuses) and any(low <= status <= high for low, high in statuses)
+        return statuses is not None and any(low <= status <= high for low, high in statuses)
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,8 +183,8 @@ class SiteSettings:
     change.
     """
 
-    origin: OriginSettings
-    origins: OriginsSettings | None = None  # None means that `origin` is the only origin.
+    origins: OriginsSettings | OriginSettings  # The site's own: a set, which may be empty, or one.
+    routes: tuple[OriginsSettings, ...] = ()  # The origins of each rule in `rules.route`.
     hosts: tuple[str, ...] = ()
     rules: SiteConfig | None = None  # None applies only RFC 9111. Its hosts replace `hosts`.
     profile: str = "strict"  # Or "permissive"; see neuro.rules.site_policy_builder.
@@ -201,13 +212,18 @@ class SiteSettings:
         return self.hosts[0] if self.hosts and self.hosts[0] != "*" else "default"
 
     @property
-    def all_origins(self) -> OriginsSettings:
-        """The site's origin set, which is built from `origin` if `origins` is None."""
-        if self.origins is not None:
-            return self.origins
-        pass_host = None if self.rules is None else self.rules.pass_host
-        member = OriginMember(self.origin, keeps_host=self.origin.keeps_host(pass_host=pass_host))
-        return OriginsSettings((member,), retry=RetryConfig(attempts_max=self.origin.retries_max))
+    def origin_sets(self) -> tuple[OriginsSettings, ...]:
+        """The site's own origins, followed by those of each route; see `SiteRules.find_route`."""
+        own = self.origins
+        if isinstance(own, OriginSettings):
+            pass_host = None if self.rules is None else self.rules.pass_host
+            member = OriginMember(own, keeps_host=own.keeps_host(pass_host=pass_host))
+            own = OriginsSettings((member,), retry=RetryConfig(attempts_max=own.retries_max))
+        return (own, *self.routes)
+
+    def list_origins(self) -> list[OriginSettings]:
+        """Return every origin of the site and of its routes."""
+        return [member.origin for each in self.origin_sets for member in each.members]
 
 
 @dataclass(frozen=True, slots=True)

@@ -235,7 +235,9 @@ _DENIAL: Final = (
     ),
     Rule("redirect", "site.redirect", "a redirect rule of the site matches the request"),
     Rule(
-        "path-traversal", "site.rewrite", "a rewrite or redirect would contain a `..` path segment"
+        "path-traversal",
+        "site.rewrite",
+        "a route, rewrite or redirect would contain a `..` path segment",
     ),
     Rule("https-redirect", "https.redirect", "the site redirects HTTP to HTTPS"),
     Rule(

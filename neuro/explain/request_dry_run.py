@@ -103,6 +103,7 @@ class Explainer:
         plan = site.stale_server.plan_stale(request, plan) or plan
         try:
             decision = self._decide(site, info, query.headers, request, plan)
+            urls = site.origins.choose(info).urls
             needs_origin = decision["cache_status"] in _FORWARDED and "status" not in decision
             return (
                 document
@@ -111,7 +112,11 @@ class Explainer:
                 | {"stored": _describe_stored(found, now_s)}
                 | {"freshness": _describe_freshness(site, found, now_s)}
                 | {"decision": decision}
-                | {"overload": site.line.explain(info, query.headers) if needs_origin else None}
+                | {
+                    "overload": site.line.explain(info, query.headers, urls)
+                    if needs_origin
+                    else None
+                }
                 | {
                     "request_headers": [
                         [_text(name), _text(value)] for name, value in query.headers
@@ -268,6 +273,7 @@ def _describe_site(
     return {
         "title": rules.title,
         "hosts": list(rules.hosts),
+        "origins": sorted(site.origins.choose(info).urls),
         "origin_target": _text(rules.origin_target(info, is_cached=True)),
         "rules": _describe_rules(decision, info.target.partition(b"?")[0], stored),
     }

@@ -138,7 +138,7 @@ def find_route(site: SiteHandler, way: RequestSignature, nodes: Sequence[int]) -
     Args:
         nodes: those that share content, this one first; empty: it is alone.
     """
-    member, kind = site.origins.find_plain(), way.kind
+    member, kind = site.origins.own.find_plain(), way.kind
     if member is None or not site.is_plain or not _is_plain(way):
         return PYTHONS
     facts = kind.suppose_facts(is_relayed=way.is_relayed)

@@ -151,7 +151,7 @@ def _check(site: SiteHandler, upcall: ResponseUpcall) -> None:
         _require(not is_repeated and not own.has_any(_READ_NAMES))
         _require((rules.config.purge.tag_header or "").lower().encode("ascii") not in own)
         _require(not rules.x_cache or b"x-cache" not in own)
-    _require(status not in (206, 416) and not site.origins.settings.is_failure(status))
+    _require(status not in (206, 416) and not site.origins.own.settings.is_failure(status))
     _require(upcall.revalidated is None or not fields.has_any(SET_COOKIE_HEADERS))
     _require(not is_live_stream(fields) and (status < 500 or not upcall.is_stale))
     _require(upcall.kind.method == b"GET" or b"location" not in fields)  # it spoils that, too
@@ -218,7 +218,7 @@ class _TemplateBuilder:
             stale = self._suppose_stale(has_lifetime)
             requested = Revalidate(stale, b"GET", request.fields, b"stale", "", True)
         head = ResponseHead(told.status, told.minor_version, fields, 1)
-        response = HeadAlone(head, self._site.origin_url)
+        response = HeadAlone(head, self._site.origins.own.url)
         shaped = self._site.fetcher.shape(self._facts, request, response, requested, _NOW_S)
         _require(shaped.response is response and RULE_FIELD not in shaped.evaluated)
         plan, shown = shaped.plan(request, requested, (_NOW_S, _NOW_S), self._policy, nonce=1)

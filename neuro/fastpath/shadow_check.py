@@ -118,7 +118,9 @@ def find_difference(site: SiteHandler, facts: RequestEvent, report: Report) -> s
     told = fields.get(b"content-length")
     length = kept.body_length if kept is not None else told and int(told)
     head = ResponseHead(report.origin_status, report.minor_version, fields, length or None)
-    shaped = site.fetcher.shape(facts, request, HeadAlone(head, site.origin_url), requested, now_s)
+    shaped = site.fetcher.shape(
+        facts, request, HeadAlone(head, site.origins.own.url), requested, now_s
+    )
     nonce = 0 if kept is None else EntryMeta.from_bytes(kept.meta).nonce
     plan, own = shaped.plan(request, requested, (report.request_time_s, now_s), policy, nonce=nonce)
     if not _is_kept_alike(plan, kept, stale) or getattr(plan, "reason", "") != report.reason:
@@ -142,7 +144,7 @@ def _write_request(
         body() if facts.has_body else None,
         is_cached=not isinstance(requested, PassThrough),
     )
-    member = site.origins.find_plain()
+    member = site.origins.own.find_plain()
     return b"" if member is None else member.adapt(upstream).write_head()
 
 

@@ -157,15 +157,13 @@ class PriorityClassifier:
         waited = self._waited
         return bool(waited and waited.get(info.request, self._controllers[0].limiter.now_s()))
 
-    def explain(self, info: AnyRequest, headers: Headers) -> str | None:
+    def explain(self, info: AnyRequest, headers: Headers, urls: frozenset[str]) -> str | None:
         """Describe how overload protection would treat a request that needs the origin.
 
-        Returns None if protection is off or none of the site's origins is overloaded.
+        Returns None if protection is off or none of the request's origins, `urls`, is overloaded.
         """
-        controller = next(
-            (controller for controller in self._controllers if controller.limiter.is_overloaded),
-            None,
-        )
+        own = (controller for controller in self._controllers if controller.url in urls)
+        controller = next((each for each in own if each.limiter.is_overloaded), None)
         if controller is None or not (self.is_enabled or self.is_dry_run):
             return None
         priority = self._classify(info, headers)

@@ -22,7 +22,7 @@ from neuro.peers.inbound_request import PeerRequest
 from neuro.peers.protocol import ResponseKind
 from neuro.peers.selection import PeerRequestKind
 from neuro.proxy.request_handler_wrapper import run_handler
-from neuro.proxy.synthetic_responses import send_synthetic, send_text, text_headers
+from neuro.proxy.synthetic_responses import send_text, text_headers
 
 if TYPE_CHECKING:
     import socket
@@ -211,11 +211,6 @@ class PeerServer:
                 exchange, 504, "This node has different site rules", now_s=self._clock.wall_s()
             )
             return
-        # A peer of an earlier version does not check rewrites for path traversal.
-        decision = site.rules.decide(facts)
-        if decision.response is not None:
-            send_synthetic(exchange, decision.response, now_s=self._clock.wall_s())
-            return
-        url = url_of(decision.key)
+        url = url_of(site.rules.decide(facts).key)
         facts.key = with_implicit_vary(url) if facts.has_implicit_vary else url
         await site.handle(exchange)

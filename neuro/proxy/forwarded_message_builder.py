@@ -19,6 +19,7 @@ from neuro.http.proxying.forwarding_headers import (
     client_response_fields,
     name_client_side,
     origin_request_fields,
+    remove_base_path,
 )
 from neuro.http.proxying.implicit_vary import normalize_feed_reader
 from neuro.http.proxying.request_header_classification import ADDRESSES, unkeyed_names
@@ -158,8 +159,11 @@ class Forwarder:
         fields = translate_tag_header(fields, self._rules.config.purge)
         if facts.authority:
             client_side = facts.scheme + b"://" + facts.authority
-            own_name = self._rules.config.origin_host
+            route = self._rules.find_route(facts)
+            own_name = self._rules.config.origin_sets[route].origin_host
             fields = name_client_side(fields, response.origin, own_name, client_side)
+            if route and (base_path := self._rules.decide(facts).base_path):
+                fields = remove_base_path(fields, base_path, client_side)
         if b"date" not in fields:
             fields = fields.append(b"Date", format_date(now_s))
         return fields

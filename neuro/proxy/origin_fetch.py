@@ -68,11 +68,11 @@ if TYPE_CHECKING:
     from neuro.proxy.collapsed_requests import CollapsedRequests
     from neuro.proxy.forwarded_message_builder import Forwarder
     from neuro.proxy.lookup_result import LookupResult
+    from neuro.proxy.site_origins import SiteOrigins
     from neuro.proxy.slices.storage import SliceStore
     from neuro.rules.response_transform import BodySource
     from neuro.rules.site_rules import Shaped, SiteRules
     from neuro.stale.serve_stale import SiteStaleness
-    from neuro.upstream.origin_set import OriginSet
     from neuro.upstream.request import UpstreamRequest
     from neuro.upstream.response import UpstreamResponse
 
@@ -96,7 +96,7 @@ class OriginFetcher:
     def __init__(
         self,
         *,
-        origins: OriginSet,
+        origins: SiteOrigins,
         forwarder: Forwarder,
         rules: SiteRules,
         policy: SharedCachePolicy,
@@ -179,21 +179,22 @@ class OriginFetcher:
         if (copied := await self._fetch_from_peer(facts, request, plan, found, leader)) is not None:
             return copied
         waited_ms = self._clock.monotonic_ms() - began_ms
+        origins = self._origins.choose(facts)
         if is_lookup(facts):
-            return Failed(UpstreamError("object not cached on this node", origin=self._origins.url))
+            return Failed(UpstreamError("object not cached on this node", origin=origins.url))
         requested: Fetch | Revalidate = plan
         for _ in range(REQUESTS_MAX):
             upstream = self._forwarder.request(facts, requested.method, requested.fields)
             upstream.on_informational, upstream.waited_ms = inform, waited_ms
             if requested.stored is not None:
-                upstream.avoids = self._slices.source.find_others(requested.stored)
+                upstream.avoids = self._slices.source.find_others(requested.stored, origins)
             if leader != _ALONE:
                 upstream.is_left = lambda: self._flights.is_left(request.flight_key, leader)
             response: BodySource
             try:
-                response, sent_ms, mark = await self.send_request(upstream, found)
+                response, sent_ms, mark = await self.send_request(facts, upstream, found)
             except UpstreamError as error:
-                self._storage.decisions.record_failure(request.key, error, self._origins.url)
+                self._storage.decisions.record_failure(request.key, error, origins.url)
                 return Failed(error)
             try:
                 if (own := as_background_request(facts)) is not None:
@@ -232,7 +233,7 @@ class OriginFetcher:
                 response.close()
                 raise
         reason = "origin sent partial content that was not requested"
-        return Failed(UpstreamError(reason, origin=self._origins.url))
+        return Failed(UpstreamError(reason, origin=origins.url))
 
     async def _fetch_from_peer(
         self,
@@ -268,7 +269,7 @@ class OriginFetcher:
         return Streaming(reply.response, reply.fields, f"peer-{reply.node}")
 
     async def send_request(
-        self, upstream: UpstreamRequest, found: LookupResult | None
+        self, facts: RequestEvent, upstream: UpstreamRequest, found: LookupResult | None
     ) -> tuple[UpstreamResponse, int, int]:
         """The origin's response; when it was asked, by the monotonic clock; the newest purge then.
 
@@ -276,7 +277,7 @@ class OriginFetcher:
             UpstreamError: there is none.
         """
         sent_ms, mark = self._clock.monotonic_ms(), self._storage.purges.mark
-        response = await self._origins.fetch(upstream)
+        response = await self._origins.choose(facts).fetch(upstream)
         if (begun := response.begun) is not None:
             sent_ms, mark = sent_ms - begun.elapsed_ms, begun.mark
             if found is not None:
@@ -364,7 +365,7 @@ class OriginFetcher:
             return Freshened(_with_own_cookies(plan.stored, fields), status)
         if isinstance(plan, Serve):
             await discard(response)
-            failure = UpstreamError(f"origin returned status {status}", origin=self._origins.url)
+            failure = UpstreamError(f"origin returned status {status}", origin=response.origin)
             self._flights.fail(request.flight_key, leader, failure)
             return Fallback(plan)
         self._storage.delete(plan.delete)

@@ -69,8 +69,9 @@ class PrefetchFetcher:
 
     def find_origin(self, key: bytes) -> str | None:
         """Return the origin URL that would serve `key`, or None if prefetching is not allowed."""
-        site = self._find_site(make_prefetch_request(primary_of(key)))
-        return None if site is None else site.origin_url
+        background = make_prefetch_request(primary_of(key))
+        site = self._find_site(background)
+        return None if site is None else site.origins.choose(background).url
 
     def revalidate(self, key: bytes, on_end: OnEnd) -> bool:
         """Start revalidating a cached object before it expires; return whether it started."""

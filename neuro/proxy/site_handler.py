@@ -44,7 +44,7 @@ from neuro.proxy.fetch_result import (
     Waited,
 )
 from neuro.proxy.slices.origin_fetcher import SliceChanged
-from neuro.proxy.synthetic_responses import send_origin_error
+from neuro.proxy.synthetic_responses import send_origin_error, send_synthetic
 from neuro.proxy.websocket_tunnels import TUNNELS_FULL
 from neuro.upstream.request import UPGRADE
 from neuro.upstream.response import SWITCHING_PROTOCOLS
@@ -63,12 +63,12 @@ if TYPE_CHECKING:
     from neuro.proxy.forwarded_message_builder import Forwarder
     from neuro.proxy.lookup_result import LookupResult
     from neuro.proxy.origin_fetch import OriginFetcher
+    from neuro.proxy.site_origins import SiteOrigins
     from neuro.proxy.site_response_sender import Responder
     from neuro.proxy.slices.storage import SliceStore
     from neuro.proxy.websocket_tunnels import Tunnels
     from neuro.rules.response_transform import BodySource
     from neuro.rules.site_rules import SiteRules
-    from neuro.upstream.origin_set import OriginSet
 
 _AGAIN: Final = b""  # in place of the reason for which a request waited: it did not
 
@@ -85,7 +85,7 @@ class SiteHandler:
         self,
         *,
         fetcher: OriginFetcher,
-        origins: OriginSet,
+        origins: SiteOrigins,
         forwarder: Forwarder,
         rules: SiteRules,
         policy: SharedCachePolicy,
@@ -118,15 +118,14 @@ class SiteHandler:
         self._clock = clock
         self.rules = rules
 
-    @property
-    def origin_url(self) -> str:
-        """The first of its origins, which names them all."""
-        return self.origins.url
-
     async def handle(self, exchange: ClientExchange) -> None:
         """Answers one request."""
         exchange.decisions = self.decisions
         facts = exchange.request
+        # A peer, or the engine just before a reload, may have admitted it under other rules.
+        if (response := self.rules.decide(facts).response) is not None:
+            send_synthetic(exchange, response, now_s=self._clock.wall_s())
+            return
         request = self.request_origin(facts, exchange.headers, has_body=facts.has_body)
         exchange.collapse_key = request.flight_key
         waited_for: bytes | None = None
@@ -178,7 +177,7 @@ class SiteHandler:
         except SliceChanged as error:
             if not is_last:
                 return _AGAIN
-            failure = UpstreamError(str(error), origin=self.origins.url)
+            failure = UpstreamError(str(error), origin=self.origins.choose(exchange.request).url)
             send_origin_error(exchange, failure, now_s=self._clock.wall_s())
             return None
         finally:
@@ -361,7 +360,7 @@ class SiteHandler:
             status, remove_own_hop(Headers(lines))
         )
         try:
-            reply, sent_ms, mark = await self.fetcher.send_request(upstream, found)
+            reply, sent_ms, mark = await self.fetcher.send_request(facts, upstream, found)
         except UpstreamError as error:
             return Failed(error)
         if reply.head.status == SWITCHING_PROTOCOLS:

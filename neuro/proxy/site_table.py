@@ -28,13 +28,14 @@ EAGER_SITES_MAX: Final = 64
 """Number of sites opened eagerly (about 1 ms each), so that their origins appear in the status."""
 _PER_SITE_SETTINGS: Final[dict[str, Any]] = {
     "hosts": (),
-    "origins": (),
     "origin_host": None,
     "name": "alike",
 }
-"""Settings that may differ between sites that share engine rules, with neutral values."""
+"""Settings that may differ between sites that share engine rules, with neutral values. Their
+origins may differ too, but rules depend on whether there are any.
+"""
 _get_shared_settings = attrgetter(
-    *(item.name for item in fields(SiteConfig) if item.name not in _PER_SITE_SETTINGS)
+    *(item.name for item in fields(SiteConfig) if item.name not in (*_PER_SITE_SETTINGS, "origins"))
 )
 
 
@@ -124,7 +125,7 @@ class SiteTable:
         """Return a site's hosts and origins for `/api/v1/site`, or None if it does not exist."""
         if (site := self._titled.get(title)) is None:
             return None
-        origins = [member.origin.url for member in site.settings.all_origins.members]
+        origins = list(dict.fromkeys(origin.url for origin in site.settings.list_origins()))
         return {"name": title, "hosts": list(site.hosts), "origins": origins}
 
     def open(self) -> list[SiteHandler]:
@@ -155,13 +156,13 @@ class SiteTable:
 
     def _make(self, settings: SiteSettings, *, is_eager: bool) -> _Site:
         config = settings.rules
-        has_probes = settings.origins is not None and settings.origins.health is not None
+        has_probes = any(each.health is not None for each in settings.origin_sets)
         is_eager = is_eager or has_probes or _reads_files(settings)
         if config is None or is_eager:
             rules = make_rules(settings)
             return _Site(settings, rules.hosts, rules, rules)
         inherited = (settings.ignore_request_cache_control, settings.redirects_to_https)
-        seen = (inherited, settings.hsts_s, _get_shared_settings(config))
+        seen = (inherited, settings.hsts_s, bool(config.origins), _get_shared_settings(config))
         if (shared_rules := self._shared_rules_cache.get(seen)) is None:
             neutral = replace(settings, rules=replace(config, **_PER_SITE_SETTINGS))
             shared_rules = self._shared_rules_cache[seen] = make_rules(neutral)

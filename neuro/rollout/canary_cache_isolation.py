@@ -43,14 +43,15 @@ def diff_sites_by_host(old: EdgeSettings, new: EdgeSettings) -> dict[str, Pair]:
 def changes_origin_requests(old: SiteSettings | None, new: SiteSettings | None) -> bool:
     """Whether a site's new settings change what is sent to the origin, or which origin is used.
 
-    Compares the origins, URL rewrites and request header rules. None means that the site does not
-    exist: removing a site counts as a change, and adding one does not.
+    Compares the origins, routes, URL rewrites and request header rules. None means that the site
+    does not exist: removing a site counts as a change, and adding one does not.
     """
     if old is None or new is None or old.rules is None or new.rules is None:
         return old is not None
     one, other = old.rules, new.rules
-    return (old.origins, one.rewrite, one.request_headers) != (
-        new.origins,
+    return (old.origin_sets, one.route, one.rewrite, one.request_headers) != (
+        new.origin_sets,
+        other.route,
         other.rewrite,
         other.request_headers,
     )

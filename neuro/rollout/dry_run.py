@@ -213,7 +213,7 @@ def _predict_handling(site: SiteSettings, rules: SiteRules, request: RequestSumm
     if (response := decision.response) is not None:
         verb = "rejected" if response.status >= 400 else "served"
         return _Handling(f"would be {verb} with status {response.status}")
-    origins = [member.origin.url for member in site.all_origins.members]
+    origins = [member.origin.url for member in site.origin_sets[rules.find_route(info)].members]
     if request.method not in CACHEABLE_METHODS or decision.bypasses_cache:
         target = rules.origin_target(info, is_cached=False)
         return _Handling("would bypass the cache", None, target, origins)

@@ -63,7 +63,7 @@ async def check_new_origins(old: EdgeSettings, new: EdgeSettings, probe: Probe) 
 
 def _index_origins(settings: EdgeSettings) -> dict[tuple[str | None, ...], OriginSettings]:
     """Index all origins by the settings that decide whether a connection succeeds."""
-    origins = {member.origin for site in settings.sites for member in site.all_origins.members}
+    origins = {origin for site in settings.sites for origin in site.list_origins()}
     return {
         (each.url, each.server_name, each.tls_ca_file) if each.is_tls else (each.url,): each
         for each in origins

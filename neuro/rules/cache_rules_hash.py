@@ -13,6 +13,8 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.config.sites.origins import OriginsConfig
+
 if TYPE_CHECKING:
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.settings import SiteSettings
@@ -25,6 +27,8 @@ _INHERITED: Final = (
     *("profile", "default_ttl_s", "negative_ttl_s", "heuristic_percent", "heuristic_max_s"),
     "checks_content_type",
 )
+_CONNECTION_SETTINGS: Final = {item.name for item in dataclasses.fields(OriginsConfig)} - {*_TABLES}
+"""Settings of a route that do not change the request that its origins receive."""
 _DIGEST_BYTES: Final = 8
 # Digests are stored with every object and compared between nodes. Renamed settings are therefore
 # hashed under their original spelling.
@@ -50,6 +54,9 @@ def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
         edit for rule in config.response_headers if not (edit := rule.split()[0]).is_empty
     ]:
         written["response_headers"] = _to_plain(tuple(edits))
+    for rule in config.route:
+        names = tuple({item.name for item in dataclasses.fields(rule)} - _CONNECTION_SETTINGS)
+        written.setdefault("route", []).append(_non_default_settings(rule, names))
     if config.cors.origins and not (config.cors.when or config.cors.unless):
         written["cors"] = True
     if any("*" in name for name in config.key.cookies):

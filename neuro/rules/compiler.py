@@ -136,7 +136,7 @@ def compile_rules(
         *_fixed_responses(site),
     ]
     origin = [*_bypasses(site), *_rewrites(site), *_origin_rules(site), *_ttl_rules(site)]
-    rows = [*delivery, *(replace(row, tags=Tag.ACCESS) for row in access), *origin]
+    rows = [*delivery, *(replace(row, tags=Tag.ACCESS) for row in access), *origin, *_routes(site)]
     return [row for row in rows if row.conditions.path or not hasattr(row.conditions, "unless")]
 
 
@@ -368,6 +368,16 @@ def _rewrites(site: SiteConfig) -> Iterator[Row]:
         action = ("rewrite", rule.path, rule.to, _TRAVERSAL)
         row = Row("rewrite", index, rule, action, PathMode.LITERAL, Group.REWRITE)
         yield _for_origin(row, rule, site)
+
+
+def _routes(site: SiteConfig) -> Iterator[Row]:
+    for index, rule in enumerate(site.route):
+        action = ("route", rule.base_path, _TRAVERSAL)
+        row = Row("route", index, rule, action, PathMode.LITERAL, Group.ROUTE)
+        yield _for_origin(row, rule, site)
+    if not site.origins:
+        action = ("respond", _error(404, "no-route", "Not found"))
+        yield Row("origins", 0, _ALL, action, group=Group.ROUTE)
 
 
 def _origin_rules(site: SiteConfig) -> Iterator[Row]:

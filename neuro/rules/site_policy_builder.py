@@ -33,7 +33,8 @@ def make_rules(site: SiteSettings) -> SiteRules:
     config = site.rules
     if config is None:
         hosts = site.hosts or (DEFAULT_HOST,)
-        config = SiteConfig(hosts=hosts, origins=(OriginEntry(site.origin.url),))
+        origins = tuple(OriginEntry(origin.url) for origin in site.list_origins())
+        config = SiteConfig(hosts=hosts, origins=origins)
     return SiteRules(
         config,
         obeys_directives=not site.ignore_request_cache_control,

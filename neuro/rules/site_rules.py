@@ -241,7 +241,9 @@ class SiteRules:
         return not (
             (config.request_headers or config.rewrite or config.ttl or config.signed.paths)
             or (config.limits.client_in_flight_max or config.cors.origins or self.selecting_names)
-            or (config.early_hints or config.speculation_rules)
+            or (
+                config.early_hints or config.speculation_rules or config.route or not config.origins
+            )
             or not all(rule.is_unconditional for rule in (*self._storage_edits, *config.error_page))
         )
 
@@ -276,10 +278,17 @@ class SiteRules:
 
     # --------------------------------------------------- towards the origin
 
+    def find_route(self, info: AnyRequest) -> int:
+        """Return which origins serve a request, as an index into the site's `origin_sets`."""
+        row = next(self.decide(info).find("route"), None) if self.config.route else None
+        return 0 if row is None else 1 + row.index
+
     def origin_target(self, facts: AnyRequest, *, is_cached: bool) -> bytes:
         """Return the target of the origin request. If it is cached, its query is the key's."""
         decision = self.decide(facts)
         target = target_of_key(facts.key, facts.authority) if is_cached else facts.target
+        if target == b"*":  # `OPTIONS *` has no path to put a base path in front of.
+            return target
         path, mark, query = target.partition(b"?")
         if not is_cached and self.config.signed.key:
             query = decision.unsigned_query

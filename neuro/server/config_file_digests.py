@@ -56,7 +56,7 @@ def digest_origin_cas(config: Config, previous: Mapping[Path | None, bytes]) -> 
         ConfigError: A file has changed since `previous`, and is no longer usable.
     """
     digests = CaDigests()
-    for file in {site.tls_ca_file for site in config.sites}:
+    for file in {each.tls_ca_file for site in config.sites for each in site.origin_sets}:
         digests[file] = _digest_system_store() if file is None else _digest_file(file)
         if file is not None and previous.get(file, digests[file]) != digests[file]:
             try:
@@ -74,6 +74,7 @@ def _list_files(loaded: LoadedConfig) -> Iterator[tuple[str, Path]]:
     for site in loaded.config.sites:
         files = {
             "tls_ca_file": site.tls_ca_file,
+            **{f"route.{at}.tls_ca_file": r.tls_ca_file for at, r in enumerate(site.route, 1)},
             **{
                 f"access.{at}.password_file": r.password_file for at, r in enumerate(site.access, 1)
             },

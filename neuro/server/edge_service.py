@@ -43,6 +43,7 @@ from neuro.proxy.origin_fetch import OriginFetcher
 from neuro.proxy.prefetch_fetcher import PrefetchFetcher
 from neuro.proxy.router import Router
 from neuro.proxy.site_handler import SiteHandler
+from neuro.proxy.site_origins import SiteOrigins
 from neuro.proxy.site_response_sender import Responder
 from neuro.proxy.site_table import SiteTable
 from neuro.proxy.slices.origin_fetcher import SliceSource
@@ -431,7 +432,7 @@ class EdgeService:
         handlers = table.open()
         self.overload.install((handler.rules, handler.origins.urls) for handler in handlers)
         self.stale_budget.retain({handler.rules.title for handler in handlers})
-        used = {id(handler.origins) for handler in handlers}
+        used = {id(each) for handler in handlers for each in handler.origins.sets}
         for gone in [each for each in self._origins.values() if id(each) not in used]:
             self._origins.pop(gone.settings).stop_probes()
         pools = {id(member.pool) for each in self._origins.values() for member in each.members}
@@ -453,7 +454,10 @@ class EdgeService:
         return StaleRegistry(slab, self.agent, self.access, self._clock, lambda: self.sites)
 
     def _open_site(self, site: SiteSettings, rules: SiteRules) -> SiteHandler:
-        origin_settings = site.all_origins
+        origins = SiteOrigins(rules, [self._open_origins(each) for each in site.origin_sets])
+        return self._make_site(self._settings, site, rules, origins)
+
+    def _open_origins(self, origin_settings: OriginsSettings) -> OriginSet:
         if (origins := self._origins.get(origin_settings)) is None:
             for member in origin_settings.members:
                 if member.origin not in self._pools:
@@ -466,10 +470,10 @@ class EdgeService:
                 origin_settings, pools, clock=self._clock
             )
             origins.start_probes(self._background.spawn)
-        return self._make_site(self._settings, site, rules, origins)
+        return origins
 
     def _make_site(
-        self, settings: EdgeSettings, site: SiteSettings, rules: SiteRules, origins: OriginSet
+        self, settings: EdgeSettings, site: SiteSettings, rules: SiteRules, origins: SiteOrigins
     ) -> SiteHandler:
         admission = self.overload.make_site(rules, sorted(origins.urls))
         cdn_id = settings.loop_token.encode("ascii")

@@ -7,7 +7,7 @@ descriptors and memory.
 from __future__ import annotations
 
 from dataclasses import fields, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from neuro.config.cache_sizing import choose_buffer_bytes, read_memory_limit_bytes
 from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
@@ -32,8 +32,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from neuro.config import Config
+    from neuro.config.sites.origins import OriginsConfig, RetryConfig, TimeoutsConfig
     from neuro.config.sites.schema import SiteConfig
 
+_Table = TypeVar("_Table", "RetryConfig", "TimeoutsConfig")
 _MS_PER_S = 1_000
 _CACHED_RESULTS_MAX = 3
 """Number of cached results: the active settings, the next ones, and one dry run in between."""
@@ -137,23 +139,18 @@ def _make_sites(
     config: Config, known: Iterable[SiteSettings], cas: CaDigests
 ) -> tuple[SiteSettings, ...]:
     reusable = {id(site.rules): site for site in known}
-    return tuple(
-        reusable.get(id(site)) or _make_site(config, site, cas.get(site.tls_ca_file, b""))
-        for site in config.sites
-    )
+    return tuple(reusable.get(id(site)) or _make_site(config, site, cas) for site in config.sites)
 
 
-def _make_site(config: Config, site: SiteConfig, ca_digest: bytes) -> SiteSettings:
-    origins = _make_origins(config, site, ca_digest)
-
+def _make_site(config: Config, site: SiteConfig, cas: CaDigests) -> SiteSettings:
     def inherit(name: str) -> Any:
         """Return the site's value of a cache option, or that of `[cache]` if it is unset."""
         site_value = getattr(site.cache, name)
         return getattr(config.cache, name) if site_value is None else site_value
 
     return SiteSettings(
-        origin=origins.members[0].origin,
-        origins=origins,
+        origins=_make_origins(config, site, site, cas),
+        routes=tuple(_make_origins(config, site, route, cas) for route in site.route),
         hosts=site.hosts,
         rules=site,
         profile=inherit("profile"),
@@ -172,40 +169,59 @@ def _make_site(config: Config, site: SiteConfig, ca_digest: bytes) -> SiteSettin
     )
 
 
-def _make_origins(config: Config, site: SiteConfig, ca_digest: bytes) -> OriginsSettings:
-    """Build a site's origin set, with shields in tier 0, origins in 1 and backups in 2."""
-    entries = [(entry, 0) for entry in site.shield]
-    entries += [(entry, 1 + entry.backup) for entry in site.origins]
+def _make_origins(
+    config: Config, site: SiteConfig, own: OriginsConfig, cas: CaDigests
+) -> OriginsSettings:
+    """Build the origin set of `own`, which is the site or one of its routes.
+
+    Shields are in tier 0, origins in 1 and backups in 2.
+    """
+    entries = [(entry, 0) for entry in site.shield if own is site]
+    entries += [(entry, 1 + entry.backup) for entry in own.origins]
     members = tuple(
         OriginMember(
             origin,
             entry.weight,
             tier,
-            keeps_host=tier == 0 or origin.keeps_host(pass_host=site.pass_host),
+            keeps_host=tier == 0 or origin.keeps_host(pass_host=own.pass_host),
             is_shield=tier == 0,
         )
         for entry, tier in entries
         if entry.weight
-        for origin in (_make_origin(config, site, entry.url, ca_digest, is_shield=tier == 0),)
+        for origin in (_make_origin(config, site, own, entry.url, cas, is_shield=tier == 0),)
     )
-    breaker = site.breaker
+    breaker = own.breaker
     if breaker.failures is None:
         breaker = replace(breaker, failures=BREAKER_FAILURES if len(members) > 1 else 0)
-    health = None if site.health.path is None else site.health
-    return OriginsSettings(members, site.balance, site.retry, breaker, health)
+    health = None if own.health.path is None else own.health
+    return OriginsSettings(members, own.balance, _override(site.retry, own.retry), breaker, health)
+
+
+def _override(inherited: _Table, own: _Table) -> _Table:
+    """Return the table `inherited` with the values that are set in `own`."""
+    if own is inherited:
+        return own
+    values = {item.name: getattr(own, item.name) for item in fields(own)}
+    return replace(inherited, **{key: value for key, value in values.items() if value is not None})
 
 
 def _make_origin(
-    config: Config, site: SiteConfig, url: str, ca_digest: bytes, *, is_shield: bool
+    config: Config,
+    site: SiteConfig,
+    own: OriginsConfig,
+    url: str,
+    cas: CaDigests,
+    *,
+    is_shield: bool,
 ) -> OriginSettings:
-    origin, site_value = config.origin, site.timeouts
+    origin, site_value = config.origin, _override(site.timeouts, own.timeouts)
     first_byte_ms = site_value.first_byte_ms or origin.first_byte_timeout_ms
     return OriginSettings(
         url=url,
-        host_header=None if is_shield else site.origin_host,
-        tls_ca_file=str(site.tls_ca_file) if site.tls_ca_file else None,
-        tls_ca_digest=ca_digest if url.lower().startswith("https:") else b"",
-        tls_server_name=None if is_shield else site.tls_server_name,
+        host_header=None if is_shield else own.origin_host,
+        tls_ca_file=str(own.tls_ca_file) if own.tls_ca_file else None,
+        tls_ca_digest=cas.get(own.tls_ca_file, b"") if url.lower().startswith("https:") else b"",
+        tls_server_name=None if is_shield else own.tls_server_name,
         connections_max=cap_connections(origin.connections_max, ORIGIN_DIVISOR),
         tolerates_loose_framing=(site.cache.profile or config.cache.profile) == PERMISSIVE,
         timeouts=UpstreamTimeouts(

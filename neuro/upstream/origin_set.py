@@ -1,4 +1,4 @@
-"""The origins of one site as one: choice, failover, retries with a budget, breakers, health.
+"""The origins of a site or route: choice, failover, retries with a budget, breakers, health.
 
 Owns which origin gets a request and what happens when it fails. Never: connections (pool.py), the
 arithmetic of the choice (load_balancer.py) and of the breaker (circuit_breaker.py), caching.
@@ -93,7 +93,7 @@ class Member:
 
 
 class OriginSet:
-    """Fetches for one site from whichever of its origins works."""
+    """Fetches for one site or route from whichever of its origins works."""
 
     def __init__(
         self, settings: OriginsSettings, pools: Sequence[OriginPool], *, clock: Clock
@@ -126,11 +126,13 @@ class OriginSet:
 
     @property
     def url(self) -> str:
-        """The first origin, for messages."""
-        return self.settings.members[0].origin.url
+        """The first origin, for messages; empty if there is none."""
+        return self.settings.members[0].origin.url if self.members else ""
 
     def find_plain(self) -> Member | None:
         """The origin that gets every request while it is well; None: there is a choice."""
+        if not self.members:
+            return None
         tier = min(member.settings.tier for member in self.members)
         first, *others = (member for member in self.members if member.settings.tier == tier)
         return None if others or first.settings.is_shield else first
@@ -162,7 +164,7 @@ class OriginSet:
 
     async def _fetch(self, request: UpstreamRequest) -> UpstreamResponse:
         self._budget.record_request(self._clock.monotonic_ms())
-        attempts_left = self.settings.retry.attempts_max
+        attempts_left = self.settings.retries_max
         tried: list[int] = []
         failure: UpstreamError | None = None
         while True:

@@ -311,7 +311,8 @@ async def run_edge(
             origin_url, timeouts=timeouts or CALM, connections_max=connections_max
         )
         site_options.setdefault("object_bytes_max", object_bytes_max)
-        sites = (SiteSettings(origin_settings, **site_options),)
+        site_options.setdefault("origins", origin_settings)
+        sites = (SiteSettings(**site_options),)
     settings = EdgeSettings(
         listen=replace(
             listen or listen_settings(),

@@ -30,6 +30,12 @@ origins = ["{origin}"]
 tls_ca_file = "own.pem"
 
 [[site]]
+hosts = ["route.test"]
+[[site.route]]
+origins = ["{origin}"]
+tls_ca_file = "route.pem"
+
+[[site]]
 hosts = ["system.test"]
 origins = ["{origin}"]
 
@@ -62,7 +68,7 @@ def node(directory: Path) -> Iterator[ServedNode]:
     leaf = issue("origin", CA, names=("127.0.0.1",))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(write(directory / "origin.pem", leaf.pem, leaf.key_pem()))
-    for name in ("own.pem", "system.pem"):
+    for name in ("own.pem", "route.pem", "system.pem"):
         write(directory / name, CA.pem)
     for name in ("token", "purge-token", "error.html"):
         write(directory / name, f"the-first-content-of-{name}".encode())
@@ -91,7 +97,7 @@ def get_statuses(node: ServedNode, host: str) -> set[int]:
     return {request(node.edge, "GET", "/", headers={"Host": host})[0] for _ in range(3)}
 
 
-@pytest.mark.parametrize("name", ["own", "system"])
+@pytest.mark.parametrize("name", ["own", "route", "system"])
 def test_reload_drops_and_adds_origin_cas(node: ServedNode, directory: Path, name: str) -> None:
     assert get_statuses(node, f"{name}.test") == {200}
     for content, status in ((OTHER_CA.pem, 502), (OTHER_CA.pem + CA.pem, 200)):

@@ -63,6 +63,7 @@ class ExplainedSite(TypedDict):
 
     title: str
     hosts: list[str]
+    origins: Annotated[list[str], "Origins for this request: its route's, or the site's"]
     origin_target: Annotated[str, "Path and query sent to the origin"]
     rules: Annotated[list[str], "Site rules that apply to this path"]
 

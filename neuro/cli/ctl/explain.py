@@ -145,6 +145,7 @@ def _describe_site(site: dict[str, Any] | None) -> list[str]:
         f"hosts   {' '.join(site['hosts'])}",
         f"rules   {_escape(rules)}",
         f"origin  receives a request for {_escape(site['origin_target'])}",
+        *(f"server  {url}" for url in site.get("origins", ())),
     ]
 
 

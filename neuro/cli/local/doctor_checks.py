@@ -249,8 +249,9 @@ def check_disk(config: Config) -> Iterator[CheckResult]:
 
 def check_origins(config: Config) -> Iterator[CheckResult]:
     """Check that each origin accepts connections."""
-    urls = dict.fromkeys(entry.url for site in config.sites for entry in site.origins)
-    if not urls:
+    origin_sets = (each for site in config.sites for each in site.origin_sets)
+    urls = dict.fromkeys(entry.url for each in origin_sets for entry in each.origins)
+    if not config.sites:
         fix = "set an origin, for example `--origin http://127.0.0.1:9000`"
         yield CheckResult(
             "warn", "origin", "no origin is configured, so only the object API is served", fix

@@ -1,14 +1,35 @@
-"""Origin schemas of a site: load balancing, timeouts, retries, health checks, circuit breaker."""
+"""Schemas of a site's origins and routes, with load balancing, timeouts and failure handling."""
 
+# ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
-from neuro.config.option_declaration import option
-from neuro.config.sites.site_value_types import STATUS, TARGET, StatusRange, array
-from neuro.config.value_types import DURATION, HOST_HEADER, INTEGER, choice
+from neuro.config.option_declaration import option, table
+from neuro.config.sites.conditions import KeyProblem
+from neuro.config.sites.rules import OriginRequestRule
+from neuro.config.sites.site_value_types import (
+    BASE_PATH,
+    ORIGIN,
+    STATUS,
+    TARGET,
+    OriginEntry,
+    StatusRange,
+    array,
+)
+from neuro.config.value_types import (
+    BOOLEAN,
+    DURATION,
+    HOST_HEADER,
+    INTEGER,
+    PATH,
+    SERVER_NAME,
+    choice,
+)
 
+RETRIES_DEFAULT = 2
 _HOUR_MS = 3_600_000
 _INHERITED = "inherited from `[origin]`"
 _STATUSES = array(STATUS, plural="statuses")
@@ -72,22 +93,20 @@ class RetryConfig:
     the connection attempt failed.
     """
 
-    attempts_max: int = option(
+    attempts_max: int | None = option(
         INTEGER,
         "Maximum number of retries after the first attempt; 0 disables retries",
-        default=2,
+        default_text=f"`{RETRIES_DEFAULT}`",
         minimum=0,
         maximum=10,
     )
-    statuses: tuple[StatusRange, ...] = option(
-        _STATUSES,
-        "Response statuses that also count as failures, for example 502 or `5xx`",
-        default=(),
+    statuses: tuple[StatusRange, ...] | None = option(
+        _STATUSES, "Response statuses that also count as failures, for example 502 or `5xx`"
     )
 
     def find_errors(self) -> Iterator[tuple[str, str]]:
         """Yield (key, message) if a status below 400 is listed as a failure."""
-        if any(item.low < 400 for item in self.statuses):
+        if any(item.low < 400 for item in self.statuses or ()):
             yield "statuses", "a status below 400 cannot count as a failure; list only 4xx and 5xx"
 
 
@@ -151,7 +170,7 @@ class BreakerConfig:
     failures: int | None = option(
         INTEGER,
         "Number of consecutive failures that open the circuit breaker; 0 disables it",
-        default_text="5 if the site has several origins, otherwise 0",
+        default_text="5 if there are several origins, otherwise 0",
         minimum=0,
         maximum=10_000,
     )
@@ -163,3 +182,75 @@ class BreakerConfig:
         minimum=10,
         maximum=_HOUR_MS,
     )
+
+
+@dataclass(frozen=True, kw_only=True)
+class OriginsConfig:
+    """The settings that a site and a route have in common: origins, and how to reach them."""
+
+    __slots__ = ()  # Subclasses add the slots, because only one base class may have any.
+
+    origins: tuple[OriginEntry, ...] = option(
+        array(ORIGIN, plural="origins"),
+        "Origin (upstream) servers, each a URL or `{ url = ..., weight = ..., backup = ... }`. "
+        "Requests are distributed by `weight`; 0 disables an origin. A `backup` origin is used "
+        "for failover, only while no other origin is available",
+        default=(),
+        default_text="required, except in a site with a route, a redirect or a fixed response",
+    )
+    origin_host: str | None = option(HOST_HEADER, "Fixed `Host` header for origin requests")
+    pass_host: bool | None = option(
+        BOOLEAN,
+        "Forward the client's `Host` header to the origins. If `false`, the host of the origin's "
+        "URL is sent",
+        default_text="`false` for an origin with a public host name such as `example.org`, "
+        "otherwise `true`",
+    )
+    tls_ca_file: Path | None = option(
+        PATH,
+        "CA certificates for verifying HTTPS origins. If unset, the system trust store is used",
+    )
+    tls_server_name: str | None = option(
+        SERVER_NAME,
+        "Server name (SNI) sent to HTTPS origins and verified against their certificates",
+        default_text="the host of the origin's URL, or `origin_host` if that host is an IP address",
+    )
+    balance: BalanceConfig = table(BalanceConfig)
+    timeouts: TimeoutsConfig = table(TimeoutsConfig)
+    retry: RetryConfig = table(RetryConfig)
+    health: HealthConfig = table(HealthConfig)
+    breaker: BreakerConfig = table(BreakerConfig)
+
+    def find_origin_errors(self) -> Iterator[KeyProblem]:
+        """Yield (key, message) for conflicting keys, and for missing origins or CA file."""
+        if not self.origins:
+            yield "origins", "no origin is listed; add at least one"
+        elif not any(origin.weight for origin in self.origins):
+            yield "origins", "every weight is 0; give at least one origin a positive weight"
+        if self.pass_host and self.origin_host is not None:
+            yield "origin_host", "cannot be combined with `pass_host = true`; remove one of them"
+        if self.tls_ca_file is not None and not self.tls_ca_file.is_file():
+            yield "tls_ca_file", f"`{self.tls_ca_file}` is not a file"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RouteRule(OriginsConfig, OriginRequestRule):
+    """Routes: send matching requests to other origins than the site's.
+
+    The first matching rule applies. Conditions test the client's path, before any rewrite.
+
+    A route takes the same tables as a site for its origins: `[site.route.balance]`,
+    `[site.route.timeouts]`, `[site.route.retry]`, `[site.route.health]` and `[site.route.breaker]`.
+    It inherits unset timeouts and retry settings from the site, and nothing else.
+    """
+
+    base_path: str = option(
+        BASE_PATH,
+        "Prefix that is added to the path of origin requests, after any rewrite, and removed from "
+        "the origin's redirects",
+        default="",
+    )
+
+    def find_errors(self) -> Iterator[KeyProblem]:
+        """Yield (key, message) for each invalid origin setting."""
+        return self.find_origin_errors()

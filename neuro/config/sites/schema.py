@@ -7,9 +7,8 @@ A `SiteConfig` is immutable. `neuro.rules` compiles it into the rules that are a
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from fnmatch import fnmatchcase
-from pathlib import Path
 
 from neuro.config.option_declaration import option, subtables_of, table, tables
 from neuro.config.sites.access import (
@@ -21,13 +20,7 @@ from neuro.config.sites.access import (
     SignedConfig,
 )
 from neuro.config.sites.conditions import Conditions, KeyProblem
-from neuro.config.sites.origins import (
-    BalanceConfig,
-    BreakerConfig,
-    HealthConfig,
-    RetryConfig,
-    TimeoutsConfig,
-)
+from neuro.config.sites.origins import OriginsConfig, RouteRule
 from neuro.config.sites.overload import OverloadConfig
 from neuro.config.sites.purge import PurgeConfig
 from neuro.config.sites.rules import (
@@ -57,11 +50,8 @@ from neuro.config.sites.wildcard_values import (
 from neuro.config.value_types import (
     BOOLEAN,
     DURATION,
-    HOST_HEADER,
     INTEGER,
     NAME,
-    PATH,
-    SERVER_NAME,
     SIZE,
     choice,
 )
@@ -283,7 +273,7 @@ class SiteCacheConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SiteConfig:
+class SiteConfig(OriginsConfig):
     """A site (virtual host): host names, origins and rules.
 
     A request's host is matched exactly first, then against the longest wildcard, then against `*`.
@@ -296,39 +286,15 @@ class SiteConfig:
         default=(),
         is_required=True,
     )
-    origins: tuple[OriginEntry, ...] = option(
-        array(ORIGIN, plural="origins"),
-        "Origin (upstream) servers, each a URL or `{ url = ..., weight = ..., backup = ... }`. "
-        "Requests are distributed by `weight`; 0 disables an origin. A `backup` origin is used "
-        "for failover, only while no other origin is available",
-        default=(),
-        is_required=True,
-    )
     shield: tuple[OriginEntry, ...] = option(
         array(ORIGIN, plural="nodes"),
         "Origin shield: other NeuroCache nodes that receive misses instead of the origins, with "
-        "the client's `Host` header. If no shield is available, the origins are used",
+        "the client's `Host` header. If no shield is available, the origins are used. Routes do "
+        "not use the shield",
         default=(),
     )
     name: str = option(
         NAME, "Site name in logs and metrics", default="", default_text="the first host"
-    )
-    origin_host: str | None = option(HOST_HEADER, "Fixed `Host` header for origin requests")
-    pass_host: bool | None = option(
-        BOOLEAN,
-        "Forward the client's `Host` header to the origins. If `false`, the host of the origin's "
-        "URL is sent",
-        default_text="`false` for an origin with a public host name such as `example.org`, "
-        "otherwise `true`",
-    )
-    tls_ca_file: Path | None = option(
-        PATH,
-        "CA certificates for verifying HTTPS origins. If unset, the system trust store is used",
-    )
-    tls_server_name: str | None = option(
-        SERVER_NAME,
-        "Server name (SNI) sent to HTTPS origins and verified against their certificates",
-        default_text="the host of the origin's URL, or `origin_host` if that host is an IP address",
     )
     x_cache: bool = option(
         BOOLEAN,
@@ -353,11 +319,6 @@ class SiteConfig:
         "user hovers over its link. Requires prediction",
         default=False,
     )
-    balance: BalanceConfig = table(BalanceConfig)
-    timeouts: TimeoutsConfig = table(TimeoutsConfig)
-    retry: RetryConfig = table(RetryConfig)
-    health: HealthConfig = table(HealthConfig)
-    breaker: BreakerConfig = table(BreakerConfig)
     key: KeyConfig = table(KeyConfig)
     cache: SiteCacheConfig = table(SiteCacheConfig)
     purge: PurgeConfig = table(PurgeConfig)
@@ -365,6 +326,7 @@ class SiteConfig:
     stale: tuple[StaleRule, ...] = tables(StaleRule)
     bypass: tuple[BypassRule, ...] = tables(BypassRule)
     rewrite: tuple[RewriteRule, ...] = tables(RewriteRule)
+    route: tuple[RouteRule, ...] = tables(RouteRule)
     redirect: tuple[RedirectRule, ...] = tables(RedirectRule)
     respond: tuple[RespondRule, ...] = tables(RespondRule)
     request_headers: tuple[RequestHeaderRule, ...] = tables(RequestHeaderRule)
@@ -390,22 +352,34 @@ class SiteConfig:
         """Whether the site serves every host that no other site matches."""
         return DEFAULT_HOST in self.hosts
 
+    @property
+    def origin_sets(self) -> tuple[OriginsConfig, ...]:
+        """The site's own origins, which may be none, followed by those of each route."""
+        return (self, *self.route)
+
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for conflicting keys, and missing hosts, origins or CA file."""
         if not self.hosts:
             yield "hosts", "the list is empty; add a host, or `*` for all hosts"
-        if not self.origins:
-            yield "origins", "the list is empty; add at least one origin"
-        elif not any(origin.weight for origin in self.origins):
-            yield "origins", "every weight is 0; give at least one origin a positive weight"
-        if self.pass_host and self.origin_host is not None:
-            yield "origin_host", "cannot be combined with `pass_host = true`; remove one of them"
-        if self.tls_ca_file is not None and not self.tls_ca_file.is_file():
-            yield "tls_ca_file", f"`{self.tls_ca_file}` is not a file"
+        if self.origins:
+            yield from self.find_origin_errors()
+        else:
+            yield from self._find_errors_without_origins()
         yield from self._find_unkeyed_conditions()
         if (size := self._count_added_header_bytes()) > ADDED_HEADER_BYTES_MAX:
             text = f"the rules add up to {size} bytes of headers to a response, and the limit is"
             yield "response_headers", f"{text} {ADDED_HEADER_BYTES_MAX}"
+
+    def _find_errors_without_origins(self) -> Iterator[KeyProblem]:
+        """Reject a site that can serve nothing, and settings for the origins that it lacks."""
+        if not (self.route or self.redirect or self.respond):
+            text = "add at least one origin, `[[site.route]]`, `[[site.redirect]]` or"
+            yield "origins", f"the site has nothing to serve; {text} `[[site.respond]]`"
+            return
+        inherited = ("timeouts", "retry") if self.route else ()
+        for name in ("shield", *(item.name for item in fields(OriginsConfig))):
+            if name not in inherited and getattr(self, name) != getattr(SiteConfig(), name):
+                yield name, "applies only to the site's own `origins`, and it has none; remove it"
 
     def _find_unkeyed_conditions(self) -> Iterator[KeyProblem]:
         """Reject conditions through which one client could change what others are served."""

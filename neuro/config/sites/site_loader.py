@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from neuro.config.option_declaration import Option, keys_of, subtables_of
 from neuro.config.renamed_settings import RENAMED_KEYS
 from neuro.config.sites.conditions import Conditions, ResponseConditions
+from neuro.config.sites.origins import RouteRule
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig, find_site_conflicts
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.config.toml_table import KeyLocator, PathResolver, TableReader
@@ -119,13 +120,13 @@ def read_sites(
     """Convert the `site` entry of a TOML document, and return (sites, errors, warnings).
 
     The sites are incomplete if there are errors. Rule tables without a `[[site]]` above them
-    produce one site without origins, which `join_sites` completes from `origin.url`.
+    produce one site without hosts and origins, which `join_sites` completes from `origin.url`.
     """
     reader = TableReader(where, locate)
     warnings = reader.diagnostics.warnings
     if isinstance(value, dict) and value and value.keys() <= _RULE_TABLES:
         rules = reader.read(SiteConfig, value | _PLACEHOLDER_KEYS, SITES_KEY)
-        return (replace(rules, origins=()),) if rules else (), reader.errors, warnings
+        return (replace(rules, hosts=(), origins=()),) if rules else (), reader.errors, warnings
     sites = reader.read_array(SiteConfig, value, SITES_KEY, count_max=SITES_MAX)
     if not reader.errors:
         for index, key, reason in find_site_conflicts(sites):
@@ -182,7 +183,7 @@ def join_sites(values: Mapping[str, Any], sites: tuple[SiteConfig, ...]) -> tupl
 
 
 def _are_only_rules(sites: tuple[SiteConfig, ...]) -> bool:
-    return len(sites) == 1 and not sites[0].origins
+    return len(sites) == 1 and not sites[0].hosts
 
 
 def describe_sites(sites: tuple[SiteConfig, ...]) -> dict[str, str]:
@@ -251,14 +252,16 @@ def _render_keys(keys: Iterable[Option]) -> str:
 
 
 def _list_own_keys(table_type: type[Any]) -> list[Option]:
-    """Return a table's options without the conditions, which are documented once."""
+    """Return a table's options, required ones first. Conditions are documented elsewhere."""
     shared = {key.help for key in keys_of(ResponseConditions).values()}
-    return [key for key in keys_of(table_type).values() if key.help not in shared]
+    own = (key for key in keys_of(table_type).values() if key.help not in shared)
+    return sorted(own, key=lambda key: not key.is_required)
 
 
 def _list_own_tables(table_type: type[Any]) -> Iterator[tuple[str, type[Any], bool]]:
     for name, (inner, is_array) in subtables_of(table_type).items():
-        if inner not in (Conditions, ResponseConditions):
+        # The tables of a route are documented once, for the site.
+        if inner not in (Conditions, ResponseConditions) and table_type is not RouteRule:
             yield name, inner, is_array
 
 
@@ -283,7 +286,8 @@ def list_tables(
 ) -> Iterator[tuple[str, str, list[str]]]:
     """Yield (TOML header, summary, keys) for a table and for each of its nested tables."""
     header = f"[[{path}]]" if is_array else f"[{path}]"
-    yield header, _paragraphs(table_type).splitlines()[0].rstrip("."), [*keys_of(table_type)]
+    keys = [key.key for key in _list_own_keys(table_type)]
+    yield header, _paragraphs(table_type).splitlines()[0].rstrip("."), keys
     for name, inner, inner_is_array in _list_own_tables(table_type):
         yield from list_tables(inner, f"{path}.{name}", is_array=inner_is_array)
 

@@ -320,6 +320,18 @@ TARGET = ValueType(
     _by_pattern(_TARGET, "a path like `/new/$1` or a URL like `https://example.org/$1`"),
     str,
 )
+BASE_PATH = ValueType(
+    "path",
+    "a path like `/bucket`",
+    "PATH",
+    _by_pattern(
+        re.compile(
+            r"(?=.{,1024}$)(/(?!\.\.?(/|$))([\w.~!&'()+,=:@-]|%[0-9A-Fa-f]{2})+)+", re.ASCII
+        ),
+        "a path like `/bucket`, without a trailing slash, a query, variables or `..`",
+    ),
+    str,
+)
 CORS_ORIGIN = ValueType(
     "web origin",
     "`https://app.example.org`, `https://*.example.org`, or `*`",

@@ -45,9 +45,10 @@ _CHANGED: Final = _TRACES | _REWRITTEN | HOP_BY_HOP | PROXY_FIELDS | {b"max-forw
 _NAMES: Final = frozenset((b"location", b"content-location", b"refresh"))
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 # Before the URL, Refresh has seconds: `5; url=http://...`.
-_REFERENCE: Final = re.compile(
-    rb"((?:[\d.]+\s*[;,]\s*(?:url\s*=\s*)?[\"']?)?)((?:https?:)?//[^/?#\s\"';,\\]+)", re.IGNORECASE
-)
+_DELAY: Final = rb"((?:[\d.]+\s*[;,]\s*(?:url\s*=\s*)?[\"']?)?)"
+_AUTHORITY: Final = rb"((?:https?:)?//[^/?#\s\"';,\\]+)"
+_REFERENCE: Final = re.compile(_DELAY + _AUTHORITY, re.IGNORECASE)
+_PATH_REFERENCE: Final = re.compile(_DELAY + _AUTHORITY + rb"?(/.*)", re.IGNORECASE)
 _Place = tuple[str, str, int]
 
 
@@ -222,6 +223,30 @@ def name_client_side(
         for name, value in fields
     ]
     return Headers(lines)
+
+
+def remove_base_path(fields: Headers, base_path: bytes, client_side: bytes) -> Headers:
+    """Remove a route's base path from the URLs in `Location`, `Content-Location` and `Refresh`.
+
+    Only URLs without a host or with the client's host change, so call `name_client_side` first.
+    """
+    if not fields.has_any(_NAMES):
+        return fields
+    authority = client_side.partition(b"//")[2]
+
+    def remove(value: bytes) -> bytes:
+        if (match := _PATH_REFERENCE.fullmatch(value)) is None:
+            return value
+        delay, start, path = match.groups(b"")
+        rest = path.removeprefix(base_path)
+        is_below = rest != path and rest[:1] in b"/?#\"'"
+        if not is_below or start.partition(b"//")[2].lower() not in (b"", authority):
+            return value
+        if not start and rest.startswith((b"//", b"/\\", b"/\t")):
+            start = client_side  # A browser would take the next segment for a host.
+        return delay + start + (rest if rest.startswith(b"/") else b"/" + rest)
+
+    return Headers([(n, remove(value) if n.lower() in _NAMES else value) for n, value in fields])
 
 
 @lru_cache(maxsize=1_024)

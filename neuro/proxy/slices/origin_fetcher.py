@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from neuro.native import RequestEvent
     from neuro.proxy.forwarded_message_builder import Forwarder
     from neuro.proxy.lookup_result import LookupResult
+    from neuro.proxy.site_origins import SiteOrigins
     from neuro.proxy.slices.response_splitter import SliceStream
     from neuro.rules.response_transform import BodySource
     from neuro.rules.site_rules import SiteRules
@@ -95,7 +96,7 @@ class SliceSource:
     """The origins of one site, as givers of slices."""
 
     def __init__(
-        self, origins: OriginSet, forwarder: Forwarder, rules: SiteRules, clock: Clock
+        self, origins: SiteOrigins, forwarder: Forwarder, rules: SiteRules, clock: Clock
     ) -> None:
         self._origins = origins
         self._forwarder = forwarder
@@ -109,11 +110,11 @@ class SliceSource:
         if len(self._givers) > GIVERS_MAX:
             self._givers.popitem(last=False)
 
-    def find_others(self, manifest: StoredResponse) -> frozenset[str]:
+    def find_others(self, manifest: StoredResponse, origins: OriginSet) -> frozenset[str]:
         """The origins that did not give this version and are asked no sooner than who did; none
         where nobody knows or need know."""
         giver = self._givers.get(manifest.meta.slice_nonce)
-        return frozenset() if giver is None else self._origins.find_rivals(giver)
+        return frozenset() if giver is None else origins.find_rivals(giver)
 
     async def fetch_range(self, job: SliceJob, wanted: Span) -> tuple[BodySource, bool]:
         """Exactly these bytes in exactly that version; and whether one address has two versions.
@@ -124,11 +125,10 @@ class SliceSource:
         """
         wrong: frozenset[str] = frozenset()
         disputing = set[str]()  # of them those that have another version
-        avoided = self.find_others(job.manifest)
+        origins = self._origins.choose(job.facts)
+        avoided = self.find_others(job.manifest, origins)
         is_certain = job.is_begun
-        attempts_left = (
-            ATTEMPTS_MAX if is_certain else max(EARLY_ATTEMPTS_MAX, len(self._origins.urls))
-        )
+        attempts_left = ATTEMPTS_MAX if is_certain else max(EARLY_ATTEMPTS_MAX, len(origins.urls))
         while True:
             response, result = await self._fetch_once(job, wanted, avoided)
             if result is SliceCheck.IS_SLICE:
@@ -139,7 +139,7 @@ class SliceSource:
                 disputing.add(response.origin)
             avoided = wrong = wrong | {response.origin}
             attempts_left -= 1
-            has_failed = result is SliceCheck.FAILED and wrong == self._origins.urls
+            has_failed = result is SliceCheck.FAILED and wrong == origins.urls
             if has_failed or not attempts_left:
                 break
             if is_certain:
@@ -158,7 +158,7 @@ class SliceSource:
         request.avoids = avoided
         if request.claim is not None:
             request.claim.is_continuation = True
-        response: BodySource = await self._origins.fetch(request)
+        response: BodySource = await self._origins.choose(job.facts).fetch(request)
         now_s = self._clock.wall_s()
         try:
             shaped = self._rules.shape(

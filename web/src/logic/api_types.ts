@@ -295,6 +295,8 @@ export interface ExplainedPurge {
 export interface ExplainedSite {
   title: string;
   hosts: string[];
+  /** Origins for this request: its route's, or the site's */
+  origins: string[];
   /** Path and query sent to the origin */
   origin_target: string;
   /** Site rules that apply to this path */
