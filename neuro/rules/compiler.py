@@ -185,7 +185,7 @@ def _hsts(max_age_s: int) -> Iterator[Row]:
     """Source: RFC 6797 section 7.2. An origin's own header takes precedence."""
     if max_age_s:
         line = _join([("Strict-Transport-Security", f"max-age={max_age_s}")])
-        action = ("headers", ["strict-transport-security"], [], line, True)
+        action: Action = ("headers", ["strict-transport-security"], [], line, True)
         yield Row("https.hsts", 0, RequestRule(scheme="https"), action)
 
 

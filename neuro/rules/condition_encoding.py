@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 _Encodable = tuple[Any, ...]
 _ANY_PATH: Final = frozenset(("*", "/*"))
-_ROBOTS_TXT: Final = ([("target", "/robots.txt"), ("methods", ["GET", "HEAD"])], [], [])
+_ROBOTS_TXT: Final[_Encodable] = ([("target", "/robots.txt"), ("methods", ["GET", "HEAD"])], [], [])
 
 
 class PathMode(enum.StrEnum):
@@ -75,7 +75,7 @@ def _encode_request(rule: Conditions, mode: PathMode, is_shared: bool) -> Iterat
         yield ("signed_in",)
     if rule.methods:
         yield "methods", [*rule.methods, *(["HEAD"] if "GET" in rule.methods else [])]
-    paths = [rule.path] if isinstance(rule.path, str) else list(rule.path)
+    paths = list(rule.path_patterns)
     if paths and _ANY_PATH.isdisjoint(paths):
         yield "path", mode, paths
     if rule.networks:

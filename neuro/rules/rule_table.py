@@ -35,7 +35,7 @@ DEVICE_HEADER: Final = b"x-device-class"
 
 _INDEX_MASK: Final = 0xFFFF  # The layout of `Match` in zig/src/rules/rule_table.zig.
 _IS_CERTAIN: Final = 1 << 31
-_PLAIN_KEY: Final = (True, True, [], [], False, [], False, [])
+_PLAIN_KEY: Final[tuple[object, ...]] = (True, True, [], [], False, [], False, [])
 
 
 class SyntheticResponse(NamedTuple):
@@ -153,7 +153,8 @@ class RuleTable:
         return Decision(
             *(self, key, struct.unpack(f"<{len(matches) // 4}I", matches)),
             SyntheticResponse.from_bytes(response) if response else None,
-            *(bool(bypasses), *origin),
+            bool(bypasses),
+            *origin,
         )
 
     def make_key(self, scheme: bytes, authority: bytes, target: bytes) -> bytes:

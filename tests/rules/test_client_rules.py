@@ -101,7 +101,7 @@ async def test_throttled_client_shares_one_rate_across_addresses(
     async with open_overloaded_site(origin, tmp_path, client=rules) as site:
         replies = [await site.start_request(b"/page") for _ in range(BURST + 1)]
         assert [reply.status for reply in replies] == [200] * BURST + [429]
-        assert 3_000 < int(replies[-1].get(b"retry-after")) <= 3_600
+        assert 3_000 < int(replies[-1].get(b"retry-after") or 0) <= 3_600
         assert (await site.start_request(b"/page", client="192.0.2.1")).status == 200
 
 

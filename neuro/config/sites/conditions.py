@@ -125,11 +125,17 @@ class Conditions:
             yield from (f"unless.{index}.{name}" for name in exception.find_unkeyed(key))
 
     @property
+    def path_patterns(self) -> tuple[str, ...]:
+        """`path` as a tuple. Redirects and rewrites have a single pattern."""
+        path: str | tuple[str, ...] = getattr(self, "path")  # noqa: B009 (subclasses change the type)
+        return (path,) if isinstance(path, str) else path
+
+    @property
     def is_unconditional(self) -> bool:
         """Whether every request matches. Conditions on the response are not considered."""
         others = (name for name in keys_of(Conditions) if name != "path")
-        has_others = any(getattr(self, name) for name in others) or getattr(self, "unless", ())
-        return not has_others and not {"*", "/*"}.isdisjoint(self.path or ALL_PATHS)
+        has_others = any(getattr(self, name, None) for name in (*others, "unless"))
+        return not has_others and not {"*", "/*"}.isdisjoint(self.path_patterns or ALL_PATHS)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -393,8 +393,8 @@ class SiteConfig(OriginsConfig):
     def _count_added_header_bytes(self) -> int:
         """Return the most bytes that header rules, a fixed response and CORS add together."""
         longest: dict[str, int] = {}
-        for rule in (*self.response_headers, *self.respond):
-            for name, value in rule.set:
+        for lines in [rule.set for rule in self.response_headers] + [r.set for r in self.respond]:
+            for name, value in lines:
                 longest[name.lower()] = max(longest.get(name.lower(), 0), len(name + value) + 4)
         return sum(longest.values()) + sum(len(name) + 2 for name in self.cors.expose)
 
