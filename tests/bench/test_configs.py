@@ -28,6 +28,7 @@ SLOW_PATH_CELLS = {
     "https": "stale",
     "wordpress": "stale set-cookie logged-in new",
     "mediawiki": "stale set-cookie logged-in new",
+    "mastodon": "stale set-cookie logged-in new",
     "django": "stale set-cookie logged-in new",
     "nextjs": "stale set-cookie logged-in new",
     "php": "stale set-cookie logged-in new",

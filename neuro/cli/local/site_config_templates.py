@@ -1,7 +1,7 @@
 """Site configurations for known applications, written by `neurocache config init --for NAME`.
 
 docs/recipes shows exactly this text, and tests/applications runs it in front of the real
-applications.
+applications, or stand-ins where the page says so.
 """
 
 from __future__ import annotations
@@ -67,6 +67,54 @@ except_path = ["/load.php", "/resources/*", "/skins/*", "/extensions/*"]
 [[site.ttl]]
 path = ["/resources/*", "/skins/*", "/extensions/*", "/images/*"]
 status = [200]
+ttl = "1d"
+
+{_COMPRESSION}"""
+
+_MASTODON: Final = f"""\
+# The streaming server, for WebSocket and server-sent events.
+[[site.route]]
+path = ["/api/v1/streaming", "/api/v1/streaming/*"]
+origins = ["http://127.0.0.1:4000"]
+cache = false
+
+[[site.body_limit]]
+bytes_max = "100MiB"
+
+[[site.request_headers]]
+set = {{ X-Real-IP = "$remote_addr" }}
+
+{_SIGNED_IN}\
+except_path = ["/assets/*", "/emoji/*", "/packs/*", "/sounds/*", "/system/*", "/sw.js"]
+
+# Other servers authenticate with this header, and may be shown posts that are not public.
+[[site.bypass]]
+headers = ["Signature"]
+
+[[site.response_headers]]
+path = ["/assets/*", "/avatars/*", "/emoji/*", "/headers/*", "/packs/*", "/sounds/*"]
+set = {{ Cache-Control = "public, max-age=2419200, must-revalidate" }}
+
+[[site.response_headers]]
+path = ["/sw.js"]
+set = {{ Cache-Control = "public, max-age=604800, must-revalidate" }}
+
+# Users upload these files, so a browser must never run them.
+[[site.response_headers]]
+path = ["/system/*"]
+set.Cache-Control = "public, max-age=2419200, immutable"
+set.Content-Security-Policy = "default-src 'none'; form-action 'none'"
+set.X-Content-Type-Options = "nosniff"
+
+# Mastodon sets the TTL of most responses itself. These rules apply to the others.
+[[site.ttl]]
+status = [200]
+ttl = "7d"
+stale_while_revalidate = "1m"
+stale_if_error = "1d"
+
+[[site.ttl]]
+status = [410]
 ttl = "1d"
 
 {_COMPRESSION}"""
@@ -198,6 +246,7 @@ check_content_type = false
 RECIPES: Final = {
     "wordpress": Recipe(_WORDPRESS, purges=True),
     "mediawiki": Recipe(_MEDIAWIKI, purges=True),
+    "mastodon": Recipe(_MASTODON),
     "django": Recipe(_DJANGO, purges=True),
     "nextjs": Recipe(_NEXTJS, purges=True),
     "php": Recipe(_PHP, purges=True),
