@@ -13,6 +13,7 @@ UNHEALTHY: Final = 5
 COMPARE_FAILED: Final = 6
 UNKNOWN: Final = 7
 TIMEOUT: Final = 8
+PARTIAL: Final = 9
 
 MEANINGS: Final = {
     OK: "Success",
@@ -24,6 +25,7 @@ MEANINGS: Final = {
     COMPARE_FAILED: "A comparison failed; nothing was written, except by `else` in a `txn`",
     UNKNOWN: "Outcome unknown: the command may have been applied, or still may be",
     TIMEOUT: "Timed out",
+    PARTIAL: "The purge is committed, but some nodes have not applied it yet",
     130: "Interrupted by SIGINT (`serve`: by a second SIGINT)",
     143: "`serve` was stopped by a second SIGTERM",
 }

@@ -6,6 +6,9 @@ purges, so the two cannot disagree.
 A starting node may have missed purges. During purge catch-up, its older objects are hidden but not
 removed, until its replica is current and all purges are applied. Newly fetched objects are served.
 Without a quorum this can take long, which costs origin requests but never serves purged content.
+
+If the log has another identity than the recorded one, it was wiped or restored. The purges that it
+has lost could have matched anything, so the entire cache is purged.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ class PurgeTarget(Protocol):
     def hide(self) -> None: ...
     def show(self) -> None: ...
     def enqueue(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob: ...
+    async def record_position(self, shared: tuple[bytes, int]) -> None: ...
 
 
 class ClusterPurges:
@@ -127,7 +131,7 @@ class ClusterPurges:
             try:
                 # Read this first: a current replica already contains all earlier purges.
                 is_current = self._shared.is_current
-                await self._catch_up()
+                await self._catch_up(is_current=is_current)
             except OSError as error:
                 _log.error("cannot write cluster purges to disk", extra={"reason": str(error)})
                 async with self._moved:
@@ -165,17 +169,23 @@ class ClusterPurges:
             self._jobs.clear()
             self._shared.mark_applied(self._position)
 
-    async def _catch_up(self) -> None:
+    async def _catch_up(self, *, is_current: bool) -> None:
         self._load_position()
         replay = self._shared.replay(self._position)
         purges = replay.purges
-        if not replay.is_complete:
-            # Missed purges were dropped from the log, and they could have matched anything.
-            _log.warning("cluster purges missed, entire cache purged")
+        recorded = self._local.shared_identity
+        # The identity is provisional until the replica has received anything from the cluster.
+        is_replaced = recorded not in (None, self._identity) and (is_current or bool(purges))
+        if is_replaced or not replay.is_complete:
+            # The purges that the log no longer has could have matched anything.
+            reason = "the log was replaced" if is_replaced else "the log no longer has them"
+            _log.warning("cluster purges missed, entire cache purged", extra={"reason": reason})
             last = max(self._shared.last_sequence, self._position)
             everything = Purge(last, 0, False, "missed purges", (Selector(SelectorKind.ALL, b""),))
             purges = (*purges[:-1], everything) if purges else (everything,)
         if not purges:
+            if is_current and recorded is None:
+                await self._purger.record_position((self._identity, self._position))
             return
         identity = self._identity
         jobs = [self._purger.enqueue(purge, (identity, purge.sequence)) for purge in purges]

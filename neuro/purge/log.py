@@ -94,6 +94,11 @@ class LocalPurgeLog:
         """Whether the log needs compaction, which requires syncing the slab's file first."""
         return len(self._purges) > RETAINED_MAX or self._journal.needs_compaction
 
+    @property
+    def shared_identity(self) -> bytes | None:
+        """ID of the cluster's log that this node last followed, or None if none is recorded."""
+        return self._shared[0] if any(self._shared[0]) else None
+
     def position_in(self, identity: bytes) -> int:
         """Return the sequence number of the last purge copied here from the cluster's replicated
         log.

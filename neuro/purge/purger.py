@@ -225,6 +225,15 @@ class Purger:
         self._wakes_logger.set()
         return job
 
+    async def record_position(self, shared: tuple[bytes, int]) -> None:
+        """Durably record the cluster log's identity and sequence number, without a purge.
+
+        Raises:
+            OSError: The disk write failed.
+        """
+        async with self._log_lock:
+            await finish_in_thread(partial(self._log.append, (), shared))
+
     def hide(self) -> None:
         """Stop serving all objects stored so far, including restored ones, until `show`."""
         everything = Purge(0, 0, False, "", (Selector(SelectorKind.ALL, b""),))

@@ -117,7 +117,7 @@ def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
         assert "witness" in witness.run("ctl", "purge", "--all", code=2)
         first.kill()
         wait_until(lambda: second.get_json()["store"]["leader"] == 2, "another leader")
-        second.run("ctl", "purge", f"http://{HOST}/before", "--timeout", "60s")
+        second.run("ctl", "purge", f"http://{HOST}/before", "--timeout", "60s", code=9)
         second.get("/before")
         assert "; hit" in second.get("/before")
         assert origin.count(b"/before") == 2

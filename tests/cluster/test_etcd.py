@@ -87,6 +87,31 @@ def test_nodes_share_and_purge_through_etcd_and_serve_on_without_it(
     purge_and_look(group, origin)
 
 
+@pytest.mark.slow
+def test_a_purge_that_a_node_missed_holds_after_etcd_is_wiped(
+    group: SharingCluster, server: EtcdServer, tmp_path: Path
+) -> None:
+    def is_hit(node: int) -> bool:
+        headers = request(group.nodes[node].edge, "GET", "/a", headers={"Host": "example.org"})[1]
+        return "; hit" in headers["cache-status"]
+
+    wait_until(lambda: is_hit(2), "a copy on node 2")
+    group.kill(2)
+    purge_everywhere(group.nodes[1], [1], tags=["page-a"])
+    server.kill()
+    shutil.rmtree(tmp_path / "etcd")
+    server.start()
+    group.spawn(2).wait_until_ready()
+    wait_until(lambda: not group.shared(2)["purge_catchup"], "the end of the catch-up")
+    assert number_of(group.get(2, "/a")) > 1
+
+    wait_until(lambda: is_hit(2), "a new copy")
+    group.kill(2)
+    group.spawn(2).wait_until_ready()
+    wait_until(lambda: not group.shared(2)["purge_catchup"], "the end of the catch-up")
+    assert is_hit(2), "the cache is purged only once"
+
+
 def number_of(page: str) -> int:
     """Return the serial number of the origin response."""
     return int(page.split()[1])

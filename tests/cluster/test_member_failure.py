@@ -149,10 +149,10 @@ def test_the_first_node_serves_after_losing_its_raft_directory_and_rejoins(
     main(["doctor", "--json", "--data", str(cluster.directory), "--admin", str(node.admin)])
     levels = {each["subject"]: each["level"] for each in json.loads(capsys.readouterr().out)}
     assert levels["node"] == "fail"
-    assert cluster.purge(1) != exit_codes.OK
+    assert cluster.purge(1) not in (exit_codes.OK, exit_codes.PARTIAL)
     assert not cluster.fetch_reaches_origin(1)
     assert node.get("/a-miss")[0] == 200
-    wait_until(lambda: cluster.purge(2) == exit_codes.OK, "a purge without node 1")
+    wait_until(lambda: cluster.purge(2) == exit_codes.PARTIAL, "a purge without node 1")
 
     node.process.terminate()
     assert node.wait() == 0

@@ -187,6 +187,9 @@ def check_dead_members(cluster: Cluster, healthy: Observation) -> None:
         assert len(summary.splitlines()) < 25
         assert "node 5 is down" in cluster.run(node, "doctor")
         assert "member_down" in cluster.run(node, "ctl", "health")
+    purged = cluster.run(2, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
+    assert "of 3 nodes" in purged
+    assert "not on 3 (down)" in purged
     dead = cluster.read_members(2)[3]
     assert (dead["region"], dead["version"]) == ("r3", neuro.__version__)
     assert dead["last_seen_s"] > 5
@@ -243,7 +246,9 @@ def test_nodes_on_etcd_report_a_stopped_member_and_a_full_etcd(cluster: Cluster)
         cluster.spawn(1, "--control-plane", etcd.url).wait_until_ready()
         assert "node 2 is down: last seen" in cluster.run(1, "ctl", "status")
         assert cluster.read_members(1)[2]["region"] == "r2"
+        cluster.run(1, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
         cluster.run(1, "ctl", "members", "forget", "2")
+        cluster.run(1, "ctl", "purge", "--all")
         cluster.wait_for_states("up", on=(1,))
 
         with observe(cluster.nodes[1]) as healthy:

@@ -148,7 +148,7 @@ def drill(machines: Machines, third: str) -> dict[str, Any]:
     before = machines.read(3, "/page/1")
     machines.kill(2)
     began_s = time.monotonic()
-    machines.type(3, "neurocache ctl purge --all --timeout 30s")
+    machines.type(3, "sh -c 'neurocache ctl purge --all --timeout 30s; test $? = 9'")
     stats["purged_beside_a_witness_s"] = round(time.monotonic() - began_s, 1)
     assert machines.read(3, "/page/1") != before
     return stats

@@ -5,6 +5,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from neuro.cli import exit_codes
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json
 from neuro.cli.typer_extensions import App, fail
@@ -61,6 +62,9 @@ def purge(
 
     The purge is durable when the command returns. After a soft purge, responses are served stale
     while they are revalidated, if the origin allows that.
+
+    In a cluster, the exit code is 9 if a node is down or has not confirmed the purge within 2 s.
+    That node applies it later, so the purge need not be repeated.
     """
     targets = [url for url in urls or () if url != "-"]
     if urls and "-" in urls:
@@ -76,7 +80,10 @@ def purge(
         "soft": soft,
         "dry_run": dry_run,
     }
-    _print_result(output, node.post(PATH, request))
+    response = node.post(PATH, request)
+    _print_result(output, response)
+    if (nodes := response["nodes"]) and (nodes["pending"] or nodes["down"]):
+        raise typer.Exit(exit_codes.PARTIAL)
 
 
 def _print_result(output: str, response: dict[str, Any]) -> None:
@@ -92,7 +99,10 @@ def _print_result(output: str, response: dict[str, Any]) -> None:
         for key in response["sample"]:
             print(f"  {key}")
     elif count is None:
-        print(f"purge {response['sequence']}: in effect; the sweep continues in the background")
+        nodes = _describe_nodes(response["nodes"])
+        print(
+            f"purge {response['sequence']}: in effect{nodes}; the sweep continues in the background"
+        )
     else:
         print(f"purge {response['sequence']}: {what} {verb}{_describe_nodes(response['nodes'])}")
 

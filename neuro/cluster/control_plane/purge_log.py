@@ -214,6 +214,7 @@ class ClusterPurgeLog:
 
     async def _become_current(self) -> None:
         await self._log.wait_current()
+        self.on_applied()  # Makes the identity final before `is_current` is set.
         if self.position > self.last_sequence:
             self._reset_positions()
         self.is_current = True
