@@ -194,6 +194,9 @@ def check_dead_members(cluster: Cluster, healthy: Observation) -> None:
     assert (dead["region"], dead["version"]) == ("r3", neuro.__version__)
     assert dead["last_seen_s"] > 5
     file = cluster.directory / "new.toml"
+    file.write_text("")
+    rejected = cluster.run(2, "ctl", "config", "push", str(file), code=exit_codes.USAGE)
+    assert "removes: site tcp.test; site local.test" in rejected
     file.write_text(
         (cluster.directory / "sites.toml").read_text() + "[cache]\ndefault_ttl = '7s'\n"
     )

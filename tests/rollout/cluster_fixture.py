@@ -137,7 +137,7 @@ class RevisionCluster:
         """`ctl config push`."""
         file = self.directory / "site.toml"
         file.write_text(text)
-        return self.ctl(node, "push", str(file), *words)
+        return self.ctl(node, "push", str(file), "--yes", *words)
 
     def get(self, node: int, path: str, host: str = HOST) -> tuple[int, str]:
         """Return the status and body."""

@@ -9,6 +9,7 @@ import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
+from unittest import mock
 
 import pytest
 
@@ -97,6 +98,10 @@ def push_with_a_file(group: RevisionCluster, capsys: Capture) -> None:
 
     assert group.push(3, "[edge]\nthreads = 2\n") == exit_codes.USAGE
     assert "site.toml:2: edge.threads: not allowed in the cluster" in capsys.readouterr().err
+    (empty := group.directory / "empty.toml").write_text("")
+    for reply, code in (("\n", exit_codes.FAILED), ("y\n", exit_codes.OK)):
+        with mock.patch("sys.stdin", mock.Mock(isatty=lambda: True, readline=reply.lower)):
+            assert group.ctl(3, "push", str(empty), "--canary", "0s") == code
     assert group.push(3, group.origin.site(), "--canary", "0s") == exit_codes.OK
 
 

@@ -6,6 +6,7 @@ stop it.
 
 import base64
 import dataclasses
+import sys
 import time
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -27,6 +28,7 @@ SUBMIT_TIMEOUT_MS: Final = 60_000
 """The node validates a revision before it responds, and thousands of new sites take seconds."""
 STALL_S: Final = 90.0
 """Longer than any timeout of a rollout. After that, the cluster has probably lost quorum."""
+REMOVALS_SHOWN_MAX: Final = 10
 _JSON: Final = ("json", "jsonl")
 _MS_PER_S: Final = 1_000
 
@@ -68,6 +70,9 @@ def push(
             "--base", metavar="N", parser=whole_number, help="Fail unless revision N is active."
         ),
     ] = None,
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Remove sites or the DNS zone without asking.")
+    ] = False,
     node: Node,
     output: Output,
 ) -> None:
@@ -76,14 +81,20 @@ def push(
     Every node validates it. The busiest node then runs it as a canary, before all nodes activate
     it. If the canary performs worse than the other nodes, the revision is rolled back and the exit
     code is 1. An invalid file gives exit code 2.
+
+    FILE replaces the whole configuration. If that removes a site or the DNS zone, the command asks
+    first; without a terminal, it requires `--yes`.
     """
     from neuro.config.revision import gather_files, read_text  # noqa: PLC0415 (slow to import)
 
-    base = node.get(PATH + "history")["stable"] if base is None else base
+    active = node.get(PATH + "history")["stable"]
+    base = active if base is None else base
     try:
         revision = gather_files(read_text(file), file.parent)
     except ConfigError as error:
         fail(f"{file}: {error.message}")
+    if active and base == active and not (yes or dry_run):  # Another base is a conflict.
+        _confirm_removals(file, node.get(f"{PATH}revision?number={base}")["text"], revision.text)
     request = {
         "text": revision.text,
         "name": str(file),
@@ -103,6 +114,22 @@ def push(
         print(*response["replay"], "dry run: nothing was applied", sep="\n")
     else:
         print(f"nothing has changed: revision {base} stays active")
+
+
+def _confirm_removals(file: Path, old_text: str, new_text: str) -> None:
+    """Ask the operator before a push removes sites or the DNS zone; exit unless confirmed."""
+    from neuro.config.removals import list_removals  # noqa: PLC0415 (slow to import)
+
+    if not (removals := list_removals(old_text, new_text)):
+        return
+    more = len(removals) - REMOVALS_SHOWN_MAX
+    shown = "; ".join(removals[:REMOVALS_SHOWN_MAX]) + (f"; and {more} more" if more > 0 else "")
+    text = f"{file} removes: {shown}"
+    if not sys.stdin.isatty():
+        fail(f"{text}. Nothing was pushed", "add `--yes` if that is intended")
+    print(f"{text}\nPush it? [y/N] ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        fail("nothing was pushed", code=exit_codes.FAILED)
 
 
 @commands.command("get", examples=["ctl config get > site.toml", "ctl config get 16"])
