@@ -122,6 +122,10 @@ def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
         assert "; hit" in second.get("/before")
         assert origin.count(b"/before") == 2
 
+        assert re.search(
+            r"join \S+ --region us$", second.run("ctl", "members", "replace", "2"), re.M
+        )
+        second.run("ctl", "join-token", "revoke")
         (token,) = find_tokens(second.run("ctl", "members", "replace", "1"))
         assert "node 1 was removed" in spare.run("join", token)
         assert spare.list_kinds() == {2: "voter", 3: "witness", 4: "voter"}

@@ -105,7 +105,7 @@ class Machines:
 
 
 def find_lines(said: str) -> list[str]:
-    return re.findall(r"^neurocache join \S+$", said, re.MULTILINE)
+    return re.findall(r"^neurocache join \S+(?: --region \S+)?$", said, re.MULTILINE)
 
 
 def begin(machines: Machines, origin: str, authority: dict[str, str]) -> tuple[str, float]:

@@ -3,6 +3,7 @@
 The secret is generated here and printed only on stdout. No member ever stores it.
 """
 
+import shlex
 import sys
 import time
 from typing import TYPE_CHECKING, Annotated, Final
@@ -52,17 +53,18 @@ def format_expiry(token: "JoinToken") -> str:
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(token.ends_s))
 
 
-def print_join_command(output: str, token: "JoinToken") -> None:
+def print_join_command(output: str, token: "JoinToken", *, region: str | None = None) -> None:
     """Print the command for the new host on stdout, and the instructions on stderr."""
     if output in ("json", "jsonl"):
-        print_one(output, (), {"token": token.to_text(), "ends_s": token.ends_s})
+        print_one(output, (), {"token": token.to_text(), "ends_s": token.ends_s, "region": region})
         return
     print(
         f"Run this on the new host. It works once, until {format_expiry(token)}. "
         "Treat it like a password:",
         file=sys.stderr,
     )
-    print(f"neurocache join {token.to_text()}")
+    options = ("--region", region) if region else ()
+    print(shlex.join(("neurocache", "join", token.to_text(), *options)))
 
 
 @tokens.command(

@@ -13,6 +13,7 @@ from neuro.cli.admin_client import fetch
 from neuro.cli.ctl import join_tokens
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Node, Output
+from neuro.cli.error_output import print_warnings
 from neuro.cli.option_value_parsers import duration, duration_ms, whole_number
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
@@ -148,7 +149,8 @@ def replace(
 ) -> None:
     """Replace a member with a new one, as soon as the new one has caught up.
 
-    With only OLD, print a join command for the new host. The cluster then does the rest.
+    With only OLD, print a join command for the new host, which includes the old member's region.
+    The cluster then does the rest.
 
     With NEW and its addresses, add the new member as a learner. Start it before or during this
     command, with `neurocache serve --id NEW --join --peers ...`. When it has the complete state, it
@@ -162,7 +164,7 @@ def replace(
     if new is None:
         valid_s = ttl_ms // 1_000
         token = join_tokens.create_token(client, witness=False, replaces=old, valid_s=valid_s)
-        join_tokens.print_join_command(output, token)
+        join_tokens.print_join_command(output, token, region=_find_region(cluster, old))
         return
     if raft_address is None:
         fail("missing RAFT-ADDRESS of the new member", "neurocache ctl members replace --help")
@@ -189,16 +191,30 @@ def list_alarms(*, cluster: Cluster, output: Output) -> None:
         raise typer.Exit(exit_codes.UNHEALTHY)
 
 
+def _read_local_status(cluster: ClusterOptions) -> dict[str, Any]:
+    """Return the status document of the node on this host; empty if none responds."""
+    if (admin := cluster.find_own_admin_address()) is None:
+        return {}
+    try:
+        return dict(json.loads(fetch(admin, "/api/v1/status", timeout_ms=cluster.timeout_ms)[1]))
+    except (AdminError, ValueError, TypeError):
+        return {}
+
+
+def _find_region(cluster: ClusterOptions, old: int) -> str | None:
+    """Return the region of a member for its replacement, and warn if it cannot be determined."""
+    status = _read_local_status(cluster)
+    # A node of an older version reports its region only for the DNS zone.
+    for row in (*(status.get("dns") or {}).get("nodes", ()), *status.get("members", ())):
+        if row["node"] == old and (row["region"] or row.get("version")):
+            return str(row["region"] or "") or None
+    print_warnings([f"the region of node {old} is unknown: if it had one, add `--region NAME`"])
+    return None
+
+
 def _warn_about_delegation(cluster: ClusterOptions, leaving: int) -> None:
     """Warn if the leaving member is a name server of the local node's DNS zone."""
-    if (admin := cluster.find_own_admin_address()) is None:
-        return
-    try:
-        _, body = fetch(admin, "/api/v1/status", timeout_ms=cluster.timeout_ms)
-        nodes = json.loads(body)["dns"]["nodes"]
-    except (AdminError, ValueError, KeyError, TypeError):
-        return
-    for node in nodes:
+    for node in (_read_local_status(cluster).get("dns") or {}).get("nodes", ()):
         if node["node"] == leaving and node["is_server"]:
             print(
                 f"In the parent zone, remove the name server {node['name']} (it may have another "
