@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import TYPE_CHECKING, Annotated, Final, Literal, NotRequired, Protocol, TypedDict
 
 from starlette.responses import Response, StreamingResponse
@@ -15,34 +14,30 @@ from neuro.admin.api.endpoint_declaration import (
     Parameter,
 )
 from neuro.admin.authorization import error_response
-from neuro.telemetry.access_log_format import AccessLine, format_json
-from neuro.telemetry.access_log_tail import PATTERN_LENGTH_MAX, TapInvalid, parse_filter
+from neuro.config.sections.node import NODE_ID_MAX
+from neuro.telemetry.access_log_tail import PATTERN_LENGTH_MAX, TapInvalid
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import AsyncIterator, Iterator, Mapping
 
-    from neuro.telemetry.access_log_tail import AccessTap, LineFilter
-
-HEARTBEAT_INTERVAL_S: Final = 10.0
-"""Idle time after which an SSE comment is sent, so that a disconnected client is detected."""
 _FILTERS: Final = (
     ("site", "Site name"),
     ("host", "Request host"),
     ("status", "Status code such as `404`, or class such as `4xx`"),
     ("cache_status", "Cache status such as `MISS`"),
     ("path", "Pattern for the path and query, with `*` and `?`"),
+    ("client", "Client IP address, or network such as `192.0.2.0/24`"),
 )
 
 
 class LogView(Protocol):
     """The node interface that the access log endpoint needs."""
 
-    def find_access_tap(self) -> AccessTap | None:
-        """Return the source of live access log entries, or None if it is not available."""
-        ...
+    def follow_log(self, filters: Mapping[str, str], node: int) -> AsyncIterator[str] | None:
+        """Return the event stream of a member's access log, or None if this node is starting.
 
-    def is_host_of(self, site: str, authority: str) -> bool:
-        """Whether the site named `site` serves the host `authority`. Thread-safe."""
+        Node 0 is this node. The stream's first item is empty, or it raises `TapInvalid`.
+        """
         ...
 
 
@@ -50,12 +45,13 @@ def list_log_operations(view: LogView) -> Iterator[Operation]:
     """Yield the admin API operation that streams the access log."""
 
     async def stream_log(call: Call) -> Response:
-        tap = view.find_access_tap()
-        if tap is None:
+        filters = dict(call.request.query_params)
+        filters.pop("node", None)
+        body = view.follow_log(filters, call.values["node"])
+        if body is None:
             text = "access log not available: the node is still starting; try again shortly"
             return error_response(409, "access_log_off", text)
         try:
-            body = _stream_log(tap, parse_filter(dict(call.request.query_params), view.is_host_of))
             # Run the generator up to its first yield, so that an error can still set the HTTP
             # status.
             await anext(body)
@@ -70,31 +66,19 @@ def list_log_operations(view: LogView) -> Iterator[Operation]:
         run=stream_log,
         access=Access.READ,
         code=TapInvalid.code,
-        parameters=tuple(
-            Parameter(name, text, "", maximum=PATTERN_LENGTH_MAX) for name, text in _FILTERS
+        parameters=(
+            *(Parameter(name, text, "", maximum=PATTERN_LENGTH_MAX) for name, text in _FILTERS),
+            Parameter(
+                "node",
+                "ID of the member whose log to stream; 0 is this node",
+                0,
+                maximum=NODE_ID_MAX,
+            ),
         ),
         response_type=LogLine,
         media_type=EVENT_STREAM_TYPE,
         errors={409: "The node is still starting"},
     )
-
-
-async def _stream_log(tap: AccessTap, line_filter: LineFilter) -> AsyncIterator[str]:
-    listener = tap.subscribe(line_filter)
-    try:
-        yield ""
-        yield ": follows\n\n"
-        async for lines, lost in listener.follow(HEARTBEAT_INTERVAL_S):
-            events = [f"event: lost\ndata: {json.dumps({'lost': lost})}\n\n"] if lost else []
-            events += [f"data: {_format(line)}\n\n" for line in lines]
-            yield "".join(events) or ": silence\n\n"
-    finally:
-        tap.unsubscribe(listener)
-
-
-def _format(line: AccessLine) -> str:
-    headers = [text.split(":", 1) for text in line.selecting.split("\n") if text]
-    return format_json(line, headers=headers)
 
 
 class LogLine(TypedDict):

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
@@ -22,6 +23,7 @@ from neuro.peers.object_announcement_policy import LARGE_BYTES
 from neuro.peers.protocol import (
     HASH,
     HEAD_BYTES_MAX,
+    LOG_REQUEST_PREFIX,
     RESPONSE_KIND_HEADER,
     RULES,
     ResponseKind,
@@ -30,9 +32,10 @@ from neuro.peers.protocol import (
 from neuro.peers.selection import PeerRequestKind
 from neuro.proxy.client_exchange import ClientExchange
 from neuro.storage.async_slab_io import is_resident
+from neuro.units import Address
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine, Iterator
+    from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 
     from neuro.http.headers import Header
     from neuro.native import Object, RequestEvent, Slab
@@ -64,6 +67,8 @@ class PeerHost(Protocol):
     def transfers(self) -> Transfers: ...
     @property
     def notices(self) -> FillNotifier: ...
+    @property
+    def serve_log(self) -> Callable[[bytes], AsyncGenerator[bytes, None]] | None: ...
     def wall_s(self) -> int: ...
     def position(self) -> int: ...
     def respond(self, exchange: ClientExchange) -> Coroutine[None, None, None]: ...
@@ -91,6 +96,7 @@ class PeerConnection(asyncio.Protocol):
         self._deadline: asyncio.TimerHandle | None = None
         self._node = 0
         self._is_retiring = False
+        self._is_streaming_log = False
         self._working: asyncio.TimerHandle | None = None
         self.idle_since_s: float | None = None  # None: a question is being answered
 
@@ -161,12 +167,16 @@ class PeerConnection(asyncio.Protocol):
         if self._transport is None or not data:
             return
         end = data.find(http1_codec.END)
-        if len(data) > HEAD_BYTES_MAX or not data.startswith(_METHOD[: len(data)]):
+        is_known = any(data.startswith(each[: len(data)]) for each in (_METHOD, LOG_REQUEST_PREFIX))
+        if len(data) > HEAD_BYTES_MAX or not is_known or self._is_streaming_log:
             self._refuse("expected a GET request with headers within the size limit")
         elif end >= 0 and self._exchange is None:
             self._received = data[end + len(http1_codec.END) :]
             try:
-                self._begin(self._parse(data, end))
+                if data.startswith(LOG_REQUEST_PREFIX):
+                    self._begin_log(self._transport, data[len(LOG_REQUEST_PREFIX) : end])
+                else:
+                    self._begin(self._parse(data, end))
             except PeerRequestError as error:
                 self._refuse(str(error))
 
@@ -189,6 +199,29 @@ class PeerConnection(asyncio.Protocol):
         self._exchange = exchange
         exchange.task = self._loop.create_task(self._host.respond(exchange))
         self._working = self._loop.call_later(WORKING_S, self._say_working)
+
+    def _begin_log(self, transport: asyncio.Transport, query: bytes) -> None:
+        """Dedicate this connection to streaming the access log."""
+        # The log has client addresses, which `--insecure` alone must not expose to the network.
+        if not self._node and not Address(transport.get_extra_info("peername")[0], 0).is_loopback:
+            transport.write(b"following the log of another host requires cluster certificates\n")
+            transport.close()
+            return
+        if (serve_log := self._host.serve_log) is None:
+            raise PeerRequestError("the access log is not available")
+        self._cancel_deadline()
+        self.idle_since_s, self._is_streaming_log = None, True
+        self._stream = self._loop.create_task(self._stream_log(transport, serve_log(query)))
+
+    async def _stream_log(
+        self, transport: asyncio.Transport, blocks: AsyncGenerator[bytes, None]
+    ) -> None:
+        async with aclosing(blocks):
+            async for block in blocks:
+                self._write((block,))
+                if self._is_paused:
+                    await self._wait_until_writable()
+        transport.close()
 
     def _refuse(self, text: str) -> None:
         _log.warning("peer request rejected", extra={"peer": self._node, "reason": text})

@@ -63,6 +63,9 @@ OWN_FIELDS: Final = frozenset(
     )
 )
 
+LOG_REQUEST_PREFIX: Final = b"LOG "
+"""Start of a request for the access log; see `neuro.peers.access_log_relay`."""
+
 FORM_VERSION: Final = 1
 PREFIX_BYTES: Final = 4
 """The length of the head, before it."""

@@ -27,7 +27,7 @@ from neuro.proxy.synthetic_responses import send_text, text_headers
 if TYPE_CHECKING:
     import socket
     import ssl
-    from collections.abc import Callable
+    from collections.abc import AsyncGenerator, Callable
 
     from neuro.clock import Clock
     from neuro.proxy.client_exchange import ClientExchange
@@ -82,6 +82,8 @@ class PeerServer:
         self.position = position
         self.list_wanted: Callable[[], bytes] = bytes
         """See `PeerRequestKind.WANTED`."""
+        self.serve_log: Callable[[bytes], AsyncGenerator[bytes, None]] | None = None
+        """Yields the reply to a request for the access log; see `access_log_relay`."""
         self._handler = handler
         self._is_uncacheable = is_uncacheable
         self._clock = clock

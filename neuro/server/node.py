@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from neuro.config import Config
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import AsyncGenerator, Callable, Mapping
 
     from neuro.cluster.metadata.access_patterns import Patterns
     from neuro.config import Config, LoadedConfig
@@ -282,6 +282,7 @@ class Node:
         listener: PeerListener | None,
     ) -> None:
         """Enable cluster-wide purges, object announcements and fetching from peers."""
+        from neuro.peers.access_log_relay import serve_log  # noqa: PLC0415
         from neuro.peers.warmup_scheduler import WarmupGate  # noqa: PLC0415
         from neuro.server.cache_sharing_service import SharedCache  # noqa: PLC0415  (as the control plane)
 
@@ -293,10 +294,15 @@ class Node:
         warmer = None
         if listener is not None:
             edge.enable_peer_sharing(listener.detach(control, plane))
+            assert edge.peers is not None
+            edge.peers.server.serve_log = partial(serve_log, follow_log=self._follow_own_log)
             warmer = WarmupGate(
                 self._config, edge, store, plane.metadata, control.has_peers, self._lacks_sites
             )
         self.shared = SharedCache(plane, shared, store, control, pattern_recorder, warmer)
+
+    def _follow_own_log(self, filters: Mapping[str, str]) -> AsyncGenerator[str, None] | None:
+        return None if self.status is None else self.status.follow_log(filters, 0)
 
     def _lacks_sites(self) -> bool:
         revisions = None if self.status is None else self.status.revisions

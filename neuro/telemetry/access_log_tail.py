@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import fnmatch
+import ipaddress
+import json
 from collections import deque
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro.errors import NeuroCacheError
+from neuro.telemetry.access_log_format import format_json
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 
     from neuro.telemetry.access_log_format import AccessLine
 
@@ -25,7 +28,9 @@ SUBSCRIBERS_MAX: Final = 8
 QUEUE_LINES_MAX: Final = 4_096
 """Maximum unread entries per subscriber: a few megabytes."""
 PATTERN_LENGTH_MAX: Final = 256
-_NAMES: Final = ("site", "host", "status", "cache_status", "path")
+HEARTBEAT_INTERVAL_S: Final = 10.0
+"""Idle time after which an SSE comment is sent, so that a disconnected client is detected."""
+_NAMES: Final = ("site", "host", "status", "cache_status", "path", "client")
 
 
 class TapInvalid(NeuroCacheError):
@@ -43,6 +48,7 @@ class LineFilter:
     cache_status: str = ""
     path: str = ""
     is_of_site: Callable[[str], bool] | None = None  # Called with the entry's host.
+    clients: ipaddress.IPv4Network | ipaddress.IPv6Network | None = None
 
     def matches(self, line: AccessLine) -> bool:
         """Whether an access log entry matches all criteria of the filter."""
@@ -51,6 +57,10 @@ class LineFilter:
         if self.host and line.host != self.host:
             return False
         if self.is_of_site is not None and not self.is_of_site(line.host):
+            return False
+        if self.clients is not None and not (
+            line.client and ipaddress.ip_address(line.client) in self.clients
+        ):
             return False
         if self.status and not fnmatch.fnmatchcase(str(line.status), self.status):
             return False
@@ -84,7 +94,15 @@ def parse_filter(
     cache_status = parameters.get("cache_status", "").upper()
     is_of_site = partial(is_host_of, parameters["site"]) if parameters.get("site") else None
     host, path = parameters.get("host", "").lower(), parameters.get("path", "")
-    return LineFilter(host, status, cache_status, path, is_of_site)
+    client = parameters.get("client", "")
+    try:
+        clients = ipaddress.ip_network(client, strict=False) if client else None
+    except ValueError:
+        raise TapInvalid(
+            "invalid filter `client`: expected an IP address or a network such as 192.0.2.0/24, "
+            f"got `{client}`"
+        ) from None
+    return LineFilter(host, status, cache_status, path, is_of_site, clients)
 
 
 class Subscriber:
@@ -173,3 +191,26 @@ class AccessTap:
         """Remove a subscriber from the live access log. Idempotent."""
         self._subscribers = tuple(other for other in self._subscribers if other is not subscriber)
         self._on_change()
+
+
+async def stream_events(tap: AccessTap, line_filter: LineFilter) -> AsyncGenerator[str, None]:
+    """Yield the matching entries as server-sent events, after one empty string once subscribed.
+
+    Raises:
+        TapInvalid: The subscriber limit is reached.
+    """
+    listener = tap.subscribe(line_filter)
+    try:
+        yield ""
+        yield ": follows\n\n"
+        async for lines, lost in listener.follow(HEARTBEAT_INTERVAL_S):
+            events = [f"event: lost\ndata: {json.dumps({'lost': lost})}\n\n"] if lost else []
+            events += [f"data: {_format(line)}\n\n" for line in lines]
+            yield "".join(events) or ": silence\n\n"
+    finally:
+        tap.unsubscribe(listener)
+
+
+def _format(line: AccessLine) -> str:
+    headers = [text.split(":", 1) for text in line.selecting.split("\n") if text]
+    return format_json(line, headers=headers)

@@ -63,7 +63,7 @@ class FakeView:
     async def purge(self, document: Any, *, by: str) -> dict[str, Any]:
         return {"document": document, "by": by}
 
-    def find_access_tap(self) -> None:
+    def follow_log(self, filters: object, node: int) -> None:
         return None
 
     def explain(self, document: Any) -> dict[str, Any]:

@@ -111,6 +111,8 @@ def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
         )
         second.get("/page")
         assert "; hit" in second.get("/before")
+        said = second.run("ctl", "top", "--cluster", "--once", "--interval", "1s")
+        assert "not included" not in said, "node 1 relays its log over mutual TLS"
 
         (token,) = find_tokens(second.run("ctl", "join-token", "create", "--witness"))
         assert "node 3 is a witness" in witness.run("join", token)
@@ -123,7 +125,7 @@ def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
         assert origin.count(b"/before") == 2
 
         assert re.search(
-            r"join \S+ --region us$", second.run("ctl", "members", "replace", "2"), re.M
+            r"join \S+ --region us$", second.run("ctl", "members", "replace", "2"), re.MULTILINE
         )
         second.run("ctl", "join-token", "revoke")
         (token,) = find_tokens(second.run("ctl", "members", "replace", "1"))

@@ -49,8 +49,9 @@ def background_traffic(node: ServedNode) -> Iterator[None]:
 
     def send_request() -> None:
         while not stop.is_set():
-            request(node.edge, "GET", "/fresh?secret=1")
-            request(node.edge, "POST", "/other", b"x")
+            agent = {"User-Agent": "test-agent"}
+            request(node.edge, "GET", "/fresh?secret=1", headers=agent)
+            request(node.edge, "POST", "/other", b"x", agent)
             stop.wait(0.01)
 
     thread = threading.Thread(target=send_request)
@@ -96,6 +97,9 @@ def test_a_running_node_is_watched(tmp_path: Path) -> None:
         assert top["requests"] > 0
         assert top["hit_ratio"] == 1.0, top["misses"]
         assert top["urls"][0]["key"].startswith(str(node.edge))
+        assert [top[name][0]["key"] for name in ("clients", "networks", "user_agents")] == [
+            *("127.0.0.1", "127.0.0.0/24", "test-agent")
+        ]
         assert top["duration_ms"]["p50"] > 0
         assert all(" " in row["key"] for row in top["misses"])
         stat = json.loads(said["stat"])

@@ -15,6 +15,7 @@ import neuro
 from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.units import parse_address
+from tests.cli.test_log_top_stat import start_ctl
 from tests.health.alert_rules import Observation, assert_fires, observe
 from tests.nodes.etcd_server import EtcdServer
 from tests.nodes.node_process import ServedNode, request, running_origin, wait_until
@@ -145,6 +146,7 @@ def test_followers_and_witnesses_report_each_fault_of_a_raft_member(cluster: Clu
     check_drain(cluster)
     check_origin_fault(cluster, healthy)
     check_dead_members(cluster, healthy)
+    check_cluster_log(cluster)
     check_lost_quorum(cluster, healthy)
 
 
@@ -203,6 +205,30 @@ def check_dead_members(cluster: Cluster, healthy: Observation) -> None:
     pushed = cluster.run(2, "ctl", "config", "push", str(file), "--canary", "0s")
     assert "active on 2 of 3 nodes" in pushed
     assert "node 3 is down" in pushed
+
+
+def check_cluster_log(cluster: Cluster) -> None:
+    """`ctl log` on node 2 shows one client's requests to node 1, although node 3 is down."""
+    args = ("--cluster", "--client", "127.0.0.8/31", "--limit", "5", "-o", "jsonl")
+    with start_ctl(cluster.nodes[2], "log", *args) as follower:
+
+        def is_done() -> bool:
+            for node, client in ((1, "127.0.0.9"), (1, "127.0.0.10"), (2, "127.0.0.10")):
+                request(
+                    cluster.nodes[node].edge, "GET", "/", None, {"Host": "tcp.test"}, client=client
+                )
+            return follower.poll() is not None
+
+        try:
+            wait_until(is_done, "five entries")
+        finally:
+            follower.kill()
+        output, errors = follower.communicate()
+    entries = [json.loads(line) for line in output.splitlines()]
+    assert [(entry["node"], entry["client"]) for entry in entries] == [(1, "127.0.0.9")] * 5, errors
+    assert "node 3 is not included" in cluster.run(
+        2, "ctl", "top", "--cluster", "--once", "--interval", "1s"
+    )
 
 
 def check_lost_quorum(cluster: Cluster, healthy: Observation) -> None:

@@ -93,7 +93,7 @@ def test_new_node_is_ready_once_it_has_the_popular_objects(tmp_path: Path) -> No
         for path in [*pages, "/purged", "/reset?token=0123456789abcdef"] * 2:
             get(first, path)
         admin = ("--admin", str(first.admin))
-        assert main(["ctl", "purge", "http://a.test/purged", *admin]) in (0, 9)  # 9: partial
+        assert main(["ctl", "purge", "http://a.test/purged", *admin]) == 0
         wait_until(
             lambda: first.get_json("/api/v1/status")[1]["shared"]["entries"] > len(pages),
             "that the cluster knows who holds them",

@@ -98,10 +98,11 @@ def push_with_a_file(group: RevisionCluster, capsys: Capture) -> None:
 
     assert group.push(3, "[edge]\nthreads = 2\n") == exit_codes.USAGE
     assert "site.toml:2: edge.threads: not allowed in the cluster" in capsys.readouterr().err
-    (empty := group.directory / "empty.toml").write_text("")
-    for reply, code in (("\n", exit_codes.FAILED), ("y\n", exit_codes.OK)):
+    for reply, code in (("\n", exit_codes.FAILED), ("y\n", exit_codes.USAGE)):
+        # The file also removes the site, so it is validated only after a confirmation.
         with mock.patch("sys.stdin", mock.Mock(isatty=lambda: True, readline=reply.lower)):
-            assert group.ctl(3, "push", str(empty), "--canary", "0s") == code
+            assert group.ctl(3, "push", str(group.directory / "site.toml")) == code
+        assert f"removes: site {HOST}\nPush it?" in capsys.readouterr().err
     assert group.push(3, group.origin.site(), "--canary", "0s") == exit_codes.OK
 
 

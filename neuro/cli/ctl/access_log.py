@@ -1,6 +1,8 @@
 """`neurocache ctl log`: follow a node's access log, which it streams as server-sent events."""
 
 import json
+import queue
+import threading
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Final
 from urllib.parse import urlencode
@@ -9,13 +11,20 @@ import typer
 
 from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.options import Node, Output
-from neuro.cli.error_output import print_error
+from neuro.cli.error_output import print_error, print_warnings
 from neuro.cli.option_value_parsers import whole_number
 from neuro.cli.output_formats import escape
 from neuro.cli.typer_extensions import App, Shared
+from neuro.errors import AdminError
 
 PATH: Final = "/api/v1/log"
 RENAMED_FILTERS: Final = {"--word": "--cache-status"}
+QUEUED_MAX: Final = 1_024
+"""Entries of all nodes that wait to be printed. Beyond it, the nodes drop entries and say so."""
+
+AllNodes = Annotated[
+    bool, typer.Option("--cluster", help="Follow all nodes of the cluster, not just one.")
+]
 
 app = App()
 
@@ -43,6 +52,10 @@ def _collect_filters(
         str | None,
         _filter_option("--path", "PATTERN", "Path and query, with `*` and `?` as wildcards."),
     ] = None,
+    client: Annotated[
+        str | None,
+        _filter_option("--client", "ADDRESS", "Client IP address, or network as in 192.0.2.0/24."),
+    ] = None,
 ) -> dict[str, str]:
     values = {
         "site": site,
@@ -50,6 +63,7 @@ def _collect_filters(
         "status": status,
         "cache_status": cache_status,
         "path": path,
+        "client": client,
     }
     return {name: value for name, value in values.items() if value}
 
@@ -64,6 +78,7 @@ Filters = Annotated[dict[str, str], Shared(_collect_filters)]
         "ctl log",
         "ctl log --cache-status MISS --path '/api/*' --limit 100 -o jsonl",
         "ctl log --status 5xx",
+        "ctl log --cluster --client 192.0.2.0/24",
     ],
     renamed=RENAMED_FILTERS,
 )
@@ -72,16 +87,18 @@ def log(
     limit: Annotated[
         int | None, typer.Option(metavar="N", parser=whole_number, help="Exit after N entries.")
     ] = None,
+    all_nodes: AllNodes = False,
     filters: Filters,
     node: Node,
     output: Output,
 ) -> None:
-    """Follow the access log of a node.
+    """Follow the access log of a node, or of all nodes.
 
     This also works if the access log is disabled: the node then records requests only while this
     command runs. If the reader is too slow, entries are dropped and their number is reported.
     """
-    for count, entry in enumerate(follow_log(node, filters), 1):
+    follow = follow_cluster_log if all_nodes else follow_log
+    for count, entry in enumerate(follow(node, filters), 1):
         print(json.dumps(entry) if output in ("json", "jsonl") else format_entry(entry), flush=True)
         if limit is not None and count >= limit:
             break
@@ -112,10 +129,49 @@ def follow_log(
             is_lost = False
 
 
+def follow_cluster_log(
+    node: AdminClient, filters: Mapping[str, str], *, deadline_s: float | None = None
+) -> Iterator[dict[str, Any]]:
+    """Like `follow_log`, but merge the logs of all members, which `node` relays.
+
+    Each entry gains the field `node`. A member whose stream fails is reported on stderr.
+
+    Raises:
+        AdminError: The stream of `node` itself has failed.
+    """
+    status = node.get("/api/v1/status")
+    members = [each["node"] for each in status["members"] if each["role"] != "witness"]
+    entries = queue.Queue[tuple[int, dict[str, Any] | Exception | None]](QUEUED_MAX)
+
+    def follow(member: int) -> None:
+        try:
+            for entry in follow_log(node, {**filters, "node": str(member)}, deadline_s=deadline_s):
+                entries.put((member, entry))
+        except Exception as error:  # noqa: BLE001 (handled by the consuming thread)
+            entries.put((member, error))
+        else:
+            entries.put((member, None))
+
+    for member in members:
+        threading.Thread(target=follow, args=(member,), daemon=True).start()
+    while members:
+        member, item = entries.get()
+        if isinstance(item, dict):
+            yield {"node": member, **item}
+            continue
+        members.remove(member)
+        if isinstance(item, AdminError) and str(member) != status["id"]:
+            print_warnings([f"node {member} is not included: {item.message}"])
+        elif item is not None:
+            raise item
+
+
 def format_entry(entry: dict[str, Any]) -> str:
     """Format a log entry as one line of text, with control characters escaped."""
     cells = (entry["ts"], entry["cache"], entry["reason"], entry["status"], entry["method"])
     url = f"{entry['host']}{entry['target']}"
     sizes = f"{entry['bytes']} {entry['duration_s'] * 1_000:.1f}ms {entry['client'] or '-'}"
     text = " ".join([*(str(cell) for cell in cells), url, sizes])
+    if "node" in entry:
+        text = f"node-{entry['node']} {text}"
     return escape(text.encode("utf-8", "surrogateescape"))

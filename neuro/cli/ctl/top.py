@@ -1,10 +1,11 @@
-"""`neurocache ctl top`: a live view of a node's top URLs, response times and miss reasons.
+"""`neurocache ctl top`: a live view of a node's top URLs, clients and miss reasons.
 
 The command follows the access log like `ctl log` and aggregates it locally, so it costs the node no
 more than one log reader. Memory is bounded: the top lists use the Space-Saving algorithm, and the
 percentiles use reservoir sampling. `--all` prints the cluster's stored totals instead.
 """
 
+import ipaddress
 import random
 import shutil
 import sys
@@ -16,7 +17,13 @@ from urllib.parse import urlencode
 import typer
 
 from neuro.cli.admin_client import AdminClient
-from neuro.cli.ctl.access_log import RENAMED_FILTERS, Filters, follow_log
+from neuro.cli.ctl.access_log import (
+    RENAMED_FILTERS,
+    AllNodes,
+    Filters,
+    follow_cluster_log,
+    follow_log,
+)
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import unescaped
 from neuro.cli.option_value_parsers import duration, duration_ms, whole_number
@@ -30,7 +37,7 @@ DURATIONS_MAX: Final = 10_000
 _PERCENTILES: Final = (50, 90, 99)
 _CLEAR: Final = "\033[H\033[J"
 _MS_PER_S: Final = 1_000
-_LISTS: Final = ("urls", "hosts", "statuses", "misses")
+_LISTS: Final = ("urls", "hosts", "statuses", "misses", "clients", "networks", "user_agents")
 _HITS: Final = ("HIT", "STALE", "PREFETCHED")
 _LOOKUPS: Final = (*_HITS, "MISS", "REVALIDATED", "COLLAPSED")
 """The denominator of the hit ratio, as in neuro.server.reports.admin_api_backend."""
@@ -62,6 +69,11 @@ class Window:
         self.lists["statuses"].add(str(entry["status"]))
         if cache_status not in _HITS:
             self.lists["misses"].add(f"{cache_status} {entry['reason']}")
+        if client := entry["client"]:
+            network = ipaddress.ip_network((client, 48 if ":" in client else 24), strict=False)
+            self.lists["clients"].add(client)
+            self.lists["networks"].add(str(network))
+        self.lists["user_agents"].add(entry["user_agent"] or "-")
         self._sample(entry["duration_s"])
 
     def describe(self, elapsed_s: float, count: int) -> dict[str, Any]:
@@ -128,11 +140,12 @@ def top(
         Literal["hour", "day", "month", "year"] | None,
         typer.Option(help="Period that `--all` covers, up to now. Default: hour."),
     ] = None,
+    all_nodes: AllNodes = False,
     filters: Filters,
     node: Node,
     output: Output,
 ) -> None:
-    """Show a node's most requested URLs, response times and miss reasons.
+    """Show a node's top URLs, clients, networks and User-Agents, and its response times.
 
     Runs until Ctrl-C unless `--once` is given. The statistics are computed from the entries that
     `ctl log` shows, so with `--access-log-sample` the rates are those of the sample.
@@ -142,9 +155,10 @@ def top(
         return
     if span:
         fail("`--span` requires `--all`", f"neurocache ctl top --all --span {span}")
+    follow = follow_cluster_log if all_nodes else follow_log
     while True:
         started_s, window = time.monotonic(), Window()
-        for entry in follow_log(node, filters, deadline_s=started_s + interval_ms / _MS_PER_S):
+        for entry in follow(node, filters, deadline_s=started_s + interval_ms / _MS_PER_S):
             window.add(entry)
         size = shutil.get_terminal_size()
         is_screen = output == "table"
@@ -204,7 +218,7 @@ def format_window(document: dict[str, Any]) -> Iterator[str]:
     )
     for name in _LISTS:
         if document[name]:
-            yield name
+            yield name.replace("_", " ")
         for hitter in document[name]:
             text = escape(hitter["key"].encode("utf-8", "surrogateescape"))
             error = f" (overcounted by up to {hitter['error']})" if hitter["error"] else ""

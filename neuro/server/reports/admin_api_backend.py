@@ -6,6 +6,7 @@ components.
 
 from __future__ import annotations
 
+from contextlib import aclosing
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -15,12 +16,13 @@ from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.purge.request_parser import parse_document
 from neuro.server.reports.alerts import evaluate_alerts
 from neuro.server.reports.stats_sampler import OBJECTS_HOST
+from neuro.telemetry.access_log_tail import parse_filter, stream_events
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES, NodeMetrics
 from neuro.telemetry.node_stats_schema import Cache, Edge, Origin, SizeClass, Slab
 from neuro.telemetry.stat_declarations import copy_stats
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 
     from neuro.clock import Clock
     from neuro.cluster.service.membership_admin import Control
@@ -188,9 +190,27 @@ class NodeStatus:
             report = await self._purger.purge(request.selectors, is_soft=request.is_soft, actor=by)
         return report.to_document()
 
-    def find_access_tap(self) -> AccessTap | None:
-        """Return the live stream of the access log, or None if it is unavailable."""
-        return self.access_tap
+    def follow_log(self, filters: Mapping[str, str], node: int) -> AsyncGenerator[str, None] | None:
+        """Return the event stream of a member's access log, or None if this node is starting.
+
+        Node 0 is this node. The stream's first item is empty, or it raises `TapInvalid`.
+        """
+        tap = self.access_tap
+        return None if tap is None else self._follow_log(tap, filters, node)
+
+    async def _follow_log(
+        self, tap: AccessTap, filters: Mapping[str, str], node: int
+    ) -> AsyncGenerator[str, None]:
+        line_filter = parse_filter(filters, self.is_host_of)
+        if node in (0, self._node_id):
+            events = stream_events(tap, line_filter)
+        else:
+            from neuro.peers.access_log_relay import follow_peer_log  # noqa: PLC0415 (cluster only)
+
+            events = follow_peer_log(self._find_control(), node, filters)
+        async with aclosing(events):
+            async for text in events:
+                yield text
 
     def explain(self, document: Any) -> dict[str, Any]:
         """Return the cache state of the URL in an explain request, and how it would be served.

@@ -1,0 +1,97 @@
+"""Streams one node's access log to another over the peer port.
+
+Admin ports listen on loopback by default, so `ctl log --cluster` reaches the other nodes through
+the local one. The request is `LOG `, the filters as a query string, and a blank line; it is not
+HTTP, so no client request that a peer forwards can look like it. The reply is one line, empty or
+with an error message, followed by the server-sent events of the admin API.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing, closing
+from typing import TYPE_CHECKING, Final, cast
+from urllib.parse import parse_qsl, urlencode
+
+from neuro.peers.http1_codec import END
+from neuro.peers.inbound_request import PeerRequestError
+from neuro.peers.listener import identify_node
+from neuro.peers.protocol import LOG_REQUEST_PREFIX
+from neuro.telemetry.access_log_tail import HEARTBEAT_INTERVAL_S, TapInvalid
+from neuro.units import parse_address
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable, Mapping
+
+    from neuro.cluster.service.membership_admin import Control
+
+    FollowLog = Callable[[Mapping[str, str]], AsyncGenerator[str, None] | None]
+
+CONNECT_TIMEOUT_S: Final = 4.0
+"""Shorter than the default timeout of `ctl`, so that the operator sees this error."""
+_READ_BYTES: Final = 65_536
+
+
+async def serve_log(query: bytes, follow_log: FollowLog) -> AsyncGenerator[bytes, None]:
+    """Yield the reply to a peer's log request. `follow_log` opens this node's event stream."""
+    events = follow_log(dict(parse_qsl(query.decode("latin-1"))))
+    if events is None:
+        yield b"the node is still starting\n"
+        return
+    async with aclosing(events):
+        try:
+            await anext(events)
+        except TapInvalid as error:
+            yield error.message.replace("\n", " ").encode() + b"\n"
+            return
+        yield b"\n"
+        async for text in events:
+            yield text.encode("ascii")
+
+
+async def follow_peer_log(
+    control: Control | None, node: int, filters: Mapping[str, str]
+) -> AsyncGenerator[str, None]:
+    """Yield an empty string once connected, then a peer's events until the connection ends.
+
+    Raises:
+        TapInvalid: The peer is down or unreachable, or has rejected the request.
+    """
+    lease = (
+        None if control is None or control.plane is None else control.plane.list_leases().get(node)
+    )
+    if control is None or lease is None or not lease.address:
+        raise TapInvalid(f"node {node} is down, is not a member, or has cache sharing disabled")
+    tls, writer = control.content_tls, None
+    try:
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            host, port = parse_address(lease.address)
+            reader, writer = await asyncio.open_connection(host, port, ssl=tls and tls.client)
+            transport = cast("asyncio.Transport", writer.transport)
+            if tls is not None and identify_node(tls.trust, transport) != node:
+                raise PeerRequestError("its certificate belongs to another node")
+            writer.write(LOG_REQUEST_PREFIX + urlencode(filters).encode("ascii") + END)
+            reply = await reader.readline()
+        if reply != b"\n":
+            text = reply.decode("utf-8", "replace").strip()
+            raise PeerRequestError(text or "it closed the connection; it may run an older version")
+    except BaseException as error:
+        if writer is not None:
+            writer.close()
+        if not isinstance(error, OSError | ValueError):
+            raise
+        reason = str(error) or "timed out"
+        raise TapInvalid(f"cannot follow the log of node {node}: {reason}") from error
+    with closing(writer):
+        yield ""
+        while block := await _read_block(reader):
+            yield block.decode("ascii", "replace")
+
+
+async def _read_block(reader: asyncio.StreamReader) -> bytes:
+    """Return the next bytes, or none if the peer has disconnected or missed its heartbeats."""
+    try:
+        async with asyncio.timeout(2 * HEARTBEAT_INTERVAL_S):
+            return await reader.read(_READ_BYTES)
+    except OSError:
+        return b""
