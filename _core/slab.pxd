@@ -172,3 +172,7 @@ cdef int check_status(nc_status status, str operation) except -1
 
 # Return the table of engine functions from the linked library.
 cdef const nc_engine_api *engine_api() noexcept
+
+# Call `nc_caching_call` in the linked library. The void pointers refer to `nc_value` arrays.
+cdef nc_status caching_call(const char *name, const void *arguments, uint64_t count,
+                            uint8_t *buffer, uint64_t length, const void **result) noexcept

@@ -22,6 +22,10 @@ cdef enum:
     CRC_UNLOCKED_BYTES_MIN = 65536  # from this size on, releasing the GIL is worth its cost
 
 cdef extern from "neurocache.h" nogil:
+    ctypedef struct nc_value:
+        pass
+    nc_status nc_caching_call(
+        const char *, const nc_value *, uint64_t, uint8_t *, uint64_t, const nc_value **) noexcept
     uint32_t nc_abi_version() noexcept
     uint32_t nc_crc32c(uint32_t, const uint8_t *, uint64_t) noexcept
     nc_status nc_slab_open(const nc_slab_options *, nc_slab **, int32_t *) noexcept
@@ -162,6 +166,12 @@ cdef const uint8_t EMPTY = 0
 
 cdef const nc_engine_api *engine_api() noexcept:
     return nc_engine_get_api()
+
+
+cdef nc_status caching_call(const char *name, const void *arguments, uint64_t count,
+                            uint8_t *buffer, uint64_t length, const void **result) noexcept:
+    return nc_caching_call(
+        name, <const nc_value *>arguments, count, buffer, length, <const nc_value **>result)
 
 
 cdef const uint8_t *bytes_of(bytes data) noexcept:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from neuro.errors import NativeMismatch, NativeMissing
 
 if TYPE_CHECKING:
+    from neuro._core.caching import call_caching_rule
     from neuro._core.engine import (
         ACCESS_RECORD_BYTES,
         OUTCOME_BYPASS,
@@ -135,6 +136,7 @@ _MODULE_OF_NAME = {
         "WritableEvent "
         "Connection FetchEvent Origin count_visits pick_visits"
     ),
+    "neuro._core.caching": "call_caching_rule",
     "neuro._core.raft_entries": "encode_entries pack_entries read_entries",
     "neuro._core.headers": "Headers is_header_value is_token split_list",
     "neuro._core.frame": (

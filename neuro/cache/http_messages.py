@@ -9,12 +9,12 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final, Protocol
 
-from neuro.cache.date_headers_after_revalidation import moved_fields
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import collapse_key, has_implicit_vary
 from neuro.http.caching.vary import ENCODING, selecting_values
 from neuro.http.headers import Headers
 from neuro.http.proxying.implicit_vary import IMPLICIT_VARY_NAMES
+from neuro.native import call_caching_rule
 from neuro.record_decorator import record
 
 # Object flags of the native library; tests/cache compares them with neuro._core.slab.
@@ -157,7 +157,9 @@ class StoredResponse:
             EntryMalformed: the object's meta is not ours or of another version.
             InvalidHeaderError: the field lines are damaged.
         """
-        fields, meta = Headers.from_bytes(view.headers), EntryMeta.from_bytes(view.meta)
+        # A revalidation may have left the stored dates behind (zig/src/proxy/date_rebase.zig).
+        head = call_caching_rule("rebase_dates", view.headers, view.body_length or 0, view.born)
+        fields, meta = Headers.from_bytes(head), EntryMeta.from_bytes(view.meta)
         born_s = view.born
         if born_s == 0 and (age := fields.get(b"age")) is not None:
             born_s = meta.response_time_s - int(
@@ -166,7 +168,7 @@ class StoredResponse:
         return cls(
             key=view.key,
             status=view.status,
-            fields=moved_fields(fields, view.body_length, born_s),
+            fields=fields,
             body_length=view.body_length,
             born_s=born_s,
             expires_s=view.expires,

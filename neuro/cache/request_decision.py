@@ -27,16 +27,12 @@ from neuro.cache.slices import partial_content, slice_layout
 from neuro.cache.variants import selecting_names
 from neuro.http.caching.cache_control import Directives, request_directives, response_directives
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.caching.conditional_requests import ORIGIN_CONDITIONALS, validators_of
-from neuro.http.caching.freshness import HEURISTIC
+from neuro.http.caching.conditional_requests import validators_of
 from neuro.http.caching.surrogate_headers import SURROGATE_CONTROL
 from neuro.http.caching.vary import fitting_values, is_language_match, is_match
 from neuro.http.headers import Header, Headers
-from neuro.http.methods_and_statuses import (
-    CACHEABLE_METHODS,
-    GATEWAY_STATUSES,
-    SERVER_ERROR_STATUSES,
-)
+from neuro.http.methods_and_statuses import CACHEABLE_METHODS
+from neuro.native import call_caching_rule
 
 CLIENT_CONDITIONALS: Final = frozenset(
     (
@@ -116,7 +112,7 @@ def plan_request(
         if may_slice:
             plan = slice_layout.as_sliced(plan, request, policy)
     else:
-        plan = _plan_reuse(request, stored, now_s, directives, is_uncacheable, policy)
+        plan = _plan_reuse(request, stored, now_s, is_uncacheable, policy)
         if may_slice and isinstance(plan, Revalidate):
             plan = slice_layout.as_sliced_again(plan, request, now_s)
     if b"only-if-cached" in directives and not isinstance(plan, Serve):
@@ -125,14 +121,13 @@ def plan_request(
 
 
 def _reason_to_bypass(request: CacheRequest) -> PassThrough | None:
-    if request.method not in CACHEABLE_METHODS:
-        return PassThrough(request.method, request.fields, b"method", "method")
-    if request.has_body:
-        # A body could change the answer without being in the key.
-        return PassThrough(request.method, request.fields, b"bypass", "request-body")
-    if request.fields.has_any(ORIGIN_CONDITIONALS):
-        return PassThrough(request.method, request.fields, b"bypass", "origin-precondition")
-    return None
+    reason = call_caching_rule(
+        "find_bypass_reason", request.method, request.fields, request.has_body
+    )
+    if reason is None:
+        return None
+    forward = b"method" if reason == "method" else b"bypass"
+    return PassThrough(request.method, request.fields, forward, reason)
 
 
 def _usable(
@@ -165,68 +160,34 @@ def _plan_reuse(
     request: CacheRequest,
     stored: StoredResponse,
     now_s: int,
-    directives: Directives,
     is_uncacheable: bool,
     policy: SharedCachePolicy,
 ) -> Plan:
-    ttl_s = stored.ttl_s(now_s)
-    is_fresh = stored.is_fresh(now_s) and not stored.meta.must_validate
-    objection = _request_objection(stored, now_s, directives) or _doubt(request, stored, now_s)
-    if is_fresh and objection is None:
-        return serve(request, stored, now_s, Outcome.HIT, "fresh")
-    if objection is not None:
+    may_serve, reason = call_caching_rule(
+        "decide_reuse", request.fields, _pack_freshness(stored), now_s, policy.native
+    )
+    if not may_serve:
+        forward = b"stale" if reason == "stale" else b"request"
         validators = _validators(stored, now_s, policy)
-        return _revalidate(request, stored, b"request", objection, validators, is_uncacheable)
-    if stored.meta.may_serve_stale:
-        stale_s = -ttl_s
-        if _accepts_stale(directives, stale_s):
-            return serve(request, stored, now_s, Outcome.STALE, "max-stale")
-        if stale_s < stored.stale_while_revalidate_s:
-            refresh = _background(request, stored, now_s, policy)
-            return serve(request, stored, now_s, Outcome.STALE, "stale-while-revalidate", refresh)
-    validators = _validators(stored, now_s, policy)
-    return _revalidate(request, stored, b"stale", "stale", validators, is_uncacheable)
+        return _revalidate(request, stored, forward, reason, validators, is_uncacheable)
+    refresh = None
+    if reason == "stale-while-revalidate":
+        refresh = _background(request, stored, now_s, policy)
+    outcome = Outcome.HIT if reason == "fresh" else Outcome.STALE
+    return serve(request, stored, now_s, outcome, reason, refresh)
 
 
-def _request_objection(stored: StoredResponse, now_s: int, directives: Directives) -> str | None:
-    """The request directive that forbids plain reuse. Source: RFC 9111 section 5.2.1."""
-    if not directives.members:
-        return None
-    if b"no-cache" in directives:
-        return "request-no-cache"
-    max_age_s = directives.seconds(b"max-age")
-    if max_age_s is not None and stored.age_s(now_s) > max_age_s:
-        return "request-max-age"
-    min_fresh_s = directives.seconds(b"min-fresh")
-    if min_fresh_s is not None and stored.ttl_s(now_s) < min_fresh_s:
-        return "request-min-fresh"
-    return None
-
-
-def _doubt(request: CacheRequest, stored: StoredResponse, now_s: int) -> str | None:
-    """The wish for a validation of what no origin has called fresh, whatever the policy says of
-    wishes: a guess is worth less than a client's word, as apt and a browser's reload know.
-    """
-    if not stored.meta.freshness_source.startswith(HEURISTIC):
-        return None
-    directives = request_directives(request.fields)
-    if b"no-cache" in directives:
-        return "request-no-cache"
-    max_age_s = directives.seconds(b"max-age")
-    if max_age_s is not None and (max_age_s == 0 or stored.age_s(now_s) > max_age_s):
-        return "request-max-age"
-    return None
-
-
-def _accepts_stale(directives: Directives, stale_s: int) -> bool:
-    """Whether max-stale covers this staleness; without argument it covers any."""
-    if not directives.members:
-        return False
-    members = directives.all(b"max-stale")
-    if len(members) == 1 and members[0].argument is None and not members[0].is_malformed:
-        return True
-    limit_s = directives.seconds(b"max-stale")
-    return limit_s is not None and stale_s <= limit_s
+def _pack_freshness(stored: StoredResponse) -> tuple[object, ...]:
+    """Return `Stored` of zig/src/http/caching/reuse.zig."""
+    return (
+        stored.born_s,
+        stored.expires_s,
+        stored.stale_while_revalidate_s,
+        stored.stale_if_error_s,
+        stored.meta.must_validate,
+        stored.meta.may_serve_stale,
+        stored.meta.freshness_source.encode(),
+    )
 
 
 def serve(
@@ -319,7 +280,7 @@ def may_use_stale_budget(stored: StoredResponse, policy: SharedCachePolicy) -> b
 
 def may_borrow(request: CacheRequest) -> bool:
     """Whether it is for this client: not if he may have a page of his own, or reloads."""
-    return not request.is_personal and not request_directives(request.fields).members
+    return not request.is_personal and request_directives(request.fields).is_empty
 
 
 def plan_stale_hit(
@@ -402,11 +363,7 @@ def on_origin_failure(
 ) -> Serve | Reject:
     """What to answer when the origin gave an error `status` (500, 502 to 504) or nothing at all.
 
-    A stale answer needs stale-if-error, or no answer at all and an operator who allows it; a proxy
-    that says that it got none has none either. An origin that forbids stale answers gets its way in
-    every case.
-    Source: RFC 9111 sections 4.2.4, 4.3.3 and 5.2.2.2 (504 where validation is compulsory);
-    RFC 5861 section 4.
+    `decideOnFailure` in zig/src/http/caching/reuse.zig decides whether `stored` may be served.
     """
     rejection = Reject(
         504 if is_timeout else 502, "origin-timeout" if is_timeout else "origin-failed"
@@ -418,15 +375,10 @@ def on_origin_failure(
         return rejection
     if partial_content.is_part(usable) and not partial_content.covers(request, usable, now_s):
         return rejection
-    if not usable.meta.may_serve_stale:
-        return Reject(504, "must-revalidate") if status is None else rejection
-    stale_s = -usable.ttl_s(now_s)
-    if stale_s <= 0 and status is None:
-        return serve(request, usable, now_s, Outcome.HIT, "origin-failed")
-    covered = status is None or status in SERVER_ERROR_STATUSES
-    if covered and stale_s < usable.stale_if_error_s:
-        return serve(request, usable, now_s, Outcome.STALE, "stale-if-error")
-    is_disconnected = status is None or status in GATEWAY_STATUSES
-    if is_disconnected and stale_s < policy.stale_when_disconnected_s:
-        return serve(request, usable, now_s, Outcome.STALE, "disconnected")
-    return rejection
+    may_serve, reason = call_caching_rule(
+        "decide_on_failure", _pack_freshness(usable), status, now_s, policy.native
+    )
+    if not may_serve:
+        return Reject(504, reason) if reason == "must-revalidate" else rejection
+    outcome = Outcome.HIT if reason == "origin-failed" else Outcome.STALE
+    return serve(request, usable, now_s, outcome, reason)

@@ -9,15 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from neuro.cache.cookie_sharing_rules import (
-    includes,
-    is_for_all,
-    keep_from_others,
-    may_guess,
-    may_keep_authorized,
-)
-from neuro.cache.date_headers_after_revalidation import KEPT_BODY_BYTES, are_only_later
-from neuro.cache.entry_meta import EntryMeta
+from neuro.cache.cookie_sharing_rules import includes, keep_from_others
 from neuro.cache.http_messages import (
     NEEDS_PYTHON,
     SOFT_PURGED,
@@ -40,54 +32,27 @@ from neuro.cache.request_outcome_types import (
     StreamOnly,
     Write,
 )
-from neuro.cache.response_cacheability import (
-    clamp_s,
-    evaluate,
-    facts_of,
-    flags_of,
-    measure_freshness,
-    storable_fields,
-    with_ancient_age,
-)
+from neuro.cache.response_cacheability import clamp_s, evaluate, evaluate_update, with_ancient_age
 from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.cache.slices import partial_content
 from neuro.cache.slices.slice_layout import is_manifest
 from neuro.cache.slices.slicing_decision import plan_slices
-from neuro.cache.variants import place_variant, selecting_names
-from neuro.http.caching.cache_deception import is_deceptive
-from neuro.http.caching.conditional_requests import (
-    has_validator,
-    matches_head,
-    merge_fields,
-    select_for_update,
-)
-from neuro.http.caching.freshness import Freshness, single_date_s, with_date
+from neuro.cache.variants import place_variant
+from neuro.http.caching.conditional_requests import matches_head, may_update
+from neuro.http.caching.freshness import single_date_s
 from neuro.http.caching.invalidation import (
-    REPEAT_STATUSES,
-    invalidated_destination,
-    invalidated_groups,
-    invalidated_uris,
+    Invalidation,
+    find_invalidation,
     origin_of,
     same_origin_uri,
 )
-from neuro.http.caching.surrogate_headers import SURROGATE_CONTROL, SURROGATE_KEY, TAG_FIELDS
-from neuro.http.caching.vary import add_vary
-from neuro.http.content.ranges import parse_content_range
-from neuro.http.headers import Headers
-from neuro.http.methods_and_statuses import (
-    BAD_REQUEST_STATUSES,
-    FORBIDDEN_STATUSES,
-    SERVER_ERROR_STATUSES,
-    is_live_stream,
-    is_successful,
-)
+from neuro.http.methods_and_statuses import SERVER_ERROR_STATUSES
 from neuro.http.proxying.implicit_vary import needs_implicit_vary
+from neuro.native import call_caching_rule
 from neuro.record_decorator import record
 
 # Describe the content of a request, which a GET has not.
 _OF_BODY: Final = (b"content-type", b"content-encoding", b"content-length", b"content-language")
-# These report a problem with one request or one client, not the state of the URL.
-_CLIENT_STATUSES: Final = FORBIDDEN_STATUSES | BAD_REQUEST_STATUSES | {405, 414}
 
 
 def plan_response(
@@ -112,12 +77,15 @@ def plan_response(
     """
     times = (request_time_s, response_time_s)
     if isinstance(plan, PassThrough):
-        invalidated = _invalidated_keys(request, plan.method, response)
+        invalidation = find_invalidation(
+            plan.method, request.key, request.fields, response.status, response.fields
+        )
+        keys = _invalidated_keys(request, invalidation)
+        groups = tuple((origin_of(request.key), name) for name in invalidation.groups)
         stored = _store_post_response(request, response, plan, times, policy, marker, nonce)
-        names = invalidated_groups(plan.method, response.status, response.fields)
-        groups = tuple((origin_of(request.key), name) for name in names)
-        plain = StreamOnly(plan.reason, delete=invalidated, delete_groups=groups)
-        return plain if stored is None else replace(stored, delete_groups=groups)
+        if stored is None:
+            return StreamOnly(plan.reason, delete=keys, delete_groups=groups)
+        return replace(stored, delete=(*keys, *stored.delete), delete_groups=groups)
     if response.status in SERVER_ERROR_STATUSES and plan.stored is not None:
         fallback = on_origin_failure(
             request, plan.stored, response_time_s, policy, status=response.status
@@ -154,15 +122,10 @@ def plan_response(
     return _store_or_stream(request, response, plan, times, policy, marker, nonce)
 
 
-def _invalidated_keys(
-    request: CacheRequest, method: bytes, response: OriginResponse
-) -> tuple[bytes, ...]:
+def _invalidated_keys(request: CacheRequest, invalidation: Invalidation) -> tuple[bytes, ...]:
     # Site keys are target URIs themselves; the object API invalidates by its own rules.
-    uris = invalidated_uris(method, request.key, response.status, response.fields)
-    uris += invalidated_destination(method, request.key, response.status, request.fields)
-    keys = tuple(key for uri in uris for key in target_uri_keys(uri))
-    if response.status in REPEAT_STATUSES:
-        # Nothing has changed. In particular, a redirect to HTTPS must not drop the HTTPS copy.
+    keys = tuple(key for uri in invalidation.uris for key in target_uri_keys(uri))
+    if invalidation.is_redirected:
         return tuple(key for key in keys if url_of(key) == url_of(request.key))
     return keys
 
@@ -180,7 +143,7 @@ def _store_post_response(
 
     Source: RFC 9110 section 9.3.3: explicit freshness, and a Content-Location equal to the target.
     """
-    if plan.method != b"POST" or not is_successful(response.status) or response.status == 206:
+    if plan.method != b"POST" or not 200 <= response.status < 300 or response.status == 206:
         return None
     location = response.fields.get_single(b"content-location")
     if location is None or same_origin_uri(request.key, location) != request.key:
@@ -195,10 +158,7 @@ def _store_post_response(
     if keep_from_others(requested, response, fetch, policy):
         return None
     stored = _store_or_stream(requested, response, fetch, times, policy, marker, nonce)
-    if not isinstance(stored, StorePlan) or not stored.meta.is_explicit:
-        return None
-    invalidated = _invalidated_keys(request, plan.method, response)
-    return replace(stored, delete=(*invalidated, *stored.delete))
+    return stored if isinstance(stored, StorePlan) and stored.meta.is_explicit else None
 
 
 def _refetch(plan: Fetch | Revalidate) -> Refetch:
@@ -217,26 +177,15 @@ def _store_or_stream(
     marker: StoredResponse | None,
     nonce: int,
 ) -> StorePlan | StreamOnly:
-    decision = evaluate(request, response.status, response.fields, policy)
-    if not decision.storable:
-        return _rejection_reason(decision.reason, request, response, plan)
-    freshness = measure_freshness(request, response.status, response.fields, times, policy)
-    fields = storable_fields(response.fields, times[1], policy)
+    evaluation = evaluate(request, response, times, policy)
+    if isinstance(evaluation, str):
+        return _rejection_reason(evaluation, request, response, plan)
+    fields, freshness, meta = evaluation.fields, evaluation.freshness, evaluation.meta
     part = None
     if response.status == 206:
         part = partial_content.take_part(plan.stored, response, fields, times[1], policy)
-    named = selecting_names(request.key, response.fields, policy)
-    facts = facts_of(response.fields, freshness, times)
-    meta = EntryMeta(vary_names=named, rules_digest=policy.rules_digest, **facts)
-    denial = find_uselessness(request, response, freshness, fields, times[1], policy)
-    is_his = request.has_own_cookie and not is_for_all(response.fields, meta, freshness.lifetime_s)
-    if denial is None and is_his:
-        denial = "cookie-without-freshness"
-    if denial is None and b"authorization" in request.fields:
-        is_public = decision.reason == "public"
-        denial = None if may_keep_authorized(meta, is_public=is_public) else "authorization"
-    if denial is not None or isinstance(part, str):
-        return _rejection_reason(denial or str(part), request, response, plan)
+    if isinstance(part, str):
+        return _rejection_reason(part, request, response, plan)
     status, body_length = response.status, response.body_length
     if part is not None:
         meta = replace(meta, part_offset=part.span.offset, complete_length=part.total)
@@ -257,9 +206,9 @@ def _store_or_stream(
         stale_while_revalidate_s=freshness.stale_while_revalidate_s,
         stale_if_error_s=freshness.stale_if_error_s,
         last_modified_s=0 if modified_s is None else clamp_s(modified_s),
-        flags=flags_of(status, response.fields, policy, freshness, place.meta),
+        flags=evaluation.flags_for(status),
         meta=place.meta,
-        reason=decision.reason,
+        reason=evaluation.reason,
         may_share=freshness.expires_s > times[1],
         marker=place.marker,
         delete=place.delete,
@@ -270,12 +219,9 @@ def _store_or_stream(
 def _rejection_reason(
     reason: str, request: CacheRequest, response: OriginResponse, plan: Fetch | Revalidate
 ) -> StreamOnly:
-    # A response that describes the URL supersedes the stored one. A server error does not, and
-    # neither does a response that the client has provoked.
-    status = response.status
-    is_definite = status < 500 and status not in _CLIENT_STATUSES and reason != "request-no-store"
-    if plan.forward == b"request" and status >= 400 and status not in (404, 410):
-        is_definite = False  # The client forced a fetch and was rejected, perhaps by a firewall.
+    is_definite = reason != "request-no-store" and call_caching_rule(
+        "describes_resource", response.status, plan.forward == b"request"
+    )
     is_ours = b"authorization" not in request.fields and b"range" not in plan.fields
     if plan.stored is not None and is_definite and is_ours and not request.is_personal:
         return StreamOnly(reason, delete=(plan.stored.key,), is_uncacheable=True)
@@ -300,14 +246,14 @@ class Revalidation:
 
 def renew_by_304(revalidation: Revalidation, stored: StoredResponse) -> Freshen:
     """What a 304 makes of the response whose validators were sent."""
-    selection = select_for_update(
+    is_selected, reason = may_update(
         stored.fields, revalidation.response.fields, revalidation.times[1]
     )
-    if not selection.is_selected and not revalidation.policy.revalidates_on_other_etag:
+    if not is_selected and not revalidation.policy.revalidates_on_other_etag:
         # The origin confirmed the validator that was sent, so this one reuse is right; to update
         # from a 304 that speaks of another representation is not (RFC 9111 section 4.3.4).
-        return Freshen(stored, Write.NOTHING, selection.reason, False)
-    return _renew(revalidation, stored, selection.reason)
+        return Freshen(stored, Write.NOTHING, reason, False)
+    return _renew(revalidation, stored, reason)
 
 
 def renew_by_head(
@@ -330,49 +276,27 @@ def _renew(revalidation: Revalidation, stored: StoredResponse, reason: str) -> F
     Source: RFC 9111 sections 3.2, 4.3.4 and 4.3.5.
     """
     request, times, policy = revalidation.request, revalidation.times, revalidation.policy
-    merged = _merge(revalidation, stored)
-    age_lines = ((b"Age", value) for value in revalidation.response.fields.get_all(b"age"))
-    told = merged.extend(age_lines)
-    freshness = measure_freshness(request, stored.status, told, times, policy, is_public=True)
-    kept = storable_fields(merged, times[1], policy)
-    kept = with_ancient_age(kept, freshness.born_s, times[1])
-    meta = replace(stored.meta, **facts_of(merged, freshness, times))
+    is_storable, evaluation = evaluate_update(request, stored, revalidation.response, times, policy)
+    freshness, names = evaluation.freshness, evaluation.meta.vary_names
     fresh = replace(
         stored,
-        fields=kept,
+        fields=with_ancient_age(evaluation.fields, freshness.born_s, times[1]),
         born_s=min(freshness.born_s, TIME_MAX_S),
         expires_s=clamp_s(freshness.expires_s),
         stale_while_revalidate_s=freshness.stale_while_revalidate_s,
         stale_if_error_s=freshness.stale_if_error_s,
-        flags=flags_of(stored.status, merged, policy, freshness, meta)
-        | (NEEDS_PYTHON if is_manifest(stored) else 0),
-        meta=meta,
+        flags=evaluation.flags_for(stored.status) | (NEEDS_PYTHON if is_manifest(stored) else 0),
+        meta=replace(evaluation.meta, vary_names=stored.meta.vary_names),
     )
-    decision = evaluate(request, stored.status, merged, policy)
-    if not decision.storable:
+    if not is_storable:
         # A 304 describes the stored representation itself, whichever client it is sent to.
-        delete = () if decision.reason == "request-no-store" else (stored.key,)
-        return Freshen(fresh, Write.NOTHING, decision.reason, False, delete=delete)
+        delete = () if evaluation.reason == "request-no-store" else (stored.key,)
+        return Freshen(fresh, Write.NOTHING, evaluation.reason, False, delete=delete)
     may_share = freshness.expires_s > times[1]
-    names = selecting_names(request.key, merged, policy)
     if not set(names).issubset(stored.meta.vary_names):
         return _move(revalidation, fresh, names, reason, may_share=may_share)
     write = Write.TIMES if _is_same(stored, fresh) else Write.FIELDS
     return Freshen(fresh, write, reason, may_share)
-
-
-def _merge(revalidation: Revalidation, stored: StoredResponse) -> Headers:
-    """All that is known of the response now, what is for this cache alone included."""
-    update = with_date(revalidation.response.fields, revalidation.times[1])
-    merged = merge_fields(stored.fields, update, revalidation.policy.targets)
-    # What chose the response once still does, though many a 304 leaves it out; what is new counts
-    # from now on.
-    merged = add_vary(merged, *update.list_members(b"vary"))
-    if SURROGATE_CONTROL not in merged and stored.meta.surrogate_control:
-        merged = merged.append(SURROGATE_CONTROL, stored.meta.surrogate_control)
-    if not any(name in merged for name in TAG_FIELDS):
-        merged = merged.extend((SURROGATE_KEY, tag) for tag in stored.meta.tags)
-    return merged
 
 
 def _move(
@@ -398,59 +322,13 @@ def _move(
 
 def _is_same(stored: StoredResponse, fresh: StoredResponse) -> bool:
     """Whether nothing but its times has changed."""
-    is_long = (stored.body_length or 0) > KEPT_BODY_BYTES
-    is_same = fresh.fields == stored.fields or (
-        is_long and are_only_later(stored.fields, fresh.fields, fresh.born_s)
-    )
+    heads = stored.fields.to_bytes(), fresh.fields.to_bytes()
     return (
-        is_same
-        and fresh.born_s >= 0
+        fresh.born_s >= 0
+        and call_caching_rule("may_keep_head", *heads, stored.body_length or 0, fresh.born_s)
         and fresh.flags == stored.flags & ~SOFT_PURGED
         and fresh.meta.tags == stored.meta.tags
         and fresh.meta.must_validate == stored.meta.must_validate
         and fresh.meta.may_serve_stale == stored.meta.may_serve_stale
         and fresh.meta.surrogate_control == stored.meta.surrogate_control
     )
-
-
-# -- Whether a response that may be stored is worth its room.
-
-
-def find_uselessness(
-    request: CacheRequest,
-    response: OriginResponse,
-    freshness: Freshness,
-    fields: Headers,
-    now_s: int,
-    policy: SharedCachePolicy,
-) -> str | None:
-    """Why a response that may be stored is not worth it, or None."""
-    if is_live_stream(response.fields):
-        return "live-stream"
-    if response.status == 200 and _is_only_part(response):
-        return "range-malformed"
-    if policy.rejects_deceptive_types and is_deceptive(
-        request.key, response.fields.get(b"content-type")
-    ):
-        return "content-type"
-    if response.body_length is not None and response.body_length > policy.object_bytes_max:
-        return "too-large"
-    window_s = max(freshness.stale_while_revalidate_s, freshness.stale_if_error_s)
-    if freshness.expires_s + window_s > now_s:
-        return None
-    if not policy.stores_for_validation or not has_validator(fields, now_s):
-        return "no-freshness-no-validator"
-    if freshness.source == "none" and not may_guess(request, fields):
-        # A sloppy origin compares dates of a template, not of the page it made for this user.
-        return "cookie-without-freshness"
-    return None
-
-
-def _is_only_part(response: OriginResponse) -> bool:
-    """Whether the Content-Range of a 200 indicates that bytes are missing from the body."""
-    parsed = parse_content_range(response.fields.get(b"content-range") or b"")
-    if parsed is None:
-        return False
-    span, total = parsed[0], parsed[1] or parsed[0].end
-    is_short = response.body_length is not None and response.body_length < total
-    return span.length != total or is_short

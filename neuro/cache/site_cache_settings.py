@@ -7,7 +7,7 @@ unconfigured cache does not leak private responses.
 from __future__ import annotations
 
 from collections.abc import Callable, Container
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from neuro.http.caching.cache_control import DEFAULT_TARGETS
 from neuro.http.caching.freshness import DEFAULT_HEURISTIC, HeuristicRule
@@ -74,3 +74,25 @@ class SharedCachePolicy:
     rules_digest: bytes = b""
     # Targeted cache control headers (RFC 9213). The first one present is used.
     targets: tuple[bytes, ...] = DEFAULT_TARGETS
+    # The settings that the caching rules read, as `Policy` in zig/src/http/caching/types.zig.
+    native: tuple[object, ...] = field(init=False, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        native = (
+            self.default_ttl_s,
+            self.negative_ttl_s,
+            self.heuristic,
+            self.object_bytes_max,
+            self.stale_when_disconnected_s,
+            self.respects_request_directives,
+            self.stores_set_cookie,
+            self.stores_bad_request,
+            self.stores_for_validation,
+            self.rejects_deceptive_types,
+            self.s_maxage_forbids_stale,
+            self.selecting_names,
+            self.handled_vary,
+            self.implicit_vary_names,
+            self.targets,
+        )
+        object.__setattr__(self, "native", native)

@@ -12,6 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import accumulate
+from typing import cast
 
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import NEEDS_PYTHON, VARIANTS, CacheRequest, StoredResponse
@@ -19,9 +20,10 @@ from neuro.cache.key import has_implicit_vary, variant_key, variant_suffix
 from neuro.cache.request_outcome_types import MarkerPlan
 from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.http.caching.conditional_requests import stored_etag
-from neuro.http.caching.vary import SelectingValues, fitting_values, kept_values, parse_vary
+from neuro.http.caching.vary import SelectingValues, fitting_values, kept_values
 from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding_headers import is_rewritten
+from neuro.native import call_caching_rule
 from neuro.record_decorator import record
 
 # The suffixes of a marker's variants are part of its meta, whose size is bounded.
@@ -46,30 +48,8 @@ def selecting_names(key: bytes, fields: Headers, policy: SharedCachePolicy) -> t
     Args:
         key: the primary key of the request: not every way of asking gets the page.
     """
-    named = parse_vary(fields) or ()
-    shown = _shown_names(fields)
-    if has_implicit_vary(key):
-        shown.update(policy.implicit_vary_names)
-    if not shown.issubset(named):
-        named = tuple(sorted(shown.union(named)))
-    if policy.handled_vary or policy.selecting_names:
-        kept = set(named) - policy.handled_vary
-        named = tuple(sorted(kept.union(policy.selecting_names)))
-    return named
-
-
-def _shown_names(fields: Headers) -> set[bytes]:
-    """What a response shows to have chosen it, though many a server leaves it out of Vary.
-
-    nginx does by default (gzip_vary), and then whoever asked first decided for clients that cannot
-    decompress. An Access-Control-Allow-Origin for one origin shuts out the pages of all others.
-    """
-    shown = set()
-    if b"content-encoding" in fields:
-        shown.add(b"accept-encoding")
-    if fields.get(b"access-control-allow-origin") not in (None, b"*"):
-        shown.add(b"origin")
-    return shown
+    names = call_caching_rule("selecting_names", fields, has_implicit_vary(key), policy.native)
+    return cast("tuple[bytes, ...]", names)
 
 
 def needs_wider_selection(

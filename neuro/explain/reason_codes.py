@@ -7,11 +7,76 @@ a code that is missing here.
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, NamedTuple
 
-from neuro.http.caching.storability import RULES as STORABILITY
-from neuro.http.caching.storability import Rule
 
+class Rule(NamedTuple):
+    """A reason code (`word`), the RFC section or setting that it comes from, and its meaning."""
+
+    word: str
+    source: str
+    text: str
+
+
+_UNCACHEABLE: Final = (
+    Rule("method", "RFC 9111 section 3", "responses to this method are not cacheable"),
+    Rule("status-not-final", "RFC 9111 section 3", "an interim (1xx) response is not cacheable"),
+    Rule(
+        "partial-content", "RFC 9111 section 3.3", "a 206 response is cached only as a byte range"
+    ),
+    Rule(
+        "not-modified",
+        "RFC 9111 section 3",
+        "a 304 response updates the cached response and is not cached itself",
+    ),
+    Rule(
+        "status-never-stored",
+        "RFC 6585; docs/concepts/what-is-cached.md",
+        "this status applies to one request or client; caching it would affect all clients",
+    ),
+    Rule(
+        "must-understand",
+        "RFC 9111 section 5.2.2.3",
+        "the response has `must-understand`, and its status code is unknown",
+    ),
+    Rule("no-store", "RFC 9111 section 5.2.2.5", "the response has `no-store`"),
+    Rule(
+        "private",
+        "RFC 9111 section 5.2.2.7",
+        "the response is `private`: it is intended for one user",
+    ),
+    Rule("request-no-store", "RFC 9111 section 5.2.1.5", "the request has `no-store`"),
+    Rule(
+        "authorization",
+        "RFC 9111 section 3.5",
+        "the request has an Authorization header, and the origin does not allow shared caching "
+        "for this TTL",
+    ),
+    Rule(
+        "set-cookie",
+        "RFC 9111 section 7.3; docs/guides/caching/cookies.md",
+        "the response has Set-Cookie; caching it would give all clients the same cookie",
+    ),
+    Rule("vary-star", "RFC 9111 section 4.1", "`Vary: *` never matches a later request"),
+    Rule(
+        "no-explicit-freshness",
+        "RFC 9111 section 3",
+        "the response has no explicit TTL, is not `public`, and its status is not cacheable by "
+        "default",
+    ),
+)
+_CACHEABLE: Final = (
+    Rule("ttl-rule", "site.ttl", "a TTL rule of the site sets the TTL"),
+    Rule("public", "RFC 9111 section 5.2.2.9", "the response is `public`"),
+    Rule(
+        "s-maxage",
+        "RFC 9111 section 5.2.2.10",
+        "the origin sets a TTL for shared caches with `s-maxage`",
+    ),
+    Rule("max-age", "RFC 9111 section 5.2.2.1", "the origin sets a TTL with `max-age`"),
+    Rule("expires", "RFC 9111 section 5.3", "the origin sets an expiration time with Expires"),
+    Rule("status", "RFC 9110 section 15.1", "the status is cacheable by default"),
+)
 _REUSE: Final = (
     Rule("fresh", "RFC 9111 section 4.2", "the cached response is fresh"),
     Rule(
@@ -275,8 +340,10 @@ _DENIAL: Final = (
     Rule("bad-request", "RFC 9112", "the request is malformed, too large or too slow"),
     Rule("failure", "neurocache", "internal error; see the node's log"),
 )
-REASONS: Final = STORABILITY | {
-    rule.word: rule for rule in (*_REUSE, *_FORWARD, *_FAILURE, *_RESPONSE, *_DENIAL)
+REASONS: Final = {
+    rule.word: rule
+    for rules in (_UNCACHEABLE, _CACHEABLE, _REUSE, _FORWARD, _FAILURE, _RESPONSE, _DENIAL)
+    for rule in rules
 }
 _PEER: Final = re.compile(r"peer-(\d+)")
 _UNKNOWN_SOURCE: Final = "neurocache"

@@ -2,8 +2,8 @@
 
 Owns that answer. Never a rule of its own: it lets the site judge a few responses that speak in this
 way, with and without a lifetime, fresh and spent, and reads off what was done. What is left to the
-engine is the arithmetic that tells which of them a real one is (`apply_terms`). Whatever cannot be
-said so stays Python's. The other half is zig/src/fastpath/response_template.zig.
+engine is the arithmetic that tells which of them a real one is (`freshness.apply`). Anything else
+stays on the slow path. The other half is zig/src/fastpath/response_template.zig.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ _READ_NAMES: Final = frozenset(TAG_FIELDS) | frozenset(
 """Their values count, and are another each time."""
 _VALIDATORS: Final = (b"date", b"etag", b"expires", b"last-modified")
 _SOURCES: Final = {EXPIRES: 1, HEURISTIC: 2}
-_NO_TERMS: Final = Terms("none", 0, False, False, 0, 0)
+_NO_TERMS: Final = Terms("none", 0)
 
 Action = IntFlag("Action", "PASSED SHOWN STORED IN_304 UPDATES")
 Does = IntEnum("Does", "PYTHON PASS PASS_UNCACHEABLE PASS_INVALIDATING STORE", start=0)

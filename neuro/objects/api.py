@@ -21,7 +21,7 @@ from neuro.cache.purge_rule import PurgeInvalid
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
 from neuro.errors import ObjectTooLarge, SlabFull
 from neuro.http.bearer_auth import Tokens
-from neuro.http.caching.cache_control import parse_cache_control
+from neuro.http.caching.cache_control import response_directives
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.conditional_requests import stored_etag, strongly_equal, weakly_equal
 from neuro.http.caching.freshness import explicit_lifetime_s
@@ -265,8 +265,8 @@ class ObjectApi:
         key = exchange.request.key
         now_s = self._clock.wall_s()
         headers = self._build_headers(exchange, upload.etag, now_s)
-        lifetime = explicit_lifetime_s(headers, parse_cache_control(headers), now_s)
-        expires = TIME_NEVER if lifetime is None else min(now_s + lifetime[0], TIME_MAX_S)
+        lifetime = explicit_lifetime_s(headers, response_directives(headers, ()), now_s)
+        expires = TIME_NEVER if lifetime is None else min(now_s + lifetime, TIME_MAX_S)
         meta = EntryMeta(
             request_time_s=now_s,
             response_time_s=now_s,

@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING
 
 from neuro.errors import UpstreamError
 from neuro.http.caching.conditional_requests import (
-    matches_none_match,
+    is_not_modified,
     not_modified_fields,
-    stored_etag,
 )
 
 if TYPE_CHECKING:
@@ -73,8 +72,7 @@ async def pass_response(
 
 def _is_held(request: Headers, response: Headers) -> bool:
     """Whether the client has this response already: its tag says so, which needs no clock."""
-    held = request.combined(b"if-none-match")
-    return held is not None and matches_none_match(held, stored_etag(response))
+    return b"if-none-match" in request and is_not_modified(request, response, 0, 0)
 
 
 async def relay_entry(

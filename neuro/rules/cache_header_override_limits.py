@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 from neuro.cache.cookie_sharing_rules import is_static
 from neuro.http.caching.cache_control import DEFAULT_TARGETS, Directives, response_directives
 from neuro.http.caching.freshness import WINDOWS
-from neuro.http.caching.storability import allows_authorized
 from neuro.http.caching.vary import parse_vary
 from neuro.http.dates import parse_date_s
 from neuro.http.headers import Headers
@@ -58,7 +57,7 @@ def classify_response(
     directives = response_directives(headers)
     if b"no-store" in directives or directives.is_unqualified(b"private"):
         return Scope.BROWSER
-    if b"authorization" in request.fields and not allows_authorized(directives):
+    if b"authorization" in request.fields and not directives.allows_authorized:
         return Scope.BROWSER
     # An unknown header, such as `X-Api-Key`, may identify the client as a session cookie does.
     unkeyed = request.unkeyed.difference(keyed, parse_vary(headers) or ())
@@ -108,8 +107,8 @@ def _is_within(new: Directives, old: Directives, scope: Scope) -> bool:
         return True
     if old.is_unqualified(b"private") and not is_private:
         return False
-    if scope is Scope.BROWSER and _lifetime_s(new) and allows_authorized(new):
-        return allows_authorized(old) and _lifetime_s(new) <= _lifetime_s(old)
+    if scope is Scope.BROWSER and _lifetime_s(new) and new.allows_authorized:
+        return old.allows_authorized and _lifetime_s(new) <= _lifetime_s(old)
     is_bounded = is_private or any(name in new for name in (b"max-age", b"s-maxage", b"no-cache"))
     return is_bounded and _lifetime_s(new) <= _lifetime_s(old)
 

@@ -117,7 +117,7 @@ def evaluate_edit(evaluated: Headers, told: Headers, now_s: int) -> Headers:
     explicit = explicit_lifetime_s(evaluated, directives, now_s)
     if explicit is None:
         return evaluated
-    value = _render(own, directives, b"max-age", explicit[0])
+    value = _render(own, directives, b"max-age", explicit)
     return evaluated.without(RULE_FIELD).append(RULE_FIELD, value)
 
 
@@ -145,7 +145,7 @@ def _speak(rule: TtlRule, fields: Headers, now_s: int) -> bytes | None:
     explicit = explicit_lifetime_s(fields, directives, now_s)
     if rule.mode == "default" and explicit is not None:
         return None
-    if rule.mode == "cap" and (explicit is None or explicit[0] <= ttl_s):
+    if rule.mode == "cap" and (explicit is None or explicit <= ttl_s):
         return None
     name = b"s-maxage" if b"s-maxage" in directives else b"max-age"
     value = _render(directives, directives, name, ttl_s)

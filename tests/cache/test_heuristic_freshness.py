@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.cache.http_messages import CacheRequest
-from neuro.cache.response_cacheability import measure_freshness
+from neuro.cache.http_messages import CacheRequest, OriginResponse
+from neuro.cache.response_cacheability import evaluate
 from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
@@ -20,8 +20,10 @@ def guess(
     headers = Headers([(b"Last-Modified", format_date(NOW_S - unchanged_s)), *lines])
     policy = SharedCachePolicy(find_rate={b"http://site/": rate}.__getitem__)
     request = CacheRequest(b"GET", b"http://site/", requested, has_own_cookie=cookie)
-    found = measure_freshness(request, 200, headers, (NOW_S, NOW_S), policy)
-    return found.lifetime_s, found.source
+    found = evaluate(request, OriginResponse(200, headers), (NOW_S, NOW_S), policy)
+    if isinstance(found, str):
+        return 0, found
+    return found.freshness.lifetime_s, found.meta.freshness_source
 
 
 @pytest.mark.parametrize(
@@ -50,4 +52,4 @@ def test_explicit_freshness_disables_the_heuristic() -> None:
 
 
 def test_request_with_a_cookie_disables_the_heuristic() -> None:
-    assert guess(unchanged_s=10_000, rate=1, cookie=True)[0] == 0
+    assert guess(unchanged_s=10_000, rate=1, cookie=True) == (0, "cookie-without-freshness")

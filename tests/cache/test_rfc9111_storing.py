@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.http.caching.storability import Storability, evaluate_storability
+from neuro.cache import CacheRequest, OriginResponse, SharedCachePolicy
+from neuro.cache.response_cacheability import evaluate
 from neuro.http.headers import Headers
-from neuro.http.proxying.hop_by_hop import remove_hop_by_hop, remove_unstorable
+from neuro.http.proxying.hop_by_hop import remove_hop_by_hop
+from tests.http.caching_rules import Storability, evaluate_storability
 
 
 def check(
@@ -26,6 +28,14 @@ def check(
         allow_set_cookie=allow_set_cookie,
         request_no_store=request_no_store,
     )
+
+
+def stored_names(*lines: tuple[bytes, bytes]) -> tuple[bytes, ...]:
+    request = CacheRequest(b"GET", b"http://h/", Headers())
+    response = OriginResponse(200, Headers([(b"Cache-Control", b"max-age=60"), *lines]))
+    result = evaluate(request, response, (1_000, 1_000), SharedCachePolicy())
+    assert not isinstance(result, str)
+    return result.fields.without(b"cache-control", b"date").names()
 
 
 CACHEABLE = ("Cache-Control", "max-age=60")
@@ -147,12 +157,12 @@ def test_3_1_connection_and_the_headers_it_lists_are_not_stored() -> None:
 def test_3_1_headers_specific_to_the_proxy_are_not_stored() -> None:
     lines = [(b"Proxy-Authenticate", b"x"), (b"Proxy-Authentication-Info", b"x")]
     lines += [(b"Proxy-Authorization", b"x"), (b"ETag", b'"a"')]
-    assert remove_unstorable(Headers(lines)) == Headers(((b"ETag", b'"a"'),))
+    assert stored_names(*lines) == (b"etag",)
 
 
 def test_5_2_2_4_headers_named_by_no_cache_are_not_stored() -> None:
-    headers = Headers(((b"A", b"1"), (b"B", b"2")))
-    assert remove_unstorable(headers, frozenset((b"a",))) == Headers(((b"B", b"2"),))
+    lines = ((b"Cache-Control", b'no-cache="a"'), (b"A", b"1"), (b"B", b"2"))
+    assert stored_names(*lines) == (b"b",)
 
 
 @pytest.mark.parametrize(

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.http.caching.cache_control import parse_targeted, response_directives
-from neuro.http.caching.freshness import Freshness, apply_terms, describe_terms, read_moments
-from neuro.http.caching.storability import evaluate_storability
-from neuro.http.caching.surrogate_headers import capability_line, parse_surrogate_control
+from neuro.http.caching.cache_control import response_directives
+from neuro.http.caching.freshness import Freshness
+from neuro.http.caching.surrogate_headers import capability_line
 from neuro.http.headers import Headers
+from tests.http.caching_rules import compute_freshness, evaluate_storability
 
 NOW_S = 1_700_000_000
 
@@ -18,9 +18,7 @@ def make(*lines: tuple[str, str]) -> Headers:
 
 
 def fresh(*lines: tuple[str, str]) -> Freshness:
-    return apply_terms(
-        describe_terms(200, make(*lines), NOW_S), read_moments(make(*lines), NOW_S, NOW_S)
-    )
+    return compute_freshness(make(*lines), NOW_S)
 
 
 def is_storable(*lines: tuple[str, str]) -> bool:
@@ -28,10 +26,7 @@ def is_storable(*lines: tuple[str, str]) -> bool:
 
 
 def test_2_1_the_value_is_a_dictionary_structured_field() -> None:
-    directives = parse_targeted(
-        make(("CDN-Cache-Control", "max-age=60, private")), b"cdn-cache-control"
-    )
-    assert directives is not None
+    directives = response_directives(make(("CDN-Cache-Control", "max-age=60, private")))
     assert (directives.seconds(b"max-age"), b"private" in directives) == (60, True)
 
 
@@ -115,7 +110,10 @@ def test_3_the_first_target_of_the_list_that_is_there_wins() -> None:
 def test_edge_architecture_2_2_surrogate_control(
     value: str, expected: list[tuple[bytes, bytes | None]] | None
 ) -> None:
-    assert parse_surrogate_control(make(("Surrogate-Control", value))) == expected
+    directives = response_directives(make(("Surrogate-Control", value)))
+    assert directives.source == (b"" if expected is None else b"surrogate-control")
+    found = {name: directive.seconds for name, directive in directives.members}
+    assert found == {name: int(argument or 0) for name, argument in expected or ()}
 
 
 def test_edge_architecture_2_2_a_capability_is_added_to_the_operators() -> None:

@@ -31,8 +31,8 @@ from neuro.http.content.digest import stated_digest
 from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding_headers import Hop, is_loop, origin_request_fields
 from neuro.http.proxying.proxy_status import proxy_status
-from neuro.http.structured_fields import Item, Token, parse_list
 from neuro.proxy.synthetic_responses import error_type_of
+from tests.http.structured_values import Item, Token, parse_list
 
 NOW_S = 1_700_000_000
 HOP = Hop(b"neurocache-1", b"192.0.2.1", b"http", b"site.test")
@@ -131,7 +131,7 @@ def test_9209_2_3_a_connection_that_was_not_made_says_why(cause: OSError, expect
 
 
 def test_9209_2_the_header_is_a_list_whose_members_name_the_proxy() -> None:
-    (member,) = parse_list(proxy_status(b"connection_timeout", 'took "too" long'))
+    (member,) = parse_list(proxy_status(b"connection_timeout", 'took "too" long')) or ()
     assert isinstance(member, Item)
     assert member.value == Token("NeuroCache")
     assert member.parameters == {"error": Token("connection_timeout"), "details": 'took "too" long'}

@@ -15,9 +15,9 @@ from neuro.cache.response_store_decision import plan_response
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
 from neuro.explain.reason_codes import REASONS, get_rule
 from neuro.http.caching.freshness import CLOCKS_APART_S
-from neuro.http.caching.storability import evaluate_storability
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
+from neuro.native import call_caching_rule
 
 NOW_S = 1_800_000_000
 KEY = b"http://site.test/"
@@ -42,10 +42,9 @@ TAKES_REASON = {
     "_revalidate": 3,
     "_renew": 2,
     "Revalidate": 4,
-    "Selection": 1,
 }
 """Position of the reason argument in each call."""
-GIVES_REASON = {"_uselessness", "_request_objection", "take_part", "place_variant"}
+GIVES_REASON = {"take_part", "place_variant"}
 """Functions that return a reason."""
 
 
@@ -126,21 +125,17 @@ def reasons_in(source: str) -> set[str]:
     return found - {""}
 
 
-@pytest.mark.parametrize("book", [*BOOKS, "http/caching/conditional_requests.py"])
+@pytest.mark.parametrize("book", BOOKS)
 def test_every_returned_reason_is_in_the_catalog(book: str) -> None:
     found = reasons_in((ROOT / book).read_text(encoding="utf-8"))
     assert found, "the test looks past the reasons"
     assert found <= set(REASONS), sorted(found - set(REASONS))
 
 
-def test_storability_returns_catalog_rules() -> None:
-    from neuro.http.headers import Headers
-
-    result = evaluate_storability(
-        b"GET", Headers(), 200, Headers([(b"Cache-Control", b"no-store")])
-    )
-    assert result.rule is get_rule(result.reason)
-    assert result.rule.source == "RFC 9111 section 5.2.2.5"
+def test_every_reason_of_the_caching_rules_is_in_the_catalog() -> None:
+    codes = set(call_caching_rule("reason_codes"))
+    assert codes <= set(REASONS), sorted(codes - set(REASONS))
+    assert get_rule("no-store").source == "RFC 9111 section 5.2.2.5"
 
 
 def test_every_rule_names_its_source_and_says_something() -> None:

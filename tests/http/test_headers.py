@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.errors import InvalidHeaderError
+from neuro.http.caching.cache_control import response_directives
 from neuro.http.caching.cache_deception import is_deceptive
-from neuro.http.caching.invalidation import GROUP_BYTES_MAX, GROUPS_MAX, parse_groups
-from neuro.http.caching.surrogate_headers import parse_surrogate_control
 from neuro.http.caching.vary import best_language
 from neuro.http.content.digest import stated_digest
 from neuro.http.content.ranges import Span, parse_content_range
 from neuro.http.headers import Headers, is_header_value, is_token, split_list
+from tests.http.caching_rules import GROUP_BYTES_MAX, GROUPS_MAX, parse_groups
 from tests.ranges import parse_range
 
 # Near-valid input. Purely random bytes would never get past the first grammar.
@@ -94,11 +94,10 @@ def test_tokens_and_values() -> None:
 
 @given(VALUES)
 def test_surrogate_control_gives_known_directives_or_nothing(value: bytes) -> None:
-    pairs = parse_surrogate_control(Headers([(b"Surrogate-Control", value)]))
-    for name, argument in pairs or ():
-        assert name in (b"no-store", b"max-age", b"stale-while-revalidate", b"stale-if-error")
-        assert (argument is None) == (name == b"no-store")
-        assert argument is None or argument.isdigit()
+    directives = response_directives(Headers([(b"Surrogate-Control", value)]))
+    names = {name for name, _ in directives.members}
+    assert names <= {b"no-store", b"max-age", b"stale-while-revalidate", b"stale-if-error"}
+    assert bool(names) == bool(directives.source)
 
 
 @given(st.lists(VALUES, max_size=3))

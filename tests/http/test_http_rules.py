@@ -24,21 +24,19 @@ from neuro.cache import (
     plan_response,
 )
 from neuro.cache.key import variant_suffix
-from neuro.errors import HttpSyntaxError, InvalidHeaderError
-from neuro.http.caching.cache_control import (
-    DELTA_SECONDS_MAX,
-    parse_cache_control,
-    parse_delta_seconds,
-)
+from neuro.errors import InvalidHeaderError
+from neuro.http.caching.cache_control import parse_delta_seconds, response_directives
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.caching.freshness import HeuristicRule, apply_terms, describe_terms, read_moments
+from neuro.http.caching.freshness import HeuristicRule
 from neuro.http.caching.invalidation import same_origin_uri
 from neuro.http.caching.vary import is_match, parse_vary, selecting_values
 from neuro.http.content.ranges import Span, parse_content_range
 from neuro.http.dates import format_date, parse_date_s
 from neuro.http.headers import Headers, is_token, split_list
 from neuro.http.proxying.forwarding_headers import Hop, is_loop, origin_request_fields
-from neuro.http.structured_fields import Item, parse_dictionary, parse_list, serialize_string
+from neuro.http.structured_fields import serialize_string
+from tests.http.caching_rules import compute_freshness
+from tests.http.structured_values import Item, parse_dictionary, parse_list
 from tests.ranges import parse_range
 
 NOW_S = 1_700_000_000
@@ -97,20 +95,14 @@ def test_arbitrary_bytes_never_break_the_parsers(data: bytes) -> None:
     headers = Headers(
         ((b"Cache-Control", data), (b"Vary", data), (b"Age", data), (b"Expires", data))
     )
-    freshness = apply_terms(
-        describe_terms(200, headers, NOW_S), read_moments(headers, NOW_S, NOW_S)
-    )
-    assert freshness.lifetime_s >= 0
+    assert compute_freshness(headers, NOW_S).lifetime_s >= 0
     parse_date_s(data, NOW_S)
     parse_vary(headers)
     parse_content_range(data)
     same_origin_uri(b"http://h/x", data)
     is_loop(Headers(((b"Via", data), (b"CDN-Loop", data))), b"nc")
-    for parse in (parse_dictionary, parse_list):
-        try:
-            parse(data)
-        except HttpSyntaxError:
-            continue
+    parse_dictionary(data)
+    parse_list(data)
     try:
         block = Headers.from_bytes(data)
     except InvalidHeaderError:
@@ -125,14 +117,15 @@ def test_members_of_a_list_hold_no_outer_blanks_and_are_not_empty(data: bytes) -
 
 
 @given(
-    st.lists(
-        st.tuples(st.from_regex(r"[a-z-]{1,9}", fullmatch=True), st.integers(0, 2**40)), max_size=5
+    st.dictionaries(
+        st.sampled_from([b"max-age", b"s-maxage", b"min-fresh", b"stale-if-error"]),
+        st.integers(0, 2**32 - 1),
     )
 )
-def test_directives_survive_formatting(members: list[tuple[str, int]]) -> None:
-    text = ", ".join(f"{name}={value}" for name, value in members).encode()
-    parsed = parse_cache_control(Headers(((b"Cache-Control", text),)))
-    assert [(m.name.decode(), int(m.argument or b"")) for m in parsed.members] == members
+def test_directives_survive_formatting(members: dict[bytes, int]) -> None:
+    text = b", ".join(b"%b=%d" % member for member in members.items())
+    parsed = response_directives(Headers(((b"Cache-Control", text),)))
+    assert {name: directive.seconds for name, directive in parsed.members} == members
 
 
 @given(st.binary(max_size=30), st.sampled_from([b"no-store", b"private"]), st.binary(max_size=30))
@@ -141,17 +134,17 @@ def test_a_restriction_between_commas_is_never_lost(
 ) -> None:
     # Unless a complete quoted string holds it, the directive must be seen, whatever surrounds it.
     text = before.replace(b'"', b"'") + b"," + name + b"," + after
-    assert name in parse_cache_control(Headers(((b"Cache-Control", text),)))
+    assert name in response_directives(Headers(((b"Cache-Control", text),)))
 
 
 @given(st.integers(0, 10**30))
 def test_delta_seconds_never_exceed_their_bound(number: int) -> None:
-    assert parse_delta_seconds(b"%d" % number) == min(number, DELTA_SECONDS_MAX)
+    assert parse_delta_seconds(b"%d" % number) == min(number, 2**32 - 1)
 
 
 @given(st.text(max_size=30))
 def test_a_serialised_string_parses(text: str) -> None:
-    (item,) = parse_list(serialize_string(text))
+    (item,) = parse_list(serialize_string(text)) or ()
     assert isinstance(item, Item)
     if all(" " <= letter <= "~" for letter in text):
         assert item.value == text
@@ -160,7 +153,7 @@ def test_a_serialised_string_parses(text: str) -> None:
 @given(st.binary(max_size=20), st.integers(-(2**31), 2**31))
 def test_cache_status_is_always_a_valid_structured_field(key: bytes, ttl_s: int) -> None:
     written = CacheStatus(is_hit=True, ttl_s=ttl_s, key=key, detail=key).to_bytes()
-    (item,) = parse_list(written)
+    (item,) = parse_list(written) or ()
     assert item.parameters["ttl"] == ttl_s
 
 

@@ -6,24 +6,18 @@ from typing import Any
 
 import pytest
 
-from neuro.http.caching.freshness import (
-    Freshness,
-    HeuristicRule,
-    apply_terms,
-    describe_terms,
-    parse_age_s,
-    read_moments,
-)
+from neuro.cache import EntryMeta, StoredResponse
+from neuro.http.caching.freshness import Freshness, HeuristicRule, parse_age_s
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
+from tests.http.caching_rules import compute_freshness
 
 NOW_S = 1_700_000_000
 
 
 def freshness(*lines: tuple[str, str], status: int = 200, **options: Any) -> Freshness:
     headers = Headers((name.encode(), value.encode()) for name, value in lines)
-    moments = read_moments(headers, options.pop("request_time_s", NOW_S), NOW_S)
-    return apply_terms(describe_terms(status, headers, NOW_S, **options), moments)
+    return compute_freshness(headers, NOW_S, status=status, **options)
 
 
 def date(offset_s: int) -> str:
@@ -141,35 +135,37 @@ def test_4_2_a_response_is_fresh_only_while_its_lifetime_exceeds_its_age(offset_
 
 def test_4_2_3_age_value_adds_to_the_age() -> None:
     result = freshness(("Cache-Control", "max-age=3600"), ("Age", "7200"), ("Date", date(0)))
-    assert result.age_s(NOW_S) == 7200
+    assert NOW_S - result.born_s == 7200
     assert result.expires_s < NOW_S
 
 
 def test_4_2_3_corrected_age_adds_the_delay_of_the_exchange() -> None:
     headers = Headers(((b"Age", b"10"),))
-    assert read_moments(headers, NOW_S - 5, NOW_S).initial_age_s == 15
+    assert compute_freshness(headers, NOW_S, delay_s=5).born_s == NOW_S - 15
 
 
 def test_4_2_3_the_larger_of_apparent_and_corrected_age_counts() -> None:
     slow = Headers(((b"Age", b"5"), (b"Date", format_date(NOW_S - 12))))
-    assert read_moments(slow, NOW_S, NOW_S).initial_age_s == 12
+    assert compute_freshness(slow, NOW_S).born_s == NOW_S - 12
     fast = Headers(((b"Age", b"5"), (b"Date", format_date(NOW_S + 100))))
-    assert read_moments(fast, NOW_S, NOW_S).initial_age_s == 5
+    assert compute_freshness(fast, NOW_S).born_s == NOW_S - 5
 
 
 @pytest.mark.parametrize("off_s", [-86_400, -3_600, 3_600])
 def test_4_2_3_a_date_of_a_clock_that_is_not_synchronized_makes_nothing_older(off_s: int) -> None:
     lines = (("Expires", date(off_s + 600)), ("Date", date(off_s)), ("Age", "7"))
     result = freshness(*lines)
-    assert (result.lifetime_s, result.age_s(NOW_S)) == (600, 7)
+    assert (result.lifetime_s, NOW_S - result.born_s) == (600, 7)
 
 
 def test_4_2_3_a_clock_that_runs_backwards_gives_no_negative_delay() -> None:
-    assert read_moments(Headers(), NOW_S + 9, NOW_S).initial_age_s == 0
+    assert freshness(("Age", "5"), delay_s=-9).born_s == NOW_S - 5
 
 
 def test_4_2_3_resident_time_adds_to_the_age() -> None:
-    assert freshness(("Age", "5")).age_s(NOW_S + 7) == 12
+    born_s = freshness(("Age", "5")).born_s
+    stored = StoredResponse(b"k", 200, Headers(), 0, born_s, born_s, 0, 0, 0, EntryMeta())
+    assert stored.age_s(NOW_S + 7) == 12
 
 
 @pytest.mark.parametrize(
@@ -185,7 +181,7 @@ def test_5_1_the_first_member_of_age_counts_and_an_invalid_one_is_ignored(
 ) -> None:
     lines = [("Age", value) for value in values]
     result = freshness(("Cache-Control", "max-age=3600"), *lines)
-    assert (result.lifetime_s, result.age_s(NOW_S)) == (3600, expected)
+    assert (result.lifetime_s, NOW_S - result.born_s) == (3600, expected)
     assert parse_age_s(Headers((b"Age", value.encode()) for value in values)) == expected
 
 

@@ -7,15 +7,14 @@ import pytest
 from neuro.http.caching.conditional_requests import (
     is_not_modified,
     matches_head,
-    matches_none_match,
+    may_update,
     merge_fields,
     not_modified_fields,
-    select_for_update,
     validators_of,
 )
-from neuro.http.caching.invalidation import invalidated_uris, same_origin_uri
+from neuro.http.caching.invalidation import find_invalidation, same_origin_uri
 from neuro.http.caching.vary import is_match, parse_vary, selecting_values
-from neuro.http.content.ranges import Span, Unsatisfiable, if_range_holds, select_span
+from neuro.http.content.ranges import Span, Unsatisfiable, select_span
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
 from tests.ranges import parse_range
@@ -25,6 +24,11 @@ NOW_S = 1_700_000_000
 
 def make(*lines: tuple[str, str]) -> Headers:
     return Headers((name.encode("latin-1"), value.encode("latin-1")) for name, value in lines)
+
+
+def if_range_holds(value: bytes | None, stored: Headers, now_s: int) -> bool:
+    request = make(("Range", "bytes=0-1")).extend([] if value is None else [(b"If-Range", value)])
+    return select_span(b"GET", request, stored, 10, now_s) is not None
 
 
 def date(offset_s: int) -> str:
@@ -64,7 +68,8 @@ def test_4_3_1_no_condition_without_a_valid_validator(lines: list[tuple[str, str
 def test_9110_13_1_2_if_none_match_compares_weakly(
     value: bytes, etag: bytes | None, expected: bool
 ) -> None:
-    assert matches_none_match(value, etag) is expected
+    stored = Headers([] if etag is None else [(b"ETag", etag)])
+    assert is_not_modified(Headers([(b"If-None-Match", value)]), stored, NOW_S, NOW_S) is expected
 
 
 def test_4_3_2_if_none_match_takes_precedence_over_if_modified_since() -> None:
@@ -137,7 +142,7 @@ def test_9110_15_4_5_a_304_carries_etag_but_no_representation_metadata() -> None
 def test_4_3_4_a_304_updates_only_what_its_validators_identify(
     stored: list[tuple[str, str]], response: list[tuple[str, str]], expected: bool
 ) -> None:
-    assert select_for_update(make(*stored), make(*response), NOW_S).is_selected is expected
+    assert may_update(make(*stored), make(*response), NOW_S)[0] is expected
 
 
 def test_3_2_each_header_of_the_update_replaces_all_lines_of_its_name() -> None:
@@ -229,8 +234,8 @@ def test_9110_12_5_5_vary_is_a_list_over_lines_without_case() -> None:
 @pytest.mark.parametrize("method", [b"POST", b"PUT", b"DELETE", b"M-SEARCH"])
 def test_4_4_unsafe_methods_invalidate_the_target_and_same_origin_locations(method: bytes) -> None:
     response = make(("Location", "/a?b#c"), ("Content-Location", "http://h:80/d"))
-    uris = invalidated_uris(method, b"http://h/x/y", 201, response)
-    assert uris == [b"http://h/x/y", b"http://h/a?b", b"http://h/d"]
+    uris = find_invalidation(method, b"http://h/x/y", make(), 201, response).uris
+    assert uris == (b"http://h/x/y", b"http://h/a?b", b"http://h/d")
 
 
 @pytest.mark.parametrize(
@@ -238,7 +243,9 @@ def test_4_4_unsafe_methods_invalidate_the_target_and_same_origin_locations(meth
     [(b"GET", 200), (b"HEAD", 200), (b"OPTIONS", 200), (b"POST", 500), (b"POST", 404)],
 )
 def test_4_4_safe_methods_and_errors_invalidate_nothing(method: bytes, status: int) -> None:
-    assert invalidated_uris(method, b"http://h/x", status, make(("Location", "/y"))) == []
+    assert not find_invalidation(
+        method, b"http://h/x", make(), status, make(("Location", "/y"))
+    ).uris
 
 
 @pytest.mark.parametrize(
@@ -255,6 +262,19 @@ def test_4_4_safe_methods_and_errors_invalidate_nothing(method: bytes, status: i
 )
 def test_4_4_another_origin_must_not_be_invalidated(reference: bytes) -> None:
     assert same_origin_uri(b"http://h/x", reference) is None
+
+
+@pytest.mark.parametrize(
+    ("reference", "expected"),
+    [
+        (b"g", b"/b/c/g"), (b"./g", b"/b/c/g"), (b"g/", b"/b/c/g/"), (b"/g", b"/g"),
+        (b"?y", b"/b/c/d;p?y"), (b"g?y#s", b"/b/c/g?y"), (b"#s", b"/b/c/d;p?q"), (b";x", b"/b/c/;x"),
+        (b".", b"/b/c/"), (b"..", b"/b/"), (b"../../../g", b"/g"), (b"g/../h", b"/b/c/h"),
+        (b"g?y/../x", b"/b/c/g?y/../x"), (b"//a", b"/"), (b"HTTP://A:80/x/../g", b"/g"),
+    ],
+)  # fmt: skip
+def test_3986_5_4_references_resolve_against_the_target(reference: bytes, expected: bytes) -> None:
+    assert same_origin_uri(b"http://a/b/c/d;p?q", reference) == b"http://a" + expected
 
 
 @pytest.mark.parametrize(
@@ -276,7 +296,7 @@ def test_4_4_another_origin_must_not_be_invalidated(reference: bytes) -> None:
         (b"bytes=+1-2", None),
         (b"bytes = 0-1", None),
         (b"lines=0-1", None),
-        (b"bytes=0-" + b"9" * 5000, None),
+        (b"bytes=0-" + b"9" * 5000, Span(0, 10)),
     ],
 )
 def test_9110_14_1_2_byte_ranges(value: bytes, expected: Span | Unsatisfiable | None) -> None:

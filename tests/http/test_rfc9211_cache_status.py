@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from neuro.http.caching.cache_status import FORWARD_REASONS, CacheStatus
-from neuro.http.structured_fields import Item, Token, parse_list
+from tests.http.structured_values import Item, Token, parse_list
 
 
 def read(status: CacheStatus) -> dict[str, object]:
-    (member,) = parse_list(status.to_bytes())
+    (member,) = parse_list(status.to_bytes()) or ()
     assert isinstance(member, Item)
     assert member.value == Token("NeuroCache")
     return dict(member.parameters)

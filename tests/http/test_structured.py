@@ -6,17 +6,15 @@ from decimal import Decimal
 
 import pytest
 
-from neuro.errors import HttpSyntaxError
 from neuro.http.dates import format_date, parse_date_s
-from neuro.http.structured_fields import (
+from neuro.http.structured_fields import is_structured_token, serialize_string
+from tests.http.structured_values import (
     Date,
     DisplayString,
     InnerList,
     Item,
     Token,
-    is_structured_token,
     parse_dictionary,
-    serialize_string,
 )
 
 NOW_S = 1_700_000_000  # Tue, 14 Nov 2023
@@ -27,6 +25,7 @@ def test_a_dictionary_with_every_kind_of_member() -> None:
     parsed = parse_dictionary(
         b'a=1, b;x, c=("q" t);y=?0 ,\td=:aGk=:, e=-1.5, f=?0, *g=tok/en:x, h=@-5, i=%"f%c3%bc"'
     )
+    assert parsed is not None
     assert parsed["a"] == Item(1, {})
     assert parsed["b"] == Item(True, {"x": True})
     assert parsed["c"] == InnerList((Item("q", {}), Item(Token("t"), {})), {"y": False})
@@ -39,7 +38,7 @@ def test_a_dictionary_with_every_kind_of_member() -> None:
 
 
 def test_a_repeated_key_keeps_its_last_value_and_place() -> None:
-    assert list(parse_dictionary(b"a=1, b=2, a=3").items()) == [
+    assert list((parse_dictionary(b"a=1, b=2, a=3") or {}).items()) == [
         ("b", Item(2, {})),
         ("a", Item(3, {})),
     ]
@@ -60,8 +59,7 @@ def test_an_empty_dictionary_is_valid() -> None:
     ],
 )  # fmt: skip
 def test_one_syntax_error_invalidates_the_whole_value(value: bytes) -> None:
-    with pytest.raises(HttpSyntaxError):
-        parse_dictionary(value)
+    assert parse_dictionary(value) is None
 
 
 def test_strings_are_escaped_and_kept_printable() -> None:

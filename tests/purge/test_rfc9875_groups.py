@@ -5,14 +5,9 @@ from __future__ import annotations
 import pytest
 
 from neuro.cache.cache_group_index import CacheGroupIndex
-from neuro.http.caching.invalidation import (
-    CACHE_GROUP_INVALIDATION,
-    GROUPS_MAX,
-    invalidated_groups,
-    origin_of,
-    parse_groups,
-)
+from neuro.http.caching.invalidation import find_invalidation, origin_of
 from neuro.http.headers import Headers
+from tests.http.caching_rules import GROUPS_MAX, parse_groups
 
 
 def fields(*values: str, name: str = "Cache-Groups") -> Headers:
@@ -63,16 +58,16 @@ def test_2_1_groups_belong_to_one_origin() -> None:
 
 @pytest.mark.parametrize("method", [b"GET", b"HEAD", b"OPTIONS", b"TRACE"])
 def test_3_the_header_is_ignored_on_responses_to_safe_methods(method: bytes) -> None:
-    response = fields('"g"', name=CACHE_GROUP_INVALIDATION.decode())
-    assert invalidated_groups(method, 200, response) == ()
+    response = fields('"g"', name="Cache-Group-Invalidation")
+    assert find_invalidation(method, b"http://h/", Headers(), 200, response).groups == ()
 
 
 @pytest.mark.parametrize(("status", "expected"), [(200, (b"g",)), (303, (b"g",)), (404, ())])
 def test_3_an_unsafe_method_that_succeeded_invalidates(
     status: int, expected: tuple[bytes, ...]
 ) -> None:
-    response = fields('"g"', name=CACHE_GROUP_INVALIDATION.decode())
-    assert invalidated_groups(b"POST", status, response) == expected
+    response = fields('"g"', name="Cache-Group-Invalidation")
+    assert find_invalidation(b"POST", b"http://h/", Headers(), status, response).groups == expected
 
 
 def test_the_index_is_bounded_in_groups_and_in_keys() -> None:

@@ -54,6 +54,41 @@ enum {
     NC_WOULD_WAIT = -12,
 };
 
+/* --------------------------------------------------------- caching rules */
+
+enum {
+    NC_VALUE_NONE,
+    NC_VALUE_BOOLEAN, /* in as_unsigned */
+    NC_VALUE_SIGNED,
+    NC_VALUE_UNSIGNED,
+    NC_VALUE_FLOAT,
+    NC_VALUE_BYTES,
+    NC_VALUE_TEXT,    /* ASCII in as_bytes; results only */
+    NC_VALUE_TUPLE,   /* followed by its `length` members */
+    NC_VALUE_HEADERS, /* followed by `length` tuples of a name and a value; results only */
+};
+
+/* One node of a tree of values. A tree is stored as an array, in preorder. */
+typedef struct {
+    uint64_t kind;
+    uint64_t length;
+    union {
+        int64_t as_signed;
+        uint64_t as_unsigned;
+        double as_float;
+        const char *as_bytes;
+    };
+} nc_value;
+
+/*
+ * Call the pure function `name` of zig/src/engine/caching_abi.zig. `arguments` holds one tree per
+ * parameter, `count` nodes in all. The result points into `buffer` and the arguments. Returns
+ * NC_NOT_FOUND for an unknown name, NC_INVALID if the arguments do not match the function's
+ * signature, and NC_NO_SPACE if the buffer is too small.
+ */
+nc_status nc_caching_call(const char *name, const nc_value *arguments, uint64_t count,
+                          uint8_t *buffer, uint64_t buffer_length, const nc_value **result);
+
 /* ------------------------------------------------------------------ slab */
 
 typedef struct nc_slab nc_slab;

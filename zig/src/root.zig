@@ -33,6 +33,20 @@ pub const slab = struct {
     pub const Lookup = @import("slab/batched_lookup.zig").Lookup;
 };
 
+/// The HTTP caching rules, exposed for zig/test.
+pub const caching = struct {
+    pub const digest = @import("http/caching/digest.zig");
+    pub const evaluation = @import("http/caching/evaluation.zig");
+    pub const headers = @import("http/headers.zig");
+    pub const invalidation = @import("http/caching/invalidation.zig");
+    pub const range = @import("http/caching/range.zig");
+    pub const reuse = @import("http/caching/reuse.zig");
+    pub const types = @import("http/caching/types.zig");
+    pub const validation = @import("http/caching/validation.zig");
+    pub const vary = @import("http/caching/vary.zig");
+    pub const Scratch = @import("http/scratch.zig").Scratch;
+};
+
 /// The HTTP/1 request parser, exposed for zig/test.
 pub const http1 = struct {
     pub const body = @import("http/body_decoder.zig");
@@ -61,5 +75,6 @@ comptime {
         _ = @import("engine/abi.zig");
         _ = @import("engine/rules_abi.zig");
         _ = @import("http3/ngtcp2.zig");
+        _ = @import("engine/caching_abi.zig");
     }
 }

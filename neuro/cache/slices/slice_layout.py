@@ -35,7 +35,7 @@ from neuro.cache.http_messages import (
 from neuro.cache.request_outcome_types import Fetch, Revalidate, StorePlan
 from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.cache.slices.partial_content import read_part, strong_validator
-from neuro.http.content.ranges import Span, positions, range_members, select_spans
+from neuro.http.content.ranges import Span, first_range, select_spans
 from neuro.http.headers import Header, Headers
 
 UNSLICEABLE_KEYS_MAX: Final = 16_384
@@ -122,8 +122,7 @@ def first_number(request: CacheRequest, slice_bytes: int) -> int | None:
 
 
 def _first_range(request: CacheRequest) -> tuple[int, int | None] | None:
-    members = range_members(request.fields.get(b"range") or b"")
-    return None if members is None else positions(members[0])
+    return first_range(request.fields.get(b"range") or b"")
 
 
 def range_line(number: int, slice_bytes: int, *, is_open: bool) -> Header:

@@ -1,6 +1,5 @@
-"""The caching rules of RFC 9111 and related specifications.
+"""Typed wrappers for the caching rules of RFC 9111 and related specifications.
 
-`storability` decides whether a response is cacheable, and `freshness` computes its TTL and age.
-`vary` selects variants, `conditional_requests` handles conditional requests, `invalidation` handles
-unsafe methods, and `cache_status` builds the `Cache-Status` header.
+The rules are implemented, with their sources, in zig/src/http/caching; start at evaluation.zig.
+Only `cache_status`, which writes the `Cache-Status` header, is implemented here.
 """

@@ -9,14 +9,10 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, Final
 
-from neuro.errors import HttpSyntaxError
-from neuro.http import structured_fields
+from neuro.native import call_caching_rule
 
 if TYPE_CHECKING:
     from neuro.http.headers import Headers
-
-# Of several stated digests the strongest is checked. Source: RFC 9530 section 5.
-_ALGORITHMS: Final = ("sha-512", "sha-256")
 
 OF_WHOLE_CONTENT: Final = (b"content-digest", b"content-md5")
 """These speak of the content of one message; a part has others. Source: RFC 9530 section 2."""
@@ -43,23 +39,6 @@ class BodyDigest:
 
 
 def stated_digest(status: int, fields: Headers) -> BodyDigest | None:
-    """The digest to check a response's content against; None: none is stated, or none we know.
-
-    Content-Digest speaks of the content of this message. Repr-Digest speaks of the selected
-    representation, which is the content of a 200 to GET and not of a 206.
-    Source: RFC 9530 sections 2 and 3.
-    """
-    names = (b"content-digest",) if status == 206 else (b"content-digest", b"repr-digest")
-    for name in names:
-        value = fields.combined(name)
-        if value is None:
-            continue
-        try:
-            members = structured_fields.parse_dictionary(value)
-        except HttpSyntaxError:
-            continue
-        for algorithm in _ALGORITHMS:
-            member = members.get(algorithm)
-            if isinstance(member, structured_fields.Item) and isinstance(member.value, bytes):
-                return BodyDigest(algorithm, member.value)
-    return None
+    """Return the strongest digest that a response states for its content, if any."""
+    found = call_caching_rule("find_digest", status, fields)
+    return None if found is None else BodyDigest(*found)

@@ -32,9 +32,6 @@ const Text = @import("../proxy/head_writer.zig").Text;
 const buffer_timeout_ms = 20;
 /// Largest body that is buffered. Larger ones should allow read-while-write.
 const buffered_bytes_max = 262144;
-/// Larger bodies are not copied when a 304 changes only their dates. Mirrored in
-/// neuro/cache/date_headers_after_revalidation.py.
-const copied_body_bytes_max = 65536;
 
 /// A response's template, with the freshness and the decision computed from it.
 pub const EvaluatedResponse = struct {
@@ -214,7 +211,7 @@ pub fn revalidate(miss: *FastMiss, request: *const Request, evaluated: *const Ev
     errdefer command.destroy();
     const transient_flags = object_of.flag_soft_purged | object_of.flag_prefetched;
     var object = stale;
-    if (spec.flags == stale.flags() & ~transient_flags and areOnlyLater(previous_headers, &spec, evaluated.timestamps)) {
+    if (spec.flags == stale.flags() & ~transient_flags and date_rebase.mayKeepHead(previous_headers, spec.headers, spec.body_length, spec.born)) {
         if (!catalog.refreshUnless(slab, stale, guardOf(miss), spec.born, spec.expires, spec.stale_while_revalidate, spec.stale_if_error)) return error.Unsupported;
         slab.pin(stale);
     } else {
@@ -247,16 +244,6 @@ fn merge(out: *Text, previous_headers: []const u8, received: []const u8, actions
         if (std.ascii.eqlIgnoreCase(update.name, line.name)) break update.whole;
     } else line.whole);
     return actions[count..];
-}
-
-/// Whether the stored headers can stay: they are unchanged, or date rebasing reproduces the new
-/// ones. Overwrites `previous_headers`.
-fn areOnlyLater(previous_headers: []u8, spec: *const fill.Spec, timestamps: *const response_template.Timestamps) bool {
-    const date_s = timestamps.date_s orelse return false;
-    if (std.mem.eql(u8, previous_headers, spec.headers)) return true;
-    if (spec.body_length <= copied_body_bytes_max or spec.born > date_s) return false;
-    date_rebase.move(previous_headers, date_s, date_s);
-    return std.mem.eql(u8, previous_headers, spec.headers);
 }
 
 fn copy(slab: *Slab, spec: *const fill.Spec, source: *Object) Fallback!*Object {

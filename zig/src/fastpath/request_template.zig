@@ -9,6 +9,7 @@ const sys = @import("../sys.zig");
 const scan = @import("../http/char_scan.zig");
 const date = @import("../http/date.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
+const entity_tag = @import("../http/caching/entity_tag.zig");
 const variant = @import("../proxy/variant.zig");
 const fast_miss = @import("miss_context.zig");
 const Fallback = fast_miss.Fallback;
@@ -147,17 +148,16 @@ pub fn hasContent(request: *const Request) bool {
 
 fn putAccept(request: *const Request, name: []const u8, value: []const u8, out: *Text) Fallback!void {
     var scratch: [variant.value_bytes_max]u8 = undefined;
-    const joined = (try variant.joinValues(request, "accept", &scratch)).?;
-    if (implicit_vary.feedReaderAccept(joined)) |readers| try out.putLine("Accept", readers) else try out.putLine(name, value);
+    // This already replaces the value of a feed reader.
+    const normal = (try variant.normalValue(request, &.{}, "accept", &scratch)).?;
+    if (implicit_vary.feedReaderAccept(normal)) |readers| try out.putLine("Accept", readers) else try out.putLine(name, value);
 }
 
 /// Write conditional headers (RFC 9111 section 4.3.1). An ETag with a coding suffix falls back to
 /// Python, which sends both forms.
 fn putValidators(stale: *const Object, out: *Text) Fallback!void {
     const etag = stale.etag();
-    for ([_][]const u8{ "-gzip\"", "-br\"", "-zstd\"", "-deflate\"" }) |coding| {
-        if (std.mem.endsWith(u8, etag, coding)) return error.Unsupported;
-    }
+    if (etag.len > 0 and entity_tag.hasCodingSuffix(etag)) return error.Unsupported;
     if (etag.len > 0) try out.putLine("If-None-Match", etag);
     const modified = Lines.find(stale.headers(), "last-modified") orelse return;
     if (stale.lastModified() == 0) return error.Unsupported;

@@ -1,13 +1,14 @@
 //! Response templates: Python's cached store-or-pass decision for responses with one signature.
 //!
 //! A response signature is the status, all header names, the values of the caching headers, and
-//! whether dates and the ETag are valid. This file computes it and does the remaining freshness
-//! arithmetic (RFC 9111 section 4.2), mirroring neuro/http/caching/freshness.py. Cache directives
-//! are interpreted only in neuro/fastpath/response_templates.py.
+//! whether dates and the ETag are valid. This file computes it and applies the template's terms
+//! to the dates of each response. neuro/fastpath/response_templates.py builds the templates.
 
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
 const date = @import("../http/date.zig");
+const entity_tag = @import("../http/caching/entity_tag.zig");
+const freshness = @import("../http/caching/freshness.zig");
 const response_parser = @import("../http/response_parser.zig");
 const fast_miss = @import("miss_context.zig");
 const Fallback = fast_miss.Fallback;
@@ -18,8 +19,6 @@ const Request = @import("../http/request_semantics.zig").Request;
 const Template = @import("entry_metadata_writer.zig").Template;
 const Text = @import("../proxy/head_writer.zig").Text;
 
-/// Clocks that differ by more than this are considered unsynchronized.
-const clocks_apart_s = 10;
 const seconds_max = std.math.maxInt(u32);
 /// Placeholders for a header value in a signature. Only irrelevant values are left empty.
 const valid = "1";
@@ -53,22 +52,21 @@ pub const FreshnessParameters = struct {
 
     /// Compute the age and lifetime. Fails if the response is older than the slab can represent.
     pub fn apply(self: *const FreshnessParameters, timestamps: *const Timestamps) Fallback!Times {
-        const now_s = timestamps.response_time_s;
-        const date_s = timestamps.date_s orelse now_s;
-        const reported_age_s = timestamps.age_s + (now_s -| timestamps.request_time_s);
-        const apparent_s = now_s -| date_s;
-        const age_s = if (apparent_s > reported_age_s + clocks_apart_s) reported_age_s else @max(apparent_s, reported_age_s);
-        if (age_s >= now_s) return error.Unsupported;
-        const lifetime_s: u64 = switch (self.source) {
-            .stated => self.lifetime_s,
-            .expires => @min((timestamps.expires_s orelse 0) -| date_s, seconds_max),
-            .heuristic => @min((date_s -| (timestamps.modified_s orelse date_s)) * self.percent / 100, self.lifetime_s),
+        const source: freshness.Source = switch (self.source) {
+            .stated => .max_age,
+            .expires => .expires,
+            .heuristic => .heuristic,
         };
-        // If generating the response used up half its lifetime, count its age from arrival
-        // (docs/development/decisions/0349).
-        const is_slow_to_generate = 2 * age_s >= lifetime_s and timestamps.age_s == 0 and now_s - age_s + 1 >= timestamps.request_time_s;
-        const born_s = if (is_slow_to_generate) now_s else now_s - age_s;
-        return .{ .born_s = born_s, .lifetime_s = lifetime_s };
+        const result = freshness.apply(.{ .source = source, .lifetime_s = self.lifetime_s, .percent = self.percent }, .{
+            .request_time_s = @intCast(timestamps.request_time_s),
+            .response_time_s = @intCast(timestamps.response_time_s),
+            .date_s = @intCast(timestamps.date_s orelse timestamps.response_time_s),
+            .expires_s = if (timestamps.expires_s) |time_s| @intCast(time_s) else null,
+            .modified_s = if (timestamps.modified_s) |time_s| @intCast(time_s) else null,
+            .age_s = @intCast(timestamps.age_s),
+        }, 0);
+        if (result.born_s <= 0) return error.Unsupported;
+        return .{ .born_s = @intCast(result.born_s), .lifetime_s = result.lifetime_s };
     }
 };
 
@@ -204,7 +202,7 @@ fn readValue(request: *const Request, line: response_parser.Line, timestamps: *T
             if (timestamps.expires_s == null) return invalid;
         },
         .age => timestamps.age_s = @min(scan.parseDecimal(value) orelse return error.Unsupported, seconds_max),
-        .etag => timestamps.etag = if (isEntityTag(value)) value else return invalid,
+        .etag => timestamps.etag = if (entity_tag.isValid(value)) value else return invalid,
         .location => if (!isSameAuthority(request, value)) return error.Unsupported,
         .origin => if (!std.mem.eql(u8, value, "*")) return invalid,
     }
@@ -215,13 +213,6 @@ fn readValue(request: *const Request, line: response_parser.Line, timestamps: *T
 fn readDate(value: []const u8, timestamps: *const Timestamps) Fallback!u64 {
     if (value.len != date.imf_length or value[23] == '6') return error.Unsupported;
     return date.parse(value, timestamps.response_time_s) orelse error.Unsupported;
-}
-
-/// Whether `value` is a valid entity tag (RFC 9110 section 8.8.3).
-fn isEntityTag(value: []const u8) bool {
-    const quoted = if (std.mem.startsWith(u8, value, "W/")) value[2..] else value;
-    if (quoted.len < 2 or quoted[0] != '"' or quoted[quoted.len - 1] != '"') return false;
-    return std.mem.indexOfAny(u8, quoted[1 .. quoted.len - 1], "\" \t") == null;
 }
 
 /// Whether a URI reference points to the client's own authority, so that it needs no rewriting.

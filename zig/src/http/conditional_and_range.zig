@@ -1,13 +1,15 @@
-//! Evaluates conditional and range requests against a stored response (RFC 9110 sections 13 and
-//! 14).
+//! Decides whether a hit becomes a 200, 206, 304 or 416, by applying caching/validation.zig and
+//! caching/range.zig to a parsed request and a stored object.
 //!
-//! It decides whether a hit becomes a 200, 206, 304 or 416. If-Match and If-Unmodified-Since go to
-//! Python, because RFC 9111 section 4.3.2 leaves them to the origin.
+//! If-Match and If-Unmodified-Since go to Python, because RFC 9111 section 4.3.2 leaves them to the origin.
 
 const std = @import("std");
 const scan = @import("char_scan.zig");
 const date = @import("date.zig");
-const Request = @import("request_semantics.zig").Request;
+const byte_range = @import("caching/range.zig");
+const semantics = @import("request_semantics.zig");
+const validation = @import("caching/validation.zig");
+const Request = semantics.Request;
 
 pub const Stored = struct {
     status: u16 = 200,
@@ -42,42 +44,46 @@ pub const Decision = union(enum) {
 /// 13.2.2. Preconditions apply to any 2xx, and ranges only to 200.
 pub fn decide(request: *const Request, stored: Stored, now_s: u64) Decision {
     if (stored.status < 200 or stored.status > 299) return .full;
-    if (request.has(.if_none_match)) {
-        var lines = request.values(.if_none_match);
-        var list = EntityTagList{ .etag = stored.etag };
-        while (lines.next()) |line| list.addLine(line);
-        if (list.isMatch()) return .not_modified;
-    } else if (request.has(.if_modified_since) and !request.isRepeated(.if_modified_since)) {
-        if (date.parse(request.value(.if_modified_since), now_s)) |since_s| {
-            // Without Last-Modified, fall back to Date (RFC 9111 section 4.3.2).
-            const modified_s = if (stored.last_modified_s != 0) stored.last_modified_s else dateOf(stored, now_s);
-            if (modified_s) |time_s| if (time_s <= since_s) return .not_modified;
-        }
-    }
+    if (!request.has(.if_none_match) and !request.has(.if_modified_since) and !request.has(.range)) return .full;
+    const headers = IndexedHeaders{ .request = request };
+    // Finding Date takes a scan of the stored headers, which most conditional requests do not need.
+    const needs_date = request.has(.if_range) or (request.has(.if_modified_since) and stored.last_modified_s == 0);
+    const validators = validation.Validators{
+        .etag = if (stored.etag.len > 0) stored.etag else null,
+        .modified_s = if (stored.last_modified_s != 0) @intCast(stored.last_modified_s) else null,
+        .date_s = if (needs_date) dateOf(stored, @intCast(now_s)) else null,
+    };
+    if (validation.isNotModified(headers, validators, @intCast(now_s))) return .not_modified;
     // Range is defined for GET only (section 14.2).
-    if (stored.status != 200) return .full;
-    if (request.method != .get or !request.has(.range) or request.isRepeated(.range)) return .full;
-    if (request.has(.if_range) and !ifRangeHolds(request, stored, now_s)) return .full;
-    return decideRange(request.value(.range), stored.length);
+    if (stored.status != 200 or request.method != .get) return .full;
+    return decideRange(validation.applicableRange(headers, validators, @intCast(now_s)) orelse return .full, stored.length);
 }
 
-fn ifRangeHolds(request: *const Request, stored: Stored, now_s: u64) bool {
-    if (request.isRepeated(.if_range)) return false;
-    const value = request.value(.if_range);
-    if (value.len > 0 and value[0] == '"') {
-        // Strong comparison: a stored weak ETag starts with W/ and so never matches.
-        return stored.etag.len > 0 and std.mem.eql(u8, value, stored.etag);
+/// The lookups of `Headers`, answered from the request parser's index.
+const IndexedHeaders = struct {
+    request: *const Request,
+
+    fn known(comptime name: []const u8) semantics.Known {
+        comptime var tag = name[0..name.len].*;
+        comptime std.mem.replaceScalar(u8, &tag, '-', '_');
+        return @field(semantics.Known, &tag);
     }
-    if (stored.last_modified_s == 0) return false;
-    if (date.parse(value, now_s) != stored.last_modified_s) return false;
-    // Last-Modified is a strong validator if it is at least one second before Date (section
-    // 8.8.2.2).
-    const date_s = dateOf(stored, now_s) orelse return false;
-    return date_s > stored.last_modified_s;
-}
+
+    pub fn has(self: IndexedHeaders, comptime name: []const u8) bool {
+        return self.request.has(known(name));
+    }
+
+    pub fn single(self: IndexedHeaders, comptime name: []const u8) ?[]const u8 {
+        return if (self.has(name) and !self.request.isRepeated(known(name))) self.request.value(known(name)) else null;
+    }
+
+    pub fn values(self: IndexedHeaders, comptime name: []const u8) semantics.ValueIterator {
+        return self.request.values(known(name));
+    }
+};
 
 /// Return the stored Date in Unix seconds, or null if it is missing, repeated or invalid.
-fn dateOf(stored: Stored, now_s: u64) ?u64 {
+fn dateOf(stored: Stored, now_s: i64) ?i64 {
     const name = "date:";
     var lines = std.mem.splitSequence(u8, stored.headers, "\r\n");
     var found: ?[]const u8 = null;
@@ -86,7 +92,7 @@ fn dateOf(stored: Stored, now_s: u64) ?u64 {
         if (found != null) return null;
         found = scan.trim(line[name.len..]);
     }
-    return date.parse(found orelse return null, now_s);
+    return date.parseSigned(found orelse return null, now_s);
 }
 
 /// Whether the headers give an explicit freshness lifetime. Otherwise it is heuristic (RFC 9111
@@ -104,81 +110,14 @@ pub fn hasExplicitLifetime(headers: []const u8) bool {
     return false;
 }
 
-fn withoutWeakness(etag: []const u8) []const u8 {
-    return if (std.mem.startsWith(u8, etag, "W/")) etag[2..] else etag;
-}
-
-/// The members of If-None-Match, compared weakly with the stored entity-tag. Malformed members match nothing, and "*"
-/// matches only as the sole member. Must agree with `matches_none_match` in neuro/http/caching/conditional_requests.py on any input.
-const EntityTagList = struct {
-    /// Valid, or empty if the response has none.
-    etag: []const u8,
-    member_count: usize = 0,
-    has_star: bool = false,
-    has_etag: bool = false,
-    /// An unclosed quote continues on the next line, because the lines form one list (RFC 9110 section 5.3).
-    is_quoted: bool = false,
-
-    fn addLine(self: *EntityTagList, line: []const u8) void {
-        var start: ?usize = if (self.is_quoted) null else 0;
-        var at: usize = 0;
-        while (at < line.len) : (at += 1) switch (line[at]) {
-            '"' => self.is_quoted = !self.is_quoted,
-            '\\' => at += @intFromBool(self.is_quoted),
-            ',' => if (!self.is_quoted) {
-                if (start) |first| self.addMember(line[first..at]);
-                start = at + 1;
-            },
-            else => {},
-        };
-        if (start) |first| self.addMember(line[first..]);
-    }
-
-    fn addMember(self: *EntityTagList, text: []const u8) void {
-        const member = scan.trim(text);
-        if (member.len == 0) return;
-        self.member_count += 1;
-        if (std.mem.eql(u8, member, "*")) self.has_star = true;
-        if (self.etag.len > 0 and std.mem.eql(u8, withoutWeakness(member), withoutWeakness(self.etag))) self.has_etag = true;
-    }
-
-    fn isMatch(self: *const EntityTagList) bool {
-        return self.has_etag or (self.has_star and self.member_count == 1);
-    }
-};
-
-/// Evaluate a single byte range. Multiple ranges (which Python serves), other units and malformed
-/// values yield `full`.
+/// Evaluate Range. Several parts, which only Python serves, yield `full`.
 fn decideRange(value: []const u8, length: u64) Decision {
-    const unit = "bytes=";
-    if (value.len <= unit.len or !scan.equalsIgnoringCase(value[0..unit.len], unit)) return .full;
-    const spec = scan.trim(value[unit.len..]);
-    const dash = std.mem.indexOfScalar(u8, spec, '-') orelse return .full;
-    const before = spec[0..dash];
-    const after = spec[dash + 1 ..];
-    if (before.len == 0) {
-        const suffix = parsePosition(after) orelse return .full;
-        if (suffix == 0) return .unsatisfiable;
-        // A suffix range of an empty body is satisfiable (section 14.1.2), but no 206 can express
-        // it.
-        if (length == 0) return .full;
-        return .{ .partial = .{ .first = length -| suffix, .last = length - 1 } };
-    }
-    const first = parsePosition(before) orelse return .full;
-    var last: u64 = std.math.maxInt(u64);
-    if (after.len > 0) {
-        last = parsePosition(after) orelse return .full;
-        if (last < first) return .full;
-    }
-    if (first >= length) return .unsatisfiable;
-    return .{ .partial = .{ .first = first, .last = @min(last, length - 1) } };
-}
-
-/// Parse a byte position. More than 18 digits saturate, since no body is that long.
-fn parsePosition(digits: []const u8) ?u64 {
-    if (digits.len == 0) return null;
-    for (digits) |c| if (c < '0' or c > '9') return null;
-    return scan.parseDecimal(digits) orelse std.math.maxInt(u64);
+    var buffer: [byte_range.ranges_max]byte_range.Span = undefined;
+    return switch (byte_range.select(value, length, &buffer)) {
+        .complete => .full,
+        .unsatisfiable => .unsatisfiable,
+        .spans => |spans| if (spans.len == 1) .{ .partial = .{ .first = spans[0].offset, .last = spans[0].end() - 1 } } else .full,
+    };
 }
 
 test "single ranges" {
@@ -196,7 +135,7 @@ test "single ranges" {
         .{ "bytes=0-", 0, .unsatisfiable },
         .{ "bytes=-5", 0, ignored },
         .{ "bytes=5-4", 10, ignored },
-        .{ "bytes=0-1,3-4", 10, ignored },
+        .{ "bytes=0-1,300-400", 1000, ignored },
         .{ "bytes=a-b", 10, ignored },
         .{ "bytes=+1-2", 10, ignored },
         .{ "items=0-1", 10, ignored },
@@ -204,25 +143,4 @@ test "single ranges" {
         .{ "bytes=-", 10, ignored },
         .{ "bytes=1", 10, ignored },
     }) |case| try std.testing.expectEqualDeep(case[2], decideRange(case[0], case[1]));
-}
-
-fn listMatches(line: []const u8, etag: []const u8) bool {
-    var list = EntityTagList{ .etag = etag };
-    list.addLine(line);
-    return list.isMatch();
-}
-
-test "entity-tag lists are compared weakly" {
-    try std.testing.expect(listMatches("x, \"b\"", "\"b\""));
-    try std.testing.expect(!listMatches("\"b\" x", "\"b\""));
-    try std.testing.expect(!listMatches("*, \"a\"", "\"b\""));
-    try std.testing.expect(listMatches("\"a\", W/\"b\"", "\"b\""));
-    try std.testing.expect(listMatches("\"b\"", "W/\"b\""));
-    try std.testing.expect(listMatches(" * ", ""));
-    try std.testing.expect(listMatches("\"a,b\",\"c\"", "\"a,b\""));
-    try std.testing.expect(!listMatches("\"a,b\"", "\"a\""));
-    try std.testing.expect(!listMatches("b", "\"b\""));
-    try std.testing.expect(!listMatches("w/\"b\"", "\"b\""));
-    try std.testing.expect(!listMatches("\"b", "\"b\""));
-    try std.testing.expect(!listMatches("", "\"b\""));
 }

@@ -28,10 +28,15 @@ fn daysFromCivil(year: i64, month: i64, day: i64) i64 {
 
 /// Write Unix seconds as an IMF-fixdate, such as "Sun, 06 Nov 1994 08:49:37 GMT".
 pub fn format(out: *[imf_length]u8, unix_s: u64) void {
-    const day_index = unix_s / 86400;
-    const second = unix_s % 86400;
-    // Hinnant's `civil_from_days`; see `daysFromCivil`.
-    const z = day_index + 719468;
+    formatSigned(out, std.math.lossyCast(i64, unix_s));
+}
+
+/// Like `format`, but also for times before 1970. They are clamped to the years 1 to 9999.
+pub fn formatSigned(out: *[imf_length]u8, unix_s: i64) void {
+    const clamped_s = std.math.clamp(unix_s, daysFromCivil(1, 1, 1) * 86400, daysFromCivil(10000, 1, 1) * 86400 - 1);
+    const second: u64 = @intCast(@mod(clamped_s, 86400));
+    // Hinnant's `civil_from_days`; see `daysFromCivil`. `z` counts days from Wednesday, 0000-03-01.
+    const z: u64 = @intCast(@divFloor(clamped_s, 86400) + 719468);
     const era = z / 146097;
     const day_of_era = z - era * 146097;
     const year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36524 -
@@ -41,7 +46,7 @@ pub fn format(out: *[imf_length]u8, unix_s: u64) void {
     const day = day_of_year - (153 * shifted + 2) / 5 + 1;
     const month = if (shifted < 10) shifted + 3 else shifted - 9;
     const year = year_of_era + era * 400 + @intFromBool(month <= 2);
-    @memcpy(out[0..3], days[@intCast((day_index + 4) % 7)]);
+    @memcpy(out[0..3], days[@intCast((z + 3) % 7)]);
     out[3..5].* = ", ".*;
     put2(out[5..7], day);
     out[7] = ' ';
@@ -109,12 +114,17 @@ const Reader = struct {
     }
 };
 
-/// Parse an HTTP date into Unix seconds. Returns null if it is invalid or before 1970.
+/// Like `parseSigned`, but a date before 1970 counts as invalid.
+pub fn parse(bytes: []const u8, now_s: u64) ?u64 {
+    return std.math.cast(u64, parseSigned(bytes, @intCast(now_s)) orelse return null);
+}
+
+/// Parse an HTTP date into Unix seconds. Returns null if it is invalid.
 ///
 /// `now_s` selects the century of two-digit years: a date more than 50 years ahead is moved to the
-/// past (section 5.6.7). As in neuro/http/dates.py, case is ignored (RFC 9111 section 4.2) and a
-/// leap second counts as second 59.
-pub fn parse(bytes: []const u8, now_s: u64) ?u64 {
+/// past (section 5.6.7). Case is ignored, and any zone but GMT is invalid (RFC 9111 section 4.2). A leap
+/// second counts as second 59. The day name is checked for spelling, not against the calendar.
+pub fn parseSigned(bytes: []const u8, now_s: i64) ?i64 {
     var year: i64 = 0;
     var month: i64 = 0;
     var day: i64 = 0;
@@ -158,14 +168,14 @@ pub fn parse(bytes: []const u8, now_s: u64) ?u64 {
         reader.literal(" ");
         second = reader.clock();
         reader.literal(" GMT");
-        const this_year: i64 = 1970 + @as(i64, @intCast(now_s / 31556952));
-        year += @divTrunc(this_year, 100) * 100;
-        if (year > this_year + 50) year -= 100;
+        // Near the end of a century, the year may be in the next one, so start there.
+        const this_year = 1970 + @divFloor(now_s, 31556952);
+        year += @divFloor(this_year, 100) * 100 + 100;
+        while (daysFromCivil(year - 50, month, day) * 86400 + second > now_s) year -= 100;
     }
     if (reader.failed or reader.at != bytes.len) return null;
-    if (day < 1 or day > daysInMonth(year, month)) return null;
-    const total = daysFromCivil(year, month, day) * 86400 + second;
-    return if (total < 0) null else @intCast(total);
+    if (year < 1 or day < 1 or day > daysInMonth(year, month)) return null;
+    return daysFromCivil(year, month, day) * 86400 + second;
 }
 
 fn startsWithDay(bytes: []const u8) bool {

@@ -2,10 +2,11 @@
 //!
 //! A response that is cached only because nothing forbade it is safe for anonymous requests alone.
 //! A client that may be logged in gets its own response from the origin.
-//! neuro/cache/cookie_sharing_rules.py sets the two object flags, and rules/ignored_cookies.zig identifies
+//! http/caching/sharing.zig determines the two object flags, and rules/ignored_cookies.zig identifies
 //! session cookies.
 
 const object_of = @import("../arena/object_layout.zig");
+const Audience = @import("../http/caching/sharing.zig").Audience;
 const Object = object_of.Object;
 const Request = @import("../http/request_semantics.zig").Request;
 
@@ -13,7 +14,9 @@ const Request = @import("../http/request_semantics.zig").Request;
 /// docs/development/decisions/0011 for cookies.
 pub fn includes(request: *const Request, object: *const Object) bool {
     const flags = object.flags();
-    if (request.has(.authorization) and flags & object_of.flag_authorized_ok == 0) return false;
-    if (flags & object_of.flag_any_cookie != 0 or request.is_object_api) return true;
-    return !request.has_session_cookie;
+    const audience = Audience{
+        .allows_authorized = flags & object_of.flag_authorized_ok != 0,
+        .allows_any_cookie = flags & object_of.flag_any_cookie != 0 or request.is_object_api,
+    };
+    return audience.includes(request.has(.authorization), request.has_session_cookie);
 }

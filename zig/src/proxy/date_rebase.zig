@@ -2,15 +2,29 @@
 //!
 //! If a 304 only advances both headers by the same amount, a large object keeps its bytes and only
 //! its timestamps are updated. Hits then rebase the headers to the time at which Age was 0. Only
-//! IMF-fixdate values are rebased. neuro/cache/date_headers_after_revalidation.py mirrors this and decides when it
-//! applies.
+//! IMF-fixdate values are rebased. See docs/development/decisions/0349.
 
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
 const date = @import("../http/date.zig");
+const Lines = @import("../http/response_parser.zig").Lines;
 
 /// Only responses with larger bodies are rebased. Smaller bodies are copied after the headers.
 pub const moved_body_bytes = 16384;
+
+/// A smaller body is cheap to copy under new headers, so its head is always rewritten.
+const copied_body_bytes_max = 65536;
+
+/// Whether a revalidated object can keep its stored headers: they are unchanged, or rebasing
+/// reproduces the `updated` ones, apart from the time that the 304 took to arrive. Overwrites `stored`.
+pub fn mayKeepHead(stored: []u8, updated: []const u8, body_length: u64, born: u64) bool {
+    if (std.mem.eql(u8, stored, updated)) return true;
+    if (body_length <= copied_body_bytes_max) return false;
+    const date_s = date.parse((Lines.find(updated, "date") orelse return false).value, born) orelse return false;
+    if (born > date_s) return false;
+    move(stored, date_s, date_s);
+    return std.mem.eql(u8, stored, updated);
+}
 
 /// Advance Date to `born`, and Expires by the same amount. `head` is a copy of the stored
 /// CRLF-terminated header lines.

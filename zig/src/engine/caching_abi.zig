@@ -1,0 +1,225 @@
+//! C ABI of the HTTP caching rules: `nc_caching_call` in include/neurocache.h.
+//!
+//! Every public declaration of `rules` can be called by its name. The functions that are defined here
+//! only adapt arguments and results for Python; they contain no rule.
+
+const std = @import("std");
+const abi_values = @import("abi_values.zig");
+const cache_control = @import("../http/caching/cache_control.zig");
+const content_type = @import("../http/caching/content_type.zig");
+const date = @import("../http/date.zig");
+const date_rebase = @import("../proxy/date_rebase.zig");
+const entity_tag = @import("../http/caching/entity_tag.zig");
+const evaluation = @import("../http/caching/evaluation.zig");
+const freshness = @import("../http/caching/freshness.zig");
+const http = @import("../http/headers.zig");
+const invalidation = @import("../http/caching/invalidation.zig");
+const range = @import("../http/caching/range.zig");
+const reuse = @import("../http/caching/reuse.zig");
+const sharing = @import("../http/caching/sharing.zig");
+const statuses = @import("../http/methods_and_statuses.zig");
+const storability = @import("../http/caching/storability.zig");
+const structured_fields = @import("../http/structured_fields.zig");
+const tags = @import("../http/caching/tags.zig");
+const types = @import("../http/caching/types.zig");
+const validation = @import("../http/caching/validation.zig");
+const vary = @import("../http/caching/vary.zig");
+const Headers = http.Headers;
+const Scratch = @import("../http/scratch.zig").Scratch;
+const Status = @import("../slab/slab_abi.zig").Status;
+const Value = abi_values.Value;
+
+const Names = []const []const u8;
+
+const rules = struct {
+    // -- Decisions.
+    pub const evaluate = evaluation.evaluate;
+    pub const evaluate_update = evaluation.evaluateUpdate;
+    pub const describes_resource = evaluation.describesResource;
+    pub const find_bypass_reason = reuse.findBypassReason;
+    pub const decide_reuse = reuse.decide;
+    pub const decide_on_failure = reuse.decideOnFailure;
+    pub const find_invalidation = invalidation.find;
+    pub const current_entity_tag = invalidation.currentEntityTag;
+    pub const resolve_same_origin = invalidation.resolveSameOrigin;
+    pub const is_static = sharing.isStatic;
+    pub const allows_any_cookie = sharing.allowsAnyCookie;
+    pub const audience_includes = sharing.Audience.includes;
+    pub const is_deceptive = content_type.isDeceptive;
+    pub const is_live_stream = content_type.isLiveStream;
+
+    pub fn decide_storability(scratch: *Scratch, context: storability.Context, status: u16, headers: Headers, targets: Names) !types.Decision {
+        return storability.decide(context, status, headers, &try cache_control.ofResponse(scratch, headers, targets));
+    }
+
+    // -- Freshness.
+    pub const parse_age = freshness.parseAge;
+    pub const with_date = freshness.withDate;
+
+    pub fn find_terms(scratch: *Scratch, request: types.Request, response: types.Response, policy: *const types.Policy, is_shared: bool) !freshness.Terms {
+        return freshness.findTerms(scratch, request, response, &try cache_control.ofResponse(scratch, response.headers, policy.targets), policy, is_shared);
+    }
+
+    pub fn compute_freshness(scratch: *Scratch, request: types.Request, response: types.Response, policy: *const types.Policy) !freshness.Freshness {
+        return freshness.compute(scratch, request, response, &try cache_control.ofResponse(scratch, response.headers, policy.targets), policy, false);
+    }
+
+    pub fn explicit_lifetime(scratch: *Scratch, headers: Headers, targets: Names, now_s: i64) !?u32 {
+        return freshness.explicitLifetimeS(headers, &try cache_control.ofResponse(scratch, headers, targets), now_s);
+    }
+
+    // -- Validation and ranges.
+    pub const entity_tag_of = entity_tag.of;
+    pub const are_weakly_equal = entity_tag.areWeaklyEqual;
+    pub const are_strongly_equal = entity_tag.areStronglyEqual;
+    pub const not_modified_headers = validation.notModifiedHeaders;
+    pub const preconditions = validation.preconditions;
+    pub const matches_head = validation.matchesHead;
+    pub const merge = validation.merge;
+    pub const first_range = range.firstSpec;
+    pub const parse_content_range = range.ContentRange.parse;
+
+    pub fn may_update(stored: Headers, response: Headers, now_s: i64) types.Decision {
+        return validation.mayUpdate(.of(stored, now_s), .of(response, now_s));
+    }
+
+    pub fn is_not_modified(request: Headers, stored: Headers, now_s: i64, received_s: i64) bool {
+        var validators = validation.Validators.of(stored, now_s);
+        validators.date_s = validators.date_s orelse received_s;
+        return validation.isNotModified(request, validators, now_s);
+    }
+
+    pub fn applicable_range(request: Headers, stored: Headers, now_s: i64) ?[]const u8 {
+        return validation.applicableRange(request, .of(stored, now_s), now_s);
+    }
+
+    pub fn select_ranges(scratch: *Scratch, value: []const u8, total: u64) !range.Selection {
+        return range.select(value, total, (try scratch.alloc(range.Span, range.ranges_max))[0..range.ranges_max]);
+    }
+
+    pub fn is_mislabeled_part(value: []const u8, body_length: ?u64, has_range: bool) bool {
+        return (range.ContentRange.parse(value) orelse return false).isMislabeledPart(body_length, has_range);
+    }
+
+    pub fn rebase_dates(scratch: *Scratch, head: []const u8, body_length: u64, born_s: u32) ![]const u8 {
+        if (body_length <= date_rebase.moved_body_bytes) return head;
+        const copy = try scratch.concat(&.{head});
+        date_rebase.move(copy, born_s, born_s);
+        return copy;
+    }
+
+    pub fn may_keep_head(scratch: *Scratch, stored: []const u8, updated: []const u8, body_length: u64, born_s: u32) !bool {
+        return date_rebase.mayKeepHead(try scratch.concat(&.{stored}), updated, body_length, born_s);
+    }
+
+    // -- Vary.
+    pub const parse_vary = vary.parse;
+    pub const add_vary = vary.add;
+    pub const selecting_names = vary.selectingNames;
+    pub const selecting_values = vary.selectingValues;
+    pub const acceptable_values = vary.acceptableValues;
+    pub const storage_values = vary.storageValues;
+    pub const matches_variant = vary.matches;
+    pub const matches_by_language = vary.matchesByLanguage;
+    pub const preferred_language = vary.preferredLanguage;
+
+    // -- Syntax.
+    pub const parse_date = date.parseSigned;
+    pub const parse_delta_seconds = cache_control.parseDeltaSeconds;
+    pub const parse_structured_list = structured_fields.parseList;
+    pub const parse_structured_dictionary = structured_fields.parseDictionary;
+    pub const is_tag = tags.isTag;
+    pub const parse_tags = tags.parseTags;
+    pub const parse_groups = tags.parseGroups;
+    pub const find_digest = @import("../http/caching/digest.zig").find;
+    pub const remove_hop_by_hop = @import("../http/hop_by_hop.zig").remove;
+
+    pub fn format_date(scratch: *Scratch, time_s: i64) ![]const u8 {
+        const text = try scratch.alloc(u8, date.imf_length);
+        date.formatSigned(text[0..date.imf_length], time_s);
+        return text;
+    }
+
+    pub fn response_directives(scratch: *Scratch, headers: Headers, targets: Names) !DirectiveList {
+        return .of(scratch, try cache_control.ofResponse(scratch, headers, targets));
+    }
+
+    pub fn request_directives(scratch: *Scratch, headers: Headers) !DirectiveList {
+        return .of(scratch, try cache_control.ofRequest(scratch, headers));
+    }
+
+    // -- Constants.
+    pub fn classify_status(status: u16) struct { is_heuristic: bool, is_server_failure: bool, is_gateway_failure: bool } {
+        return .{
+            .is_heuristic = statuses.isHeuristicallyCacheable(status),
+            .is_server_failure = statuses.isServerFailure(status),
+            .is_gateway_failure = statuses.isGatewayFailure(status),
+        };
+    }
+
+    pub fn hop_by_hop_names() struct { Names, Names } {
+        const hop_by_hop = @import("../http/hop_by_hop.zig");
+        return .{ hop_by_hop.names.keys(), hop_by_hop.proxy_authentication.keys() };
+    }
+
+    pub fn clock_skew_s_max() u32 {
+        return freshness.clock_skew_s_max;
+    }
+
+    pub fn tag_bytes_max() u32 {
+        return tags.tag_bytes_max;
+    }
+
+    pub fn reason_codes() []const types.Reason {
+        return std.enums.values(types.Reason);
+    }
+};
+
+/// `Directives` in neuro/http/caching/cache_control.py.
+const DirectiveList = struct {
+    source: []const u8,
+    is_empty: bool,
+    allows_authorized: bool,
+    members: []const Member,
+
+    const Member = struct { name: cache_control.Name, seconds: u32, is_unqualified: bool, header_names: Names };
+
+    fn of(scratch: *Scratch, directives: cache_control.Directives) !DirectiveList {
+        var members: std.ArrayList(Member) = .empty;
+        for (std.enums.values(cache_control.Name)) |name| try scratch.append(&members, .{
+            .name = name,
+            .seconds = directives.seconds(name) orelse continue,
+            .is_unqualified = directives.isUnqualified(name),
+            .header_names = switch (name) {
+                .no_cache => directives.no_cache_names.items,
+                .private => directives.private_names.items,
+                else => &.{},
+            },
+        });
+        return .{ .source = directives.source, .is_empty = directives.is_empty, .allows_authorized = directives.allowsAuthorized(), .members = members.items };
+    }
+};
+
+const Caller = *const fn (*Scratch, []const Value) abi_values.Error![]const Value;
+
+const callers: std.StaticStringMap(Caller) = table: {
+    const names = @typeInfo(rules).@"struct".decl_names;
+    var entries: [names.len]struct { []const u8, Caller } = undefined;
+    for (names, &entries) |name, *entry| entry.* = .{ name, struct {
+        fn call(scratch: *Scratch, arguments: []const Value) abi_values.Error![]const Value {
+            return abi_values.call(@field(rules, name), scratch, arguments);
+        }
+    }.call };
+    break :table .initComptime(entries);
+};
+
+export fn nc_caching_call(name: [*:0]const u8, arguments: [*]const Value, count: u64, buffer: [*]u8, buffer_length: u64, result: *[*]const Value) Status {
+    const caller = callers.get(std.mem.span(name)) orelse return .not_found;
+    var scratch = Scratch.init(buffer[0..buffer_length]);
+    const values = caller(&scratch, arguments[0..count]) catch |err| return switch (err) {
+        error.OutOfMemory => .no_space,
+        error.Invalid => .invalid,
+    };
+    result.* = values.ptr;
+    return .ok;
+}

@@ -1,0 +1,109 @@
+//! Entity tags: syntax and comparison (RFC 9110 section 8.8.3). A tag includes its quotes and any `W/`.
+
+const std = @import("std");
+const scan = @import("../char_scan.zig");
+const Headers = @import("../headers.zig").Headers;
+
+pub fn isValid(text: []const u8) bool {
+    const quoted = withoutWeakness(text);
+    if (quoted.len < 2 or quoted[0] != '"' or quoted[quoted.len - 1] != '"') return false;
+    for (quoted[1 .. quoted.len - 1]) |byte| if (byte <= ' ' or byte == '"' or byte == 0x7f) return false;
+    return true;
+}
+
+/// Return the tag of a response that has exactly one valid ETag.
+pub fn of(headers: Headers) ?[]const u8 {
+    const value = headers.single("etag") orelse return null;
+    return if (isValid(value)) value else null;
+}
+
+pub fn isWeak(tag: []const u8) bool {
+    return std.mem.startsWith(u8, tag, "W/");
+}
+
+fn withoutWeakness(tag: []const u8) []const u8 {
+    return if (isWeak(tag)) tag[2..] else tag;
+}
+
+/// Section 8.8.3.2.
+pub fn areWeaklyEqual(one: []const u8, other: []const u8) bool {
+    return std.mem.eql(u8, withoutWeakness(one), withoutWeakness(other));
+}
+
+/// Section 8.8.3.2.
+pub fn areStronglyEqual(one: []const u8, other: []const u8) bool {
+    return !isWeak(one) and std.mem.eql(u8, one, other);
+}
+
+/// Return a valid tag without its closing quote and without a content coding suffix. Apache, Caddy
+/// and Jetty append one to the tag of a response that they compress, but not in every 304.
+pub fn stem(tag: []const u8) []const u8 {
+    const open = tag[0 .. tag.len - 1];
+    for ([_][]const u8{ "-gzip", "-br", "-zstd", "-deflate" }) |suffix| {
+        const rest = std.mem.cutSuffix(u8, open, suffix) orelse continue;
+        return std.mem.cutSuffix(u8, rest, "-") orelse rest;
+    }
+    return open;
+}
+
+pub fn hasCodingSuffix(tag: []const u8) bool {
+    return stem(tag).len != tag.len - 1;
+}
+
+/// Whether If-None-Match, given as an iterator over its lines, matches `tag` weakly (section 13.1.2).
+/// Malformed members match nothing, and "*" matches only as the sole member.
+pub fn listMatches(lines: anytype, tag: ?[]const u8) bool {
+    var list = List{ .tag = tag };
+    var rest = lines;
+    while (rest.next()) |line| list.addLine(line);
+    return list.has_tag or (list.has_star and list.member_count == 1);
+}
+
+const List = struct {
+    tag: ?[]const u8,
+    member_count: usize = 0,
+    has_star: bool = false,
+    has_tag: bool = false,
+    /// An unclosed quote continues on the next line, because the lines form one list (section 5.3).
+    is_quoted: bool = false,
+
+    fn addLine(self: *List, line: []const u8) void {
+        var start: ?usize = if (self.is_quoted) null else 0;
+        var at: usize = 0;
+        while (at < line.len) : (at += 1) switch (line[at]) {
+            '"' => self.is_quoted = !self.is_quoted,
+            '\\' => at += @intFromBool(self.is_quoted),
+            ',' => if (!self.is_quoted) {
+                if (start) |first| self.addMember(line[first..at]);
+                start = at + 1;
+            },
+            else => {},
+        };
+        if (start) |first| self.addMember(line[first..]);
+    }
+
+    fn addMember(self: *List, text: []const u8) void {
+        const member = scan.trim(text);
+        if (member.len == 0) return;
+        self.member_count += 1;
+        if (std.mem.eql(u8, member, "*")) self.has_star = true;
+        if (self.tag != null and areWeaklyEqual(member, self.tag.?)) self.has_tag = true;
+    }
+};
+
+test "entity tag lists are compared weakly" {
+    for ([_]struct { []const u8, ?[]const u8, bool }{
+        .{ "x, \"b\"", "\"b\"", true },
+        .{ "\"b\" x", "\"b\"", false },
+        .{ "*, \"a\"", "\"b\"", false },
+        .{ "\"a\", W/\"b\"", "\"b\"", true },
+        .{ "\"b\"", "W/\"b\"", true },
+        .{ " * ", null, true },
+        .{ "\"a,b\",\"c\"", "\"a,b\"", true },
+        .{ "\"a,b\"", "\"a\"", false },
+        .{ "b", "\"b\"", false },
+        .{ "w/\"b\"", "\"b\"", false },
+        .{ "\"b", "\"b\"", false },
+        .{ "", "\"b\"", false },
+    }) |case| try std.testing.expectEqual(case[2], listMatches(std.mem.splitScalar(u8, case[0], '\n'), case[1]));
+}

@@ -1,0 +1,82 @@
+//! Decides whether a stored response may be shared with clients that have a session cookie or
+//! credentials (docs/development/decisions/0011).
+//!
+//! An origin that states a lifetime declares that all clients may share the response. With a heuristic
+//! or configured lifetime it has not, and the page may belong to a logged-in user. Requests with a
+//! session cookie therefore neither get such a response nor cause one to be stored. Static assets are
+//! the same for everyone and stay shared. rules/ignored_cookies.zig identifies session cookies.
+
+const std = @import("std");
+const cache_control = @import("cache_control.zig");
+const http = @import("../headers.zig");
+const Headers = http.Headers;
+const Request = @import("types.zig").Request;
+
+/// The directive with which a TTL rule declares that all clients may share the response.
+pub const any_cookie_directive = "any-cookie";
+
+/// Stylesheets, scripts and fonts: the same for all clients, whichever one requested them.
+const asset_types = [_][]const u8{
+    "text/css", "text/javascript",  "application/javascript", "application/x-javascript",      "application/wasm",
+    "font/",    "application/font", "application/x-font",     "application/vnd.ms-fontobject",
+};
+/// The other static types. A PDF or an archive may be an invoice, and JSON may be account data.
+const media_types = [_][]const u8{ "image/", "audio/", "video/" };
+
+/// Whether the media type is that of a stylesheet, script, font, image, audio or video.
+pub fn isStatic(headers: Headers) bool {
+    return hasType(headers, &(asset_types ++ media_types));
+}
+
+/// Whether the response to `request` may get a heuristic lifetime.
+///
+/// A response to a client with a session may not, except for assets. Otherwise, an application that
+/// gives every visitor a session would have no hits.
+pub fn allowsHeuristic(request: Request, headers: Headers) bool {
+    return !request.has_session_cookie or hasType(headers, &asset_types);
+}
+
+fn hasType(headers: Headers, prefixes: []const []const u8) bool {
+    const media_type = headers.single("content-type") orelse return false;
+    return std.mem.indexOfScalar(u8, media_type, ',') == null and http.startsWithAny(media_type, prefixes);
+}
+
+/// A response's lifetime and who set it.
+pub const Lifetime = struct {
+    /// As in `evaluation.Entry`.
+    provenance: []const u8,
+    is_explicit: bool,
+    is_positive: bool,
+
+    /// If a TTL rule set the lifetime, return whether that rule allows sharing. Otherwise return null.
+    fn isSharedByRule(self: Lifetime) ?bool {
+        if (std.mem.indexOf(u8, self.provenance, cache_control.rule_header) == null) return null;
+        return std.mem.endsWith(u8, self.provenance, any_cookie_directive);
+    }
+};
+
+/// Whether a response may be served to requests with any cookie.
+///
+/// A lifetime of 0 is no permission, even with a stale window: the origin wants to see every request.
+pub fn allowsAnyCookie(headers: Headers, lifetime: Lifetime) bool {
+    return isStatic(headers) or (lifetime.isSharedByRule() orelse (lifetime.is_explicit and lifetime.is_positive));
+}
+
+/// Whether the response to a request with credentials may be stored with this lifetime.
+///
+/// RFC 9111 section 3.5 accepts `must-revalidate` as permission to share, because the origin is
+/// consulted again when its own lifetime ends. That does not hold for a lifetime that it did not set.
+pub fn mayStoreAuthorized(lifetime: Lifetime, is_public: bool) bool {
+    return lifetime.isSharedByRule() orelse (lifetime.is_explicit or is_public);
+}
+
+/// The clients that may get a stored response, besides anonymous ones.
+pub const Audience = struct {
+    allows_authorized: bool,
+    allows_any_cookie: bool,
+
+    /// RFC 9111 section 3.5 for credentials.
+    pub fn includes(self: Audience, has_authorization: bool, has_session_cookie: bool) bool {
+        return (!has_authorization or self.allows_authorized) and (!has_session_cookie or self.allows_any_cookie);
+    }
+};

@@ -1,0 +1,138 @@
+//! The inputs of the caching rules, and the reason codes of their decisions.
+
+const cache_control = @import("cache_control.zig");
+const Headers = @import("../headers.zig").Headers;
+
+/// A site's choices where RFC 9111 leaves them open. neuro/cache/site_cache_settings.py documents
+/// each one, and passes them in this order.
+pub const Policy = struct {
+    default_ttl_s: u32 = 0,
+    negative_ttl_s: u32 = 0,
+    /// Null disables heuristic freshness.
+    heuristic: ?Heuristic = .{},
+    object_bytes_max: u64 = 100 << 20,
+    stale_when_disconnected_s: u64 = 86_400,
+    respects_request_directives: bool = false,
+    stores_set_cookie: bool = false,
+    stores_bad_request: bool = false,
+    stores_for_validation: bool = true,
+    rejects_deceptive_types: bool = false,
+    s_maxage_forbids_stale: bool = true,
+    /// Lowercase request headers that select a variant of every URL.
+    selecting_names: []const []const u8 = &.{},
+    /// Lowercase names in Vary that `selecting_names` or another site rule replaces.
+    handled_vary: []const []const u8 = &.{},
+    /// Lowercase request headers that select a variant for XHR, JSON and prefetch requests.
+    implicit_vary_names: []const []const u8 = &.{},
+    /// Lowercase targeted headers (RFC 9213), in order of precedence.
+    targets: []const []const u8 = cache_control.default_targets,
+};
+
+/// A heuristic lifetime is `percent` of the time since Last-Modified, up to a limit.
+pub const Heuristic = struct {
+    percent: u32 = 10,
+    lifetime_s_max: u32 = 3600,
+};
+
+pub const Request = struct {
+    /// The target URI in absolute form, as in the cache key.
+    uri: []const u8,
+    /// The headers as the origin receives them, since it selects a response by those.
+    headers: Headers,
+    /// Whether one of the cookies may identify a user (rules/ignored_cookies.zig).
+    has_session_cookie: bool = false,
+    /// Whether this is an XHR, JSON or prefetch request (rules/implicit_vary.zig).
+    has_implicit_vary: bool = false,
+    /// How often the URI is requested, or 0 if unknown. It refines a heuristic lifetime.
+    requests_per_s: f64 = 0,
+
+    /// Whether the request has credentials or a session cookie.
+    pub fn isPersonal(self: Request) bool {
+        return self.has_session_cookie or self.headers.has("authorization");
+    }
+};
+
+/// The final response head from an origin, after the site's response rules. Times are Unix seconds.
+pub const Response = struct {
+    status: u16,
+    headers: Headers,
+    /// Null if it is not known in advance.
+    body_length: ?u64 = null,
+    request_time_s: i64,
+    response_time_s: i64,
+};
+
+/// The rule that decided. With hyphens for underscores, these are the codes in Cache-Status and the
+/// access log. neuro/explain/reason_codes.py has the explanation and source of each.
+pub const Reason = enum {
+    // A response may be stored.
+    ttl_rule,
+    public,
+    s_maxage,
+    max_age,
+    expires,
+    status,
+
+    // A response must not be stored.
+    method,
+    status_not_final,
+    partial_content,
+    not_modified,
+    status_never_stored,
+    must_understand,
+    no_store,
+    private,
+    request_no_store,
+    authorization,
+    set_cookie,
+    vary_star,
+    no_explicit_freshness,
+
+    // Storing a response is allowed, but would be useless or unsafe.
+    live_stream,
+    range_malformed,
+    content_type,
+    too_large,
+    no_freshness_no_validator,
+    cookie_without_freshness,
+
+    // A 304 does or does not identify the stored response.
+    etag,
+    etag_mismatch,
+    last_modified,
+    last_modified_mismatch,
+    sole_candidate,
+
+    // A request bypasses the cache, besides `method`.
+    request_body,
+    origin_precondition,
+
+    // A stored response is served or revalidated.
+    fresh,
+    max_stale,
+    stale_while_revalidate,
+    stale,
+    request_no_cache,
+    request_max_age,
+    request_min_fresh,
+
+    // The origin has failed.
+    origin_failed,
+    must_revalidate,
+    stale_if_error,
+    disconnected,
+};
+
+/// The answer to a yes-or-no question, with the rule that gave it.
+pub const Decision = struct {
+    is_allowed: bool,
+    reason: Reason,
+
+    pub fn allow(reason: Reason) Decision {
+        return .{ .is_allowed = true, .reason = reason };
+    }
+
+    pub fn deny(reason: Reason) Decision {
+        return .{ .is_allowed = false, .reason = reason };
+    }
+};
