@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from neuro.http.caching.cache_status import CacheStatus
+from neuro.http.caching.freshness import with_date
 from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding_headers import (
-    HOPS_MAX,
     Hop,
     client_response_fields,
     is_client_claim,
@@ -16,6 +16,7 @@ from neuro.http.proxying.forwarding_headers import (
     origin_request_fields,
 )
 
+HOPS_MAX = 64
 HOP = Hop(b"nc-1", b"192.0.2.7", b"https", b"example.org:8443")
 SHOP = b"https://shop.example"
 
@@ -94,7 +95,7 @@ def test_the_origins_host_may_differ_from_the_clients() -> None:
 
 
 def test_a_response_gets_via_and_a_date() -> None:
-    result = client_response_fields(Headers(((b"Via", b"1.1 o"),)), b"nc-1", response_time_s=0)
+    result = with_date(client_response_fields(Headers(((b"Via", b"1.1 o"),)), b"nc-1"), 0)
     assert result.get(b"via") == b"1.1 o, 1.1 nc-1"
     assert result.get(b"date") == b"Thu, 01 Jan 1970 00:00:00 GMT"
 

@@ -30,7 +30,7 @@ LAYERS = (
     ({"proxy"}, {"tls"}),
     ({"shared", "rules"},),
     ({"net"},),
-    ({"http", "http/caching"}, {"slab", "slab/maintenance"}),
+    ({"http", "http/caching", "http/proxying"}, {"slab", "slab/maintenance"}),
     ({"arena"},),
     ({"eviction"}, {"disk"}),
     ({BASE},),

@@ -29,6 +29,8 @@ const samples = [_]struct { names: []const []const u8, values: []const []const u
     .{ .names = &.{ "Location", "Content-Location", "Destination" }, .values = &uris },
     .{ .names = &.{ "Vary", "Connection", "Surrogate-Key" }, .values = &.{ "Accept-Encoding, accept-language", "x, Set-Cookie" } },
     .{ .names = &.{ "Age", "Content-Length" }, .values = &.{ "5", "99999999999999999999" } },
+    .{ .names = &.{ "Via", "CDN-Loop", "Cookie", "Max-Forwards", "X_Real-IP" }, .values = &.{ "1.1 a, 1.0 b;c", "neurocache_a=1; b=2", "0" } },
+    .{ .names = &.{"Refresh"}, .values = &.{"5; url='http://o:81/a'"} },
     .{ .names = &.{"Range"}, .values = &.{ "bytes=0-1,500-,-3,90-99", "bytes=18446744073709551614-99999999999999999999" } },
     .{ .names = &.{"Content-Range"}, .values = &.{ "bytes 0-9/10", "bytes 0-9999999999999999999/*" } },
     .{ .names = &.{ "Cache-Groups", "Cache-Group-Invalidation", "Content-Digest" }, .values = &.{ "\"a\", \"b\\\\\";x", "sha-256=:AAAA:" } },
@@ -79,6 +81,11 @@ fn exercise(scratch: *Scratch, random: std.Random, request_headers: Headers, rec
     for ((try caching.invalidation.find(scratch, "MOVE", request.uri, request_headers, status, received)).uris) |uri| {
         try testing.expectStringStartsWith(uri, request.uri[0..std.mem.indexOfScalarPos(u8, request.uri, "http://".len, '/').?]);
     }
+    const hop = caching.forwarding.Hop{ .cdn_id = "a", .client_address = "::1", .scheme = "http", .authority = "h", .is_relayed = random.boolean() };
+    try testing.expect(!(try caching.forwarding.requestHeaders(scratch, request_headers, hop)).has("connection"));
+    _ = caching.forwarding.isLoop(request_headers, hop.cdn_id);
+    _ = try caching.location_rewrite.apply(scratch, try caching.forwarding.responseHeaders(scratch, received, "a", 1), "http://o:81", "h", "https://h");
+    _ = try caching.location_rewrite.removeBasePath(scratch, received, "/a", "http://o:81");
     try checkRanges(request_headers.first("range") orelse "", pick(random, &[_]u64{ 0, 1000, std.math.maxInt(u64) }));
 
     const verdict = try caching.evaluation.evaluate(scratch, request, response, &policy);

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final, cast
+from typing import cast
 
 from neuro.http.headers import Headers
 from neuro.native import call_caching_rule
-
-_NAMES: Final = call_caching_rule("hop_by_hop_names")
-HOP_BY_HOP: Final[frozenset[bytes]] = frozenset(_NAMES[0])
-PROXY_FIELDS: Final[frozenset[bytes]] = frozenset(_NAMES[1])
-"""The headers of proxy authentication."""
 
 
 def remove_hop_by_hop(fields: Headers) -> Headers:

@@ -16,6 +16,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from neuro.http.proxying.cookie_header_wildcards import NamePatterns
+from neuro.native import call_caching_rule
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -66,7 +67,7 @@ _INVALID_CHARACTER: Final = re.compile(rb"[^\x21\x23-\x2b\x2d-\x3a\x3c-\x5b\x5d-
 """Matches a character that is not allowed in a cookie value (RFC 6265 section 4.1.1)."""
 
 
-OWN_COOKIE_PREFIX: Final = b"neurocache_"
+OWN_COOKIE_PREFIX: Final[bytes] = call_caching_rule("own_cookie_prefix")
 """Name prefix of NeuroCache's own cookies, such as the dashboard's, which browsers send to every
 port of the host (RFC 6265 section 8.5). They are never forwarded to an origin.
 """
@@ -111,15 +112,6 @@ class IgnoredCookies:
     def _is_ignored(self, part: bytes) -> bool:
         name, _, value = part.partition(b"=")
         return not part or (name in self and not _hides_cookie(value))
-
-
-def without_own_cookies(headers: Headers) -> Headers:
-    """Return the request headers without NeuroCache's own cookies, for forwarding."""
-    lines = headers.get_all(b"cookie")
-    if not any(OWN_COOKIE_PREFIX in line for line in lines):
-        return headers
-    parts = [part for part in _parts_of(headers) if not part.startswith(OWN_COOKIE_PREFIX)]
-    return headers.replace(b"Cookie", b"; ".join(parts)) if parts else headers.without(b"cookie")
 
 
 def parse_cookies(headers: Headers) -> list[tuple[bytes, bytes]]:

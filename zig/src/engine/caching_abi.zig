@@ -11,9 +11,14 @@ const date = @import("../http/date.zig");
 const date_rebase = @import("../proxy/date_rebase.zig");
 const entity_tag = @import("../http/caching/entity_tag.zig");
 const evaluation = @import("../http/caching/evaluation.zig");
+const forwarding = @import("../http/proxying/forwarding.zig");
+const header_classes = @import("../http/proxying/header_classes.zig");
+const implicit_vary = @import("../rules/implicit_vary.zig");
+const semantics = @import("../http/request_semantics.zig");
 const freshness = @import("../http/caching/freshness.zig");
 const http = @import("../http/headers.zig");
 const invalidation = @import("../http/caching/invalidation.zig");
+const location_rewrite = @import("../http/proxying/location_rewrite.zig");
 const range = @import("../http/caching/range.zig");
 const reuse = @import("../http/caching/reuse.zig");
 const sharing = @import("../http/caching/sharing.zig");
@@ -123,6 +128,39 @@ const rules = struct {
     pub const matches_by_language = vary.matchesByLanguage;
     pub const preferred_language = vary.preferredLanguage;
 
+    pub fn has_implicit_vary(scratch: *Scratch, request: Headers, exemptions: Exemptions) !bool {
+        return implicit_vary.hasImplicitVary(&try toRequest(scratch, request), exemptions.toSiteFlags());
+    }
+
+    pub fn is_browser_prefetch(scratch: *Scratch, request: Headers, exemptions: Exemptions) !bool {
+        return implicit_vary.isBrowserPrefetch(&try toRequest(scratch, request), exemptions.toSiteFlags());
+    }
+
+    pub fn feed_reader_accept(scratch: *Scratch, request: Headers) !?[]const u8 {
+        return implicit_vary.feedReaderAccept(try vary.normalize(scratch, "accept", request) orelse return null);
+    }
+
+    // -- Forwarding.
+    pub const forward_request = forwarding.requestHeaders;
+    pub const forward_response = forwarding.responseHeaders;
+    pub const without_origin_hop = forwarding.withoutOriginHop;
+    pub const rewrite_locations = location_rewrite.apply;
+    pub const remove_base_path = location_rewrite.removeBasePath;
+    pub const is_loop = forwarding.isLoop;
+    pub const max_forwards = forwarding.maxForwards;
+    pub const is_client_claim = forwarding.isClientClaim;
+    pub const is_rewritten = forwarding.isRewritten;
+    pub const is_internal_header = header_classes.isInternal;
+    pub const is_proxy_header = header_classes.isProxyHeader;
+    pub const is_ignored_header = header_classes.isIgnored;
+    pub const identifies_client = header_classes.identifiesClient;
+
+    pub fn unkeyed_names(scratch: *Scratch, names: Names) !Names {
+        var found: std.ArrayList([]const u8) = .empty;
+        for (names) |name| if (header_classes.mayAffectResponse(name, names)) try scratch.append(&found, name);
+        return found.items;
+    }
+
     // -- Syntax.
     pub const parse_date = date.parseSigned;
     pub const parse_delta_seconds = cache_control.parseDeltaSeconds;
@@ -157,9 +195,12 @@ const rules = struct {
         };
     }
 
-    pub fn hop_by_hop_names() struct { Names, Names } {
-        const hop_by_hop = @import("../http/hop_by_hop.zig");
-        return .{ hop_by_hop.names.keys(), hop_by_hop.proxy_authentication.keys() };
+    pub fn address_headers() Names {
+        return header_classes.addresses.keys();
+    }
+
+    pub fn own_cookie_prefix() []const u8 {
+        return forwarding.own_cookie_prefix;
     }
 
     pub fn clock_skew_s_max() u32 {
@@ -174,6 +215,41 @@ const rules = struct {
         return std.enums.values(types.Reason);
     }
 };
+
+/// The kinds of request headers that a site's responses do not depend on.
+const Exemptions = struct {
+    accept: bool,
+    content_type: bool,
+    requested_with: bool,
+    purpose: bool,
+
+    fn toSiteFlags(self: Exemptions) u32 {
+        const flag = implicit_vary.SiteFlag;
+        return flag.any_accept * @intFromBool(self.accept) | flag.any_type * @intFromBool(self.content_type) |
+            flag.any_script * @intFromBool(self.requested_with) | flag.any_purpose * @intFromBool(self.purpose);
+    }
+};
+
+/// Return a request that has only these headers, indexed as by the request parser.
+fn toRequest(scratch: *Scratch, headers: Headers) !semantics.Request {
+    var request = semantics.Request{};
+    // The index has 16 bits per position.
+    const table = try scratch.alloc(semantics.Header, @min(headers.lines.len, std.math.maxInt(u16)));
+    const parts = try scratch.alloc([]const u8, 2 * table.len);
+    var offset: u32 = 0;
+    for (headers.lines[0..table.len], table, 0..) |line, *header, index| {
+        const name_length: u32 = @intCast(line.name.len);
+        header.* = .{ .name_offset = offset, .name_length = name_length, .value_offset = offset + name_length, .value_length = @intCast(line.value.len) };
+        offset = header.value_offset + header.value_length;
+        parts[2 * index ..][0..2].* = .{ line.name, line.value };
+        const slot = @backingInt(semantics.classify(line.name) orelse continue);
+        if (request.occurrences[slot] == 0) request.first[slot] = @intCast(index);
+        request.occurrences[slot] += 1;
+    }
+    request.head.bytes = try scratch.concat(parts);
+    request.head.headers = table;
+    return request;
+}
 
 /// `Directives` in neuro/http/caching/cache_control.py.
 const DirectiveList = struct {

@@ -25,7 +25,7 @@ const Text = @import("../proxy/head_writer.zig").Text;
 const header_count_max = 48;
 
 /// Cookies with this prefix are never forwarded to an origin.
-const internal_cookie_prefix = "neurocache_";
+const internal_cookie_prefix = @import("../http/proxying/forwarding.zig").own_cookie_prefix;
 
 /// What to do with one request header.
 const Action = enum(u8) {

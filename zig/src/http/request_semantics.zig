@@ -151,7 +151,7 @@ pub const ValueIterator = struct {
     }
 };
 
-fn classify(name: []const u8) ?Known {
+pub fn classify(name: []const u8) ?Known {
     // Switch on length first, which rules out most browser headers without comparing bytes.
     const candidates: []const struct { []const u8, Known } = switch (name.len) {
         4 => &.{.{ "host", .host }},

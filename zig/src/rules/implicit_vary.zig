@@ -4,7 +4,9 @@
 //! without sending Vary. Such requests get a separate cache key, under which their responses are
 //! stored as variants (neuro/cache/variants.py).
 //!
-//! Mirrored in neuro/http/proxying/implicit_vary.py, which cites the sources of the tables. See
+//! Rails (`request.xhr?`, `respond_to`), Laravel (`wantsJson`, `ajax`), Express (`req.accepts`) and Django
+//! all do so. What browsers send for pages and subresources, the `*/*` of tools, and the app name of an
+//! Android WebView count as normal and share one copy. Feed readers share another. See
 //! docs/development/decisions/0241.
 
 const std = @import("std");
@@ -35,7 +37,7 @@ pub fn hasImplicitVary(request: *const Request, site_flags: u32) bool {
 
 /// Whether this is a browser prefetch that the response to a normal request would satisfy.
 pub fn isBrowserPrefetch(request: *const Request, site_flags: u32) bool {
-    return request.has(.purpose) and !hasImplicitVary(request, site_flags | SiteFlag.any_purpose);
+    return request.has(.purpose) and site_flags & SiteFlag.any_purpose == 0 and !hasImplicitVary(request, site_flags | SiteFlag.any_purpose);
 }
 
 /// Whether X-Requested-With is an app name, which Android WebViews send with every request.

@@ -8,6 +8,8 @@ const http = @import("../headers.zig");
 const scan = @import("../char_scan.zig");
 const statuses = @import("../methods_and_statuses.zig");
 const tags = @import("tags.zig");
+const uri_reference = @import("../uri_reference.zig");
+const Reference = uri_reference.Reference;
 const Headers = http.Headers;
 const Scratch = @import("../scratch.zig").Scratch;
 
@@ -73,7 +75,7 @@ pub fn resolveSameOrigin(scratch: *Scratch, base: []const u8, reference: []const
     const scheme = own.scheme orelse return null;
     const authority = own.authority orelse return null;
     if (!std.ascii.eqlIgnoreCase(other.scheme orelse scheme, scheme)) return null;
-    if (other.authority != null and !isSameAuthority(scheme, authority, other.authority.?)) return null;
+    if (other.authority != null and !uri_reference.isSameAuthority(scheme, authority, other.authority.?)) return null;
 
     const is_same_path = other.authority == null and other.path.len == 0;
     const path: []const u8 = if (is_same_path)
@@ -85,48 +87,4 @@ pub fn resolveSameOrigin(scratch: *Scratch, base: []const u8, reference: []const
     const normal = if (path.len == 0) "/" else dot_segments.remove(path, try scratch.alloc(u8, path.len)).?;
     const query = if (is_same_path and other.query.len == 0) own.query else other.query;
     return try scratch.concat(&.{ scheme, "://", authority, normal, if (query.len > 0) "?" else "", query });
-}
-
-/// The components of a URI reference (RFC 3986 appendix B).
-const Reference = struct {
-    scheme: ?[]const u8 = null,
-    authority: ?[]const u8 = null,
-    path: []const u8,
-    query: []const u8,
-
-    fn parse(text: []const u8) Reference {
-        const before_query, const query = http.partition(std.mem.sliceTo(text, '#'), '?');
-        var self = Reference{ .path = before_query, .query = query orelse "" };
-        const scheme, const after_scheme = http.partition(self.path, ':');
-        if (after_scheme != null and isScheme(scheme)) {
-            self.scheme = scheme;
-            self.path = after_scheme.?;
-        }
-        if (std.mem.cutPrefix(u8, self.path, "//")) |rest| {
-            self.authority = std.mem.sliceTo(rest, '/');
-            self.path = rest[self.authority.?.len..];
-        }
-        return self;
-    }
-
-    fn isScheme(text: []const u8) bool {
-        for (text) |byte| if (!std.ascii.isAlphanumeric(byte) and byte != '+' and byte != '-' and byte != '.') return false;
-        return text.len > 0 and std.ascii.isAlphabetic(text[0]);
-    }
-};
-
-fn isSameAuthority(scheme: []const u8, one: []const u8, other: []const u8) bool {
-    const host, const port = splitAuthority(scheme, one) orelse return false;
-    const other_host, const other_port = splitAuthority(scheme, other) orelse return false;
-    return std.ascii.eqlIgnoreCase(host, other_host) and port == other_port;
-}
-
-/// Return the host and the effective port, or null if the port is invalid.
-fn splitAuthority(scheme: []const u8, authority: []const u8) ?struct { []const u8, u32 } {
-    const start = if (std.mem.lastIndexOfScalar(u8, authority, '@')) |at| at + 1 else 0;
-    const bracket = std.mem.indexOfScalarPos(u8, authority, start, ']') orelse start;
-    const end = std.mem.indexOfScalarPos(u8, authority, bracket, ':') orelse authority.len;
-    const digits = authority[@min(end + 1, authority.len)..];
-    const default_port: u32 = if (std.mem.eql(u8, scheme, "https")) 443 else 80;
-    return .{ authority[start..end], if (digits.len == 0) default_port else http.parseSaturating(u32, digits) orelse return null };
 }
