@@ -18,7 +18,7 @@ from typing import Final
 from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.raft import NodeId
 
-VERSION: Final = 2
+VERSION: Final = 3
 FIRST_VERSION: Final = 1
 """Version assumed for builds that do not report one."""
 HEAD_BYTES: Final = 3

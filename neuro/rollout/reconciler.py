@@ -22,13 +22,11 @@ from neuro.rollout import canary_cache_isolation, state_machine
 from neuro.rollout.canary_response_counts import SiteSampler, find_changed_site_names
 from neuro.rollout.dry_run import RecentRequests, replay
 from neuro.rollout.origin_connectivity_check import check_new_origins
-from neuro.rollout.revision_store import RevisionStore
+from neuro.rollout.revision_store import RevisionStore, write_files
 from neuro.rollout.state_machine import Counts, Report
 from neuro.storage.atomic_files import replace_file
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from neuro.cluster.control_plane.control_plane import ClusterControlPlane
     from neuro.config.revision import SharedText
     from neuro.engine.settings import EdgeSettings
@@ -153,7 +151,7 @@ class Reconciler:
         """
         parts = self._parts
         try:
-            shared = await asyncio.to_thread(self._write_files, revision, name)
+            shared = await asyncio.to_thread(write_files, revision, self._data_dir, name)
             config = await self._reloader.preview_cluster_config(shared)
             await parts.https.prepare(config)
             old = await self._build_settings()
@@ -447,25 +445,9 @@ class Reconciler:
             )
         name = f"revision {entry.number}"
         shared = await asyncio.to_thread(
-            lambda: self._write_files(Revision.from_bytes(packed), name)
+            lambda: write_files(Revision.from_bytes(packed), self._data_dir, name)
         )
         return replace(shared, number=entry.number, digest=entry.digest), packed
-
-    def _write_files(self, revision: Revision, name: str) -> SharedText:
-        """Write a revision's bundled files to the data directory, and return its text."""
-        shared = revision.to_shared_text(self._data_dir, name)
-        for name_in_config, directory in (shared.local_paths or {}).items():
-            for rest, data in revision.files_under(name_in_config).items():
-                _write_private(directory / rest.lstrip("/"), data)
-        return shared
-
-
-def _write_private(file: Path, data: bytes) -> None:
-    if not file.exists():
-        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        replace_file(file, data)
-    if file.stat().st_mode & 0o077:
-        file.chmod(0o600)
 
 
 def _describe(error: ConfigError | OSError) -> str:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
-from neuro.config.revision import hash_bytes
+from neuro.config.revision import Revision, hash_bytes
 from neuro.rollout.state_machine import (
     Counts,
     Entry,
@@ -24,9 +24,14 @@ from neuro.rollout.state_machine import (
     SiteResponseCounts,
     State,
 )
+from neuro.storage.atomic_files import replace_file
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
+    from neuro.config.revision import SharedText
 
 _STATE: Final = "config/state"
 _NODES: Final = "config/node/"
@@ -50,11 +55,7 @@ class RevisionStore:
     def read(self) -> tuple[int, State]:
         """Return the version to pass to `swap`, and the rollout state from the local replica."""
         version, data = self._secrets.find(_STATE)
-        if not data:
-            return version, State()
-        known = _read_fields(State, msgpack.unpackb(data))
-        entries = tuple(Entry(**_read_fields(Entry, each)) for each in known.pop("entries"))
-        return version, State(entries=entries, **known)
+        return version, _parse_state(data)
 
     async def swap(self, version: int, state: State) -> bool:
         """Compare-and-swap the rollout state. Return False if it has changed since `version`."""
@@ -62,9 +63,7 @@ class RevisionStore:
 
     def read_packed(self, entry: Entry) -> bytes | None:
         """Return a revision's packed data, or None until all of it has been replicated here."""
-        parts = self._secrets.items(f"{_PARTS}{entry.number}/")
-        data = b"".join(part for _, part in sorted(parts.items()))
-        return data if hash_bytes(data) == entry.digest else None
+        return _join_parts(self._secrets.items(f"{_PARTS}{entry.number}/"), entry)
 
     async def write_packed(self, number: int, packed: bytes) -> None:
         """Write the data of a revision listed in the state, after deleting unlisted revisions."""
@@ -105,6 +104,45 @@ class RevisionStore:
             return None
         finally:
             unsubscribe()
+
+
+def read_stable_revision(secrets: Mapping[str, bytes]) -> Revision | None:
+    """Return the active revision among the secrets of a backup, if there is one."""
+    state = _parse_state(secrets.get(_STATE, b""))
+    entry = state.find(state.stable)
+    packed = None if entry is None else _join_parts(secrets, entry)
+    return None if packed is None else Revision.from_bytes(packed)
+
+
+def write_files(revision: Revision, data_dir: Path, name: str) -> SharedText:
+    """Write a revision's bundled files to a data directory, and return its text."""
+    shared = revision.to_shared_text(data_dir, name)
+    for name_in_config, directory in (shared.local_paths or {}).items():
+        for rest, data in revision.files_under(name_in_config).items():
+            _write_private(directory / rest.lstrip("/"), data)
+    return shared
+
+
+def _write_private(file: Path, data: bytes) -> None:
+    if not file.exists():
+        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_file(file, data)
+    if file.stat().st_mode & 0o077:
+        file.chmod(0o600)
+
+
+def _parse_state(data: bytes) -> State:
+    if not data:
+        return State()
+    known = _read_fields(State, msgpack.unpackb(data))
+    entries = tuple(Entry(**_read_fields(Entry, each)) for each in known.pop("entries"))
+    return State(entries=entries, **known)
+
+
+def _join_parts(secrets: Mapping[str, bytes], entry: Entry) -> bytes | None:
+    prefix = f"{_PARTS}{entry.number}/"
+    data = b"".join(part for name, part in sorted(secrets.items()) if name.startswith(prefix))
+    return data if hash_bytes(data) == entry.digest else None
 
 
 def _parse_report(data: bytes) -> Report:

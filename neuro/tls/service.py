@@ -110,7 +110,8 @@ class HttpsService:
         self._secret_store = self._open_secret_store(control)
         self._challenges = ChallengeResponses(self._secret_store, self._edge.tls, dns)
         self._edge.serve_acme_challenges(self._challenges.find)
-        self._tickets.start(self._secret_store)
+        plane = None if control is None else control.plane
+        self._tickets.start(self._secret_store, None if plane is None else plane.secrets)
         self._certificates.start()
         await self._run_acme()
 

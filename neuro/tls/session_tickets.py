@@ -2,7 +2,8 @@
 
 A leaked key exposes the TLS 1.2 sessions of its period, so keys are rotated every 12 hours and
 discarded a day later. All threads and all nodes of a cluster share them. They survive a restart, to
-avoid a burst of full handshakes.
+avoid a burst of full handshakes. When a member is removed, or on demand, the cluster announces a
+new generation, and all keys are replaced at once.
 
 Source: RFC 5077 section 5.5; RFC 8446 section 4.6.1.
 """
@@ -10,18 +11,21 @@ Source: RFC 5077 section 5.5; RFC 8446 section 4.6.1.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import secrets
 import struct
 import time
 from typing import TYPE_CHECKING, Final
 
+from neuro.cluster.secrets import GENERATION_SECRET
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.secrets.local_store import SecretStore
     from neuro.engine.settings import TlsEngine
 
@@ -31,6 +35,8 @@ RETRY_INTERVAL_S: Final = 5.0
 KEY_COUNT: Final = 3
 """Keys retained. The newest encrypts and all decrypt, so a ticket is valid for at least a day."""
 _NAME: Final = "tickets"
+_GENERATION_NAME: Final = "tickets-generation"
+"""The generation of the cluster's secrets that the stored keys belong to."""
 _RECORD: Final = struct.Struct(f"<Q{KEY_BYTES}s")  # Creation time in seconds, and the key.
 _log = logging.getLogger("neuro.server")
 
@@ -54,7 +60,9 @@ class TicketKeys:
         self._records: list[tuple[int, bytes]] = []  # As in the secret store.
         self._spare: tuple[int, bytes] | None = None  # Generated but not yet stored.
         self._installed: list[bytes] = []  # As installed in the engine.
-        self._unsubscribe: Callable[[], None] | None = None
+        self._cluster: ClusterSecrets | None = None
+        self._unsubscribe: list[Callable[[], None]] = []
+        self._has_changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     def install_initial(self) -> None:
@@ -67,20 +75,26 @@ class TicketKeys:
             # Until the cluster is reachable, this node can at least resume its own sessions.
             self._install([self._get_spare(_now_s())[1]])
 
-    def start(self, secret_store: SecretStore | None = None) -> None:
+    def start(
+        self, secret_store: SecretStore | None = None, cluster: ClusterSecrets | None = None
+    ) -> None:
         """Start rotating the ticket keys, and installing those that other nodes store.
 
-        If `secret_store` is given, it replaces the store in which the keys are kept.
+        If `secret_store` is given, it replaces the store in which the keys are kept. `cluster`
+        announces new generations.
         """
         self._secret_store = secret_store or self._secret_store
-        self._unsubscribe = self._secret_store.watch(self._on_store_change)
+        self._unsubscribe.append(self._secret_store.watch(self._on_store_change))
+        self._cluster = cluster
+        if cluster is not None:
+            self._unsubscribe.append(cluster.watch(self._has_changed.set))
         self._on_store_change()
         self._task = keep_running(self._run, "rotate ticket keys")
 
     async def close(self) -> None:
         """Stop rotating the ticket keys and watching the secret store for new ones."""
-        if self._unsubscribe is not None:
-            self._unsubscribe()
+        while self._unsubscribe:
+            self._unsubscribe.pop()()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -106,19 +120,33 @@ class TicketKeys:
             now_s = _now_s()
             # After a backward clock step, a key from the future also counts as old.
             age_s = abs(now_s - self._records[0][0]) if self._records else ROTATE_S
-            if age_s < ROTATE_S:
-                await asyncio.sleep(ROTATE_S - age_s)
-            elif not await self._rotate(now_s):
+            self._has_changed.clear()
+            generation = self._find_new_generation()
+            if age_s < ROTATE_S and generation is None:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(ROTATE_S - age_s):
+                        await self._has_changed.wait()
+            elif not await self._rotate(now_s, generation):
                 await asyncio.sleep(RETRY_INTERVAL_S)
 
-    async def _rotate(self, now_s: int) -> bool:
-        """Store a new key, and return whether that succeeded.
+    def _find_new_generation(self) -> bytes | None:
+        """Return the cluster's generation if the stored keys are from another one."""
+        wanted = self._cluster.find(GENERATION_SECRET)[1] if self._cluster is not None else b""
+        stored = self._secret_store.items(_GENERATION_NAME).get(_GENERATION_NAME)
+        return wanted if wanted and wanted != stored else None
+
+    async def _rotate(self, now_s: int, generation: bytes | None) -> bool:
+        """Store a new key, and return whether that succeeded. A new `generation` keeps no other.
 
         If two nodes rotate at once, one key is lost, and its clients need a full handshake.
         """
-        records = [self._get_spare(now_s), *self._records][:KEY_COUNT]
+        if generation is not None:
+            self._spare = None  # A failed write may still have replicated it.
+        records = [self._get_spare(now_s), *self._records][: 1 if generation else KEY_COUNT]
         try:
             await self._secret_store.put(_NAME, b"".join(_RECORD.pack(*each) for each in records))
+            if generation is not None:
+                await self._secret_store.put(_GENERATION_NAME, generation)
         except (OSError, NeuroCacheError) as error:
             # The cluster has no leader. The nodes converge once it has one.
             _log.debug("ticket keys not stored yet", extra={"reason": str(error)})

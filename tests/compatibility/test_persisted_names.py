@@ -52,10 +52,13 @@ CONSTANTS = {
     "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache answer\x00",  # dialect: ok
     "cluster.join.join_token:PREFIX": "nc1_",  # dialect: ok
     # Keys in the Raft log
-    "cluster.join.join_server:CA_SECRET": "enrolment/authority",  # dialect: ok
+    "cluster.join.managed_ca:CA_SECRET": "enrolment/authority",  # dialect: ok
     "cluster.join.join_server:TOKENS_SECRET": "enrolment/invitations",  # dialect: ok
     "tls.acme_challenges:PREFIX": "proof/",
     "tls.acme_challenges:_HTTP": "proof/http/",
+    "cluster.pki.key_list:FILE_SUFFIX": ".accepted-keys",
+    "cluster.secrets:GENERATION_SECRET": "generation",
+    "tls.session_tickets:_GENERATION_NAME": "tickets-generation",
     "tls.acme_challenges:_TLS": "proof/tls/",
     "tls.session_tickets:_NAME": "tickets",
     "server.reports.site_analytics:PREFIX": "count/",

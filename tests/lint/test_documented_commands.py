@@ -28,6 +28,7 @@ LEFT_OUT = {
     "ctl top": "follows, or looks for ten seconds",
     "ctl members": "needs other machines",
     "ctl join-token": "needs a cluster with a managed CA; tests/cli/test_join.py runs it",
+    "ctl ca issue --client": "needs a cluster with a managed CA; tests/cli/test_backup.py runs it",
     **{
         f"ctl config {verb}": "needs a cluster configuration; covered in tests/rollout"
         for verb in ("get", "push", "history", "diff", "rollback")

@@ -1,6 +1,6 @@
-"""The backup and recovery commands of `neurocache ctl`: `snapshot`, `wal` and `cluster force-new`.
+"""The backup and recovery commands of `neurocache ctl`: `backup`, `snapshot`, `wal`, `cluster`.
 
-Except for `snapshot take` and `save`, they work on the directory of a stopped member. The
+Except for `backup`, `snapshot take` and `save`, they work on the directory of a stopped member. The
 directory's lock keeps them away from a running one.
 """
 
@@ -20,6 +20,7 @@ import typer
 from neuro.cli.ctl import status
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Output
+from neuro.cli.error_output import print_warnings
 from neuro.cli.option_value_parsers import whole_number
 from neuro.cli.output_formats import escape, print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
@@ -36,6 +37,7 @@ VERIFIED: Final = (
     "cluster_id", "node", "first_index", "last_index", "segment_count", "torn_bytes",
     "snapshot_index", "snapshot_bytes",
 )  # fmt: skip
+BACKED_UP: Final = ("has_config", "certificates", "keys")
 SNAPSHOT_SILENCE_S: Final = 30.0
 """Long enough for a member to read the next chunk from a busy disk."""
 _CLUSTER_ID: Final = re.compile(r"[0-9A-Za-z][0-9A-Za-z._-]{0,63}", re.ASCII)
@@ -51,6 +53,7 @@ Directory = Annotated[
     Path,
     typer.Argument(metavar="DIRECTORY", help="The `raft` directory in the node's data directory."),
 ]
+OutputFile = Annotated[str, typer.Argument(metavar="FILE", help="Output file; `-` for stdout.")]
 ClusterId = Annotated[
     str,
     typer.Option(
@@ -65,7 +68,7 @@ RaftAddress = Annotated[
 ]
 
 app = App()
-snapshots = app.group("snapshot", "Back up and restore the key-value store.")
+snapshots = app.group("snapshot", "Save and restore the complete state of one member.")
 wal = app.group("wal", "Inspect the write-ahead log (WAL) of a stopped member.")
 clusters = app.group("cluster", "Show all members, or recover from the loss of quorum.")
 clusters.command("status", examples=["ctl cluster status"])(status.show_cluster_status)
@@ -83,7 +86,7 @@ def take(*, cluster: Cluster, output: Output) -> None:
 )
 def save(
     *,
-    file: Annotated[str, typer.Argument(metavar="FILE", help="Output file; `-` for stdout.")],
+    file: OutputFile,
     cluster: Cluster,
     output: Output,
 ) -> None:
@@ -91,13 +94,53 @@ def save(
 
     The file appears only when it is complete. It can contain private keys, so only you can read it.
     """
+    size_bytes, _ = _save(cluster, "snapshot_save", file)
     if file == "-":
-        _download(cluster, sys.stdout.buffer)
         return
+    if output == "table":
+        print(f"Saved a snapshot of {format_size_rounded(size_bytes)} to {file}")
+    else:
+        print_one(output, ("size_bytes",), {"size_bytes": size_bytes, "file": file})
+
+
+@app.command(
+    "backup", examples=["ctl backup cdn.backup", "ctl backup - | ssh vault 'cat > cdn.backup'"]
+)
+def backup(*, file: OutputFile, cluster: Cluster, output: Output) -> None:
+    """Save the sites, certificates, secrets and KV store to a file.
+
+    `neurocache up --restore FILE` creates a new cluster from it. The file appears only when it is
+    complete. It contains private keys, so only you can read it.
+    """
+    size_bytes, summary = _save(cluster, "backup", file)
+    if not summary["has_config"]:
+        fix = "back up the node's configuration file too"
+        print_warnings([f"the backup has no sites, as there is no cluster configuration; {fix}"])
+    if summary["left_out"]:
+        print_warnings([f"{summary['left_out']} certificates did not fit into the backup"])
+    if file == "-":
+        return
+    row = {"file": file, "size_bytes": size_bytes} | {name: summary[name] for name in BACKED_UP}
+    if output in ("json", "jsonl"):
+        print_one(output, (), row)
+        return
+    print(
+        f"Saved {file} ({format_size_rounded(size_bytes)}). Cluster configuration: "
+        f"{'yes' if row['has_config'] else 'no'}, ACME certificates: {row['certificates']}, "
+        f"KV keys: {row['keys']}.\n"
+        "The file contains private keys. Keep it encrypted, on another host."
+    )
+
+
+def _save(cluster: ClusterOptions, op: str, file: str) -> tuple[int, dict[str, Any]]:
+    """Download a stream to a private file or stdout. Return its size and its first event."""
+    if file == "-":
+        return _download(cluster, op, sys.stdout.buffer)
     partial = Path(f"{file}.partial")
     try:
-        with open(partial, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as stream:
-            size_bytes = _download(cluster, stream)
+        partial.unlink(missing_ok=True)  # An existing file would keep its permissions.
+        with open(partial, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as stream:
+            result = _download(cluster, op, stream)
             stream.flush()
             os.fsync(stream.fileno())
         partial.replace(file)
@@ -105,21 +148,19 @@ def save(
         raise ClientError(f"cannot write `{file}`: {error.strerror}") from error
     finally:
         partial.unlink(missing_ok=True)
-    if output == "table":
-        print(f"Saved a snapshot of {format_size_rounded(size_bytes)} to {file}")
-    else:
-        print_one(output, ("size_bytes",), {"size_bytes": size_bytes, "file": file})
+    return result
 
 
-def _download(cluster: ClusterOptions, stream: BinaryIO) -> int:
-    size_bytes = 0
-    for event in cluster.connect().stream("snapshot_save", silence_s=SNAPSHOT_SILENCE_S):
+def _download(cluster: ClusterOptions, op: str, stream: BinaryIO) -> tuple[int, dict[str, Any]]:
+    size_bytes, first = 0, dict[str, Any]()
+    for event in cluster.connect().stream(op, silence_s=SNAPSHOT_SILENCE_S):
+        first = first or event
         if event.get("event") == "end":
-            return size_bytes
+            return size_bytes, first
         data = parse_bytes(event, "data") or b""
         size_bytes += len(data)
         stream.write(data)
-    raise ClientError("the snapshot is incomplete")
+    raise ClientError("the download is incomplete")
 
 
 @snapshots.command(
@@ -127,7 +168,9 @@ def _download(cluster: ClusterOptions, stream: BinaryIO) -> int:
 )
 def restore(
     *,
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="File from `snapshot save`.")],
+    file: Annotated[
+        Path, typer.Argument(metavar="FILE", help="File from `snapshot save` or `backup`.")
+    ],
     directory: Directory,
     cluster_id: ClusterId,
     node: Annotated[

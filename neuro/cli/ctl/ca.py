@@ -1,21 +1,33 @@
-"""`neurocache ctl ca`: a certificate authority for the cluster, stored in a directory.
+"""`neurocache ctl ca`: the cluster's certificate authority, in a directory or managed.
 
-These commands work only on files. They import cryptography when they run, not for `--help`.
+With a directory, these commands work only on files. Without one, they use the cluster's managed CA.
+They import cryptography when they run, not for `--help`.
 """
 
 # ruff: noqa: PLC0415
 
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from neuro.cli.ctl import rotation_report
+from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Output
 from neuro.cli.option_value_parsers import whole_number
 from neuro.cli.output_formats import print_one, print_rows
-from neuro.cli.typer_extensions import App, require_one_of
+from neuro.cli.typer_extensions import App, fail, require_one_of
+
+if TYPE_CHECKING:
+    from neuro.cluster.pki.ca import TlsFiles
 
 Directory = Annotated[Path, typer.Argument(metavar="DIRECTORY", help="Directory of the CA.")]
+OwnDirectory = Annotated[
+    Path | None,
+    typer.Argument(
+        metavar="[DIRECTORY]", help="Directory of your own CA. Default: the cluster's managed CA."
+    ),
+]
 NodeId = Annotated[
     int | None, typer.Option("--node", metavar="ID", parser=whole_number, help="ID of the node.")
 ]
@@ -24,7 +36,7 @@ ClientName = Annotated[
 ]
 
 app = App()
-ca = app.group("ca", "Manage the cluster's certificate authority (CA), stored in files.")
+ca = app.group("ca", "Manage the cluster's certificate authority (CA).")
 
 
 @ca.command("init", examples=["ctl ca init ./ca"])
@@ -40,11 +52,12 @@ def init(*, directory: Directory, output: Output) -> None:
     examples=[
         "ctl ca issue ./ca --node 1 --host node1.example",
         "ctl ca issue ./ca --client backup --role reader",
+        "ctl ca issue --client deploy --out ./certs",
     ],
 )
 def issue(
     *,
-    directory: Directory,
+    directory: OwnDirectory = None,
     node: NodeId = None,
     client: ClientName = None,
     role: Annotated[
@@ -64,8 +77,13 @@ def issue(
     ] = None,
     out: Annotated[
         Path | None,
-        typer.Option("--out", metavar="DIRECTORY", help="Output directory. Default: the CA's."),
+        typer.Option(
+            "--out",
+            metavar="DIRECTORY",
+            help="Output directory. Default: the CA's, or the current one.",
+        ),
     ] = None,
+    cluster: Cluster,
     output: Output,
 ) -> None:
     """Issue a certificate for a node (`--node`) or a client (`--client`)."""
@@ -73,12 +91,69 @@ def issue(
     from neuro.cluster.protocol.permissions import ClientRole
 
     require_one_of({"--node": node, "--client": client})
-    if node is None:
+    if directory is None:
+        if client is None:
+            fail(
+                "missing DIRECTORY of the CA", "add a node with `neurocache ctl join-token create`"
+            )
+        files = _issue_managed(cluster, client, role, out or Path())
+    elif node is None:
+        _check_unmanaged(directory)
         files = issue_client(directory, client or "", role=ClientRole(role), out=out)
     else:
         files = issue_node(directory, node, hosts=hosts or [], out=out)
     row = {"ca": str(files.ca), "certificate": str(files.certificate), "key": str(files.key)}
     print_one(output, ("ca", "certificate", "key"), row)
+
+
+def _issue_managed(cluster: ClusterOptions, name: str, role: str, out: Path) -> "TlsFiles":
+    """Generate a client key, and have the cluster sign and list it."""
+    from cryptography.hazmat.primitives.asymmetric import ec
+
+    from neuro.cluster.join.join_protocol import name_key
+    from neuro.cluster.pki.ca import TlsFiles, encode_key, make_client_identity, write_new
+
+    stem = f"client-{make_client_identity(name).name}"
+    files = TlsFiles(out / f"{stem}-ca.pem", out / f"{stem}.pem", out / f"{stem}.key")
+    out.mkdir(parents=True, exist_ok=True)
+    for file in filter(Path.exists, (files.ca, files.certificate, files.key)):
+        fail(f"`{file}` already exists", "move it away, or choose another directory with `--out`")
+    key = ec.generate_private_key(ec.SECP256R1())
+    made = cluster.connect().call(
+        "client_issue", name=name, role=role, public_key=name_key(key.public_key())
+    )
+    write_new(files.key, encode_key(key), 0o600)
+    write_new(files.certificate, made["certificate"].encode(), 0o644)
+    write_new(files.ca, made["ca"].encode(), 0o644)
+    return files
+
+
+def _check_unmanaged(directory: Path) -> None:
+    """Fail if `directory` has a managed CA, whose cluster accepts only listed clients."""
+    from neuro.cluster.pki.key_list import FILE_SUFFIX
+
+    if any(directory.glob(f"*{FILE_SUFFIX}")):
+        fail(
+            f"`{directory}` belongs to a managed CA, whose clients are listed in the cluster",
+            "omit the directory: `neurocache ctl ca issue --client NAME`",
+        )
+
+
+@ca.command("rotate", examples=["ctl ca rotate"])
+def rotate(*, cluster: Cluster, output: Output) -> None:
+    """Replace the managed CA and the session ticket keys, without downtime.
+
+    Members get new certificates automatically. Client certificates and unused join tokens become
+    invalid. With your own CA, only the session ticket keys are replaced.
+    """
+    client = cluster.connect()
+    held = client.call("secret_names")
+    result = rotation_report.rotate(client, if_due=False)
+    rotation_report.print_report(rotation_report.describe_clients(held))
+    if output in ("json", "jsonl"):
+        print_one(output, (), result)
+    else:
+        print(rotation_report.describe_rotation(result))
 
 
 @ca.command("renew", examples=["ctl ca renew ./ca", "ctl ca renew ./ca node-3.pem"])
@@ -106,23 +181,31 @@ def renew(
 )
 def revoke(
     *,
-    directory: Directory,
+    directory: OwnDirectory = None,
     node: NodeId = None,
     client: ClientName = None,
     certificate: Annotated[
         Path | None, typer.Option("--certificate", metavar="FILE", help="Certificate to revoke.")
     ] = None,
+    cluster: Cluster,
     output: Output,
 ) -> None:
     """Revoke one certificate, or all certificates of a node or client.
 
     This adds them to the revocation list in DIRECTORY. It takes effect on the nodes that you copy
-    the list to.
+    the list to. Without DIRECTORY, the cluster revokes a client of its managed CA immediately.
     """
     from neuro.cluster.pki import revocation_and_rotation
     from neuro.cluster.pki.ca import Identity, IdentityKind
 
     require_one_of({"--node": node, "--client": client, "--certificate": certificate})
+    if directory is None:
+        if client is None:
+            fail(
+                "missing DIRECTORY of the CA", "revoke a node with `neurocache ctl members remove`"
+            )
+        print_one(output, ("client",), cluster.connect().call("client_revoke", name=client))
+        return
     if certificate is not None:
         serials = revocation_and_rotation.revoke_file(directory, certificate)
     elif client is not None:

@@ -10,7 +10,7 @@ import typer
 
 from neuro.cli import exit_codes
 from neuro.cli.admin_client import fetch
-from neuro.cli.ctl import join_tokens
+from neuro.cli.ctl import join_tokens, rotation_report
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_warnings
@@ -96,9 +96,16 @@ def add(
 
 @members.command("remove", examples=["ctl members remove 3"])
 def remove(*, node: NodeId, cluster: Cluster, output: Output) -> None:
-    """Remove a member. Its ID can never be used again."""
+    """Remove a member and revoke its access. Its ID can never be used again.
+
+    The cluster rotates its managed CA and its session ticket keys. The command lists the other
+    secrets that the member holds.
+    """
     _warn_about_delegation(cluster, node)
+    client = cluster.connect()
+    secrets = rotation_report.describe_secrets(client, node)
     _change(cluster, output, kind="remove", node=node)
+    rotation_report.finish_removal(client, node, secrets)
 
 
 @members.command("forget", examples=["ctl members forget 3"])
@@ -161,9 +168,11 @@ def replace(
     """
     _warn_about_delegation(cluster, old)
     client = cluster.connect()
+    secrets = rotation_report.describe_secrets(client, old)
     if new is None:
         valid_s = ttl_ms // 1_000
         token = join_tokens.create_token(client, witness=False, replaces=old, valid_s=valid_s)
+        rotation_report.print_report(secrets)
         join_tokens.print_join_command(output, token, region=_find_region(cluster, old))
         return
     if raft_address is None:
@@ -171,6 +180,7 @@ def replace(
     address = f"{raft_address} {client_address}".rstrip()
     replacement = _Replacement(client, old, new, address, time.monotonic() + wait_ms / 1_000)
     print_rows(output, MEMBER, replacement.run()["members"])
+    rotation_report.finish_removal(client, old, secrets)
 
 
 @members.command("transfer", examples=["ctl members transfer 2"])

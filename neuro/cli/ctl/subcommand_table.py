@@ -44,7 +44,7 @@ _PANELS: Final = {
     "Key-value store": dict.fromkeys(
         ("put", "get", "del", "cas", "txn", "scan", "watch", "compact", "lease"), "ctl.kv"
     ),
-    "Recovery": {"snapshot": "ctl.backup_and_recovery", "wal": "ctl.backup_and_recovery"},
+    "Recovery": dict.fromkeys(("backup", "snapshot", "wal"), "ctl.backup_and_recovery"),
 }
 _EXAMPLES: Final = (
     "ctl status",
@@ -93,7 +93,7 @@ _STORE_FAILURES: Final = {
     ),
     "certificate_refused": (
         exit_codes.UNREACHABLE,
-        "a certificate of this cluster: `neurocache ctl ca issue DIR --client NAME`",
+        "a certificate of this cluster: `neurocache ctl ca issue [DIR] --client NAME`",
     ),
     "member_removed": (exit_codes.UNREACHABLE, "select other members with `--endpoints`"),
     "member_silent": (exit_codes.UNREACHABLE, "select another member with `--endpoints`"),

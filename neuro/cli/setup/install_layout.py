@@ -36,6 +36,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from neuro.config import Option
+    from neuro.config.load import LoadedConfig
+    from neuro.config.revision import SharedText
 
 Settings = dict[str, str]
 """Option values as text, by option path."""
@@ -87,12 +89,20 @@ class Home:
         """Parse the options of `serve`. Locations default to those that `ctl` searches."""
         flags, file, _ = read_flags(args)
         given = _read_given(flags)
-        if file is None:
-            is_system = os.geteuid() == 0 and not os.environ.get("XDG_CONFIG_HOME")
-            usual = SYSTEM_FILE if is_system else default_files(os.environ, Path())[1]
-            file = Path(os.environ.get(CONFIG_VARIABLE) or usual)
         data_dir = given.get("node.data_dir") or default_data_home(os.environ) / "member"
-        return cls(file.absolute(), Path(data_dir), given, port)
+        return cls((file or _choose_file()).absolute(), Path(data_dir), given, port)
+
+    @classmethod
+    def of_node(cls, loaded: LoadedConfig, port: int) -> Home:
+        """Describe an existing node. `given` holds its explicit options and its listeners."""
+        kept = {*loaded.local.values, "edge.bind", "admin.bind", "node.data_dir"}
+        given = {
+            each.option.path: each.option.format(each.value)
+            for each in loaded.values
+            if each.option.path in kept and not each.option.path.startswith(_AUTOMATIC_OPTIONS)
+        }
+        file = (loaded.file or _choose_file()).absolute()
+        return cls(file, loaded.config.node.data_dir, given, port)
 
     @property
     def tls(self) -> TlsFiles:
@@ -115,7 +125,8 @@ class Home:
             if config.sites or config.cluster.peers or config.cluster.control_plane:
                 raise StartError(
                     f"`{self.file}` contains the configuration of another node",
-                    hint="stop that node and move the file, or choose another file with `--config`",
+                    hint="make that node the first of a cluster with `neurocache up --adopt`, or "
+                    "choose another file with `--config`",
                 )
         if (self.data_dir / "raft").exists():
             raise StartError(
@@ -181,6 +192,12 @@ class Home:
         print(f"wrote {self.file}; data and keys are in {self.data_dir}")
 
 
+def _choose_file() -> Path:
+    is_system = os.geteuid() == 0 and not os.environ.get("XDG_CONFIG_HOME")
+    usual = SYSTEM_FILE if is_system else default_files(os.environ, Path())[1]
+    return Path(os.environ.get(CONFIG_VARIABLE) or usual)
+
+
 def _read_given(flags: Mapping[str, str]) -> Settings:
     """Return what flags and environment set, under the current names; exit if they are invalid."""
     diagnostics = Diagnostics()
@@ -211,8 +228,10 @@ def find_own_address(values: Mapping[str, Any]) -> Address:
     return address
 
 
-def check(settings: Settings, sites: str = "") -> Config:
+def check(settings: Settings, sites: str = "", shared: SharedText | None = None) -> Config:
     """Validate the settings, except for the TLS files, and return the configuration.
+
+    The sites are either the tables in `sites`, or in the cluster configuration `shared`.
 
     Raises:
         ConfigError: The settings are invalid.
@@ -223,7 +242,8 @@ def check(settings: Settings, sites: str = "") -> Config:
         # Validation only checks that the TLS files exist, so any file will do.
         tls = {f"cluster.tls_{name}_file": str(file) for name in ("ca", "certificate", "key")}
         file.write_text(render(settings | tls) + sites, encoding="utf-8")
-        return load_config({}, {}, config_file=file, directory=Path(directory)).config
+        loaded = load_config({}, {}, config_file=file, directory=Path(directory))
+        return (loaded if shared is None else loaded.with_shared(shared)).config
 
 
 def probe(config: Config) -> None:

@@ -22,7 +22,7 @@ from neuro.cli.ctl.join_tokens import format_expiry
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS
 from neuro.cli.setup import install_layout as homes
 from neuro.cli.setup.install_layout import PORT, PORT_COUNT, AddressOption, Home, PortOption
-from neuro.cli.setup.service_launcher import Service, Status, stop_idle_node
+from neuro.cli.setup.service_launcher import Service, Status, stop_unit
 from neuro.cli.typer_extensions import App, fail
 from neuro.cluster.join.join_protocol import JoinResponse, NoResponse, encode_request, send_request
 from neuro.cluster.join.join_token import (
@@ -137,7 +137,7 @@ def _redeem(home: Home, host: str, token: JoinToken) -> int:
     is_witness = seen.fields["witness"]
     settings = home.make_settings(host, is_witness=is_witness)
     config = homes.check(settings if is_witness else settings | {"cluster.shared_config": "true"})
-    stop_idle_node(home.file)
+    stop_unit(home.file)
     homes.probe(config)
 
     raft, client = (format_address(host, port) for port in (home.port, home.port + 1))

@@ -51,10 +51,10 @@ def has_systemd(file: Path) -> bool:
     return file == SYSTEM_FILE and os.geteuid() == 0 and Path("/run/systemd/system").is_dir()
 
 
-def stop_idle_node(file: Path) -> None:
-    """Stop the node without sites that the Debian package starts, because it holds the ports."""
+def stop_unit(file: Path) -> None:
+    """Stop the node that systemd runs, which holds the ports. The Debian package starts one."""
     if has_systemd(file) and file.exists() and _run("systemctl", "stop", UNIT) == 0:
-        print(f"stopped {UNIT}, which had no site configured")
+        print(f"stopped {UNIT}")
 
 
 def let_group_read(file: Path, group: int) -> None:

@@ -1,59 +1,48 @@
 """`neurocache up`: bootstrap a cluster on this host and print join commands for two more nodes.
 
-The command creates the cluster's CA and initial configuration. It is idempotent: run again with the
-same arguments, it starts the node if necessary and prints new join commands.
+The command creates the cluster's CA and initial configuration (`first_member`). It is idempotent:
+run again with the same arguments, it starts the node if necessary and prints new join commands.
 """
 
 from __future__ import annotations
 
 import ipaddress
-import shutil
+import os
 import socket
 import tomllib
-from typing import TYPE_CHECKING, Annotated, Final
+from pathlib import Path
+from typing import Annotated, Final
 
 import typer
 
 from neuro.cli.ctl.join_tokens import create_token, format_expiry
 from neuro.cli.error_output import print_warnings
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS
+from neuro.cli.serve import read_flags
+from neuro.cli.setup import first_member
 from neuro.cli.setup import install_layout as homes
-from neuro.cli.setup.install_layout import (
-    PORT,
-    PORT_COUNT,
-    AddressOption,
-    Home,
-    PortOption,
-    Settings,
-    quote,
-)
-from neuro.cli.setup.service_launcher import Service, stop_idle_node
+from neuro.cli.setup.install_layout import PORT, PORT_COUNT, AddressOption, Home, PortOption, quote
+from neuro.cli.setup.service_launcher import Service
 from neuro.cli.typer_extensions import App, fail
 from neuro.cluster.client.blocking import BlockingClient
-from neuro.cluster.join.join_server import MEMBER_DAYS
-from neuro.cluster.log.membership_record import MembershipRecord
 from neuro.cluster.pki import ca
+from neuro.config import load_config
+from neuro.config.load import load_values
 from neuro.config.renamed_settings import Diagnostics, resolve_aliases
-from neuro.config.revision import is_shared
+from neuro.config_paths import CONFIG_VARIABLE, default_files
 from neuro.errors import StartError
-from neuro.units import format_address
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 _EXAMPLES: Final = (
     "up --region eu --site www.example.org=https://origin.example.org",
     "up --zone cdn.example.org --site www.example.org=https://origin.example.org",
     "up --site example.org,www.example.org=http://10.0.0.9 --cache-size 50GiB",
+    "up --restore cdn.backup --region eu",
+    "up --adopt --config /etc/neurocache/config.toml",
 )
 START_S: Final = 300.0
 """The first start preallocates the cache file, which can be slow."""
 _MEMBERS_WANTED: Final = 3
 _LINK_MS: Final = 20_000
-_INITIAL_FILE_NAME: Final = "first.toml"
-_INITIAL_HEADER: Final = """\
-# Cluster configuration. To apply a change, run `neurocache ctl config push FILE`.
-"""
 _REMOTE_ADDRESSES: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 
 app = App()
@@ -69,9 +58,25 @@ def up(
             "--site",
             metavar="HOST=URL",
             help="Host name, or a comma-separated list of them, and the URL of its origin. "
-            "Required; repeat it for more sites.",
+            "Repeat it for more sites. Required without `--restore` or `--adopt`.",
         ),
     ] = None,
+    backup: Annotated[
+        Path | None,
+        typer.Option(
+            "--restore",
+            metavar="FILE",
+            help="Take the sites, certificates and KV store from a `neurocache ctl backup` file.",
+        ),
+    ] = None,
+    is_adopting: Annotated[
+        bool,
+        typer.Option(
+            "--adopt",
+            help="Make the stopped node that ran with `neurocache serve` the first member. Pass "
+            "the same options as to `serve`.",
+        ),
+    ] = False,
     address: AddressOption = None,
     port: PortOption = PORT,
 ) -> None:
@@ -81,28 +86,60 @@ def up(
     runs as a background process. Also accepts the options of `neurocache serve`, such as `--region`
     or `--cache-size`, except for the node ID and cluster settings that it chooses itself.
     """
-    if not sites:
+    if is_adopting and (sites or backup):
+        fail("`--adopt` cannot be combined with `--site` or `--restore`")
+    if not (sites or backup or is_adopting):
         fail("missing option `--site HOST=URL`", f"neurocache {_EXAMPLES[0]}")
-    tables = "".join(map(_render_site, sites))
-    home = Home.find(ctx.args, port)
+    tables = "".join(map(_render_site, sites or ()))
     host = "" if address is None else homes.read_host(address)
     with homes.reporting_errors():
-        _bring_up(home, host, tables)
+        if is_adopting:
+            home = _adopt(ctx.args, port, host)
+        else:
+            home = Home.find(ctx.args, port)
+            _set_up(home, host, tables, backup)
+        _start(home)
 
 
-def _bring_up(home: Home, host: str, sites: str) -> None:
-    shared = {path: text for path, text in home.given.items() if is_shared(path)}
-    if shared.setdefault("https.certificates", "acme") == "acme":
-        shared.setdefault("https.redirect", "true")
-    first = _INITIAL_HEADER + homes.render(shared) + sites
-    if (values := home.read_member()) is None:
-        _bootstrap(home, host or _find_own_host(), shared, sites, first)
-    elif (file := values["cluster.initial_config"]) is None or not _has_same_settings(file, first):
-        raise home.make_member_error(
-            values, "change its sites with `neurocache ctl config push FILE`"
-        )
+def _set_up(home: Home, host: str, sites: str, backup: Path | None) -> None:
+    """Write the node's files, unless the same command has already done so."""
+    values = home.read_member()
+    if values is None:
+        if backup is None:
+            first_member.create(home, host or _find_own_host(), sites)
+        else:
+            first_member.restore(home, host or _find_own_host(), sites, backup)
+        return
+    if backup is None:
+        file, first = values["cluster.initial_config"], first_member.render_initial(home, sites)
+        is_same = file is not None and _has_same_settings(file, first)
+        fix = "change its sites with `neurocache ctl config push FILE`"
     else:
+        is_same = first_member.was_restored_from(values["node.data_dir"], backup)
+        fix = "restore on an empty host"
+    if not is_same:
+        raise home.make_member_error(values, fix)
+    home.resume(values, host)
+
+
+def _adopt(args: list[str], port: int, host: str) -> Home:
+    """Convert the node that `serve` runs with these options, unless it is a member already."""
+    flags, file, _ = read_flags(args)
+    # The options of the first run, such as `--origin`, are now in the cluster configuration.
+    named = file or os.environ.get(CONFIG_VARIABLE)
+    files = (Path(named),) if named else default_files(os.environ, Path.cwd())
+    known = next(filter(Path.is_file, files), None)
+    if known is not None and (values := load_values(known, {}))["cluster.managed_ca"]:
+        home = Home(known.absolute(), values["node.data_dir"], {}, port)
         home.resume(values, host)
+        return home
+    loaded = load_config(flags, os.environ, config_file=file)
+    home = Home.of_node(loaded, port)
+    first_member.adopt(home, host or _find_own_host(), loaded)
+    return home
+
+
+def _start(home: Home) -> None:
     service = Service(home.file)
     service.start()
     status = service.wait_for(lambda status: status["ready"], START_S)
@@ -132,27 +169,6 @@ def _parse_settings(text: str) -> dict[str, object]:
         else:
             values[name] = table
     return {path: each.value for path, each in resolve_aliases(values, Diagnostics(), str).items()}
-
-
-def _bootstrap(home: Home, host: str, shared: Settings, sites: str, first: str) -> None:
-    """Write the CA, the certificate and the configuration of node 1."""
-    settings = {path: text for path, text in home.make_settings(host).items() if path not in shared}
-    config = homes.check(settings | shared, sites)
-    stop_idle_node(home.file)
-    homes.probe(config)
-    home.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    tls_dir = home.tls.ca.parent
-    shutil.rmtree(tls_dir, ignore_errors=True)  # Left over from a failed attempt.
-    ca.init_ca(tls_dir)
-    files = ca.issue_node(tls_dir, 1, hosts=(host,), days=MEMBER_DAYS)
-    files.certificate.replace(home.tls.certificate)
-    files.key.replace(home.tls.key)
-    initial_file = home.file.with_name(_INITIAL_FILE_NAME)
-    homes.write_file(initial_file, first.encode(), 0o600)  # It may contain secrets.
-    settings |= {"cluster.shared_config": "true", "cluster.initial_config": str(initial_file)}
-    # A record without peers permits the first start to bootstrap the cluster.
-    MembershipRecord(config.cluster.name, 1).save(home.data_dir)
-    home.write("up", settings, 1, f"1={format_address(host, home.port)}/{home.port + 1}")
 
 
 def _print_join_commands(service: Service, count: int) -> None:

@@ -227,7 +227,7 @@ class ApiConnection(ResponseWriter):
         try:
             if op == "cancel":
                 response = self._cancel(parse_number(message, "stream"))
-            elif op in host.streams.names:
+            elif op in host.streams.handlers:
                 await self._stream(number, message, encoding)
                 return
             elif (call := host.requests.calls.get(op)) is not None:
@@ -257,7 +257,7 @@ class ApiConnection(ResponseWriter):
             )
         self._streams[number] = task
         try:
-            async for event in self._host.streams.open(message):
+            async for event in self._host.streams.handlers[message["op"]](message):
                 while self._is_write_paused and not self.is_over:
                     # All streams wake together, and another may have filled the buffer again.
                     await self._writable.wait()

@@ -7,7 +7,7 @@ Raft log.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from neuro.cluster.kv import CommandResult, KvStateMachine, Op, Record, find_key_error, make_payload
 from neuro.cluster.kv.error_messages import describe_rejection, translate_reason
@@ -130,6 +130,10 @@ class RequestHandlers:
             "alarms": self._alarms,
             "invite": _reject_join_token_op,
             "uninvite": _reject_join_token_op,
+            "rotate": reject_on_witness,
+            "secret_names": reject_on_witness,
+            "client_issue": _reject_client_certificate_op,
+            "client_revoke": _reject_client_certificate_op,
         }
         """Asynchronous handlers for administrative operations."""
 
@@ -219,6 +223,19 @@ async def _reject_join_token_op(_message: Message, _timeout_ms: int) -> Message:
         "this node cannot manage join tokens: use a member that stores data and was set up by "
         "`neurocache up` or `neurocache join`, or has `cluster.managed_ca` enabled"
     )
+
+
+async def _reject_client_certificate_op(_message: Message, _timeout_ms: int) -> Message:
+    """Default handler for client certificates. A member with the managed CA replaces it."""
+    raise InvalidRequest(
+        "this node does not hold a managed CA: use a member that stores data, or pass the "
+        "directory of your own CA"
+    )
+
+
+def reject_on_witness(*_arguments: object) -> NoReturn:
+    """Default handler for operations on the cluster's secrets. A data member replaces it."""
+    raise InvalidRequest("this node holds no secrets: use a member that stores data")
 
 
 def make_write_response(outcome: CommandResult) -> Message:

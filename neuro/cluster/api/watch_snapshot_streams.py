@@ -10,7 +10,14 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.api.handlers import Message, describe_record, parse_flag, parse_key, parse_number
+from neuro.cluster.api.handlers import (
+    Message,
+    describe_record,
+    parse_flag,
+    parse_key,
+    parse_number,
+    reject_on_witness,
+)
 from neuro.cluster.kv.limits import RECORD_OVERHEAD_BYTES
 from neuro.cluster.protocol.errors import Compacted
 
@@ -32,14 +39,18 @@ _END: Final = b""
 class Streams:
     """Handlers for the KV operations that respond with a stream of events."""
 
-    names: Final = frozenset({"watch", "snapshot_save"})
-
     def __init__(self, replica: Replica[CommandResult], machine: KvStateMachine) -> None:
         self._replica = replica
         self._machine = machine
         self._changed: asyncio.Event | None = None
         """Event shared by all waiting watches, created on demand."""
         self._unsubscribe: Callable[[], None] | None = None
+        self.handlers: dict[str, Callable[[Message], AsyncIterator[Message]]] = {
+            "watch": self._watch,
+            "snapshot_save": self._save_snapshot,
+            "backup": reject_on_witness,
+        }
+        """The function that starts each streaming operation and returns its events."""
 
     def close(self) -> None:
         """Unsubscribe from the replica."""
@@ -67,12 +78,6 @@ class Streams:
 
     def on_leadership(self, _term: int, _leader: int, _is_leader: bool) -> None:
         """Do nothing: watches read local state and do not depend on the leader."""
-
-    def open(self, message: Message) -> AsyncIterator[Message]:
-        """Start the watch or snapshot download that `message` requests, and return its events."""
-        if message["op"] == "watch":
-            return self._watch(message)
-        return self._save_snapshot()
 
     async def _watch(self, message: Message) -> AsyncIterator[Message]:
         is_prefix = parse_flag(message, "prefix")
@@ -113,14 +118,20 @@ class Streams:
                 remote_code="compacted",
             )
 
-    async def _save_snapshot(self) -> AsyncIterator[Message]:
+    async def _save_snapshot(self, _message: Message) -> AsyncIterator[Message]:
         info = await self._replica.take_snapshot()
         chunks = self._replica.open_snapshot()
-        loop = asyncio.get_running_loop()
         yield {"ok": True, "event": "start", "index": info.index, "size_bytes": info.size_bytes}
-        while data := await loop.run_in_executor(None, _read_chunk, chunks):
-            yield {"event": "chunk", "data": data}
-        yield {"event": "end"}
+        async for event in stream_chunks(chunks):
+            yield event
+
+
+async def stream_chunks(chunks: Iterator[bytes]) -> AsyncIterator[Message]:
+    """Yield a `chunk` event for each piece of a file, which a thread produces, and then `end`."""
+    loop = asyncio.get_running_loop()
+    while data := await loop.run_in_executor(None, _read_chunk, chunks):
+        yield {"event": "chunk", "data": data}
+    yield {"event": "end"}
 
 
 def _read_chunk(chunks: Iterator[bytes]) -> bytes:

@@ -9,7 +9,8 @@ unique request, so forged text never reaches an operator's terminal.
     body . signature by the CA key . CA certificate
 
 Each part is base64, and bodies are JSON. Signed data has a domain separation prefix, so these
-signatures are not valid for certificates or TLS handshakes.
+signatures are not valid for certificates or TLS handshakes. After a CA rotation, a response also
+has the chain of CA keys, so a host that knows an earlier CA can verify it.
 """
 
 from __future__ import annotations
@@ -36,16 +37,21 @@ from neuro.cluster.join.join_token import (
     derive_token_id,
     hash_ca,
 )
+from neuro.cluster.pki.key_list import CaLink, descends_from
 from neuro.units import format_duration_ms
 
 if TYPE_CHECKING:
+    import socket
+
     from neuro.units import Address
 
 MARK: Final = b"K"
 """First byte of a join request. It differs from TLS and frames, so the KV port can be shared."""
-REQUEST_BYTES_MAX: Final = 4_096
+REQUEST_BYTES_MAX: Final = 65_536
+"""Request size limit: enough for the longest key list."""
+REQUEST_TIMEOUT_S: Final = 5.0
 RESPONSE_BYTES_MAX: Final = 65_536
-"""Response size limit: enough for the addresses of 64 members and two certificates."""
+"""Response size limit: enough for 64 member addresses, two certificates and the CA chain."""
 RESPONSE_TIMEOUT_S: Final = 20.0
 CLOCK_SKEW_S_MAX: Final = 3_600
 """Maximum clock skew. Certificates are backdated by a day; a wrong time zone is the usual cause."""
@@ -65,6 +71,12 @@ class NoResponse(JoinError):
     code = "door_silent"
 
 
+class ForeignCluster(NoResponse):
+    """The response is signed by another CA, which has the hash `ca_hash`."""
+
+    ca_hash: bytes = b""
+
+
 @dataclass(frozen=True, slots=True)
 class JoinRequest:
     """Request from a host to join the cluster or renew its certificate, with valid signatures.
@@ -80,7 +92,7 @@ class JoinRequest:
     @property
     def key_name(self) -> str:
         """The sender's public key as a hexadecimal compressed point."""
-        return _name_key(self.key)
+        return name_key(self.key)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +123,7 @@ def encode_request(
     fields: dict[str, Any], key: ec.EllipticCurvePrivateKey, secret: bytes | None
 ) -> bytes:
     """Encode a join request, signed with the host key and the join token's `secret` if any."""
-    payload = {**fields, "key": _name_key(key.public_key()), "nonce": secrets.token_hex(16)}
+    payload = {**fields, "key": name_key(key.public_key()), "nonce": secrets.token_hex(16)}
     if secret is not None:
         payload["invitation"] = derive_token_id(secret)
     body = json.dumps(payload).encode()
@@ -121,13 +133,28 @@ def encode_request(
     return MARK + _join(parts)
 
 
+async def read_request(client: socket.socket) -> bytes:
+    """Read one request line from a socket. The result is empty if it is incomplete or too long.
+
+    Raises:
+        OSError: The client disconnected or timed out.
+    """
+    loop, line = asyncio.get_running_loop(), bytearray()
+    async with asyncio.timeout(REQUEST_TIMEOUT_S):
+        while not line.endswith(b"\n"):
+            more = await loop.sock_recv(client, REQUEST_BYTES_MAX)
+            line += more
+            if not more or len(line) > REQUEST_BYTES_MAX:
+                return b""
+    return bytes(line)
+
+
 def decode_request(line: bytes) -> JoinRequest | None:
     """Decode a join request. Return None if it is malformed or a signature is invalid."""
     try:
         body, host_signature, *more = _split(line.removeprefix(MARK))
         fields = json.loads(body)
-        point = bytes.fromhex(fields["key"])
-        key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point)
+        key = parse_key_name(fields["key"])
         key.verify(host_signature, REQUEST_CONTEXT + body, _ECDSA)
         if "invitation" not in fields:
             return JoinRequest(fields, key, "")
@@ -151,12 +178,11 @@ def encode_response(
     return _join([body, key.sign(_bind(request, der, body), _ECDSA), der])
 
 
-async def send_request(endpoint: Address, request: bytes, ca_hash: bytes) -> JoinResponse:
-    """Send a join request, and verify the response against the CA key hash `ca_hash`.
+async def exchange_line(endpoint: Address, request: bytes) -> tuple[bytes, str]:
+    """Send a request line. Return the unverified response line and the local IP address.
 
     Raises:
-        NoResponse: No response arrived, or it was not signed by that CA.
-        JoinError: The cluster rejected the request.
+        NoResponse: The connection failed or timed out.
     """
     try:
         async with asyncio.timeout(RESPONSE_TIMEOUT_S):
@@ -164,7 +190,7 @@ async def send_request(endpoint: Address, request: bytes, ca_hash: bytes) -> Joi
             try:
                 own_host = writer.get_extra_info("sockname")[0]
                 writer.write(request)
-                line = await reader.readline()
+                return await reader.readline(), own_host
             finally:
                 writer.close()
     except (OSError, ValueError) as error:
@@ -173,33 +199,46 @@ async def send_request(endpoint: Address, request: bytes, ca_hash: bytes) -> Joi
             hint="check that the member is running and that its firewall allows this host on TCP "
             f"port {endpoint.port}",
         ) from error
-    found = _decode_response(line, request, ca_hash)
+
+
+async def send_request(endpoint: Address, request: bytes, ca_hash: bytes) -> JoinResponse:
+    """Send a join request, and verify that the CA `ca_hash` or a successor signed the response.
+
+    Raises:
+        NoResponse: No response arrived, or it was not signed by that CA.
+        JoinError: The cluster rejected the request.
+    """
+    line, own_host = await exchange_line(endpoint, request)
+    message = f"the response from `{endpoint}` is not signed by the cluster's CA"
+    hint = "check that a member with `cluster.managed_ca` runs at that address; no secret was sent"
+    found = _decode_response(line, request)
     if found is None:
-        raise NoResponse(
-            f"the response from `{endpoint}` is not signed by the cluster's CA",
-            hint="check that a member with `cluster.managed_ca` runs at that address; no secret "
-            "was sent",
-        )
-    fields, ca_certificate = found
+        raise NoResponse(message, hint=hint)
+    fields, ca_certificate, chain = found
+    signer = hash_ca(ca_certificate)
+    if signer != ca_hash and not (descends_from(chain, ca_hash) and chain[-1].ca_hash == signer):
+        raise ForeignCluster(message, hint=hint, ca_hash=signer)
     if "error" in fields:
         raise JoinError(fields["error"], hint=fields["hint"])
     return JoinResponse(fields, ca_certificate, int(time.time()) - fields["now_s"], own_host)
 
 
 def _decode_response(
-    line: bytes, request: bytes, ca_hash: bytes
-) -> tuple[dict[str, Any], x509.Certificate] | None:
+    line: bytes, request: bytes
+) -> tuple[dict[str, Any], x509.Certificate, list[CaLink]] | None:
+    """Decode a response that is signed by the CA that it names, which may be any CA."""
     try:
         body, signature, der = _split(line)
         ca_certificate = x509.load_der_x509_certificate(der)
         key = ca_certificate.public_key()
-        is_meant = hash_ca(ca_certificate) == ca_hash
-        if not is_meant or not isinstance(key, ec.EllipticCurvePublicKey):
+        if not isinstance(key, ec.EllipticCurvePublicKey):
             return None
         key.verify(signature, _bind(request, der, body), _ECDSA)
-        return json.loads(body), ca_certificate
+        fields = dict(json.loads(body))
+        chain = [CaLink(*map(str, link)) for link in fields.get("ca_chain", ())]
     except _UNREADABLE:
         return None
+    return fields, ca_certificate, chain
 
 
 def _bind(request: bytes, ca_certificate: bytes, body: bytes) -> bytes:
@@ -211,7 +250,13 @@ def _bind(request: bytes, ca_certificate: bytes, body: bytes) -> bytes:
     )
 
 
-def _name_key(key: ec.EllipticCurvePublicKey) -> str:
+def parse_key_name(name: Any) -> ec.EllipticCurvePublicKey:
+    """Decode the result of `name_key`, or raise ValueError or TypeError."""
+    return ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), bytes.fromhex(name))
+
+
+def name_key(key: ec.EllipticCurvePublicKey) -> str:
+    """Encode a P-256 public key as a hexadecimal compressed point."""
     return key.public_bytes(Encoding.X962, PublicFormat.CompressedPoint).hex()
 
 

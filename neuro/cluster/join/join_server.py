@@ -12,20 +12,17 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
-import functools
 import ipaddress
 import logging
 import time
-from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from neuro.cluster.api.handlers import parse_flag, parse_number
-from neuro.cluster.join.join_protocol import REQUEST_BYTES_MAX, decode_request, encode_response
+from neuro.cluster.join.join_protocol import encode_response
 from neuro.cluster.join.join_token import REISSUE_HINT, JoinError, hash_ca
+from neuro.cluster.join.managed_ca import encode_pem
 from neuro.cluster.join.token_registry import (
     VALID_S,
     VALID_S_MAX,
@@ -35,6 +32,8 @@ from neuro.cluster.join.token_registry import (
 )
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.cert_renewal import reissue
+from neuro.cluster.pki.key_list import describe_certificate
+from neuro.cluster.pki.revocation_and_rotation import has_signed
 from neuro.cluster.protocol.errors import InvalidRequest
 from neuro.cluster.protocol.permissions import ClientRole
 from neuro.cluster.replica_interfaces import format_member_address, split_member_address
@@ -42,28 +41,25 @@ from neuro.errors import NeuroCacheError, UnitError
 from neuro.units import parse_address
 
 if TYPE_CHECKING:
-    import socket
     from collections.abc import Callable, Mapping
-    from pathlib import Path
 
     from neuro.cluster.api.handlers import Message
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.join.join_protocol import JoinRequest
+    from neuro.cluster.join.managed_ca import CaState, ManagedCa
     from neuro.cluster.member.raft_driver import Driver
     from neuro.cluster.pki.revocation_and_rotation import TrustStore
     from neuro.raft import Configuration
 
-CA_SECRET: Final = "enrolment/authority"  # noqa: S105 (a key name)
 TOKENS_SECRET: Final = "enrolment/invitations"  # noqa: S105 (a key name)
 MEMBER_DAYS: Final = 90
-REQUEST_TIMEOUT_S: Final = 5.0
 POLL_S: Final = 0.5
 _REACH_S: Final = 2.0
 _ADDRESS_LENGTH_MAX: Final = 260
 _NAME_LENGTH: Final = 64
+_NOT_A_MEMBER: Final = "this host is not a member of the cluster"
 _log = logging.getLogger("neuro.cluster")
 ResultT = TypeVar("ResultT")
-CaKeyPair = tuple[x509.Certificate, ec.EllipticCurvePrivateKey]
 
 
 class JoinServer:
@@ -74,11 +70,11 @@ class JoinServer:
         driver: Driver[Any],
         secrets: ClusterSecrets,
         trust: TrustStore,
-        directory: Path,
+        managed_ca: ManagedCa,
         options: Mapping[str, str],
     ) -> None:
-        """`directory` contains `ca.pem`. `options` are the settings that all members must share."""
-        self._directory = directory
+        """`options` are the settings that all members must share."""
+        self._ca = managed_ca
         self._driver = driver
         self._secrets = secrets
         self._trust = trust
@@ -86,19 +82,6 @@ class JoinServer:
         self._logged_reasons: dict[
             int, str
         ] = {}  # Last logged reason why each node is not a member yet.
-
-    async def import_ca(self) -> None:
-        """Store this host's CA key in the cluster, if the key exists and the cluster has none.
-
-        Raises:
-            CertificateError: The CA files cannot be read.
-            NeuroCacheError: The cluster cannot accept the write now.
-        """
-        await self._driver.read_barrier()
-        if self._find_ca() is None and (self._directory / "ca.key").exists():
-            certificate, key = ca.read_ca(self._directory)
-            both = ca.encode_key(key) + certificate.public_bytes(serialization.Encoding.PEM)
-            await self._secrets.import_secret(CA_SECRET, both, is_newest=False)
 
     # ------------------------------------------------------------- operators
 
@@ -120,13 +103,8 @@ class JoinServer:
                 f"invalid join token lifetime {valid_s} s: expected 1 s to {VALID_S_MAX // 86400} "
                 "days"
             )
-        await self.import_ca()
-        ca_pair = self._find_ca()
-        if ca_pair is None:
-            raise InvalidRequest(
-                "the cluster has no CA key: start one member with `ca.key` in the same directory "
-                "as its `ca.pem`"
-            )
+        await self._ca.import_ca()
+        ca_hash = hash_ca(self._ca.require().certificate)
         now_s = int(time.time())
         kind = parse_flag(message, "witness"), parse_number(message, "replaces")
         wanted = TokenRecord(now_s + valid_s, *kind)
@@ -138,7 +116,7 @@ class JoinServer:
             raise InvalidRequest(f"{error.message}; {error.hint}") from error
         return {
             "door": split_member_address(self._driver.address_of(self._driver.node.id))[1],
-            "authority": hash_ca(ca_pair[0]).hex(),
+            "authority": ca_hash.hex(),
             "ends_s": made.ends_s,
         }
 
@@ -148,43 +126,41 @@ class JoinServer:
             "withdrawn": await self._change(lambda all_: all_.revoke_unused(self._configuration))
         }
 
+    async def revoke_unredeemed_tokens(self) -> None:
+        """Revoke the join tokens that no host has redeemed. A host that is joining continues."""
+        await self._change(lambda all_: all_.revoke_unredeemed())
+
     def list_abandoned_ids(self) -> set[int]:
         """Return the node IDs assigned to hosts that never joined and no longer can."""
         return self._read().list_abandoned_ids(self._configuration)
 
     # ------------------------------------------------------------- joining hosts
 
-    async def serve(self, client: socket.socket) -> None:
-        """Read one join request from a socket and respond. Invalid requests get no response.
-
-        Raises:
-            OSError: The client disconnected or timed out.
-        """
-        loop, line = asyncio.get_running_loop(), b""
-        host = client.getpeername()[0]
-        async with asyncio.timeout(REQUEST_TIMEOUT_S):
-            while not line.endswith(b"\n"):
-                more = await loop.sock_recv(client, REQUEST_BYTES_MAX)
-                line += more
-                if not more or len(line) > REQUEST_BYTES_MAX:
-                    return
-        request, ca_pair = decode_request(line), self._find_ca()
-        if request is None or ca_pair is None:
-            return
+    async def respond(self, line: bytes, request: JoinRequest, host: str) -> bytes:
+        """Return the signed response to the request `line` from `host`; empty without a CA."""
+        state = self._ca.find()
+        if state is None:
+            return b""
         try:
-            fields = await self._handle(request, host, ca_pair)
+            fields = await self._handle(request, host, state)
         except JoinError as error:
             fields = {"error": error.message, "hint": error.hint}
         except NeuroCacheError as error:
             text = f"the cluster cannot process the join request now: {error.message}"
             fields = {"error": text, "hint": "try again when a quorum of its members is running"}
-        async with asyncio.timeout(REQUEST_TIMEOUT_S):
-            await loop.sock_sendall(client, encode_response(line, fields, *ca_pair))
+        if state.key_list is not None and state.key_list.rotation_count:
+            fields["ca_chain"] = state.key_list.ca_chain
+        return encode_response(line, fields, state.certificate, state.key)
 
-    async def _handle(self, request: JoinRequest, host: str, ca_pair: CaKeyPair) -> dict[str, Any]:
+    async def _handle(self, request: JoinRequest, host: str, state: CaState) -> dict[str, Any]:
         op = request.fields.get("op")
         if op == "renew":
-            return {"certificate": self._renew(request, ca_pair)}
+            return {"certificate": encode_pem(self._renew(request, state))}
+        if op == "register":
+            return await self._register(request, state)
+        if op == "removed":
+            is_removed = request.fields.get("node") in self._configuration.removed
+            return {"removed": is_removed and not self._driver.node.is_change_pending}
         name, key, now_s = request.token_id, request.key_name, int(time.time())
         # Check the local replica first, so a request without a valid token causes no Raft traffic.
         found = self._read().find(name, key, self._configuration, now_s)
@@ -202,15 +178,14 @@ class JoinServer:
         if not found.key:
             details = {"member": taken.node, "address": taken.address, "from": host}
             _log.warning("join token redeemed", extra=details)
-        own = parse_address(taken.address.split()[0]).host
         role = ClientRole.READER if taken.is_witness else None
-        certificate = ca.sign_node(*ca_pair, taken.node, request.key, (own,), MEMBER_DAYS, role)
+        certificate = self._sign(state, taken.node, request, taken.address, role)
         members = {node: self._driver.address_of(node) for node in self._configuration.members()}
         members.pop(taken.replaces, None)
         return {
             "node": taken.node,
             "replaces": taken.replaces,
-            "certificate": _encode(certificate),
+            "certificate": encode_pem(certificate),
             "members": sorted({**members, taken.node: taken.address}.items()),
             "options": dict(self._options),
         }
@@ -236,15 +211,51 @@ class JoinServer:
             )
         return format_member_address(str(raft), str(client))
 
-    def _renew(self, request: JoinRequest, ca_pair: CaKeyPair) -> str:
+    def _renew(self, request: JoinRequest, state: CaState) -> x509.Certificate:
         """Reissue a member's certificate, even an expired one: the host may have been off."""
+        der, old, node = self._read_member(request)
+        try:
+            self._trust.check(der)
+        except ca.CertificateError as error:
+            raise JoinError(_NOT_A_MEMBER, hint=REISSUE_HINT) from error
+        if has_signed(state.certificate, old):
+            return reissue(old, state.certificate, state.key, MEMBER_DAYS)
+        # The key list vouches for the ID and the role. No other field of `old` is verified.
+        role = ca.read_role(der) if ca.is_witness(der) else None
+        return self._sign(state, node, request, self._driver.address_of(node), role)
+
+    async def _register(self, request: JoinRequest, state: CaState) -> dict[str, Any]:
+        """List the key of a member that has none listed, if the current CA signed it."""
+        der, certificate, node = self._read_member(request)
+        if not has_signed(state.certificate, certificate):
+            raise JoinError(_NOT_A_MEMBER, hint=REISSUE_HINT)
+        urn, key = describe_certificate(der)
+        listed = state.key_list.keys.get(urn) if state.key_list else None
+        if listed not in (None, key) or not await self._ca.add_key(urn, key):
+            hint = f"neurocache ctl members replace {node}"
+            raise JoinError(f"the cluster lists another key for node {node}", hint=hint)
+        return {}
+
+    def _read_member(self, request: JoinRequest) -> tuple[bytes, x509.Certificate, int]:
+        """Return the request's unverified certificate, as DER and parsed, and its member ID.
+
+        Raises:
+            JoinError: It does not name a member, or the sender does not hold its key.
+        """
         with contextlib.suppress(ValueError, x509.InvalidVersion, ca.CertificateError):
             der = base64.b64decode(str(request.fields.get("certificate")))
-            self._trust.check(der)
-            old, node = x509.load_der_x509_certificate(der), ca.read_identity(der).node
-            if node in self._configuration.members() and old.public_key() == request.key:
-                return _encode(reissue(old, *ca_pair, MEMBER_DAYS))
-        raise JoinError("this host is not a member of the cluster", hint=REISSUE_HINT)
+            certificate, node = x509.load_der_x509_certificate(der), ca.read_identity(der).node
+            if node in self._configuration.members() and certificate.public_key() == request.key:
+                return der, certificate, node
+        raise JoinError(_NOT_A_MEMBER, hint=REISSUE_HINT)
+
+    def _sign(
+        self, state: CaState, node: int, request: JoinRequest, address: str, role: ClientRole | None
+    ) -> x509.Certificate:
+        hosts = [parse_address(each).host for each in address.split()]
+        return ca.sign_node(
+            state.certificate, state.key, node, request.key, hosts, MEMBER_DAYS, role
+        )
 
     # ------------------------------------------------------------- the leader
 
@@ -253,8 +264,14 @@ class JoinServer:
         while True:
             await asyncio.sleep(POLL_S)
             if self._driver.node.leader == self._driver.node.id:
+                with contextlib.suppress(NeuroCacheError):  # The next poll or leader retries.
+                    await self.update_keys()
                 await asyncio.gather(*map(self._admit, self._read().known.values()))
                 await self._delete_expired()
+
+    async def update_keys(self) -> None:
+        """Make the key list match the members and the hosts that are joining."""
+        await self._ca.update_node_keys(self._read)
 
     async def _delete_expired(self) -> None:
         """Expire tokens through the log, so a lagging member does not reject joined hosts."""
@@ -302,25 +319,6 @@ class JoinServer:
             after = registry.to_bytes()
             if after == before or await self._secrets.swap(TOKENS_SECRET, after, revision):
                 return result
-
-    def _find_ca(self) -> CaKeyPair | None:
-        both = self._secrets.find(CA_SECRET)[1]
-        return _load_ca(both, datetime.now(UTC).year) if both else None
-
-
-@functools.lru_cache(maxsize=1)
-def _load_ca(both: bytes, _year: int) -> CaKeyPair:
-    """Load the CA, reissuing its certificate in its last 2 years. Renewals distribute it."""
-    certificate = x509.load_pem_x509_certificate(both)
-    key = serialization.load_pem_private_key(both, password=None)
-    assert isinstance(key, ec.EllipticCurvePrivateKey)
-    if certificate.not_valid_after_utc < datetime.now(UTC) + timedelta(days=2 * 365):
-        certificate = reissue(certificate, certificate, key, ca.CA_DAYS)
-    return certificate, key
-
-
-def _encode(certificate: x509.Certificate) -> str:
-    return certificate.public_bytes(serialization.Encoding.PEM).decode("ascii")
 
 
 async def _reach(address: str) -> None:

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from neuro.cluster.pki.key_list import CA_HASH_BYTES, encode_public_key
 from neuro.errors import NeuroCacheError
 from neuro.units import Address, parse_address
 
@@ -28,7 +28,6 @@ PREFIX: Final = "nc1_"
 REISSUE_HINT: Final = "run `neurocache ctl join-token create` on a member to get a new join command"
 _END_BYTES: Final = 4
 _SECRET_BYTES: Final = 16
-_HASH_BYTES: Final = 16
 _CHECK_BYTES: Final = 3
 """Checksum length. The checksum distinguishes a copying mistake from a rejected token."""
 _TOKEN_PATTERN = re.compile(rf"{PREFIX}([A-Za-z0-9_-]{{1,512}})")
@@ -67,9 +66,9 @@ class JoinToken:
         with contextlib.suppress(ValueError):
             decoded = base64.urlsafe_b64decode(f"{found[1]}==" if found else "")
             raw = decoded[:-_CHECK_BYTES]
-            endpoint = parse_address(raw[hash_at + _HASH_BYTES :].decode("ascii"))
+            endpoint = parse_address(raw[hash_at + CA_HASH_BYTES :].decode("ascii"))
             if decoded[-_CHECK_BYTES:] == _checksum(raw):
-                ca_hash, secret = raw[hash_at : hash_at + _HASH_BYTES], raw[_END_BYTES:hash_at]
+                ca_hash, secret = raw[hash_at : hash_at + CA_HASH_BYTES], raw[_END_BYTES:hash_at]
                 return cls(endpoint, ca_hash, secret, int.from_bytes(raw[:_END_BYTES]))
         raise JoinError(
             "invalid or incomplete join token",
@@ -95,8 +94,7 @@ def derive_token_id(secret: bytes) -> str:
 
 def hash_ca(certificate: x509.Certificate) -> bytes:
     """Return the truncated SHA-256 of a CA's public key, which a join token pins."""
-    key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-    return hashlib.sha256(key).digest()[:_HASH_BYTES]
+    return hashlib.sha256(encode_public_key(certificate.public_key())).digest()[:CA_HASH_BYTES]
 
 
 def _checksum(raw: bytes) -> bytes:

@@ -104,6 +104,10 @@ class TokenRegistry:
         self.known = {name: each for name, each in self.known.items() if each.node in came}
         return before - len(self.known)
 
+    def revoke_unredeemed(self) -> None:
+        """Delete the tokens that no host has redeemed yet."""
+        self.known = {name: each for name, each in self.known.items() if each.key}
+
     def delete_expired(self, now_s: int) -> int:
         """Delete tokens that expired more than `KEPT_S` ago, and return how many."""
         before = len(self.known)

@@ -118,6 +118,14 @@ def verify(disk: Disk) -> VerifyResult:
     )
 
 
+def list_members(disk: Disk) -> tuple[NodeId, ...]:
+    """Return the members in the latest configuration of the log; none if there is no log."""
+    identity = load_identity(disk)
+    if identity is None or not identity.is_complete:
+        return ()
+    return tuple(_configuration_of(recover(disk)).members())
+
+
 def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
     """Make a stopped member the only voter of a new cluster that keeps its entire log.
 

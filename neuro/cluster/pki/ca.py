@@ -87,12 +87,8 @@ class TlsFiles:
     key: Path
 
 
-def init_ca(directory: Path, *, name: str = "neurocache", days: int = CA_DAYS) -> Path:
-    """Create a CA as `ca.pem` and `ca.key` in `directory`, and return the certificate's path.
-
-    Raises:
-        CertificateError: A CA already exists there, or a file cannot be written.
-    """
+def make_ca(name: str, days: int = CA_DAYS) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+    """Generate the self-signed certificate and the private key of a new CA."""
     _check_days(days)
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _name(f"{name} certificate authority")
@@ -102,10 +98,20 @@ def init_ca(directory: Path, *, name: str = "neurocache", days: int = CA_DAYS) -
         .add_extension(make_key_usage(is_ca=True), critical=True)
         .sign(key, hashes.SHA256())
     )
+    return certificate, key
+
+
+def init_ca(directory: Path, *, name: str = "neurocache", days: int = CA_DAYS) -> Path:
+    """Create a CA as `ca.pem` and `ca.key` in `directory`, and return the certificate's path.
+
+    Raises:
+        CertificateError: A CA already exists there, or a file cannot be written.
+    """
+    certificate, key = make_ca(name, days)
     directory.mkdir(parents=True, exist_ok=True)
-    _write_new(directory / "ca.key", encode_key(key), 0o600)
+    write_new(directory / "ca.key", encode_key(key), 0o600)
     path = directory / "ca.pem"
-    _write_new(path, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
+    write_new(path, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
     return path
 
 
@@ -156,9 +162,25 @@ def issue_client(
     Raises:
         CertificateError: The name is invalid, the CA cannot be read, or a file already exists.
     """
+    return _issue(ca_dir, make_client_identity(name), (), out, days, role)
+
+
+def make_client_identity(name: str) -> Identity:
+    """Return the identity of a KV client, or raise `CertificateError` if the name is invalid."""
     if _CLIENT_NAME.fullmatch(name) is None:
         raise CertificateError(f"invalid client name `{name}`: use a-z, 0-9, `.`, `_` and `-`")
-    return _issue(ca_dir, Identity(IdentityKind.CLIENT, name), (), out, days, role)
+    return Identity(IdentityKind.CLIENT, name)
+
+
+def sign_client(
+    issuer: x509.Certificate,
+    issuer_key: ec.EllipticCurvePrivateKey,
+    identity: Identity,
+    key: ec.EllipticCurvePublicKey,
+    role: ClientRole,
+) -> x509.Certificate:
+    """Sign and return a client certificate for an existing public key."""
+    return _sign(issuer, issuer_key, identity, key, (), CERTIFICATE_DAYS, role)
 
 
 def read_role(der: bytes) -> ClientRole:
@@ -279,8 +301,8 @@ def _issue(
     files = TlsFiles(ca_dir / "ca.pem", directory / f"{stem}.pem", directory / f"{stem}.key")
     # Record the serial number first, or the certificate could not be revoked by name.
     append_line(ca_dir / ISSUED_NAME, f"{certificate.serial_number:x} {identity.urn}")
-    _write_new(files.key, encode_key(key), 0o600)
-    _write_new(files.certificate, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
+    write_new(files.key, encode_key(key), 0o600)
+    write_new(files.certificate, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
     return files
 
 
@@ -498,7 +520,7 @@ def append_line(path: Path, line: str) -> None:
         raise CertificateError(f"cannot write `{path}`: {error}", path=str(path)) from error
 
 
-def _write_new(path: Path, data: bytes, mode: int) -> None:
+def write_new(path: Path, data: bytes, mode: int) -> None:
     """Create a file with `mode` set from the start, and fail if it already exists."""
     try:
         file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)

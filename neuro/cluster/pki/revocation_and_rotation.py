@@ -6,7 +6,7 @@ change.
 
 The revocation list is the text file `revoked` next to `ca.pem`, with one hexadecimal serial number
 and identity per line. `neurocache ctl ca revoke` writes it, and it is copied to the nodes like
-`ca.pem`.
+`ca.pem`. With a managed CA, the key list (`key_list`) decides instead of the issuer.
 
 Source: RFC 5280 sections 4.1.2.2 (a serial number is unique to its issuer), 5.3.
 """
@@ -30,6 +30,7 @@ from neuro.cluster.pki.ca import (
     append_line,
     read_identity,
 )
+from neuro.cluster.pki.key_list import KeyList, describe_certificate
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -54,7 +55,9 @@ class TrustStore:
         self._admitted: list[asyncio.Transport] = []
         self._sweep_count = _SWEEP_COUNT_MIN
         self.is_member: Callable[[int], bool] | None = None
-        """With a managed CA, a node certificate is trusted only while this returns True."""
+        """If set, a node certificate is trusted only while this returns True."""
+        self.key_list: KeyList | None = None
+        """The keys that a cluster with a managed CA accepts, as plain data. See `accept_keys`."""
         self.reload()
 
     def reload(self) -> None:
@@ -73,6 +76,11 @@ class TrustStore:
         self._ca_certificates = ca_certificates
         self.recheck_connections()
 
+    def accept_keys(self, key_list: KeyList) -> None:
+        """Enforce a new key list, and close the connections that it excludes."""
+        self.key_list = key_list
+        self.recheck_connections()
+
     def recheck_connections(self) -> None:
         """Check all admitted connections again and close those that are no longer trusted."""
         self._sweep()
@@ -87,7 +95,11 @@ class TrustStore:
                 transport.abort()
 
     def check(self, der: bytes) -> None:
-        """Raise `CertificateError` unless a DER certificate is currently trusted."""
+        """Raise `CertificateError` unless a DER certificate is currently trusted.
+
+        For a listed key, only the identity and role are checked, so that its connections outlast a
+        CA rotation. The caller must not rely on the other fields unless TLS has verified them.
+        """
         try:
             certificate = x509.load_der_x509_certificate(der)
         except ValueError as error:
@@ -95,13 +107,25 @@ class TrustStore:
         name = certificate.subject.rfc4514_string()
         if certificate.serial_number in self._revoked:
             raise CertificateError(f"the certificate of `{name}` is revoked")
-        if not any(has_signed(issuer, certificate) for issuer in self._ca_certificates):
+        if not self._check_listed(der) and not any(
+            has_signed(issuer, certificate) for issuer in self._ca_certificates
+        ):
             raise CertificateError(
                 f"the certificate of `{name}` was issued by a CA that is no longer trusted"
             )
         is_member = self.is_member
         if is_member is not None and (node := read_identity(der).node) and not is_member(node):
             raise CertificateError(f"node {node} is not a member")
+
+    def _check_listed(self, der: bytes) -> bool:
+        """Return whether the key is listed, or raise `CertificateError` if it has to be."""
+        if self.key_list is None:
+            return False
+        urn, key = describe_certificate(der)
+        listed = self.key_list.keys.get(urn)
+        if listed != key and (listed is not None or self.key_list.is_enforced):
+            raise CertificateError(f"the cluster does not list this key for `{urn}`")
+        return listed is not None
 
     def admit(self, transport: asyncio.Transport) -> bytes:
         """Check and return a TLS connection's peer certificate, and track it for revocation.

@@ -1,7 +1,7 @@
-"""Background tasks of a node with `cluster.managed_ca`: joins, renewals and access control.
+"""Background tasks of a node with `cluster.managed_ca`: joins, renewals and the key list.
 
-Only certificates of current members are accepted on the client and content ports. A witness does
-not hold the CA key and only renews its own certificate. The protocol is in `neuro.cluster.join`.
+A witness does not hold the CA key. It only receives the key list and renews its own certificate.
+The protocol is in `neuro.cluster.join`.
 """
 
 from __future__ import annotations
@@ -9,16 +9,23 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from neuro.cluster.join.cert_renewer import run_renewal_loop
-from neuro.cluster.join.join_protocol import MARK
+from neuro.cluster.join.cert_renewer import CertificateRenewer
+from neuro.cluster.join.join_protocol import MARK, REQUEST_TIMEOUT_S, decode_request, read_request
 from neuro.cluster.join.join_server import POLL_S, JoinServer
+from neuro.cluster.join.key_list_sync import ACKNOWLEDGMENT, PUSH_OP, KeyListSync
+from neuro.cluster.join.managed_ca import CaState, ManagedCa
+from neuro.cluster.join.removal_check import RemovalCheck
+from neuro.cluster.pki.ca import CertificateError
 from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.raft import RaftError
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
+    import socket
+    from collections.abc import Callable
+
     from neuro.cluster.api.server import ClientApi
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.member.raft_driver import Driver
@@ -30,63 +37,109 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.server")
 
 
+class Issuer(NamedTuple):
+    """The parts of a data member that issue certificates and join tokens."""
+
+    ca: ManagedCa
+    join_server: JoinServer
+
+
 class JoinService:
-    """Runs a member's join server and certificate renewal from construction until `close`."""
+    """Runs a member's join endpoint and certificate renewal from construction until `close`."""
 
     def __init__(
-        self, files: TlsFiles, trust: TrustStore, driver: Driver[Any], transport: MemberTransport
+        self,
+        files: TlsFiles,
+        trust: TrustStore,
+        driver: Driver[Any],
+        transport: MemberTransport,
+        api: ClientApi,
+        reload: Callable[[], None],
     ) -> None:
+        """`reload` loads replaced certificate files into all TLS contexts."""
         self._transport = transport
         self._files = files
         self._trust = trust
         self._driver = driver
-        trust.is_member = self._is_member
+        self._api = api
+        self._keys = KeyListSync(files, trust, driver, transport)
+        self._server: JoinServer | None = None
+        self._installed: CaState | None = None
+        self._unsubscribe: Callable[[], None] = lambda: None
+        api.side_protocols[MARK] = self._serve
+        renewer = CertificateRenewer(files, driver, self._keys, reload)
         self._tasks = [
-            keep_running(partial(run_renewal_loop, files, driver), "member certificate renewal"),
-            keep_running(self._disconnect_removed, "disconnect removed members"),
+            keep_running(renewer.run, "member certificate renewal"),
+            keep_running(self._keys.run_save_loop, "save accepted keys"),
+            keep_running(RemovalCheck(files, trust, driver).run, "check for removal"),
         ]
 
-    def start_join_server(
-        self, api: ClientApi, secrets: ClusterSecrets, config: ClusterConfig
-    ) -> None:
-        """Start serving join requests and join token operations on the client API's port."""
+    def start_join_server(self, secrets: ClusterSecrets, config: ClusterConfig) -> Issuer:
+        """Start serving join requests and certificate operations on the client API's port."""
         options = {"cluster.name": config.name, "cluster.transport": config.transport}
-        server = JoinServer(self._driver, secrets, self._trust, self._files.ca.parent, options)
-        api.requests.calls.update(invite=server.create_token, uninvite=server.revoke_tokens)
-        api.side_protocols[MARK] = server.serve
+        ca = ManagedCa(self._driver, secrets, self._trust, self._files.ca.parent)
+        server = self._server = JoinServer(self._driver, secrets, self._trust, ca, options)
+        self._api.requests.calls.update(
+            invite=server.create_token,
+            uninvite=server.revoke_tokens,
+            client_issue=ca.issue_client,
+            client_revoke=ca.revoke_client,
+        )
+        self._unsubscribe = secrets.watch(partial(self._install_stored_list, ca))
+        self._install_stored_list(ca)
         self._tasks += [
-            keep_running(partial(self._import_ca, server), "replicate cluster CA"),
+            keep_running(partial(self._import_ca, ca), "replicate cluster CA"),
+            keep_running(self._keys.run_push_loop, "push accepted keys"),
             keep_running(server.run_admission_loop, "admit joining nodes"),
             keep_running(partial(self._block_abandoned_ids, server), "disconnect revoked joiners"),
         ]
+        return Issuer(ca, server)
 
     async def close(self) -> None:
         """Cancel the background tasks and wait for them to end."""
+        self._unsubscribe()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def _is_member(self, node: int) -> bool:
-        return node == self._driver.node.id or node in self._driver.node.configuration.members()
+    async def _serve(self, client: socket.socket) -> None:
+        """Handle one request at the join endpoint. Invalid requests get no response.
 
-    async def _disconnect_removed(self) -> None:
-        """Close the connections of removed members. A removal may take two configurations."""
-        configuration = self._driver.node.configuration
-        while True:
-            await asyncio.sleep(POLL_S)
-            before, configuration = configuration, self._driver.node.configuration
-            if configuration != before:
-                self._trust.recheck_connections()
+        Raises:
+            OSError: The client disconnected or timed out.
+        """
+        host = client.getpeername()[0]
+        line = await read_request(client)
+        request, response = decode_request(line), b""
+        if request is not None and request.fields.get("op") == PUSH_OP:
+            response = ACKNOWLEDGMENT if self._keys.receive(request) else b""
+        elif request is not None and self._server is not None:
+            response = await self._server.respond(line, request, host)
+        if response:
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                await asyncio.get_running_loop().sock_sendall(client, response)
+
+    def _install_stored_list(self, ca: ManagedCa) -> None:
+        state = ca.find()
+        if state is None or state.key_list is None or state is self._installed:
+            return
+        self._installed = state
+        self._keys.install(state.key_list)
+        try:
+            if state.key_list.rotation_count:
+                ca.update_key_file()
+        except (CertificateError, OSError) as error:
+            _log.warning("saving cluster CA key failed", extra={"reason": str(error)})
 
     async def _block_abandoned_ids(self, server: JoinServer) -> None:
         while True:
             self._transport.block_nodes(server.list_abandoned_ids())
             await asyncio.sleep(POLL_S)
 
-    async def _import_ca(self, server: JoinServer) -> None:
-        while True:
+    async def _import_ca(self, ca: ManagedCa) -> None:
+        while (state := ca.find()) is None or state.key_list is None:
             try:
-                return await server.import_ca()
+                await ca.import_ca()
             except (ReplicaError, RaftError) as error:
                 _log.debug("cluster CA not replicated yet", extra={"reason": error.message})
-                await asyncio.sleep(POLL_S)
+            await asyncio.sleep(POLL_S)

@@ -139,13 +139,17 @@ class CertificateWatch:
             for file, (begin, end) in self._validity_periods.items()
         ]
 
+    def reload_if_changed(self) -> None:
+        """Reload the files now if they have changed, without waiting for the next poll."""
+        stamp = self._stamp()
+        if stamp and stamp != self._seen and self._reload():
+            self._seen = stamp
+            self._validity_periods = read_validity_periods(self._files)
+
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(self._poll_s)
-            stamp = self._stamp()
-            if stamp and stamp != self._seen and self._reload():
-                self._seen = stamp
-                self._validity_periods = read_validity_periods(self._files)
+            self.reload_if_changed()
             self._warning.check(self.describe)
 
     def _reload(self) -> bool:

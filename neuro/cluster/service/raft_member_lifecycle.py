@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from neuro.clock import BootClock, SystemClock
@@ -27,7 +28,9 @@ from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.member.raft_driver import COMMIT_DELAY_MS, Driver
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.pki.ca import CertificateError, make_server_context
+from neuro.cluster.pki.key_list import load_key_list
 from neuro.cluster.replica_interfaces import format_member_address
+from neuro.cluster.service.backup import stream_backup
 from neuro.cluster.service.join_service import JoinService
 from neuro.cluster.service.peer_tls_contexts import (
     MANAGED_RENEW_HINT,
@@ -36,7 +39,13 @@ from neuro.cluster.service.peer_tls_contexts import (
     find_tls_files,
     watch_certificates,
 )
-from neuro.cluster.service.split_brain_guard import MembershipRecorder, find_peers_to_rejoin
+from neuro.cluster.service.revocation import RemovedMemberGuard, SecretRotation
+from neuro.cluster.service.split_brain_guard import (
+    MembershipRecorder,
+    find_peers_to_rejoin,
+    reject_clone,
+    stop_if_cloned,
+)
 from neuro.cluster.service.status import StoreStatus
 from neuro.cluster.transport import Member, TransportProtocol, TransportSettings, make_transport
 from neuro.errors import NeuroCacheError, StartError
@@ -45,7 +54,8 @@ from neuro.raft import NO_NODE, Configuration, Options
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    import ssl
+    from collections.abc import Callable, Coroutine, Sequence
     from pathlib import Path
 
     from neuro.cluster.kv import CommandResult
@@ -112,46 +122,27 @@ class RaftControlPlane:
         config = self._config.cluster
         directory = self._config.node.data_dir / DIRECTORY_NAME
         tls = find_tls_files(self._config)
-        try:
-            context = make_server_context(tls) if tls is not None else None
-            if tls is not None:
-                self.content_tls = ContentTls.make(tls)
-            disk = open_disk(directory)
-            self._decide_rejoin(disk)
-            transport = make_transport(self._settings(disk, tls))
-            driver = self._driver = await self._start_driver(disk, transport)
-        except StartError:
-            raise
-        except CertificateError as error:
-            raise StartError(
-                error.message, hint="issue the node's certificate with `neurocache ctl ca issue`"
-            ) from error
-        except DiskFull as error:
-            raise StartError(f"cannot write to `{directory}`: {error.message}") from error
-        except NeuroCacheError as error:
-            raise StartError(
-                f"cannot use the Raft data in `{directory}`: {error.message}",
-                hint=_suggest_fix(error, directory, self._config),
-            ) from error
+        context, transport, driver = await self._open_member(directory, tls)
         stack.push_async_callback(driver.close)
         if not driver.vote_gate.is_voteless:
             self._check_bootstrap(driver.node.configuration, directory)
+        await reject_clone(driver, transport)
         recorder = MembershipRecorder(driver, self._config.node.data_dir)
-        stack.push_async_callback(_cancel, keep_running(recorder.run, "record the membership"))
+        _keep(stack, recorder.run, "record the membership")
+        _keep(stack, partial(stop_if_cloned, driver, transport), "detect a clone")
         self.raft_address, self.company = transport.address, transport.company
         api = ClientApi(driver, self._state.keys)
         stack.push_async_callback(api.close)
+        trust = self.content_tls.trust if self.content_tls is not None else None
         join_service = None
-        if config.managed_ca and tls is not None and self.content_tls is not None:
-            join_service = JoinService(tls, self.content_tls.trust, driver, transport)
-            stack.push_async_callback(join_service.close)
+        if tls is not None and trust is not None:
+            guard = RemovedMemberGuard(driver, trust, is_managed=config.managed_ca)
+            _keep(stack, guard.run, "disconnect removed members")
+            if config.managed_ca:
+                join_service = JoinService(tls, trust, driver, transport, api, self._reload_tls)
+                stack.push_async_callback(join_service.close)
         try:
-            host, port = await api.start(
-                config.client_bind.host,
-                config.client_bind.port,
-                tls=context,
-                trust=self.content_tls.trust if self.content_tls is not None else None,
-            )
+            host, port = await api.start(*config.client_bind, tls=context, trust=trust)
         except OSError as error:
             raise describe_bind_error(error, config.client_bind, "--client-bind") from error
         self.client_address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
@@ -168,8 +159,47 @@ class RaftControlPlane:
         stack.callback(asyncio.create_task(self._watch_failure(driver)).cancel)
         if not config.witness:
             secrets = self._start_plane(stack, driver).secrets
-            if join_service is not None:
-                join_service.start_join_server(api, secrets, config)
+            issuer = join_service.start_join_server(secrets, config) if join_service else None
+            rotation = SecretRotation(driver, secrets, issuer)
+            _keep(stack, rotation.run, "rotate secrets after a removal")
+            api.requests.calls.update(rotate=rotation.rotate, secret_names=rotation.list_secrets)
+            data_dir = self._config.node.data_dir
+            api.streams.handlers["backup"] = partial(stream_backup, driver, self._state, data_dir)
+
+    async def _open_member(
+        self, directory: Path, tls: TlsFiles | None
+    ) -> tuple[ssl.SSLContext | None, MemberTransport, Driver[CommandResult]]:
+        """Start the Raft member. Return the client API's TLS context, the transport and driver."""
+        try:
+            context = make_server_context(tls) if tls is not None else None
+            if tls is not None:
+                self.content_tls = ContentTls.make(tls)
+            key_list = load_key_list(tls) if tls and self._config.cluster.managed_ca else None
+            disk = open_disk(directory)
+            self._decide_rejoin(disk)
+            transport = make_transport(self._settings(disk, tls))
+            if key_list is not None and self.content_tls is not None:
+                self.content_tls.trust.accept_keys(key_list)
+                transport.channel_factory.accept_keys(key_list)
+            driver = self._driver = await self._start_driver(disk, transport)
+        except StartError:
+            raise
+        except CertificateError as error:
+            raise StartError(
+                error.message, hint="issue the node's certificate with `neurocache ctl ca issue`"
+            ) from error
+        except DiskFull as error:
+            raise StartError(f"cannot write to `{directory}`: {error.message}") from error
+        except NeuroCacheError as error:
+            raise StartError(
+                f"cannot use the Raft data in `{directory}`: {error.message}",
+                hint=_suggest_fix(error, directory, self._config),
+            ) from error
+        return context, transport, driver
+
+    def _reload_tls(self) -> None:
+        if self._certificates is not None:
+            self._certificates.reload_if_changed()
 
     def _start_plane(
         self, stack: contextlib.AsyncExitStack, driver: Driver[CommandResult]
@@ -234,7 +264,7 @@ class RaftControlPlane:
         if peers is not None:
             self._is_joining, self._former_peers = True, peers
             fix = (
-                "if no other member is left, restore a snapshot "
+                "if no other member is left, restore a backup "
                 "(docs/guides/cluster/backup-and-recovery.md)"
             )
             _log.warning("raft log missing, rejoining", extra={"peers": sorted(peers), "fix": fix})
@@ -388,6 +418,13 @@ def _suggest_fix(error: NeuroCacheError, directory: Path, config: Config) -> str
         "(`Repair a damaged member` in docs/guides/cluster/cluster-operations.md); restore a "
         "standalone node from a backup (`neurocache ctl snapshot restore`)"
     )
+
+
+def _keep(
+    stack: contextlib.AsyncExitStack, work: Callable[[], Coroutine[Any, Any, None]], name: str
+) -> None:
+    """Run a background task until `stack` is closed."""
+    stack.push_async_callback(_cancel, keep_running(work, name))
 
 
 async def _cancel(task: asyncio.Task[None]) -> None:

@@ -1,7 +1,11 @@
-"""Protection against split brain after a node has lost its Raft directory.
+"""Protection against split brain after a node has lost its Raft directory, or was cloned.
 
 `MembershipRecorder` keeps the membership record up to date while the node runs. At startup,
 `find_peers_to_rejoin` uses the record to choose between bootstrapping and rejoining.
+
+A clone has the ID and the key of its original, so peers cannot tell them apart, and would prefer
+the one that started last. The member is the process at the address in the log. `reject_clone` and
+`stop_if_cloned` connect to that address to find out whether it is another process.
 """
 
 from __future__ import annotations
@@ -12,6 +16,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.log.membership_record import FILE_NAME, MembershipRecord, load_membership_record
+from neuro.cluster.pki.key_list import get_key_list_path
+from neuro.cluster.replica_interfaces import split_member_address
+from neuro.cluster.service.peer_tls_contexts import find_tls_files
 from neuro.errors import StartError
 from neuro.tasks import finish_in_thread
 
@@ -19,10 +26,12 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.cluster.member.raft_driver import Driver
+    from neuro.cluster.transport import MemberTransport
     from neuro.config import Config
     from neuro.raft import Configuration, LogIndex, NodeId, Term
 
 RETRY_S: Final = 10.0
+CLONE_CHECK_S: Final = 3.0
 _log = logging.getLogger("neuro.server")
 
 
@@ -46,9 +55,42 @@ def find_peers_to_rejoin(config: Config, initial: Configuration) -> dict[NodeId,
         ) from error
     if record is None or (record.cluster_id, record.node) != (config.cluster.name, config.node.id):
         # `neurocache up` writes a record before the first start, so this is a later start.
-        is_made_by_up = config.cluster.managed_ca and config.cluster.initial_config is not None
-        return {} if is_made_by_up else None
+        # A restored node has no initial configuration, but it has a key list.
+        cluster, tls = config.cluster, find_tls_files(config)
+        has_key_list = record is None and tls is not None and get_key_list_path(tls).exists()
+        return {} if cluster.managed_ca and (cluster.initial_config or has_key_list) else None
     return None if record.allows_bootstrap(initial) else record.peers
+
+
+async def reject_clone(driver: Driver[Any], transport: MemberTransport) -> None:
+    """Raise `StartError` if this node is a clone of a running member. Peers hear nothing of it."""
+    transport.is_muted = True
+    await _check_original(driver, transport)
+    transport.is_muted = False
+
+
+async def stop_if_cloned(driver: Driver[Any], transport: MemberTransport) -> None:
+    """End this member if its original starts later. A clone never has a leader."""
+    while not driver.is_over:
+        await asyncio.sleep(CLONE_CHECK_S)
+        try:
+            if not driver.node.leader:
+                await _check_original(driver, transport)
+        except StartError as error:
+            driver.fail(error)
+            await transport.close()
+
+
+async def _check_original(driver: Driver[Any], transport: MemberTransport) -> None:
+    node = driver.node
+    address = split_member_address(driver.address_of(node.id))[0]
+    if len(node.configuration.members()) < 2 or address in ("", str(transport.address)):
+        return
+    if await transport.is_duplicate(address):
+        raise StartError(
+            f"node {node.id} is already running at `{address}`, so this node is a clone of it",
+            hint="delete this host's configuration and data directory, and add it as a new node",
+        )
 
 
 class MembershipRecorder:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from neuro.cluster.pki.key_list import KeyList
 from neuro.errors import NeuroCacheError, StartError
 from neuro.raft import NodeId
 from neuro.units import Address
@@ -85,6 +86,9 @@ class ChannelFactory(Protocol):
         Raises:
             CertificateError: A file cannot be loaded. Nothing is changed.
         """
+
+    def accept_keys(self, key_list: KeyList) -> None:
+        """Enforce a new key list, and close the connections that it excludes."""
 
     def forget(self, peer: NodeId) -> None:
         """Close any pooled connection to `peer`."""

@@ -42,6 +42,7 @@ class Host(Protocol):
 
     member: Member
     frame_writer: FrameWriter
+    probe_id: str
 
     @property
     def receiver(self) -> MemberReceiver:
@@ -135,6 +136,9 @@ class Inbound:
                 f"the peer uses protocol version {hello.version}, expected {PROTOCOL_VERSION}",
                 reason="version",
             )
+        if hello.address == self._host.probe_id:
+            self.close()  # `is_duplicate` has reached its own process.
+            return
         peer = hello.member.node
         proven = self._channel.peer
         reason = ""

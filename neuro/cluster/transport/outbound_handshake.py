@@ -76,8 +76,10 @@ class OutboundHandshake:
         self.channel: Channel | None = None
         self.end: Exception | None = None
 
-    async def open(self, address: str, channel_type: ChannelType) -> Member:
+    async def open(self, address: str, channel_type: ChannelType, *, sender: str = "") -> Member:
         """Connect, perform the handshake and return the peer's identity.
+
+        `sender` replaces this member's address in the hello.
 
         Raises:
             OSError: The peer is unreachable or timed out.
@@ -94,7 +96,7 @@ class OutboundHandshake:
                     hub.member,
                     self._peer,
                     channel_type,
-                    hub.advertised,
+                    sender or hub.advertised,
                     hub.frame_writer.bootstrap_id,
                 )
                 self.channel.write(encode_hello(hello))

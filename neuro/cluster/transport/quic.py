@@ -33,6 +33,7 @@ from neuro.cluster.pki.ca import (
     make_server_context,
     read_identity,
 )
+from neuro.cluster.pki.key_list import KeyList
 from neuro.cluster.pki.revocation_and_rotation import TrustStore
 from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
 from neuro.cluster.transport.settings import TransportSettings
@@ -119,6 +120,14 @@ class QuicChannelFactory:
         self._trust.reload()
         if self._server is not None:
             self._server._configuration = self._configure(is_client=False)
+        self._recheck_connections()
+
+    def accept_keys(self, key_list: KeyList) -> None:
+        """Enforce a new key list, and close the connections that it excludes."""
+        self._trust.accept_keys(key_list)
+        self._recheck_connections()
+
+    def _recheck_connections(self) -> None:
         for connection in tuple(self.connections):
             if connection.peer:
                 connection.identify()
@@ -149,8 +158,10 @@ class QuicChannelFactory:
         if kept is not None and kept[1] is connection:
             del self._pool[connection.peer]
 
-    def read_peer(self, quic: QuicConnection) -> tuple[NodeId, bool]:
+    def read_peer(self, quic: QuicConnection, *, is_new: bool) -> tuple[NodeId, bool]:
         """Verify the peer's certificate, and return its node ID and whether it is a witness.
+
+        As with TCP, the chain is verified once, and only the trust store is checked again later.
 
         Raises:
             PeerRejected: The certificate is missing, untrusted or not a node certificate.
@@ -159,11 +170,9 @@ class QuicChannelFactory:
         if certificate is None:
             raise PeerRejected("the peer presented no certificate", reason="certificate")
         try:
-            tls.verify_certificate(
-                certificate=certificate,
-                chain=quic.tls._peer_certificate_chain,
-                cadata=self._ca,
-            )
+            if is_new:
+                chain = quic.tls._peer_certificate_chain
+                tls.verify_certificate(certificate=certificate, chain=chain, cadata=self._ca)
             der = certificate.public_bytes(Encoding.DER)
             self._trust.check(der)
             identity, has_no_data = read_identity(der), is_witness(der)
@@ -255,7 +264,7 @@ class ConnectionHost(Protocol):
 
     connections: set[MemberConnection]
 
-    def read_peer(self, quic: QuicConnection) -> tuple[NodeId, bool]:
+    def read_peer(self, quic: QuicConnection, *, is_new: bool) -> tuple[NodeId, bool]:
         """Return the peer's verified node ID and witness flag, or raise `PeerRejected`."""
 
     def accept(self, channel: QuicChannel) -> ChannelOwner:
@@ -439,7 +448,7 @@ class MemberConnection(QuicConnectionProtocol):
     def identify(self) -> None:
         """Authenticate the peer, and close the connection if its certificate is not trusted."""
         try:
-            self.peer, self.is_witness = self._factory.read_peer(self._quic)
+            self.peer, self.is_witness = self._factory.read_peer(self._quic, is_new=not self.peer)
         except PeerRejected as error:
             self.rejection = error.message
             self.is_untrusted = True

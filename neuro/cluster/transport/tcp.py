@@ -23,6 +23,7 @@ from neuro.cluster.pki.ca import (
     read_identity,
     reload,
 )
+from neuro.cluster.pki.key_list import KeyList
 from neuro.cluster.pki.revocation_and_rotation import TrustStore
 from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
 from neuro.cluster.transport.settings import TransportSettings
@@ -31,6 +32,8 @@ from neuro.raft import NodeId
 from neuro.units import Address
 
 LISTEN_BACKLOG = 128
+_UNKNOWN_ISSUER_CODES = (7, 19, 20)
+"""OpenSSL verification results: bad signature, untrusted root, and issuer not found."""
 _log = logging.getLogger("neuro.cluster.transport")
 
 
@@ -169,9 +172,10 @@ class TcpChannelFactory:
                 ssl=self._client_context,
             )
         except ssl.SSLError as error:
-            raise PeerRejected(
-                f"TLS handshake with node {peer} failed: {error}", reason="certificate", peer=peer
-            ) from error
+            text = f"TLS handshake with node {peer} failed: {error}"
+            if getattr(error, "verify_code", 0) in _UNKNOWN_ISSUER_CODES:
+                text += "; its CA is unknown here, so it may belong to another cluster"
+            raise PeerRejected(text, reason="certificate", peer=peer) from error
         if channel.rejection or (channel.peer is not None and channel.peer != peer):
             channel.abort()
             text = channel.rejection or f"the certificate belongs to node {channel.peer}"
@@ -191,6 +195,11 @@ class TcpChannelFactory:
                 reload(context, self._settings.tls)
         if self._trust is not None:
             self._trust.reload()
+
+    def accept_keys(self, key_list: KeyList) -> None:
+        """Enforce a new key list, and close the connections that it excludes."""
+        if self._trust is not None:
+            self._trust.accept_keys(key_list)
 
     def forget(self, peer: NodeId) -> None:
         """Do nothing, since TCP connections are not pooled."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import secrets
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -39,6 +40,8 @@ from neuro.invariants import check
 from neuro.raft import Message, NodeId
 
 LISTEN_RETRY_S: Final = 1.0
+PROBE_TIMEOUT_S: Final = 1.0
+"""Behind NAT, a connection to this member's own address may get no response."""
 _log = logging.getLogger("neuro.cluster.transport")
 
 
@@ -110,6 +113,10 @@ class MemberTransport:
         self.company = asyncio.Event()
         """Set once the cluster has or expects another member."""
         self._opening: asyncio.Task[None] | None = None
+        self.probe_id = secrets.token_hex(8)
+        """Marks the hello of `is_duplicate`, so that this process recognizes its own."""
+        self.is_muted = False
+        """Whether outgoing messages are dropped."""
 
     @property
     def advertised(self) -> str:
@@ -201,7 +208,7 @@ class MemberTransport:
         for message in messages:
             by_peer.setdefault(message.to, []).append(message)
         for peer, batch in by_peer.items():
-            link = self._find_link(peer)
+            link = None if self.is_muted else self._find_link(peer)
             if link is None:
                 self.messages_lost(peer, len(batch))
                 continue
@@ -231,6 +238,23 @@ class MemberTransport:
         task = asyncio.get_running_loop().create_task(sender.run())
         task.add_done_callback(partial(self._transfer_ended, peer, sender))
         self._transfers[peer] = _Transfer(sender, task)
+
+    async def is_duplicate(self, address: str) -> bool:
+        """Whether another process with this cluster name and node ID runs at `address`.
+
+        Such a process rejects a hello from its own ID, and with TLS has proven that ID.
+        """
+        node = self.member.node
+        probe = OutboundHandshake(self, node, on_writable=lambda: None, on_end=lambda *_: None)
+        try:
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
+                await probe.open(address, ChannelType.MESSAGES, sender=self.probe_id)
+        except (OSError, FrameError, TransportError, UnitError) as error:
+            return isinstance(error, PeerRejected) and error.reason == "node_id"
+        finally:
+            probe.abort()
+            self.channel_factory.forget(node)
+        return False
 
     def peers(self) -> tuple[PeerStatus, ...]:
         """Return the status of all outbound links, sorted by node ID."""

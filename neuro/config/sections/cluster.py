@@ -146,9 +146,9 @@ class ClusterConfig:
     managed_ca: bool = option(
         BOOLEAN,
         "Let the cluster act as its own CA. The cluster reissues this node's certificate before "
-        "it expires, new nodes join with a join token, and a node's certificate is accepted only "
-        "while the node is a member. The cluster imports `ca.key` from the directory of "
-        "`cluster.tls_ca_file`. `neurocache up` and `neurocache join` set this option",
+        "it expires, new nodes join with a join token, only listed keys are accepted, and the "
+        "CA is rotated when a member is removed. The cluster imports `ca.key` from the "
+        "directory of `cluster.tls_ca_file`. `neurocache up` and `neurocache join` set this option",
         reason="if enabled, every member except a witness holds the CA's private key",
         default=False,
         flag="--managed-ca",

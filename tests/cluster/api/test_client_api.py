@@ -514,7 +514,8 @@ def test_the_reference_page_lists_every_operation() -> None:
     listed = {name for row in rows for name in re.findall(r"`(\w+)`", row)} - {"op"}
     replica = MemoryCluster().replicas[0]
     requests = RequestHandlers(replica, replica.machine)
-    served = {*requests.writes, *requests.reads, *requests.calls, *Streams.names, "cancel"}
+    streams = Streams(replica, replica.machine).handlers
+    served = {*requests.writes, *requests.reads, *requests.calls, *streams, "cancel"}
     assert listed == served
 
 

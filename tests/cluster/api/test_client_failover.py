@@ -135,7 +135,7 @@ async def test_a_busy_store_does_not_keep_a_narrow_watch_silent(
 ) -> None:
     monkeypatch.setattr(api_stream, "PROGRESS_S", 0.1)
     async with serve() as cluster, Client(cluster.endpoints) as writer:
-        events = cluster.servers[0].streams.open({"op": "watch", "key": "k", "from_revision": 1})
+        events = cluster.servers[0].streams.handlers["watch"]({"key": "k", "from_revision": 1})
 
         async def write() -> None:
             while True:

@@ -21,7 +21,19 @@ from tests.cluster.member.memory_replica import MemoryCluster
 
 READS = {"get", "scan", "watch", "cancel", "lease_show", "lease_list", "status", "health"}
 READS |= {"members", "alarms"}
-ADMINS = {"member_change", "transfer", "snapshot_take", "snapshot_save", "invite", "uninvite"}
+ADMINS = {
+    "member_change",
+    "transfer",
+    "snapshot_take",
+    "snapshot_save",
+    "backup",
+    "rotate",
+    "secret_names",
+    "client_issue",
+    "client_revoke",
+    "invite",
+    "uninvite",
+}
 
 
 def allowed(role: ClientRole, op: str) -> bool:
@@ -35,7 +47,8 @@ def allowed(role: ClientRole, op: str) -> bool:
 def test_every_operation_there_is_belongs_to_exactly_one_first_role() -> None:
     replica = MemoryCluster().replicas[0]
     requests = RequestHandlers(replica, replica.machine)
-    known = {*requests.writes, *requests.reads, *requests.calls, *Streams.names, "cancel"}
+    streams = Streams(replica, replica.machine).handlers
+    known = {*requests.writes, *requests.reads, *requests.calls, *streams, "cancel"}
     assert {op for op in known if allowed(ClientRole.READER, op)} == READS
     assert {op for op in known if not allowed(ClientRole.WRITER, op)} == ADMINS
     assert all(allowed(ClientRole.ADMIN, op) for op in known)

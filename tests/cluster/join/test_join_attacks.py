@@ -103,8 +103,10 @@ class Host:
 class Cluster:
     """Members in this process, without an edge."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, transport: str = "tcp") -> None:
         self._directory = directory
+        self.transport = transport
+        self.cleanup = contextlib.AsyncExitStack()
         self.machines: list[Host] = []
         self.running: dict[int, RaftControlPlane] = {}
         first = self.first = self.make_machine()
@@ -125,6 +127,7 @@ class Cluster:
             "--cluster-tls-ca": files.ca,
             "--cluster-tls-cert": files.certificate,
             "--cluster-tls-key": files.key,
+            "--raft-transport": self.transport,
         }
         flags |= dict.fromkeys(("--managed-ca", *switches), "true")
         flags["--join"] = "true" if machine.node > 1 else "false"
@@ -133,6 +136,7 @@ class Cluster:
         await member.start()
 
     async def stop(self) -> None:
+        await self.cleanup.aclose()
         while self.running:
             await self.running.popitem()[1].stop()
 

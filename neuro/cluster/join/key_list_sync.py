@@ -1,0 +1,141 @@
+"""Distribution of the key list to every member, and its enforcement on this one.
+
+A data member reads the list from its log. That does not reach a witness, whose log has no data, or
+a member that was offline during a rotation and can no longer complete a TLS handshake. Data members
+therefore also push the list to each other member's join endpoint, which needs neither TLS nor a
+leader.
+
+A pushed list must be endorsed by the CA that the recipient trusts. While the recipient has a
+leader, it must also come from a member that the recipient knows, so a copy of the CA key is of no
+use against a running cluster. Raft treats messages from unknown nodes in the same way.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cluster.join.join_protocol import encode_request, exchange_line
+from neuro.cluster.join.join_token import JoinError, hash_ca
+from neuro.cluster.pki.ca import CertificateError, read_key
+from neuro.cluster.pki.key_list import KeyList, ListedKey, get_key_list_path, hash_public_key
+from neuro.cluster.pki.revocation_and_rotation import read_certificate
+from neuro.cluster.protocol.permissions import ClientRole
+from neuro.cluster.replica_interfaces import split_member_address
+from neuro.cluster.transport import DialState
+from neuro.errors import UnitError
+from neuro.storage.atomic_files import replace_file
+from neuro.tasks import finish_in_thread
+from neuro.units import parse_address
+
+if TYPE_CHECKING:
+    from neuro.cluster.join.join_protocol import JoinRequest
+    from neuro.cluster.member.raft_driver import Driver
+    from neuro.cluster.pki.ca import TlsFiles
+    from neuro.cluster.pki.revocation_and_rotation import TrustStore
+    from neuro.cluster.transport import MemberTransport
+
+PUSH_OP: Final = "keys"
+ACKNOWLEDGMENT: Final = b"ok\n"
+POLL_S: Final = 0.25
+RETRY_S: Final = 1.0
+_log = logging.getLogger("neuro.cluster")
+
+
+class KeyListSync:
+    """Holds a member's copy of the key list: enforces it, saves it, and pushes it to the others."""
+
+    def __init__(
+        self, files: TlsFiles, trust: TrustStore, driver: Driver[Any], transport: MemberTransport
+    ) -> None:
+        self._files = files
+        self._trust = trust
+        self._driver = driver
+        self._transport = transport
+        self._is_unsaved = asyncio.Event()
+        self._acknowledged: dict[int, int] = {}
+        self.has_changed = asyncio.Event()
+        """Set when a list has arrived. The certificate renewal clears it."""
+        self.source = ""
+        """Join endpoint of the member that last pushed the list. It may be a new member."""
+
+    @property
+    def current(self) -> KeyList | None:
+        """The newest list that this member has."""
+        return self._trust.key_list
+
+    def install(self, key_list: KeyList) -> None:
+        """Enforce a list on all ports and open connections, unless it is not newer."""
+        if self.current is not None and key_list.serial <= self.current.serial:
+            return
+        self._trust.accept_keys(key_list)
+        self._transport.channel_factory.accept_keys(key_list)
+        self._is_unsaved.set()
+        self.has_changed.set()
+
+    def receive(self, request: JoinRequest) -> bool:
+        """Handle a pushed list, and return whether this member now has it or a newer one."""
+        try:
+            pushed = KeyList.from_bytes(str(request.fields.get("list")).encode(errors="replace"))
+            own = self.current
+            ca_hash = own.ca_hash if own else hash_ca(read_certificate(self._files.ca))
+        except CertificateError:
+            return False
+        sender = ListedKey(hash_public_key(request.key), ClientRole.ADMIN.value)
+        if own is None or pushed.serial > own.serial:
+            node = self._driver.node
+            is_known = own is None or sender in map(own.find_node, node.configuration.members())
+            if (node.leader and not is_known) or not pushed.is_endorsed_by(ca_hash):
+                return False
+            self.install(pushed)
+        if self.current is not None and sender in self.current.keys.values():
+            with contextlib.suppress(UnitError):
+                self.source = str(parse_address(str(request.fields.get("from"))))
+        return True
+
+    async def run_save_loop(self) -> None:
+        """Save each new list for the next start. A failing disk does not delay its enforcement."""
+        path = get_key_list_path(self._files)
+        while True:
+            await self._is_unsaved.wait()
+            self._is_unsaved.clear()
+            try:
+                await finish_in_thread(
+                    lambda: replace_file(path, self.current.encoded) if self.current else None
+                )
+            except OSError as error:
+                _log.warning("saving accepted keys failed", extra={"reason": str(error)})
+                await asyncio.sleep(10 * RETRY_S)
+                self._is_unsaved.set()
+
+    async def run_push_loop(self) -> None:
+        """Push the list to each member that lacks it or cannot be connected to, until canceled."""
+        pushes: dict[int, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as group:
+            while True:
+                await asyncio.sleep(POLL_S)
+                node, key_list = self._driver.node, self.current
+                if key_list is None or node.is_removed:
+                    continue
+                pushes = {peer: task for peer, task in pushes.items() if not task.done()}
+                links = self._transport.peers()
+                failing = {link.node for link in links if link.state is DialState.WAITING}
+                for peer in {*node.configuration.members()} - {node.id, *pushes}:
+                    if peer in failing or self._acknowledged.get(peer) != key_list.serial:
+                        pushes[peer] = group.create_task(self._push(peer, key_list))
+
+    async def _push(self, peer: int, key_list: KeyList) -> None:
+        own, endpoint = (
+            split_member_address(self._driver.address_of(node))[1]
+            for node in (self._driver.node.id, peer)
+        )
+        fields = {"op": PUSH_OP, "list": key_list.encoded.decode(), "from": own}
+        with contextlib.suppress(JoinError, CertificateError, UnitError):
+            request = encode_request(fields, read_key(self._files.key), None)
+            line, _ = await exchange_line(parse_address(endpoint), request)
+            if line == ACKNOWLEDGMENT and self._acknowledged.get(peer) != key_list.serial:
+                self._acknowledged[peer] = key_list.serial
+                return
+        await asyncio.sleep(RETRY_S)

@@ -1,0 +1,100 @@
+"""Backups: the state that a new cluster needs to take over from a lost one.
+
+A backup is a snapshot file with the KV store, the configuration revisions and the ACME accounts and
+certificates. It has nothing that identifies the old cluster or its members: no CA key, join tokens,
+ticket keys, purges or object directory. It therefore restores on any host, and gives no access to
+the cluster that it was taken from.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cluster.api.watch_snapshot_streams import stream_chunks
+from neuro.cluster.log.snapshot_format import SnapshotReader, encode_snapshot
+from neuro.cluster.member.combined_state_machine import ReplicatedState
+from neuro.cluster.metadata import Op, commands, make_command
+from neuro.cluster.metadata.purges_patterns_and_secrets import ANY_REVISION
+from neuro.cluster.protocol.errors import ClientError
+from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.errors import NeuroCacheError
+from neuro.raft import Configuration, SnapshotMeta
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+    from neuro.cluster.api.handlers import Message
+    from neuro.cluster.member.raft_driver import Driver
+
+_CONTROL: Final[dict[str, object]] = {"backup": 1}
+"""Header field that distinguishes a backup from a member's snapshot."""
+_PREFIXES: Final = ("config/state", "config/part/", "account/", "certificate/")
+"""The secrets in a backup, in the order in which they get the limited space."""
+
+
+class BackupUnusable(NeuroCacheError):
+    """A file cannot be restored as a backup. `hint` suggests a fix."""
+
+    code = "backup_unusable"
+    hint: str = ""
+
+
+async def stream_backup(
+    driver: Driver[Any], live: ReplicatedState, data_dir: Path, _message: Message
+) -> AsyncIterator[Message]:
+    """Handle the `backup` operation: yield a summary, then the chunks of the file."""
+    try:
+        # A single node keeps its certificates only in files.
+        local = await asyncio.to_thread(lambda: LocalSecretStore(data_dir).items(""))
+    except OSError as error:
+        raise ClientError(f"cannot read `{error.filename}`: {error.strerror}") from error
+    await driver.read_barrier()
+    index, term = driver.applier.applied_index, driver.node.term
+    replicated = {name: value for name, (_, value) in live.metadata.secrets.items("").items()}
+    secrets, state, left_out = local | replicated, ReplicatedState(), 0
+    for name in (name for prefix in _PREFIXES for name in secrets if name.startswith(prefix)):
+        command = make_command(
+            Op.SECRET, 1, 0, commands.pack_secret(name, secrets[name], ANY_REVISION)
+        )
+        left_out += not state.metadata.apply(index, term, command, 0).is_ok
+    state.keys = live.keys
+    meta = SnapshotMeta(index, term, Configuration(voters=(1,)))
+    chunks = encode_snapshot(meta, _CONTROL, state.snapshot())
+    yield {
+        "ok": True,
+        "event": "start",
+        "has_config": "config/state" in secrets,
+        "certificates": len(state.metadata.secrets.items("certificate/")),
+        "keys": live.keys.key_count,
+        "left_out": left_out,
+    }
+    async for event in stream_chunks(chunks):
+        yield event
+
+
+def read_backup(file: Path) -> ReplicatedState:
+    """Verify a backup file and return its state.
+
+    Raises:
+        BackupUnusable: The file is unreadable, damaged or not a backup.
+    """
+    hint = "use an intact file from `neurocache ctl backup`"
+    try:
+        data = file.read_bytes()
+    except OSError as error:
+        raise BackupUnusable(f"cannot read `{file}`: {error.strerror}", hint=hint) from error
+    reader, state = SnapshotReader(str(file), lambda at, n: data[at : at + n]), ReplicatedState()
+    try:
+        is_backup = reader.read_head().control == _CONTROL
+        if is_backup:
+            state.restore(reader.read_chunks())
+    except (NeuroCacheError, ValueError) as error:
+        raise BackupUnusable(f"cannot restore `{file}`: {error}", hint=hint) from error
+    if not is_backup:
+        raise BackupUnusable(
+            f"`{file}` is a snapshot of one member, not a backup",
+            hint="restore it with `neurocache ctl snapshot restore`",
+        )
+    return state

@@ -1,0 +1,174 @@
+"""What a cluster does when a member is removed: rejects it, and replaces the secrets that it can.
+
+With an operator's own CA, the removed IDs in the Raft configuration are the deny list. With the
+managed CA, the member's key is also dropped from the key list, and the CA is rotated. Session
+ticket keys are replaced in both cases. Only the operator can replace the secrets of the sites, so
+`SecretRotation.list_secrets` names them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cluster.api.handlers import parse_flag
+from neuro.cluster.join.managed_ca import list_clients
+from neuro.cluster.protocol.errors import ClientError
+from neuro.cluster.secrets import GENERATION_SECRET
+from neuro.config.revision import Revision, find_referenced_files
+from neuro.errors import ConfigError, NeuroCacheError
+from neuro.raft import NotLeader
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from neuro.cluster.api.handlers import Message
+    from neuro.cluster.control_plane.secret_store import ClusterSecrets
+    from neuro.cluster.member.raft_driver import Driver
+    from neuro.cluster.pki.revocation_and_rotation import TrustStore
+    from neuro.cluster.service.join_service import Issuer
+
+POLL_S: Final = 0.5
+_log = logging.getLogger("neuro.cluster")
+
+
+class RemovedMemberGuard:
+    """Rejects the certificates of removed members on the client and content ports.
+
+    On the Raft port, the Raft core ignores their messages and tells them of their removal.
+    """
+
+    def __init__(self, driver: Driver[Any], trust: TrustStore, *, is_managed: bool) -> None:
+        """With `is_managed`, hosts that have not become members yet are rejected too."""
+        self._node = driver.node
+        self._trust = trust
+        self._is_managed = is_managed
+        trust.is_member = self._is_accepted
+
+    async def run(self) -> None:
+        """Close the connections of removed members. A removal may take two configurations."""
+        configuration = self._node.configuration
+        while True:
+            await asyncio.sleep(POLL_S)
+            before, configuration = configuration, self._node.configuration
+            if configuration != before:
+                self._trust.recheck_connections()
+
+    def _is_accepted(self, node: int) -> bool:
+        configuration = self._node.configuration
+        if node == self._node.id or node in configuration.members():
+            return True
+        return not self._is_managed and node not in configuration.removed
+
+
+class SecretRotation:
+    """Rotates the CA and the ticket keys on the leader, after each removal and on demand.
+
+    It compares the log with the membership, so a new leader completes an interrupted rotation.
+    """
+
+    def __init__(self, driver: Driver[Any], secrets: ClusterSecrets, issuer: Issuer | None) -> None:
+        """`issuer` is None with an operator's own CA."""
+        self._driver = driver
+        self._secrets = secrets
+        self._issuer = issuer
+        self._lock = asyncio.Lock()
+        self._logged_unprepared: list[int] = []
+
+    async def run(self) -> None:
+        """Rotate whenever it is due, until canceled."""
+        while True:
+            await asyncio.sleep(POLL_S)
+            is_due = self._issuer is not None and self._issuer.ca.is_rotation_due()
+            is_leader = self._driver.node.leader == self._driver.node.id
+            if is_leader and (is_due or self._make_generation() != self._read_generation()):
+                with contextlib.suppress(NeuroCacheError):  # The next poll or leader retries.
+                    await self._rotate(is_requested=False)
+
+    async def rotate(self, message: Message, _timeout_ms: int) -> Message:
+        """Handle the `rotate` operation. With `if_due`, only complete the work for a removal.
+
+        Returns:
+            Whether the cluster has a managed CA (`managed_ca`), and the members that its rotation
+            is waiting for (`waiting_for`).
+        """
+        unprepared = await self._rotate(is_requested=not parse_flag(message, "if_due"))
+        return {"managed_ca": self._issuer is not None, "waiting_for": unprepared}
+
+    async def list_secrets(self, _message: Message, _timeout_ms: int) -> Message:
+        """Handle the `secret_names` operation: name the secrets that every data member holds."""
+        await self._driver.read_barrier()
+        secrets = self._secrets
+        state = self._issuer.ca.find() if self._issuer is not None else None
+        return {
+            "certificates": sorted({n.rpartition("/")[2] for n in secrets.items("certificate/")}),
+            "acme_account": bool(secrets.items("account/")),
+            "files": await asyncio.to_thread(_list_secret_files, secrets.items("config/part/")),
+            "clients": list_clients(state.key_list) if state and state.key_list else [],
+        }
+
+    async def _rotate(self, *, is_requested: bool) -> list[int]:
+        """Do what is due or requested, and return the members that block a due CA rotation."""
+        node = self._driver.node
+        async with self._lock:
+            await self._driver.read_barrier()
+            if node.leader != node.id:
+                raise NotLeader("this member is not the leader", leader=node.leader)
+            if node.is_change_pending:
+                text = "a membership change is in progress; try again shortly"
+                raise ClientError(text, remote_code="change_pending")
+            removed, unprepared = node.configuration.removed, []
+            if self._issuer is not None and (is_requested or self._issuer.ca.is_rotation_due()):
+                unprepared = await self._rotate_ca(self._issuer, removed)
+            if unprepared and is_requested:
+                raise ClientError(
+                    f"cannot rotate the CA yet: node {', '.join(map(str, unprepared))} runs an "
+                    "older version, or has not been online since its upgrade",
+                    remote_code="members_too_old",
+                )
+            generation = self._make_generation(is_requested=is_requested)
+            if generation != self._read_generation():
+                await self._secrets.put(GENERATION_SECRET, json.dumps(generation).encode())
+            return unprepared
+
+    async def _rotate_ca(self, issuer: Issuer, removed: tuple[int, ...]) -> list[int]:
+        await issuer.ca.import_ca()
+        await issuer.join_server.update_keys()
+        unprepared = issuer.ca.list_unprepared_members()
+        if not unprepared:
+            # A removed member may have created them, and they pin the CA that it holds.
+            await issuer.join_server.revoke_unredeemed_tokens()
+            await issuer.ca.rotate(removed)
+        elif unprepared != self._logged_unprepared:
+            fields = {"members": unprepared, "fix": "upgrade and start these members"}
+            _log.warning("cluster CA rotation postponed", extra=fields)
+        self._logged_unprepared = unprepared
+        return unprepared
+
+    def _read_generation(self) -> list[int]:
+        """Return how many removals, CA rotations and requests the ticket keys have followed."""
+        return list(json.loads(self._secrets.find(GENERATION_SECRET)[1] or "[0, 0, 0]"))
+
+    def _make_generation(self, *, is_requested: bool = False) -> list[int]:
+        state = self._issuer.ca.find() if self._issuer is not None else None
+        return [
+            len(self._driver.node.configuration.removed),
+            state.key_list.rotation_count if state and state.key_list else 0,
+            self._read_generation()[2] + is_requested,
+        ]
+
+
+def _list_secret_files(parts: Mapping[str, bytes]) -> list[str]:
+    """Return the secret files of all stored revisions, from their `config/part/N/I` secrets."""
+    revisions: dict[str, list[bytes]] = {}
+    for name, part in sorted(parts.items()):
+        revisions.setdefault(name.rpartition("/")[0], []).append(part)
+    files: set[str] = set()
+    for pieces in revisions.values():
+        with contextlib.suppress(ConfigError):  # The revision is still being written.
+            found = find_referenced_files(Revision.from_bytes(b"".join(pieces)).text)
+            files |= {name for name, is_secret in found.items() if is_secret}
+    return sorted(files)

@@ -1,0 +1,101 @@
+"""Nodes that must not take part: a clone, a node of another cluster, one denied by its own CA."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shutil
+from pathlib import Path
+
+import pytest
+
+from neuro.cluster.pki import ca
+from neuro.cluster.secrets import GENERATION_SECRET
+from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
+from neuro.config import load_config
+from neuro.errors import StartError
+from tests.cluster.join.test_join_attacks import Cluster, Host, group  # noqa: F401  (a fixture)
+from tests.cluster.join.test_revocation import is_admitted_as_peer, remove, running
+from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
+# ruff: noqa: F811
+
+
+def make_member(host: Host, peers: str, **more: str) -> RaftControlPlane:
+    flags = {"--id": host.node, "--data": host.place, "--peers": peers}
+    flags |= {"--raft-bind": host.raft, "--client-bind": host.join_address}
+    flags |= {"--cluster-tls-ca": host.files.ca, "--cluster-tls-key": host.files.key}
+    flags |= {"--cluster-tls-cert": host.files.certificate}
+    flags |= {f"--{name.replace('_', '-')}": text for name, text in more.items()}
+    return RaftControlPlane(load_config({k: str(v) for k, v in flags.items()}, {}).config)
+
+
+@pytest.mark.parametrize("transport", ["tcp", "quic"])
+async def test_clone_is_rejected_and_its_original_stays(
+    tmp_path: Path, transport: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("neuro.cluster.service.split_brain_guard.CLONE_CHECK_S", 0.2)
+    async with running(tmp_path, transport) as cluster:
+        original, copy = await cluster.grow(), cluster.make_machine()
+        await cluster.running.pop(original.node).stop()
+        shutil.copytree(original.place, copy.place, dirs_exist_ok=True)
+        copy.node = original.node
+        options = {"join": "true", "managed_ca": "true", "raft_transport": transport}
+
+        early = cluster.running[99] = make_member(copy, original.peers, **options)
+        await early.start()  # Its original is down, so it cannot tell yet.
+        await cluster.start(original)
+        assert "is a clone of it" in await asyncio.wait_for(early.ended, 60)
+        await cluster.running.pop(99).stop()
+
+        with pytest.raises(StartError, match=f"node 2 is already running at `{original.raft}`"):
+            await make_member(copy, original.peers, **options).start()
+        await original.call(original, "put", key="needs", value="both members")
+
+
+async def test_node_of_a_recreated_cluster_is_rejected_with_a_reason(
+    group: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    old, first = await group.grow(), group.first
+    await group.stop()
+    shutil.rmtree(first.place)
+    ca.init_ca(first.place)
+    issued = ca.issue_node(first.place, 1)
+    issued.certificate.replace(first.files.certificate)
+    issued.key.replace(first.files.key)
+    await group.start(first)
+    await group.create_token()
+    await group.start(old)
+    await wait_for(lambda: "peer belongs to another cluster" in caplog.messages)
+    assert [each["node"] for each in group.describe()["members"]] == [1]
+    assert not group.describe(old.node)["ready"]
+
+
+async def test_removed_member_is_denied_with_an_operators_own_ca(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path)
+    hosts = first, staying, leaving = cluster.first, cluster.make_machine(), cluster.make_machine()
+    for node, host in enumerate(hosts[1:], 2):
+        host.node, host.files = node, ca.issue_node(first.place, node)
+    peers = ",".join(f"{host.node}={host.raft}/{host.join_address.port}" for host in hosts)
+    async with contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback(cluster.stop)
+        for host in hosts:
+            cluster.running[host.node] = make_member(host, peers)
+            await cluster.running[host.node].start()
+        await wait_for(lambda: all(cluster.describe(host.node)["ready"] for host in hosts))
+        tls = ca.make_client_context(leaving.files)
+        reader, writer = await asyncio.open_connection(*first.join_address, ssl=tls)
+        assert await is_admitted_as_peer(cluster, leaving)
+
+        await remove(cluster, leaving.node, first)
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            assert not await asyncio.wait_for(reader.read(), 60)
+        for host, is_accepted in ((staying, True), (leaving, False)):
+            assert await host.is_admitted(first) == is_accepted
+            assert await is_admitted_as_peer(cluster, host) == is_accepted
+        await wait_for(lambda: "store_removed" in cluster.describe(leaving.node)["reasons"])
+        kept, left = (cluster.running[host.node].plane for host in (staying, leaving))
+        assert kept is not None and left is not None
+        await wait_for(lambda: kept.secrets.find(GENERATION_SECRET)[1])
+        assert not left.secrets.find(GENERATION_SECRET)[1]

@@ -1,0 +1,259 @@
+"""Revocation with the managed CA: forgeries with a removed member's real keys, and rotation."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shutil
+import ssl
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from neuro.cluster.feature_versions import VARIABLE
+from neuro.cluster.join.cert_renewer import renew_at
+from neuro.cluster.join.join_protocol import encode_request, exchange_line
+from neuro.cluster.join.join_token import JoinError, hash_ca
+from neuro.cluster.join.key_list_sync import ACKNOWLEDGMENT
+from neuro.cluster.join.managed_ca import CA_SECRET, ROTATION_VERSION
+from neuro.cluster.pki import ca
+from neuro.cluster.pki.key_list import KeyList, ListedKey, hash_public_key, make_node_urn
+from neuro.cluster.pki.revocation_and_rotation import has_signed, read_certificate
+from neuro.cluster.protocol.errors import ClientError
+from neuro.cluster.protocol.permissions import ClientRole
+from neuro.cluster.transport import Member, TransportProtocol, TransportSettings, make_transport
+from neuro.cluster.transport.channel import TransportError
+from neuro.cluster.transport.frames import ChannelType
+from neuro.cluster.transport.outbound_handshake import OutboundHandshake
+from neuro.peers.inbound_request import PeerRequestError
+from neuro.peers.listener import identify_node
+from neuro.units import Address
+from tests.certificate_files import write
+from tests.cluster.join.test_join_attacks import Cluster, Host, group  # noqa: F401  (a fixture)
+from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
+# ruff: noqa: F811
+
+
+@contextlib.asynccontextmanager
+async def running(directory: Path, transport: str) -> AsyncIterator[Cluster]:
+    cluster = Cluster(directory, transport)
+    await cluster.start(cluster.first)
+    try:
+        yield cluster
+    finally:
+        await cluster.stop()
+
+
+def get_key_list(cluster: Cluster, node: int = 1) -> KeyList:
+    tls = cluster.running[node].content_tls
+    assert tls is not None
+    return tls.trust.key_list or KeyList.start(cluster.authority[0])
+
+
+async def remove(cluster: Cluster, node: int, by: Host) -> None:
+    await by.call(by, "member_change", changes=[{"kind": "remove", "node": node}])
+
+
+async def wait_for_rotation(cluster: Cluster, count: int, *hosts: Host) -> None:
+    """Wait until the hosts have only the CA of that rotation, and a certificate from it."""
+
+    def has_followed(host: Host) -> bool:
+        key_list, issuer = get_key_list(cluster, host.node), read_certificate(host.files.ca)
+        is_current = key_list.rotation_count == count and key_list.ca_hash == hash_ca(issuer)
+        return is_current and has_signed(issuer, read_certificate(host.files.certificate))
+
+    await wait_for(lambda: all(map(has_followed, hosts)))
+
+
+def forge(cluster: Cluster, node: int) -> Host:
+    """Make a host with a new key and a certificate from the cluster's first CA; 0 is a client."""
+    host = cluster.make_machine()
+    key, host.node = host.key.public_key(), node
+    if node:
+        signed = ca.sign_node(*cluster.authority, node, key, (), 90, None)
+    else:
+        thief = ca.make_client_identity("thief")
+        signed = ca.sign_client(*cluster.authority, thief, key, ClientRole.ADMIN)
+    write(host.files.certificate, signed.public_bytes(Encoding.PEM))
+    shutil.copy(cluster.first.files.ca, host.files.ca)
+    return host
+
+
+async def open_raft(cluster: Cluster, host: Host) -> OutboundHandshake | None:
+    """Open a snapshot channel to node 1, which leaves the messages of a real member alone."""
+    status = cluster.describe(host.node) if host.node in cluster.running else {"incarnation": 2**60}
+    settings = TransportSettings(
+        Member("neurocache", host.node, status["incarnation"]),
+        Address("127.0.0.1", 0),
+        tls=host.files,
+        protocol=TransportProtocol(cluster.transport),
+    )
+    transport = make_transport(settings)
+    cluster.cleanup.push_async_callback(transport.close)
+    channel = OutboundHandshake(transport, 1, on_writable=lambda: None, on_end=lambda *_: None)
+    try:
+        await channel.open(str(cluster.first.raft), ChannelType.SNAPSHOT)
+    except (OSError, TransportError):
+        return None
+    return channel
+
+
+async def is_admitted_as_peer(cluster: Cluster, host: Host) -> bool:
+    """Whether node 1 accepts the host with the contexts and the check of its content port."""
+    tls = cluster.running[1].content_tls
+    assert tls is not None
+
+    def serve(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(PeerRequestError):
+            writer.write(b"%d" % identify_node(tls.trust, writer.transport))  # type: ignore[arg-type]
+
+    with contextlib.closing(await asyncio.start_server(serve, "127.0.0.1", ssl=tls.server)) as port:
+        context = ca.make_client_context(host.files)
+        reader, writer = await asyncio.open_connection(*port.sockets[0].getsockname(), ssl=context)
+        with contextlib.closing(writer), contextlib.suppress(ssl.SSLError, ConnectionError):
+            return bool(await reader.read())
+    return False
+
+
+async def try_every_port(cluster: Cluster, host: Host) -> dict[str, bool]:
+    shutil.copy(cluster.first.files.ca, host.files.ca)  # An attacker does not verify the server.
+    accepted = {"api": await host.is_admitted(cluster.first)}
+    accepted["peer"] = await is_admitted_as_peer(cluster, host)
+    channel = await open_raft(cluster, host)
+    accepted["raft"] = channel is not None
+    if channel is not None:
+        channel.abort()
+    try:
+        await renew_at(str(cluster.first.join_address), host.files)
+    except JoinError:
+        return accepted | {"join": False}
+    return accepted | {"join": True}
+
+
+@pytest.mark.parametrize("transport", ["tcp", "quic"])
+async def test_disk_of_a_removed_member_opens_no_port(tmp_path: Path, transport: str) -> None:
+    async with running(tmp_path, transport) as cluster:
+        first, staying, leaving = cluster.first, await cluster.grow(), await cluster.grow()
+        unused = await cluster.create_token()
+        await cluster.running.pop(leaving.node).stop()
+        disk = b"".join(file.read_bytes() for file in leaving.place.glob("raft/**/*.*"))
+        assert ca.encode_key(cluster.authority[1]) in disk, "the forgeries use the key on its disk"
+
+        # This cluster is older than its key list, so the CA key works until the removal.
+        client, unknown = forge(cluster, 0), forge(cluster, 99)
+        assert await client.is_admitted(first)
+        reader, writer = await asyncio.open_connection(
+            *first.join_address, ssl=ca.make_client_context(client.files)
+        )
+        channels = [await open_raft(cluster, host) for host in (leaving, unknown, staying)]
+        own, forged, control = (each for each in channels if each is not None)
+
+        await remove(cluster, leaving.node, first)
+        await wait_for_rotation(cluster, 1, first, staying)
+        await wait_for(lambda: own.end is not None and forged.end is not None)
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            assert not await asyncio.wait_for(reader.read(), 60)
+        assert control.end is None, "a member's connections outlast the rotation"
+        control.abort()
+
+        assert all((await try_every_port(cluster, staying)).values())
+        for host in (leaving, client, unknown, forge(cluster, staying.node)):
+            assert not any((await try_every_port(cluster, host)).values()), host.node
+        with pytest.raises(JoinError, match="revoked"):
+            await cluster.make_machine().redeem(unused)
+
+        # It returns with the old CA, and still learns that it was removed.
+        write(leaving.files.ca, cluster.authority[0].public_bytes(Encoding.PEM))
+        await cluster.start(leaving)
+        await wait_for(lambda: "store_removed" in cluster.describe(leaving.node)["reasons"])
+        disk = b"".join(file.read_bytes() for file in leaving.place.rglob("*.*") if file.is_file())
+        assert (first.place / "ca.key").read_bytes() not in disk
+        assert ca.read_ca(first.place)[0] == read_certificate(staying.files.ca)
+
+
+async def test_member_returns_after_all_that_it_knew_was_replaced(group: Cluster) -> None:
+    first, second, away = group.first, await group.grow(), await group.grow()
+    await wait_for(lambda: group.describe()["members"][2]["version"])
+    await group.running.pop(away.node).stop()
+    fourth, fifth = await group.grow(), await group.grow()
+    await first.call(first, "transfer", target=fourth.node)
+    for count, old in enumerate((first, second), 1):
+        await remove(group, old.node, fourth)
+        await group.running.pop(old.node).stop()
+        await wait_for_rotation(group, count, fourth, fifth)
+
+    # There is no quorum without the member, and it knows neither the CA nor the survivor.
+    await group.running.pop(fifth.node).stop()
+    await wait_for(lambda: not group.describe(fourth.node)["leader"])
+    await group.start(away)
+    await wait_for_rotation(group, 2, away)
+    await away.call(away, "put", key="back", value="yes")
+
+
+async def test_witness_follows_a_rotation_and_accepts_no_forged_list(group: Cluster) -> None:
+    first, second = group.first, await group.grow()
+    witness = await group.grow(is_witness=True)
+    await wait_for(lambda: group.describe()["members"][2]["version"])
+    await wait_for(lambda: get_key_list(group, witness.node).find_node(witness.node))
+    await wait_for(lambda: group.describe(witness.node)["leader"])
+    thief = ec.generate_private_key(ec.SECP256R1())
+
+    async def push(to: Host, sender: ec.EllipticCurvePrivateKey, key_list: KeyList) -> bool:
+        keys = {
+            **key_list.keys,
+            make_node_urn(9): ListedKey(hash_public_key(thief.public_key()), "admin"),
+        }
+        forged = replace(key_list, keys=keys, serial=1_000).sign(group.authority[1])
+        request = encode_request({"op": "keys", "list": forged.encoded.decode()}, sender, None)
+        return (await exchange_line(to.join_address, request))[0] == ACKNOWLEDGMENT
+
+    before = get_key_list(group)
+    for sender in (thief, witness.key):  # The current CA key, but no data member's key.
+        assert not await push(second, sender, before)
+    assert not await push(witness, thief, before)
+
+    await second.call(second, "rotate")
+    await wait_for_rotation(group, 1, first, second, witness)
+    assert ca.is_witness(read_certificate(witness.files.certificate).public_bytes(Encoding.DER))
+    for key_list in (before, get_key_list(group)):  # A data member's key, but the old CA key.
+        assert not await push(witness, first.key, key_list)
+
+    # A listed key cannot get more rights with a certificate from the old CA.
+    promoted = forge(group, witness.node)
+    signed = ca.sign_node(*group.authority, witness.node, witness.key.public_key(), (), 90, None)
+    write(promoted.files.certificate, signed.public_bytes(Encoding.PEM))
+    shutil.copy(witness.files.key, promoted.files.key)
+    assert not any((await try_every_port(group, promoted)).values())
+
+    await group.running.pop(1).stop()
+    await second.call(second, "put", key="quorum", value="with the witness")
+
+
+async def test_rotation_waits_for_members_of_the_previous_version(
+    group: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, leaving = group.first, await group.grow()
+    with monkeypatch.context() as older:
+        older.setenv(VARIABLE, str(ROTATION_VERSION - 1))
+        old = await group.grow()
+    client = forge(group, 0)
+    await remove(group, leaving.node, first)
+    assert (await first.call(first, "rotate", if_due=True))["waiting_for"] == [old.node]
+    with pytest.raises(ClientError, match=f"node {old.node} runs an older version"):
+        await first.call(first, "rotate")
+    assert await client.is_admitted(first), "an upgrade alone invalidates no client certificate"
+
+    await group.running.pop(old.node).stop()
+    await group.start(old)
+    await wait_for_rotation(group, 1, first, old)
+    shutil.copy(first.files.ca, client.files.ca)
+    assert not await client.is_admitted(first)
+    plane = group.running[1].plane
+    assert plane is not None
+    assert ca.encode_key(group.authority[1]) not in plane.secrets.find(CA_SECRET)[1]
