@@ -482,13 +482,12 @@ class EdgeService:
         if site.adaptive_ttl and self.prediction is not None:
             policy = replace(policy, find_rate=self.prediction.get_request_rate)
         hints = SiteHints(self.prediction, rules.config)
-        has_prediction = self.prediction is not None
         stale_server = SiteStaleness(
             self.stale_budget,
             rules.config,
             policy,
             site.outdated_one_in,
-            should_project=has_prediction,
+            should_project=self.prediction is not None,
         )
         idle_ms = self._settings.listen.tunnel_idle_timeout_ms
         tunnels = Tunnels(self._engine, self._tunnel_slots, rules.hosts[0], idle_ms=idle_ms)
@@ -511,9 +510,7 @@ class EdgeService:
             limits=self._settings.limits,
             clock=self._clock,
             notify_fill=self._notices.notify,
-            peers=None
-            if self.peers is None
-            else self.peers.make_fetcher(policy, forwarder.concurrency),
+            peers=self.peers and self.peers.make_fetcher(policy, forwarder.concurrency),
             set_joinable=self._engine.set_joinable,
             slices=slices,
             hints=hints,

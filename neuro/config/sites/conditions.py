@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import ClassVar, Final, Protocol
 
 from neuro.config.option_declaration import keys_of, option, tables
 from neuro.config.sites.site_value_types import (
@@ -29,9 +29,6 @@ from neuro.config.sites.wildcard_values import (
 )
 from neuro.config.value_types import BOOLEAN, choice
 
-if TYPE_CHECKING:
-    from neuro.config.sites.schema import KeyConfig
-
 KeyProblem = tuple[str, str]
 """A key of a table, such as `ttl` or `unless.0.path`, and an error message about it."""
 
@@ -43,6 +40,17 @@ METHODS: Final = array(METHOD, plural="methods")
 NETWORKS: Final = array(NETWORK, plural="networks", items_max=250_000)
 _PATH_HELP: Final = "Paths that match. `*` matches any characters, including `/`"
 _CLIENT_KEYS: Final = ("headers", "cookies", "user_agents", "networks", "signed_in")
+
+
+class CacheKey(Protocol):
+    """What conditions need to know about `[site.key]`."""
+
+    @property
+    def scheme(self) -> bool:
+        """Whether the scheme is part of the key."""
+
+    def keeps_parameter(self, pattern: str) -> bool:
+        """Whether the key can keep a query parameter whose name matches `pattern`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,7 +112,7 @@ class Conditions:
         if any(exception == type(exception)() for exception in exceptions):
             yield "unless", "has no condition, so the rule would never apply; add one or remove it"
 
-    def find_unkeyed(self, key: KeyConfig) -> Iterator[str]:
+    def find_unkeyed(self, key: CacheKey) -> Iterator[str]:
         """Yield the key of each condition that tests something outside the site's cache key.
 
         Two requests with the same cache key may differ in such a condition. A rule that has one
