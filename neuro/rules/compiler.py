@@ -376,8 +376,8 @@ def _routes(site: SiteConfig) -> Iterator[Row]:
         row = Row("route", index, rule, action, PathMode.LITERAL, Group.ROUTE)
         yield _for_origin(row, rule, site)
     if not site.origins:
-        action = ("respond", _error(404, "no-route", "Not found"))
-        yield Row("origins", 0, _ALL, action, group=Group.ROUTE)
+        not_found = ("respond", _error(404, "no-route", "Not found"))
+        yield Row("origins", 0, _ALL, not_found, group=Group.ROUTE)
 
 
 def _origin_rules(site: SiteConfig) -> Iterator[Row]:

@@ -455,7 +455,7 @@ class EdgeService:
 
     def _open_site(self, site: SiteSettings, rules: SiteRules) -> SiteHandler:
         origins = SiteOrigins(rules, [self._open_origins(each) for each in site.origin_sets])
-        return self._make_site(self._settings, site, rules, origins)
+        return self._make_site(site, rules, origins)
 
     def _open_origins(self, origin_settings: OriginsSettings) -> OriginSet:
         if (origins := self._origins.get(origin_settings)) is None:
@@ -472,12 +472,10 @@ class EdgeService:
             origins.start_probes(self._background.spawn)
         return origins
 
-    def _make_site(
-        self, settings: EdgeSettings, site: SiteSettings, rules: SiteRules, origins: SiteOrigins
-    ) -> SiteHandler:
+    def _make_site(self, site: SiteSettings, rules: SiteRules, origins: SiteOrigins) -> SiteHandler:
         admission = self.overload.make_site(rules, sorted(origins.urls))
-        cdn_id = settings.loop_token.encode("ascii")
-        forwarder = Forwarder(cdn_id, rules, settings, admission)
+        cdn_id = self._settings.loop_token.encode("ascii")
+        forwarder = Forwarder(cdn_id, rules, self._settings, admission)
         policy = make_policy(site, rules)
         if site.adaptive_ttl and self.prediction is not None:
             policy = replace(policy, find_rate=self.prediction.get_request_rate)

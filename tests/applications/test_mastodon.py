@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.applications.harness import ROOT
+from tests.lint.repository import ROOT
 from tests.nodes.node_process import DEADLINE_S, ServedNode, request, served
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
 
@@ -148,7 +148,8 @@ def test_media_host_caches_files_of_the_bucket(instance: Instance) -> None:
     (received,) = instance.storage.take()
     assert (received.target, received.get(b"authorization")) == (b"/my-bucket/cache/a.png", None)
     assert received.get(b"host") == instance.storage.url.removeprefix("http://").encode()
-    ttl = re.search(r"hit; ttl=(\d+)", headers["cache-status"])
+    cache_status = instance.send("/cache/a.png", Host=FILES)[1]["cache-status"]
+    ttl = re.search(r"hit; ttl=(\d+)", cache_status)
     assert ttl is not None and 86_400 < int(ttl[1]) <= 2 * 86_400
 
 
