@@ -88,9 +88,9 @@ fn exercise(scratch: *Scratch, random: std.Random, request_headers: Headers, rec
     _ = try caching.location_rewrite.removeBasePath(scratch, received, "/a", "http://o:81");
     try checkRanges(request_headers.first("range") orelse "", pick(random, &[_]u64{ 0, 1000, std.math.maxInt(u64) }));
 
-    const verdict = try caching.evaluation.evaluate(scratch, request, response, &policy);
-    if (verdict == .pass) return false;
-    const entry = verdict.store.entry;
+    const outcome = try caching.evaluation.evaluate(scratch, request, response, &policy);
+    if (outcome == .pass) return false;
+    const entry = outcome.store.entry;
     for ([_][]const u8{ "set-cookie", "connection", "age", "surrogate-control" }) |name| try testing.expect(!entry.headers.has(name));
     try testing.expect(entry.audience.includes(request_headers.has("authorization"), request.has_session_cookie));
     const values = try caching.vary.storageValues(scratch, entry.vary_names, request_headers, entry.headers);

@@ -59,7 +59,7 @@ pub fn decide(request: *const Request, stored: Stored, now_s: u64) Decision {
     return decideRange(validation.applicableRange(headers, validators, @intCast(now_s)) orelse return .full, stored.length);
 }
 
-/// The lookups of `Headers`, answered from the request parser's index.
+/// The lookups of `Headers`, implemented with the request parser's index.
 const IndexedHeaders = struct {
     request: *const Request,
 

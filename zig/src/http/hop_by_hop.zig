@@ -5,7 +5,7 @@ const http = @import("headers.zig");
 const Headers = http.Headers;
 const Scratch = @import("scratch.zig").Scratch;
 
-/// Includes the historical Keep-Alive and Proxy-Connection. TE and Trailer are negotiated anew on
+/// Includes the historical Keep-Alive and Proxy-Connection. TE and Trailer are negotiated again on
 /// each hop, and HTTP2-Settings belongs to an Upgrade.
 pub const names = http.staticNames(&.{
     "connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade", "http2-settings",

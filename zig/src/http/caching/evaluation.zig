@@ -51,14 +51,14 @@ pub const Entry = struct {
     groups: []const []const u8,
 };
 
-pub const Verdict = union(enum) {
+pub const Outcome = union(enum) {
     /// Forward the response without storing it.
     pass: types.Reason,
     store: struct { reason: types.Reason, entry: Entry },
 };
 
 /// Decide whether to store the response to a GET, and how. The caller must store a 206 as a byte range.
-pub fn evaluate(scratch: *Scratch, request: Request, response: Response, policy: *const Policy) Scratch.Error!Verdict {
+pub fn evaluate(scratch: *Scratch, request: Request, response: Response, policy: *const Policy) Scratch.Error!Outcome {
     const directives = try cache_control.ofResponse(scratch, response.headers, policy.targets);
     const decision = try decideStorability(scratch, request, response, &directives, policy);
     if (!decision.is_allowed) return .{ .pass = decision.reason };
@@ -153,7 +153,7 @@ fn findObstacle(scratch: *Scratch, request: Request, response: Response, entry: 
     return null;
 }
 
-/// Written anew for every response from the cache.
+/// Generated for every response from the cache.
 const regenerated = http.staticNames(&.{ "age", "cache-status", "content-length" });
 /// Addressed to this cache, and never sent to clients.
 const internal = http.staticNames(&.{

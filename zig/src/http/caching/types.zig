@@ -123,7 +123,7 @@ pub const Reason = enum {
     disconnected,
 };
 
-/// The answer to a yes-or-no question, with the rule that gave it.
+/// Whether something is allowed, with the rule that decided.
 pub const Decision = struct {
     is_allowed: bool,
     reason: Reason,

@@ -119,7 +119,7 @@ pub fn matchesHead(stored: Headers, stored_length: ?u64, response: Headers) bool
 const kept_on_update = http.staticNames(&.{
     "content-encoding", "content-length", "content-md5", "content-range", "etag", "content-digest", "repr-digest", "vary",
 });
-/// Age belongs to one exchange, and is computed anew for every response from the cache.
+/// Age belongs to one exchange, and is recomputed for every response from the cache.
 const age = http.staticNames(&.{"age"});
 
 /// Return the stored headers after an update, each header of which replaces all lines of its name
