@@ -13,7 +13,11 @@ if TYPE_CHECKING:
 
 _Encodable = tuple[Any, ...]
 _ANY_PATH: Final = frozenset(("*", "/*"))
-_ROBOTS_TXT: Final[_Encodable] = ([("target", "/robots.txt"), ("methods", ["GET", "HEAD"])], [], [])
+_ROBOTS_TXT: Final[_Encodable] = (
+    [("target", "/robots.txt"), ("methods", ["GET", "HEAD"], False)],
+    [],
+    [],
+)
 
 
 class PathMode(enum.StrEnum):
@@ -74,7 +78,8 @@ def _encode_request(rule: Conditions, mode: PathMode, is_shared: bool) -> Iterat
     if rule.signed_in:
         yield ("signed_in",)
     if rule.methods:
-        yield "methods", [*rule.methods, *(["HEAD"] if "GET" in rule.methods else [])]
+        names = [*rule.methods, *(["HEAD"] if "GET" in rule.methods else [])]
+        yield "methods", names, mode is PathMode.BROAD
     paths = list(rule.path_patterns)
     if paths and _ANY_PATH.isdisjoint(paths):
         yield "path", mode, paths

@@ -399,8 +399,10 @@ class SiteRules:
     ) -> tuple[BodySource, Headers, int | None]:
         """The body as the client gets it, and fields that fit it; to HEAD the fields of a GET."""
         head = response.head
-        page = decision.find_error_page(head.status, fields.get(b"content-type"))
-        if page is not None and self.config.error_page[page.index].replaces(head.status):
+        pages = decision.find("error_page", head.status, fields.get(b"content-type"))
+        configs = self.config.error_page
+        page = next((row for row in pages if configs[row.index].replaces(head.status)), None)
+        if page is not None:
             _, media_type, body = page.action
             fields = fields.without(*_BODY_FIELDS).append(b"Content-Type", media_type)
             new_head = replace(head, content_length=len(body))

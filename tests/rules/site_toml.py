@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import tomllib
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import read_sites
@@ -17,3 +19,10 @@ def read_site(text: str) -> SiteConfig:
     if errors:
         raise ValueError("\n".join(errors))
     return sites[0]
+
+
+async def reload_site(edge: Any, text: str) -> None:
+    """Replace the rules of a running edge's only site."""
+    settings = edge.service._settings
+    site = replace(settings.sites[0], rules=read_site(text))
+    await edge.service.reload(replace(settings, sites=(site,)))

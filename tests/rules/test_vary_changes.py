@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from tests.rules.site_toml import read_site
+from tests.rules.site_toml import reload_site
 
 FRESH = b"Cache-Control: max-age=600"
 WIDE, NARROW = b"Vary: Accept-Language, Cookie", b"Vary: Accept-Language"
@@ -17,12 +16,6 @@ def echo_cookie(origin: Any, *lines: bytes) -> None:
     @origin.on(b"/")
     async def respond(request: Any) -> None:
         await request.respond(request.get(b"cookie") or b"none", *lines)
-
-
-async def reload(edge: Any, text: str) -> None:
-    settings = edge.service._settings
-    site = replace(settings.sites[0], rules=read_site(text))
-    await edge.service.reload(replace(settings, sites=(site,)))
 
 
 @pytest.mark.parametrize(
@@ -55,7 +48,7 @@ async def test_name_keeps_selecting_while_a_fresh_variant_depends_on_it(
 async def test_key_cookies_replace_vary_cookie_after_a_reload(edge: Any, origin: Any) -> None:
     echo_cookie(origin, b"Vary: Cookie", FRESH)
     await edge.get(b"/", b"Cookie: _ga=0")
-    await reload(edge, 'key.cookies = ["lang"]')
+    await reload_site(edge, 'key.cookies = ["lang"]')
     await edge.get(b"/", b"Cookie: _ga=1")
     assert b"hit" in (await edge.get(b"/", b"Cookie: _ga=2")).cache_status
     assert (await edge.get(b"/", b"Cookie: lang=de")).body == b"lang=de"
@@ -65,9 +58,9 @@ async def test_vary_cookie_applies_again_when_key_cookies_are_removed(
     edge: Any, origin: Any
 ) -> None:
     echo_cookie(origin, b"Vary: Cookie", FRESH)
-    await reload(edge, 'key.cookies = ["lang"]')
+    await reload_site(edge, 'key.cookies = ["lang"]')
     await edge.get(b"/")
-    await reload(edge, "")
+    await reload_site(edge, "")
     for cookie in (b"lang=de", b"lang=fr") * 2:
         assert (await edge.get(b"/", b"Cookie: " + cookie)).body == cookie
     assert origin.counts[b"/"] == 3

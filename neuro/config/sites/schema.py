@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, fields
 from fnmatch import fnmatchcase
+from glob import escape
 
 from neuro.config.option_declaration import option, subtables_of, table, tables
 from neuro.config.sites.access import (
@@ -166,8 +167,12 @@ class KeyConfig:
         """Whether the key can keep a query parameter whose name matches `pattern`."""
         if self.query == "none" or "*" in pattern:
             return self.query != "none"
-        is_allowed = any(fnmatchcase(pattern, name) for name in self.query_allow or "*")
-        return is_allowed and not any(fnmatchcase(pattern, n) for n in self.ignored_parameters)
+
+        def is_in(names: Iterable[str]) -> bool:
+            # Only `*` is a wildcard; names such as `filter[id]` are common.
+            return any(fnmatchcase(pattern, "*".join(map(escape, n.split("*")))) for n in names)
+
+        return is_in(self.query_allow or "*") and not is_in(self.ignored_parameters)
 
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for contradictory query settings and invalid parameter names."""

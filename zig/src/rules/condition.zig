@@ -45,7 +45,8 @@ pub const RequestCondition = union(enum) {
     path: PathCondition,
     /// The path and query, exactly.
     target: []const u8,
-    methods: []const []const u8,
+    /// Rules that deny ignore case, because some origins convert the method to upper case.
+    methods: struct { names: []const []const u8, ignores_case: bool },
     query: []const Pair,
     /// For rules that affect cached responses, which must depend on nothing but the key.
     key_query: []const Pair,
@@ -61,8 +62,9 @@ pub const RequestCondition = union(enum) {
         return switch (self.*) {
             .path => |path| path.matches(path.mode, subject.path),
             .target => |target| std.mem.eql(u8, request.target, target),
-            .methods => |methods| for (methods) |method| {
-                if (std.mem.eql(u8, request.head.method, method)) break true;
+            .methods => |methods| for (methods.names) |name| {
+                const method = request.head.method;
+                if (if (methods.ignores_case) std.ascii.eqlIgnoreCase(method, name) else std.mem.eql(u8, method, name)) break true;
             } else false,
             .query => |pairs| hasParameter(subject.query, pairs, subject.scratch),
             .key_query => |pairs| hasParameter(subject.key_query, pairs, subject.scratch),
