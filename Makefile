@@ -28,7 +28,7 @@ RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-configs bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-configs bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-rules soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
 
 program: freeze ## build the single binary dist/neurocache (default target)
 	@$(PYTHON) packaging/single_binary.py
@@ -178,6 +178,9 @@ soak-parts: tools ## send range requests in random order against origins with in
 
 soak-clients: tools ## fuzz HTTP/2 and HTTP/3 with random frames, streams and TLS messages, HOSTILE_CONNECTIONS (10000) of each kind (about 1 hour)
 	@NEUROCACHE_HOSTILE_CONNECTIONS=$(or $(HOSTILE_CONNECTIONS),10000) $(PYTHON) -m pytest -q -s -n 0 -o faulthandler_timeout=0 -k random tests/engine/protocols/test_http2_hostile.py tests/engine/protocols/test_http3_hostile.py tests/engine/protocols/test_http3_handshake.py
+
+soak-rules: tools ## fuzz the site rules with coverage feedback, FUZZ_RUNS (5000000) inputs for each target
+	@NEUROCACHE_NEW_SEEDS=1 NEUROCACHE_FUZZ_RUNS=$(or $(FUZZ_RUNS),5000000) $(PYTHON) -m pytest -q -s -n 0 -o faulthandler_timeout=0 -m slow tests/rules/test_engine_fuzz.py
 
 soak-sharing: tools ## test cache sharing among 5 failing nodes in network namespaces for SOAK_MINUTES (10); needs root
 	@$(PYTHON) -m tests.soak.sharing --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)

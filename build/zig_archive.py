@@ -3,7 +3,7 @@
 It does not use `zig build`, whose first run spends minutes compiling a build runner. `build-obj`
 and `ar` produce reproducible output in about a second.
 
-Usage: `python build/zig_archive.py archive|test|race|bench|format-check|abi-check`.
+Usage: `python build/zig_archive.py archive|test|race|bench|fuzzer|format-check|abi-check`.
 """
 
 from __future__ import annotations
@@ -199,6 +199,22 @@ def build_bench() -> Path:
     return program
 
 
+def build_fuzzer() -> Path:
+    """Compile zig/fuzz.zig with coverage instrumentation, and return the program's path.
+
+    Raises:
+        subprocess.CalledProcessError: Compilation failed; the errors are on stderr.
+    """
+    program = OUT / "fuzz" / "fuzz"
+    program.parent.mkdir(parents=True, exist_ok=True)
+    name = program.relative_to(ROOT)
+    flags = ("-O", "safe", "-lc", "-mcpu=baseline", "-fstrip", "-target", zig_target())
+    # Linking separately leaves out Zig's own fuzzer, which only `zig build` can drive.
+    run_zig("build-obj", "-ffuzz", *flags, f"-femit-bin={name}.o", "zig/fuzz.zig")
+    run_zig("build-exe", *flags, f"-femit-bin={name}", f"{name}.o", "zig/test/coverage_hooks.c")
+    return program
+
+
 def check_abi() -> None:
     """Compile zig/test/*.c, whose static assertions check the struct layouts of the C ABI."""
     objects = OUT / "abi"
@@ -250,7 +266,7 @@ def main(arguments: Sequence[str]) -> None:
     """Run the subcommand in `arguments`, as called by the Makefile."""
     parser = argparse.ArgumentParser(prog="zig_archive.py", description="Build and check zig/")
     parser.add_argument(
-        "verb", choices=["archive", "test", "race", "bench", "format-check", "abi-check"]
+        "verb", choices=["archive", "test", "race", "bench", "fuzzer", "format-check", "abi-check"]
     )
     parser.add_argument("names", nargs="*", help="test files by stem; none: all")
     options = parser.parse_args(arguments)
@@ -260,6 +276,8 @@ def main(arguments: Sequence[str]) -> None:
                 print(build_archive().relative_to(ROOT))
             case "bench":
                 print(build_bench().relative_to(ROOT))
+            case "fuzzer":
+                print(build_fuzzer().relative_to(ROOT))
             case "test":
                 run_tests(names=options.names)
             case "race":
