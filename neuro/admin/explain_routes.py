@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 class ExplainView(Protocol):
     """The node interface that the explain endpoint needs."""
 
-    def explain(self, document: Any) -> dict[str, Any]:
+    async def explain(self, document: Any) -> dict[str, Any]:
         """Report the cache state of the URL in an `ExplainRequest`, as an `ExplainResponse`."""
         ...
 
@@ -29,7 +29,7 @@ def list_explain_operations(view: ExplainView) -> Iterator[Operation]:
 
     async def explain(call: Call) -> Response:
         try:
-            return JSONResponse(view.explain(call.document))
+            return JSONResponse(await view.explain(call.document))
         except ExplainInvalid as error:
             return error_response(400, error.code, error.message)
 

@@ -18,8 +18,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from neuro.config.flags_and_env_vars import KNOWN_VARIABLES, resolve_arguments
+from neuro.config.key_lines import find_key_lines, find_nearest_line
 from neuro.config.renamed_settings import Diagnostics, resolve_aliases
 from neuro.config.revision import SharedText, is_shared, load_saved_revision, read_text
+from neuro.config.rule_sources import RuleLocator, SitesText
 from neuro.config.schema import OPTIONS, SECTIONS, Config
 from neuro.config.sections.https import ACME, find_https_conflicts
 from neuro.config.sites.site_loader import (
@@ -62,14 +64,6 @@ _DEVELOPMENT_VARIABLES = (
     "NEUROCACHE_SPOKEN_VERSION",
     "NEUROCACHE_ZIG_OPTIMIZE",
 )
-KeyPath = tuple[str, ...]
-"""Components of a dotted key. In an array of tables, the 0-based index follows the array's name."""
-
-_HEADER = re.compile(r"\s*\[{1,2}\s*([^\[\]]+?)\s*\]{1,2}\s*(#.*)?$")
-_KEY_PART = re.compile(r"""\s*("(?:[^"\\]|\\.)*"|'[^']*'|[A-Za-z0-9_-]+)\s*""")
-_STRING = re.compile(
-    r'"""(?:[^\\]|\\.)*?"""|\'\'\'.*?\'\'\'|"(?:[^"\\\n]|\\.)*"|\'[^\'\n]*\'|#[^\n]*', re.DOTALL
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +87,13 @@ class LoadedConfig:
     local: _LoadState = field(repr=False, compare=False)
     """Settings from the file, the environment and the flags, without the cluster configuration."""
     shared: SharedText | None = None
+    sites_text: SitesText | None = field(default=None, repr=False, compare=False)
+    """The text that defines the sites: the node's file, or the cluster configuration."""
+
+    def make_rule_locator(self) -> RuleLocator:
+        """Return a locator for the site rules of this configuration."""
+        sources = {item.option.path: item.source for item in self.values}
+        return RuleLocator(self.config.sites, self.sites_text, sources)
 
     def with_shared(self, shared: SharedText | None) -> LoadedConfig:
         """Return this node's local settings merged with another cluster configuration revision.
@@ -135,6 +136,7 @@ class _LoadState:
     invalid_paths: set[str] = field(default_factory=set)
     sites: tuple[SiteConfig, ...] = ()
     sites_source: str = ""
+    sites_text: SitesText | None = None
     has_read_file: bool = False
 
     @property
@@ -227,7 +229,8 @@ def _add_shared(state: _LoadState, shared: SharedText) -> None:
     if cluster_state.sites and state.sites:
         reason = twice.format(state.sites_source)
         state.errors.append(f"{cluster_state.sites_source}: {SITES_KEY}: {reason}")
-    state.sites = cluster_state.sites or state.sites
+    if cluster_state.sites:
+        state.sites, state.sites_text = cluster_state.sites, cluster_state.sites_text
 
 
 def _finish(local: _LoadState, file: Path | None, shared: SharedText | None) -> LoadedConfig:
@@ -264,7 +267,8 @@ def _finish(local: _LoadState, file: Path | None, shared: SharedText | None) -> 
     )
     sites = join_sites(state.values, state.sites)
     config = _build_config(state.values, sites)
-    return LoadedConfig(config, effective, file, tuple(state.warnings.values()), local, shared)
+    warnings = tuple(state.warnings.values())
+    return LoadedConfig(config, effective, file, warnings, local, shared, state.sites_text)
 
 
 def load_values(file: Path, environ: Mapping[str, str]) -> dict[str, Any]:
@@ -326,9 +330,7 @@ def _read_document(state: _LoadState, name: str, text: str, locate: PathResolver
 
     def where(*path: str) -> str:
         """Return `FILE:LINE` for a key, or for the nearest table that contains it."""
-        lines = find_lines(text if path[0] == SITES_KEY else rest)
-        known = (lines.get(path[:length]) for length in range(len(path), 0, -1))
-        number = next((number for number in known if number), None)
+        number = find_nearest_line(find_lines(text if path[0] == SITES_KEY else rest), path)
         return f"{name}:{number}" if number else name
 
     for section, table in document.items():
@@ -337,6 +339,7 @@ def _read_document(state: _LoadState, name: str, text: str, locate: PathResolver
             before, found, _ = f"\n{text}".partition(f"\n[[{SITES_KEY}")
             line = before.count("\n") + 1
             state.sites_source = f"{name}:{line}" if found else name
+            state.sites_text = SitesText(name, text, len(state.sites))
             state.errors.extend(errors)
             state.warnings.update(warnings)
             continue
@@ -477,66 +480,3 @@ def _build_config(values: Mapping[str, Any], sites: tuple[SiteConfig, ...]) -> C
         for section, section_type in SECTIONS.items()
     }
     return Config(**sections, sites=sites)
-
-
-# -- Line numbers of the keys in a TOML file that is known to be valid.
-
-
-def find_key_lines(text: str) -> dict[KeyPath, int]:
-    """Return the 1-based line number of each table and key in valid TOML `text`.
-
-    Keys inside inline tables are not included.
-    """
-    lines: dict[KeyPath, int] = {}
-    counts: dict[KeyPath, int] = {}
-    table: KeyPath = ()
-    depth = 0
-    originals = text.split("\n")
-    for number, line in enumerate(_blank_strings(text).split("\n"), start=1):
-        if not line:
-            continue
-        original = originals[number - 1]
-        if depth == 0:
-            header = _HEADER.match(original) if line.lstrip().startswith("[") else None
-            if header:
-                is_array = line.lstrip().startswith("[[")
-                table = _index_table_path(_split_key(header[1])[0], counts, is_array=is_array)
-                lines.setdefault(table, number)
-                continue
-            path, rest = _split_key(original)
-            if path and rest.startswith("="):
-                for length in range(1, len(path) + 1):
-                    lines.setdefault(table + path[:length], number)
-        depth += sum(map(line.count, "[{")) - sum(map(line.count, "]}"))
-    return lines
-
-
-def _index_table_path(path: KeyPath, counts: dict[KeyPath, int], *, is_array: bool) -> KeyPath:
-    """Insert array indices into a table's path. A `[[table]]` header also advances `counts`."""
-    placed: KeyPath = ()
-    for depth, part in enumerate(path):
-        placed = (*placed, part)
-        if is_array and depth == len(path) - 1:
-            counts[placed] = counts.get(placed, 0) + 1
-        if placed in counts:
-            placed = (*placed, str(counts[placed] - 1))
-    return placed
-
-
-def _split_key(text: str) -> tuple[KeyPath, str]:
-    """Split `text` into the components of its leading dotted key and the remainder."""
-    parts: list[str] = []
-    position = 0
-    while match := _KEY_PART.match(text, position):
-        part = match[1]
-        parts.append(part[1:-1] if part[0] in "\"'" else part)
-        position = match.end()
-        if not text.startswith(".", position):
-            break
-        position += 1
-    return tuple(parts), text[position:]
-
-
-def _blank_strings(text: str) -> str:
-    """Blank out strings and comments, keeping newlines, so that brackets can be counted."""
-    return _STRING.sub(lambda match: re.sub(r"[^\n]", " ", match[0]), text)

@@ -7,6 +7,7 @@ nothing and does not count against any limit.
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cache import CacheRequest, Fetch, PassThrough, Reject, Revalidate, Serve
@@ -16,19 +17,20 @@ from neuro.cache.request_outcome_types import WORDS
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.explain.config_suggestions import suggest_for_stored, suggest_for_uncacheable
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
+from neuro.explain.matched_rules import add_locations, describe_rules
 from neuro.explain.reason_codes import get_rule
 from neuro.http.caching.vary import selecting_values
 from neuro.http.headers import Headers
 from neuro.native import remove_dot_segments
 from neuro.proxy.explain_query_parser import ExplainQuery
 from neuro.rules.compiler import Tag
-from neuro.rules.ttl import describe_outcome
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.cache import Plan, StoredResponse
     from neuro.clock import Clock
+    from neuro.config import LoadedConfig
     from neuro.proxy.cache_decision_log import Decision
     from neuro.proxy.cache_storage import CacheStorage
     from neuro.proxy.collapsed_requests import CollapsedRequests
@@ -67,6 +69,16 @@ class Explainer:
         self.find_peers: Callable[[bytes], Sequence[str]] | None = None
         self.knows_schemes = False  # False: no TLS or trusted proxy, so always HTTP.
 
+    async def explain_with_locations(
+        self, query: ExplainQuery, loaded: LoadedConfig
+    ) -> dict[str, Any]:
+        """Like `explain`, and add the file and line that each matching rule has in `loaded`."""
+        document, site = self.explain(query), self._get_sites().find(query.authority)
+        if site is not None and document["site"] and (rules := document["site"]["rules"]):
+            locator = loaded.make_rule_locator()
+            await asyncio.to_thread(add_locations, rules, site.rules.config, locator)
+        return document
+
     def explain(self, query: ExplainQuery) -> dict[str, Any]:
         """Simulate a request and return a JSON report of its key, cached object and decision.
 
@@ -92,17 +104,20 @@ class Explainer:
             scheme=scheme,
         )
         table = site.rules.table
-        # The rules for the cache and the origin are reported even if an access rule responds.
-        info.decision = routing = table.evaluate(info, query.headers, skip=Tag.ACCESS)
-        info.key = routing.key
-        access = table.evaluate(info, query.headers, now_s=now_s)
+        info.decision = access = table.evaluate(info, query.headers, now_s=now_s)
+        if access.response is not None:  # The cache key and the origin are reported nevertheless.
+            info.decision = table.evaluate(info, query.headers, skip=Tag.ACCESS)
+        info.key = access.key
         has_password = any(row.action[0] == "password" for row in access.find("access"))
         headers = query.headers.without(b"authorization") if has_password else query.headers
         request = site.request_origin(info, headers)
         found, plan = site.look_up(request)
         plan = site.stale_server.plan_stale(request, plan) or plan
         try:
-            decision = self._decide(site, info, query.headers, request, plan)
+            is_miss = access.bypasses_cache or not isinstance(plan, Serve)
+            if is_miss and any(row.is_for_misses for row in access.find()):
+                access = table.evaluate(info, query.headers, now_s=now_s, is_miss=True)
+            decision = self._decide(info, access, request, plan)
             urls = site.origins.choose(info).urls
             needs_origin = decision["cache_status"] in _FORWARDED and "status" not in decision
             return (
@@ -130,23 +145,15 @@ class Explainer:
                 found.release()
 
     def _decide(
-        self,
-        site: SiteHandler,
-        info: RequestInfo,
-        headers: Headers,
-        request: CacheRequest,
-        plan: Plan,
+        self, info: RequestInfo, rules: RuleDecision, request: CacheRequest, plan: Plan
     ) -> dict[str, Any]:
         """Return the cache decision, applying checks in the router's and site handler's order."""
         if info.method in (b"CONNECT", b"TRACE"):
             return _describe_decision("ERROR", "method")
-        table, now_s = site.rules.table, self._clock.wall_s()
-        is_bypassed = table.evaluate(info, headers, now_s=now_s).bypasses_cache
-        is_miss = is_bypassed or not isinstance(plan, Serve)
-        if response := table.evaluate(info, headers, now_s=now_s, is_miss=is_miss).response:
+        if response := rules.response:
             cache_status = "ERROR" if response.status >= 400 else "BYPASS"
             return _describe_decision(cache_status, response.reason) | {"status": response.status}
-        if is_bypassed:
+        if rules.bypasses_cache:
             return _describe_decision("BYPASS", "rule")
         if isinstance(plan, Serve):
             decision = _describe_decision(WORDS[plan.outcome].decode("ascii"), plan.reason)
@@ -275,23 +282,8 @@ def _describe_site(
         "hosts": list(rules.hosts),
         "origins": sorted(site.origins.choose(info).urls),
         "origin_target": _text(rules.origin_target(info, is_cached=True)),
-        "rules": _describe_rules(decision, info.target.partition(b"?")[0], stored),
+        "rules": describe_rules(rules.config, info, decision, stored),
     }
-
-
-def _describe_rules(
-    decision: RuleDecision, path: bytes, stored: StoredResponse | None
-) -> list[str]:
-    named = {}
-    for row in decision.find():
-        patterns = row.conditions.path
-        words = [row.table, getattr(row.conditions, "mode", "")]
-        words += [patterns] if isinstance(patterns, str) else patterns
-        note = describe_outcome(decision, path, row.index, stored) if row.table == "ttl" else ""
-        named.setdefault(
-            (row.table, row.index), " ".join(filter(None, words)) + (f" ({note})" if note else "")
-        )
-    return list(named.values())
 
 
 def _describe_key(

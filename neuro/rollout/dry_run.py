@@ -4,34 +4,43 @@ Requests are kept in memory only, with little personal data. For a hit, that is 
 cache has anyway, and whether it had a session cookie. For other requests, it is header and cookie
 names without values, a hash of each query value, and the client's network. No origin is contacted;
 that is left to the canary phase.
+
+Requests to which a site rule responded are not replayed, because the engine records no URL for
+them. A dry run therefore shows what a revision would newly reject, but not what it would admit.
 """
 
 from __future__ import annotations
 
 import struct
 from collections import Counter, deque
-from itertools import islice
+from itertools import compress, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.cache import Outcome
 from neuro.cache.key import SITE_PREFIXES, primary_of, url_of
+from neuro.config.rule_sources import RuleLocator
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.http.methods_and_statuses import CACHEABLE_METHODS
 from neuro.http.proxying.ignored_cookies import parse_cookies
 from neuro.rules.host_routing import HostTable
 from neuro.rules.site_policy_builder import make_rules
+from neuro.telemetry.access_log_format import SYNTHETIC_FLAG
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from neuro.config.sites.schema import SiteConfig
     from neuro.engine.settings import EdgeSettings, SiteSettings
     from neuro.proxy.client_exchange import ClientExchange
+    from neuro.rules.compiler import Row
     from neuro.rules.site_rules import SiteRules
 
 REQUESTS_MAX: Final = 1_000
 CHANGES_MAX: Final = 12
 _EXAMPLE_LENGTH_MAX: Final = 120
 _RECORD: Final = struct.Struct("=40xQ6xBB8x")  # Object, outcome and flags of nc_access.
+_FLAGS_OFFSET: Final = 55
+_IS_REPLAYED: Final = bytes(not flags & SYNTHETIC_FLAG for flags in range(256))
 _HAS_SESSION_COOKIE: Final = 16  # NC_ACCESS_COOKIE
 _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
 _KINDS: Final[dict[int, str]] = {Outcome.BYPASS: "bypasses", Outcome.ERROR: "errors"}
@@ -95,7 +104,11 @@ class RecentRequests:
         This is a filter callback of the access record feed, which queues the records that it
         returns. It always returns empty bytes, because nothing needs to be queued.
         """
-        size = REQUESTS_MAX * _RECORD.size
+        step, size = _RECORD.size, REQUESTS_MAX * _RECORD.size
+        is_replayed = block[_FLAGS_OFFSET::step].translate(_IS_REPLAYED)
+        if 0 in is_replayed:  # A flood that the rules reject must not displace the other requests.
+            starts = list(compress(range(0, len(block), step), is_replayed))[-REQUESTS_MAX:]
+            block = b"".join([block[start : start + step] for start in starts])
         self._records = (self._records + block[-size:])[-size:]
         return b""
 
@@ -148,13 +161,20 @@ def _mask_address(address: str) -> str:
 
 
 def replay(
-    seen: Iterable[RequestSummary], old: EdgeSettings, new: EdgeSettings
+    seen: Iterable[RequestSummary],
+    old: EdgeSettings,
+    new: EdgeSettings,
+    locators: tuple[RuleLocator, RuleLocator] | None = None,
 ) -> list[HandlingChange]:
     """Evaluate the requests in `seen` under the `old` and `new` settings; return the differences.
 
     The most frequent difference comes first. The list ends with one row per request kind that holds
     only its total. No origin is contacted. May be called from any thread.
+
+    Args:
+        locators: Find the file and line of the old and of the new rules.
     """
+    locators = locators or (RuleLocator(), RuleLocator())
     tables = [HostTable((h, s) for s in each.sites for h in s.hosts) for each in (old, new)]
     made: dict[int, SiteRules] = {}
 
@@ -171,7 +191,7 @@ def replay(
         totals[request.kind] += 1
         before, after = (table.find(request.authority) for table in tables)
         if before is not after and (
-            text := _compare(evaluate(before, request), evaluate(after, request))
+            text := _compare(evaluate(before, request), evaluate(after, request), locators)
         ):
             counts[request.kind, text] += 1
             if request.kind == "hits":
@@ -188,9 +208,13 @@ def replay(
 
 class _Handling(NamedTuple):
     action: str
+    site: SiteConfig | None = None
+    action_rule: Row | None = None
     key: object = None
     origin_target: bytes = b""
     origins: object = None
+    rewrite: Row | None = None
+    route: Row | None = None
 
 
 def _predict_handling(site: SiteSettings, rules: SiteRules, request: RequestSummary) -> _Handling:
@@ -208,24 +232,49 @@ def _predict_handling(site: SiteSettings, rules: SiteRules, request: RequestSumm
         client_address=request.network,
         scheme=b"https" if is_shared else request.scheme,
     )
-    info.decision = decision = rules.table.evaluate(info, lines)
+    info.decision = decision = rules.table.evaluate(info, lines, is_miss=request.kind != "hits")
     info.key = url_of(decision.key)
     if (response := decision.response) is not None:
         verb = "rejected" if response.status >= 400 else "served"
-        return _Handling(f"would be {verb} with status {response.status}")
+        action = f"would be {verb} with status {response.status}"
+        return _Handling(action, rules.config, decision.find_responder())
     origins = [member.origin.url for member in site.origin_sets[rules.find_route(info)].members]
-    if request.method not in CACHEABLE_METHODS or decision.bypasses_cache:
-        target = rules.origin_target(info, is_cached=False)
-        return _Handling("would bypass the cache", None, target, origins)
-    key, target = (info.key, rules.selecting_names), rules.origin_target(info, is_cached=True)
-    return _Handling("would become cacheable", key, target, origins)
+    is_cached = request.method in CACHEABLE_METHODS and not decision.bypasses_cache
+    return _Handling(
+        "would become cacheable" if is_cached else "would bypass the cache",
+        rules.config,
+        next((row for row in decision.find() if row.bypasses_cache), None),
+        (info.key, rules.selecting_names) if is_cached else None,
+        rules.origin_target(info, is_cached=is_cached),
+        origins,
+        next(decision.find("rewrite"), None),
+        next(decision.find("route"), None),
+    )
 
 
-def _compare(old: _Handling, new: _Handling) -> str:
+def _compare(old: _Handling, new: _Handling, locators: tuple[RuleLocator, RuleLocator]) -> str:
+    """Describe the first difference and the rule that causes it; empty if there is none."""
+
+    def find_cause(word: str, before: Row | None, after: Row | None) -> str:
+        if after is not None and new.site is not None:
+            return f" {word} {locators[1].locate(new.site, after.table, after.index)}"
+        if before is not None and old.site is not None and new.site is not None:
+            return f" without {locators[0].locate(old.site, before.table, before.index)}"
+        return ""
+
     if old.action != new.action:
-        return new.action
+        word = "by" if new.origins is None else "because of"
+        return new.action + find_cause(word, old.action_rule, new.action_rule)
     if old.key != new.key:
-        return "would get a different cache key"
+        if old.site is None or new.site is None or old.site.key == new.site.key:
+            return "would get a different cache key"
+        return f"would get a different cache key from {locators[1].locate(new.site, 'key', 0)}"
     if old.origin_target != new.origin_target:
-        return "would request a different path from the origin"
-    return "would go to a different origin" if old.origins != new.origins else ""
+        text = "would request a different path from the origin"
+        for before, after in ((old.rewrite, new.rewrite), (old.route, new.route)):
+            if (before and before.action) != (after and after.action):
+                return text + find_cause("because of", before, after)
+        return text
+    if old.origins != new.origins:
+        return "would go to a different origin" + find_cause("because of", old.route, new.route)
+    return ""

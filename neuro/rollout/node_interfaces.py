@@ -26,7 +26,7 @@ class ConfigReloader(Protocol):
     def loaded(self) -> LoadedConfig:
         """The active configuration."""
 
-    async def preview_cluster_config(self, shared: SharedText) -> Config:
+    async def preview_cluster_config(self, shared: SharedText) -> LoadedConfig:
         """Merge the cluster configuration `shared` with the local settings, without applying it."""
 
     async def apply_cluster_config(self, shared: SharedText) -> None:

@@ -152,15 +152,16 @@ class Reconciler:
         parts = self._parts
         try:
             shared = await asyncio.to_thread(write_files, revision, self._data_dir, name)
-            config = await self._reloader.preview_cluster_config(shared)
-            await parts.https.prepare(config)
+            loaded = await self._reloader.preview_cluster_config(shared)
+            await parts.https.prepare(loaded.config)
             old = await self._build_settings()
-            new = await asyncio.to_thread(parts.settings_factory.make, config)
+            new = await asyncio.to_thread(parts.settings_factory.make, loaded.config)
             await parts.edge.check(new)
             if probes_origins:
                 await check_new_origins(old, new, parts.edge.probe_origin)
             parts.edge.access.drain()
-            changes = await asyncio.to_thread(replay, self._recent.gather(), old, new)
+            locators = self._reloader.loaded.make_rule_locator(), loaded.make_rule_locator()
+            changes = await asyncio.to_thread(replay, self._recent.gather(), old, new, locators)
             return CheckResult(changes, await asyncio.to_thread(find_changed_site_names, old, new))
         except OSError as error:
             raise revisions.make_config_error(str(error)) from error
@@ -431,7 +432,7 @@ class Reconciler:
     async def _pair(self, shared: SharedText) -> dict[str, canary_cache_isolation.Pair]:
         old, config = (
             await self._build_settings(),
-            await self._reloader.preview_cluster_config(shared),
+            (await self._reloader.preview_cluster_config(shared)).config,
         )
         make = self._parts.settings_factory.make
         return await asyncio.to_thread(

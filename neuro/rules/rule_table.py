@@ -68,7 +68,7 @@ class Decision:
     matches: tuple[int, ...] = ()
     """The rules whose request conditions matched, as `find` reads them."""
     response: SyntheticResponse | None = None
-    """If set, the rule that matched last responds, and later rules were not tested."""
+    """The response of a rule; see `find_responder`."""
     bypasses_cache: bool = False
     base_path: bytes = b""
     rewritten: bytes = b""
@@ -90,6 +90,16 @@ class Decision:
                 not status or self.table.site.applies(match, status, content_type or b"")
             ):
                 yield row
+
+    def find_responder(self) -> Row | None:
+        """Return the row that sends `response`, or None."""
+        if self.response is None or not self.matches:
+            return None
+        if self.response.reason == "client-denied":
+            # A rule for misses responds only after all later rules have been tested.
+            denying = [row for row in self.find("client") if row.action[0] == "respond"]
+            return min(denying, key=lambda row: row.is_for_misses)
+        return self.table.rows[self.matches[-1] & _INDEX_MASK]
 
     def find_error_page(self, status: int, content_type: bytes | None) -> Row | None:
         """Return the row of the error page for a response. Its action ends in type and body."""

@@ -45,15 +45,8 @@ def _render_grace(rule: TtlRule) -> bytes:
     return b", ".join(b"%b=%d" % (name, ms // _S) for name, ms in windows if ms is not None)
 
 
-def describe_outcome(
-    decision: Decision, path: bytes, index: int, stored: StoredResponse | None
-) -> str:
-    """Say why the TTL rule at `index`, which matches the request, did not set the TTL of `stored`.
-
-    Returns an empty string if it did.
-    """
-    if stored is None:
-        return "not applied: no response is cached"
+def describe_outcome(decision: Decision, path: bytes, index: int, stored: StoredResponse) -> str:
+    """Say whether the TTL rule at `index`, which matches the request, set the TTL of `stored`."""
     rule = _find_rule(decision, path, stored.status, stored.fields)
     rows = list(decision.find("ttl", stored.status, stored.fields.get(b"content-type")))
     applied = next((row.index for row in rows if row.conditions is rule), None)
@@ -62,7 +55,7 @@ def describe_outcome(
         other = "an earlier rule matches" if is_later else "the rule does not match"
         return f"not applied: {other} this response"
     if RULE_FIELD.decode("ascii") in stored.meta.freshness_source:
-        return ""
+        return "applies to the stored response"
     if _render_grace(rule) and stored.meta.may_serve_stale:
         return "only its stale windows apply"
     return "not applied: the origin's caching headers take precedence"

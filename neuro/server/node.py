@@ -489,7 +489,7 @@ class Node:
             slab_pages=store.slab.pages,
             upstream_stats=read_upstream_stats,
             reloader=self.reloader,
-            edge_explain=edge.explainer.explain,
+            edge_explain=edge.explainer.explain_with_locations,
             costs=edge.costs,
             describe_overload=edge.overload.describe,
             search=partial(search_objects, store),

@@ -80,14 +80,14 @@ class Reloader:
         """The active configuration."""
         return self._loaded
 
-    async def preview_cluster_config(self, shared: SharedText) -> Config:
+    async def preview_cluster_config(self, shared: SharedText) -> LoadedConfig:
         """Merge the cluster configuration `shared` with the local settings, without applying it.
 
         Raises:
             ConfigError: The merged configuration is invalid.
         """
         loaded = await asyncio.to_thread(self._loaded.with_shared, shared)
-        return _merge(self._loaded.config, loaded.config)
+        return replace(loaded, config=_merge(self._loaded.config, loaded.config))
 
     async def apply_cluster_config(self, shared: SharedText) -> None:
         """Apply the cluster configuration `shared` to the running node.

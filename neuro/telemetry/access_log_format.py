@@ -35,7 +35,7 @@ SYNTHETIC_REASONS: Final = (
     *("path-traversal", "no-route"),
 )
 """Why a site rule responded. The engine's access records hold an index into this tuple."""
-_SYNTHETIC: Final = 64  # NC_ACCESS_SYNTHETIC
+SYNTHETIC_FLAG: Final = 64  # NC_ACCESS_SYNTHETIC
 _OWN_COOKIE: Final = 16  # NC_ACCESS_COOKIE
 _DURATION_US_MAX: Final = (1 << 32) - 1
 """The duration field saturates at 71 minutes, which long downloads and WebSockets exceed."""
@@ -159,7 +159,7 @@ class AccessJoiner:
                 body_bytes=body_bytes,
                 duration_us=duration_us,
                 cache_status=cache_status,
-                reason=SYNTHETIC_REASONS[reason_index] if flags & _SYNTHETIC else reason,
+                reason=SYNTHETIC_REASONS[reason_index] if flags & SYNTHETIC_FLAG else reason,
                 selecting=text.selecting.decode("latin-1") + cookie,
             )
 

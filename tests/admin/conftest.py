@@ -66,7 +66,7 @@ class FakeView:
     def follow_log(self, filters: object, node: int) -> None:
         return None
 
-    def explain(self, document: Any) -> dict[str, Any]:
+    async def explain(self, document: Any) -> dict[str, Any]:
         return {"asked": parse_explain_query(document).target.decode()}
 
     def describe_policy(self) -> dict[str, Any]:

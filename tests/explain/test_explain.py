@@ -140,12 +140,13 @@ async def test_a_lifetime_rule_is_named_with_what_it_did(origin: Any, start_edge
     async with start_edge(origin.url, rules=rules) as edge:
         for target in (b"/a", b"/private"):
             await edge.get(target)
-        assert explain(edge, b"/a")["site"]["rules"] == [
-            "ttl override /*",
-            "ttl default /a* (not applied: an earlier rule matches this response)",
+        rules_of = explain(edge, b"/a")["site"]["rules"]
+        assert [(rule["summary"], rule["note"]) for rule in rules_of] == [
+            ("override", "applies to the stored response"),
+            ("default /a*", "not applied: an earlier rule matches this response"),
         ]
-        told = explain(edge, b"/private")["site"]["rules"]
-        assert told == ["ttl override /* (not applied: no response is cached)"]
+        (rule,) = explain(edge, b"/private")["site"]["rules"]
+        assert rule["note"].startswith("no response is cached")
 
 
 async def test_the_last_response_is_explained_by_the_rule_that_decided(

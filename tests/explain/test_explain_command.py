@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 import sys
 from typing import TYPE_CHECKING, Any
+
+import pytest
 
 from tests.nodes.node_process import (
     DEADLINE_S,
@@ -14,6 +17,7 @@ from tests.nodes.node_process import (
     request,
     running_origin,
     served,
+    wait_until,
 )
 
 if TYPE_CHECKING:
@@ -71,3 +75,61 @@ def test_the_life_of_a_url_is_reported(tmp_path: Path) -> None:
         wrong = run_ctl(node, "explain", "ftp://x/")
         assert wrong.returncode == 2
         assert "http://" in wrong.stderr
+
+
+RULES = """\
+[[site.response_headers]]
+set = { X-All = "1" }
+[[site.response_headers]]
+status = [403]
+set = { X-Denied = "1" }
+[[site.client]]
+user_agents = ["bot"]
+applies_to = "misses"
+[[site.ttl]]
+mode = "cap"
+ttl = "10s"
+[[site.stale]]
+path = ["/fresh"]
+outdated_max = "1/1000"
+"""
+
+
+@pytest.mark.slow
+def test_matching_rules_are_named_with_their_lines_in_the_loaded_file(tmp_path: Path) -> None:
+    file = tmp_path / "neurocache.toml"
+    file.write_text(RULES)
+    args = ("--no-cluster", "--config", str(file))
+    with running_origin() as origin, served(tmp_path, "--origin", origin.url, *args) as node:
+
+        def list_rules(path: str) -> list[tuple[int, bool, str]]:
+            query = {"url": f"http://{node.edge}{path}", "headers": [["User-Agent", "bot"]]}
+            headers = {"Content-Type": "application/json", "X-NeuroCache-Action": "1"}
+            body = request(
+                node.admin, "POST", "/api/v1/explain", json.dumps(query).encode(), headers
+            )
+            assert body[0] == 200, body
+            return [
+                (int(rule["location"].split(":")[1]), rule["responds"], rule["note"])
+                for rule in json.loads(body[2])["site"]["rules"]
+            ]
+
+        node.get("/fresh")
+        file.write_text(f"\n\n{RULES}")
+        assert list_rules("/fresh") == [
+            (1, False, "applies to the stored response"),
+            (3, False, "not applied: the rule does not match this response"),
+            (6, False, "applies only to misses"),
+            (9, False, "applies to the stored response"),
+            (12, False, None),
+        ]
+        node.signal(signal.SIGHUP)
+        wait_until(lambda: list_rules("/fresh")[0][0] == 3, "the lines move")
+        assert list_rules("/other") == [
+            (3, False, "applies to the 403 response"),
+            (5, False, "applies to the 403 response"),
+            (8, True, "applies only to misses"),
+            (11, False, "does not apply to the 403 response"),
+        ]
+        text = run_ctl(node, "explain", f"http://{node.edge}/other", "-H", "User-Agent: bot").stdout
+        assert "[[site.client]] at neurocache.toml:8: deny (responds)" in text

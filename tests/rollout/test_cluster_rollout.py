@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import re
 import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -88,7 +89,8 @@ def push_with_a_file(group: RevisionCluster, capsys: Capture) -> None:
     assert group.push(2, group.origin.site(rules), "--canary", "1s") == exit_codes.OK
     said = capsys.readouterr().out
     assert "+[[site.bypass]]" in said and "+file gone.html" in said
-    assert f" hits would bypass the cache, for example {HOST}/q" in said
+    cause = r"because of `\[\[site.bypass]]` at revision 2:4"
+    assert re.search(f" hits would bypass the cache {cause}, for example {HOST}/q", said)
     assert "runs it as a canary for 1s" in said or "requests failed on node" in said
     assert "revision 2 is active on 3 of 3 nodes" in said
     assert {group.get(node, "/wrong-page") for node in group.nodes} == {(404, "so sorry")}

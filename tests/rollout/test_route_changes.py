@@ -118,8 +118,8 @@ def test_dry_run_reports_other_origin_and_missing_route() -> None:
     seen = [RequestSummary("misses", b"GET", b"http", b"site.test", at) for at in (b"/api/a", b"/")]
     changes = replay(seen, make(SITE), make(HOSTS + ROUTE))
     assert [(text, count) for _, text, count, *_ in changes if text] == [
-        ("would go to a different origin", 1),
-        ("would be rejected with status 404", 1),
+        ("would go to a different origin because of `[[site.route]]`", 1),
+        ("would be rejected with status 404 by `[[site]]`", 1),
     ]
 
 

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from neuro.config import load_config
+from neuro.config import LoadedConfig, load_config
 from neuro.config.revision import Revision
 from neuro.engine.settings import EdgeSettings
 from neuro.proxy.site_table import EAGER_SITES_MAX
 from neuro.rollout import canary_cache_isolation
-from neuro.rollout.dry_run import RecentRequests, replay
+from neuro.rollout.dry_run import RecentRequests, RequestSummary, replay
 from neuro.rollout.revision_admin_commands import summarize_replay
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from tests.nodes.edge import poll_until, run_edge
@@ -27,10 +27,13 @@ def origin() -> Iterator[PathOrigin]:
         yield running
 
 
-def make(text: str, maker: EdgeSettingsBuilder | None = None) -> EdgeSettings:
+def load(text: str, name: str = "text") -> LoadedConfig:
     loaded = load_config({"--shared-config": "true", "--data": "/nowhere"}, {})
-    config = loaded.with_shared(Revision(text).to_shared_text(Path("/nowhere"), "text")).config
-    return (maker or EdgeSettingsBuilder("node")).make(config)
+    return loaded.with_shared(Revision(text).to_shared_text(Path("/nowhere"), name))
+
+
+def make(text: str, maker: EdgeSettingsBuilder | None = None) -> EdgeSettings:
+    return (maker or EdgeSettingsBuilder("node")).make(load(text).config)
 
 
 async def test_only_requested_or_changed_sites_are_compiled(
@@ -87,10 +90,52 @@ async def test_a_replay_tells_what_changes_and_keeps_no_values(origin: PathOrigi
         seen = recent.gather()
     assert "secret" not in repr(seen) and "127.0.0.1" not in repr(seen)
     assert sorted(summarize_replay(replay(seen, old, new))) == [
-        "1 of 1 bypasses would become cacheable",
-        "1 of 2 misses would be served with status 308",
-        "2 of 3 hits would be served with status 308, for example site.test/a",
+        "1 of 1 bypasses would become cacheable without `[[site.bypass]]`",
+        "1 of 2 misses would be served with status 308 by `[[site.redirect]]`",
+        "2 of 3 hits would be served with status 308 by `[[site.redirect]]`, for example site.test/a",
     ]
     assert summarize_replay(replay(seen, old, old)) == [
         "none of the last 6 requests would be handled differently"
     ]
+
+
+@pytest.mark.parametrize(
+    ("rule", "added", "removed"),
+    [
+        (
+            '[[site.client]]\npath = ["/a"]\napplies_to = "misses"\n[[site.ttl]]\nttl = "1s"\n',
+            "would be rejected with status 403 by `[[site.client]]` at new:4",
+            "would become cacheable without `[[site.client]]` at old:4",
+        ),
+        (
+            '[[site.rewrite]]\npath = "/a"\nto = "/b"\n',
+            "would request a different path from the origin because of `[[site.rewrite]]` at new:4",
+            "would request a different path from the origin without `[[site.rewrite]]` at old:4",
+        ),
+        (
+            '[site.key]\nquery = "none"\n',
+            "would get a different cache key from `[site.key]` at new:4",
+            "would get a different cache key from `[site.key]` at new:1",
+        ),
+    ],
+)
+def test_replay_names_the_rule_that_causes_a_change(rule: str, added: str, removed: str) -> None:
+    site = f'[[site]]\nhosts = ["{HOST}"]\norigins = ["http://127.0.0.1:9"]\n'
+    seen = [RequestSummary("misses", b"GET", b"http", HOST.encode(), b"/a?b", network="10.0.0.0")]
+    for old, new, expected in ((site, site + rule, added), (site + rule, site, removed)):
+        locators = load(old, "old").make_rule_locator(), load(new, "new").make_rule_locator()
+        assert replay(seen, make(old), make(new), locators)[0].text == expected
+
+
+async def test_rejected_requests_do_not_displace_the_replayed_ones(
+    origin: PathOrigin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("neuro.rollout.dry_run.REQUESTS_MAX", 4)
+    async with run_edge(None) as edge:
+        await edge.service.reload(make(origin.site('[[site.client]]\npath = ["/no"]\n', HOST)))
+        recent = RecentRequests(edge.service._store.find_key)
+        edge.service.watch_responses(recent.record)
+        edge.service.access.subscribe(pick=recent.pick)
+        for path in (b"/a", b"/a", b"/a", *[b"/no"] * 5, b"/a"):
+            await edge.get(path)
+        await poll_until(lambda: [each.kind for each in recent.gather()].count("hits") == 3)

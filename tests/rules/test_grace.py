@@ -54,9 +54,8 @@ async def test_s_maxage_response_is_served_stale_after_revalidation(
         assert b"stale-while-revalidate" in (await edge.get(b"/a")).cache_status
         await until(lambda: "FRESHENED" in str(explain(edge, b"/a")["events"]))
         assert b"stale-while-revalidate" in (await edge.get(b"/a")).cache_status
-        assert explain(edge, b"/a")["site"]["rules"] == [
-            "ttl cap /* (only its stale windows apply)"
-        ]
+        (matched,) = explain(edge, b"/a")["site"]["rules"]
+        assert matched["note"] == "only its stale windows apply"
 
 
 async def test_revalidation_against_a_dead_application_is_not_reported_as_rejected(

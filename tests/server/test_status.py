@@ -51,12 +51,16 @@ def make_status(clock: ManualClock, origins: dict[str, dict[str, Any]]) -> NodeS
         sampler=watch,
         engine_stats=engine_stats,
         slab_stats=slab_stats,
-        edge_explain=lambda _: {},
+        edge_explain=_explain_nothing,
         search=_find_nothing,
         slab_pages=lambda first, count: [(None, 0, False), (0, 5, True)][first : first + count],
         upstream_stats=lambda: origins,
         reloader=Reloader(load_config({}, {}), lambda: load_config({}, {}), _apply_nothing),
     )
+
+
+async def _explain_nothing(*_: object) -> dict[str, Any]:
+    return {}
 
 
 async def _find_nothing(_: str, now_s: int, is_wanted: object) -> dict[str, Any]:

@@ -58,6 +58,18 @@ class CacheEvent(TypedDict):
     origin: str | None
 
 
+class ExplainedRule(TypedDict):
+    """A site rule whose conditions on the request match."""
+
+    table: Annotated[str, "Table below `[[site]]`, such as `ttl`, or a setting of the node"]
+    index: Annotated[int, "Position among the site's rules in that table, from 0"]
+    name: Annotated[str, "The table or setting as it is written, such as `[[site.ttl]]`"]
+    location: Annotated[str | None, "`FILE:LINE`, `revision N:LINE`, a flag or a variable"]
+    summary: Annotated[str, "The rule's mode or action and its paths; may be empty"]
+    responds: Annotated[bool, "Whether this rule sends the response"]
+    note: Annotated[str | None, "Whether the rule applies to the response, or only to misses"]
+
+
 class ExplainedSite(TypedDict):
     """The site that serves the URL."""
 
@@ -65,7 +77,7 @@ class ExplainedSite(TypedDict):
     hosts: list[str]
     origins: Annotated[list[str], "Origins for this request: its route's, or the site's"]
     origin_target: Annotated[str, "Path and query sent to the origin"]
-    rules: Annotated[list[str], "Site rules that apply to this path"]
+    rules: Annotated[list[ExplainedRule], "Matching rules, in the order in which they are tested"]
 
 
 class SelectingHeader(TypedDict):

@@ -140,13 +140,20 @@ def _format_time(seconds: int) -> str:
 def _describe_site(site: dict[str, Any] | None) -> list[str]:
     if site is None:
         return []
-    rules = ", ".join(site["rules"]) or "no rule matches this path"
+    rules = [*map(_describe_rule, site["rules"])] or ["no rule matches this request"]
     return [
         f"hosts   {' '.join(site['hosts'])}",
-        f"rules   {_escape(rules)}",
+        *(f"{'' if at else 'rules':<8}{rule}" for at, rule in enumerate(rules)),
         f"origin  receives a request for {_escape(site['origin_target'])}",
         *(f"server  {url}" for url in site.get("origins", ())),
     ]
+
+
+def _describe_rule(rule: dict[str, Any]) -> str:
+    note = "responds" if rule["responds"] else rule["note"]
+    text = rule["name"] + (f" at {rule['location']}" if rule["location"] else "")
+    text += f": {rule['summary']}" if rule["summary"] else ""
+    return _escape(f"{text} ({note})" if note else text)
 
 
 def _describe_key(key: dict[str, Any]) -> list[str]:

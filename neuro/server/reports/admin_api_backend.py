@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.cluster.service.membership_admin import Control
     from neuro.cluster.service.status import StoreStatus
+    from neuro.config import LoadedConfig
     from neuro.prefetch.model_sync import ModelSync
     from neuro.prefetch.scheduler import PrefetchScheduler
     from neuro.proxy.explain_query_parser import ExplainQuery
@@ -70,7 +71,7 @@ class NodeStatus:
         slab_pages: Callable[[int, int], Sequence[tuple[int | None, int, bool]]],
         upstream_stats: Callable[[], Mapping[str, Mapping[str, Any]]],
         reloader: Reloader,
-        edge_explain: Callable[[ExplainQuery], dict[str, Any]],
+        edge_explain: Callable[[ExplainQuery, LoadedConfig], Awaitable[dict[str, Any]]],
         search: Callable[[str, int, Callable[[str], bool] | None], Awaitable[dict[str, Any]]],
         find_sites: Callable[[], SiteTable | None] = lambda: None,
         purger: Purger | None = None,
@@ -212,13 +213,14 @@ class NodeStatus:
             async for text in events:
                 yield text
 
-    def explain(self, document: Any) -> dict[str, Any]:
+    async def explain(self, document: Any) -> dict[str, Any]:
         """Return the cache state of the URL in an explain request, and how it would be served.
 
         Raises:
             ExplainInvalid: The request is malformed.
         """
-        return {"node": str(self._node_id), **self._edge_explain(parse_explain_query(document))}
+        report = await self._edge_explain(parse_explain_query(document), self._reloader.loaded)
+        return {"node": str(self._node_id), **report}
 
     async def describe_patterns(self, count: int, skip: int) -> dict[str, Any] | None:
         """Return a page of access patterns: sequences of URLs that one client requested.

@@ -291,6 +291,24 @@ export interface ExplainedPurge {
   recent: RecentPurge[];
 }
 
+/** A site rule whose conditions on the request match. */
+export interface ExplainedRule {
+  /** Table below `[[site]]`, such as `ttl`, or a setting of the node */
+  table: string;
+  /** Position among the site's rules in that table, from 0 */
+  index: number;
+  /** The table or setting as it is written, such as `[[site.ttl]]` */
+  name: string;
+  /** `FILE:LINE`, `revision N:LINE`, a flag or a variable */
+  location: string | null;
+  /** The rule's mode or action and its paths; may be empty */
+  summary: string;
+  /** Whether this rule sends the response */
+  responds: boolean;
+  /** Whether the rule applies to the response, or only to misses */
+  note: string | null;
+}
+
 /** The site that serves the URL. */
 export interface ExplainedSite {
   title: string;
@@ -299,8 +317,8 @@ export interface ExplainedSite {
   origins: string[];
   /** Path and query sent to the origin */
   origin_target: string;
-  /** Site rules that apply to this path */
-  rules: string[];
+  /** Matching rules, in the order in which they are tested */
+  rules: ExplainedRule[];
 }
 
 /** Unhandled exceptions in requests and background tasks. */

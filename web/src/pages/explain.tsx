@@ -3,7 +3,7 @@
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/admin_api_client.ts";
 import { completeUrl } from "../logic/absolute_url.ts";
-import type { ExplainResponse, Top } from "../logic/api_types.ts";
+import type { ExplainedRule, ExplainResponse, Top } from "../logic/api_types.ts";
 import { age, bytes, clock } from "../logic/format.ts";
 import { makeHref, setQuery } from "../logic/hash_router.ts";
 import { quote } from "../logic/shell_quote.ts";
@@ -158,9 +158,15 @@ function describeStored({ stored, filled_from, holders, purge, uncacheable_for_s
   return rows;
 }
 
+function describeRule({ name, location, summary, note }: ExplainedRule): string {
+  return `${name}${location ? ` at ${location}` : ""}${summary ? `: ${summary}` : ""}${note ? ` (${note})` : ""}`;
+}
+
 function describeKey({ site, key, request_headers = [] }: ExplainResponse): [string, string][] {
   const rows: [string, string][] = [];
-  if (site) rows.push(["site", site.title], ["rules", site.rules.join(", ") || "no rule matches this path"]);
+  if (site) rows.push(["site", site.title]);
+  if (site?.rules.length === 0) rows.push(["rules", "no rule matches this request"]);
+  for (const rule of site?.rules ?? []) rows.push([rule.responds ? "rule that responds" : "rule", describeRule(rule)]);
   if (key) rows.push(["key", key.primary]);
   if (key?.parameters_dropped?.length) rows.push(["ignored parameters", key.parameters_dropped.join(" ")]);
   for (const item of key?.selected_by ?? []) {

@@ -1,0 +1,99 @@
+"""Lists the site rules that match a request, and what they do to its response."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, cast
+
+from neuro.config.rule_sources import RuleLocator
+from neuro.config.sites.conditions import ALL_PATHS
+from neuro.proxy.background_request import make_prefetch_request
+from neuro.rules.compiler import Row
+from neuro.rules.condition_encoding import PathMode
+from neuro.rules.rule_table import ConditionList
+from neuro.rules.ttl import describe_outcome
+
+if TYPE_CHECKING:
+    from neuro.cache import StoredResponse
+    from neuro.config.sites.schema import SiteConfig
+    from neuro.engine.internal_request_info import RequestInfo
+    from neuro.rules.rule_table import Decision, SyntheticResponse
+
+
+def describe_rules(
+    site: SiteConfig, info: RequestInfo, decision: Decision, stored: StoredResponse | None
+) -> list[dict[str, Any]]:
+    """Return an `ExplainedRule` for each matching rule, without its location."""
+    rules: dict[tuple[str, int], list[Row]] = {}
+    for row in decision.find():
+        rules.setdefault((row.table, row.index), []).append(row)
+    if site.stale and decision.response is None and not decision.bypasses_cache:
+        # Staleness budgets are not in the rule table, and test the URL of the cache key.
+        found = ConditionList(site.stale, PathMode.BROAD).find(make_prefetch_request(info.key))
+        if found is not None and found[1]:
+            rules["stale", found[0]] = [Row("stale", found[0], site.stale[found[0]])]
+    responder, locator = decision.find_responder(), RuleLocator()
+    return [
+        {"table": table, "index": index, **locator.locate(site, table, index)._asdict()}
+        | {
+            "summary": _summarize(rows[0]),
+            "responds": any(row is responder for row in rows),
+            "note": _describe_effect(site, info, decision, rows, stored) or None,
+        }
+        for (table, index), rows in rules.items()
+    ]
+
+
+def add_locations(rules: list[dict[str, Any]], site: SiteConfig, locator: RuleLocator) -> None:
+    """Add file and line to the result of `describe_rules`. Not for the event loop."""
+    for rule in rules:
+        rule.update(locator.locate(site, rule["table"], rule["index"])._asdict())
+
+
+def _summarize(row: Row) -> str:
+    rule = row.conditions
+    path = cast("str | tuple[str, ...]", rule.path)  # Redirects and rewrites have one pattern.
+    paths = (path,) if isinstance(path, str) else path
+    kind = getattr(rule, "mode", "") or getattr(rule, "action", "")
+    return " ".join(filter(None, (kind, *(() if paths == ALL_PATHS else paths))))
+
+
+def _describe_effect(
+    site: SiteConfig,
+    info: RequestInfo,
+    decision: Decision,
+    rows: list[Row],
+    stored: StoredResponse | None,
+) -> str:
+    """Say whether a response rule applies to the response of another rule, or to the stored one."""
+    row, own = rows[0], decision.response
+    if row.is_for_misses:
+        return "applies only to misses"
+    if row.table not in ("ttl", "response_headers", "error_page"):
+        return ""
+    if own is not None:
+        verb = "applies" if _applies_to_own(decision, row, own) else "does not apply"
+        return f"{verb} to the {own.status} response"
+    if decision.bypasses_cache:
+        return "the request bypasses the cache, so only the request was tested"
+    if stored is None:
+        return "no response is cached, so only the request was tested"
+    if row.table == "ttl":
+        return describe_outcome(decision, info.target.partition(b"?")[0], row.index, stored)
+    content_type = stored.fields.get(b"content-type")
+    applied = list(decision.find(row.table, stored.status, content_type))
+    if not any(each.index == row.index for each in applied):
+        return "not applied: the rule does not match this response"
+    if row.table == "error_page" and applied[0] is not row:
+        return "not applied: an earlier rule matches this response"
+    if row.table == "error_page" and not site.error_page[row.index].replaces(stored.status):
+        return "not applied: the origin's page is kept"
+    if all(each.has_action for each in rows):
+        return "applies to the stored response"
+    return "matches the stored response; caching headers change only when it is fetched"
+
+
+def _applies_to_own(decision: Decision, row: Row, response: SyntheticResponse) -> bool:
+    if row.table == "error_page" and response.body != row.action[-1]:
+        return False
+    applied = decision.find(row.table, response.status, response.headers.get(b"content-type"))
+    return row.has_action and any(each is row for each in applied)
