@@ -88,3 +88,10 @@ def test_decisions_have_a_number_a_title_and_a_place_in_the_index() -> None:
     assert not unlisted, (
         "docs/development/decisions/README.md lists every decision under its subject"
     )
+
+
+def test_excerpts_in_the_rule_guide_are_the_real_code() -> None:
+    page = (ROOT / "docs/development/adding-a-rule.md").read_text()
+    excerpts = re.findall(r"`([\w/.]+)`:\n\n```\w+\n(.*?)```", page, re.DOTALL)
+    assert len(excerpts) == 4
+    assert not [file for file, code in excerpts if code not in (ROOT / file).read_text()]

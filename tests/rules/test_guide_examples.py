@@ -32,6 +32,7 @@ SITES = {
     "127.0.0.1": (
         "Redirect a path",
         "Rewrite a path",
+        "Send a fixed response",
         "Add security headers",
         "Edit response headers for some paths",
         "Edit request headers",
@@ -91,7 +92,9 @@ def get(node: ServedNode, target: str, headers: dict[str, str] | None = None) ->
 
 
 @pytest.mark.needs("curl")
-@pytest.mark.parametrize("heading", ["Redirect a path", "Add security headers", "Enable CORS"])
+@pytest.mark.parametrize(
+    "heading", ["Redirect a path", "Send a fixed response", "Add security headers", "Enable CORS"]
+)
 def test_verification_command_prints_the_documented_output(node: ServedNode, heading: str) -> None:
     command = get_block(heading, "sh").replace("localhost:8080", str(node.edge))
     result = subprocess.run(
